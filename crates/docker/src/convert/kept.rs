@@ -27,8 +27,7 @@ pub fn kept_spec(spec: &Value) -> Result<Option<Value>, String> {
         container.remove("Secrets");
         container.remove("Configs");
     }
-    let spec: wire::ServiceSpec =
-        serde_json::from_value(spec).map_err(|error| error.to_string())?;
+    let spec: wire::ServiceSpec = json::from_value(spec).map_err(|error| error.to_string())?;
     match service_spec(spec, None, &Nowhere) {
         Ok(mut spec) => {
             wording::forget(&mut spec);

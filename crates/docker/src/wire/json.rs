@@ -8,13 +8,11 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{
     Serialize,
-    de::{
-        DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error, IntoDeserializer,
-        MapAccess, SeqAccess, Unexpected, VariantAccess, Visitor, value::StrDeserializer,
-    },
-    forward_to_deserialize_any,
+    de::{DeserializeOwned, Deserializer, SeqAccess, Visitor},
 };
-use serde_json::{Map, Value};
+use serde_json::Value;
+
+use super::lenient::Lenient;
 
 /// Why a body could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -33,11 +31,7 @@ pub enum ReadError {
 
 /// Reads one document with nothing behind it.
 pub fn from_slice<T: DeserializeOwned>(body: &[u8]) -> Result<T, ReadError> {
-    // Keeping track of the path costs as much as reading does, so it is done for who needs it.
-    match T::deserialize(Lenient(parse(body)?)) {
-        Ok(read) => Ok(read),
-        Err(_without_path) => from_value(parse(body)?),
-    }
+    from_value(parse(body)?)
 }
 
 /// A document as it was sent: nothing is read into its nulls and the case of its keys.
@@ -56,9 +50,9 @@ pub fn parse(body: &[u8]) -> Result<Value, ReadError> {
 
 /// Reads a document that is already parsed.
 pub fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, ReadError> {
-    serde_path_to_error::deserialize(Lenient(value)).map_err(|error| ReadError::Field {
-        path: error.path().to_string(),
-        source: error.into_inner(),
+    T::deserialize(Lenient(value)).map_err(|wrong| {
+        let (path, source) = wrong.into_parts();
+        ReadError::Field { path, source }
     })
 }
 
@@ -102,214 +96,6 @@ pub fn to_bytes<T: Serialize + ?Sized>(value: &T) -> Bytes {
         .expect("wire types have text keys and memory never refuses a write");
     out.get_mut().put_u8(b'\n');
     out.into_inner().freeze()
-}
-
-/// A value that deserializes with Go's leniency.
-struct Lenient(Value);
-
-impl<'de> Deserializer<'de> for Lenient {
-    type Error = serde_json::Error;
-
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        match self.0 {
-            Value::Array(items) => visitor.visit_seq(Items(items.into_iter())),
-            Value::Object(fields) => visitor.visit_map(Fields::new(fields, None)),
-            other => other.deserialize_any(visitor),
-        }
-    }
-
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        match self.0 {
-            Value::Null => visitor.visit_none(),
-            _ => visitor.visit_some(self),
-        }
-    }
-
-    fn deserialize_newtype_struct<V: Visitor<'de>>(
-        self,
-        _name: &'static str,
-        visitor: V,
-    ) -> Result<V::Value, Self::Error> {
-        visitor.visit_newtype_struct(self)
-    }
-
-    fn deserialize_struct<V: Visitor<'de>>(
-        self,
-        _name: &'static str,
-        fields: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Self::Error> {
-        match self.0 {
-            Value::Object(map) => visitor.visit_map(Fields::new(map, Some(fields))),
-            Value::Null => visitor.visit_map(Fields::new(Map::new(), Some(fields))),
-            // Derived code would take the items for the fields in their order.
-            Value::Array(_) => Err(Self::Error::invalid_type(Unexpected::Seq, &"an object")),
-            other => other.deserialize_any(visitor),
-        }
-    }
-
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        match self.0 {
-            Value::Null => visitor.visit_map(Fields::new(Map::new(), None)),
-            _ => self.deserialize_any(visitor),
-        }
-    }
-
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        match self.0 {
-            Value::Null => visitor.visit_seq(Items(Vec::new().into_iter())),
-            _ => self.deserialize_any(visitor),
-        }
-    }
-
-    fn deserialize_enum<V: Visitor<'de>>(
-        self,
-        _name: &'static str,
-        _variants: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Self::Error> {
-        match self.0 {
-            Value::String(name) => visitor.visit_enum(Variant(name)),
-            other => other.deserialize_any(visitor),
-        }
-    }
-
-    /// In a map or a list, null is Go's empty string.
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        match self.0 {
-            Value::Null => visitor.visit_str(""),
-            _ => self.deserialize_any(visitor),
-        }
-    }
-
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        self.deserialize_string(visitor)
-    }
-
-    forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char bytes byte_buf unit
-        unit_struct tuple tuple_struct identifier ignored_any
-    }
-}
-
-struct Items(std::vec::IntoIter<Value>);
-
-impl<'de> SeqAccess<'de> for Items {
-    type Error = serde_json::Error;
-
-    fn next_element_seed<T: DeserializeSeed<'de>>(
-        &mut self,
-        seed: T,
-    ) -> Result<Option<T::Value>, Self::Error> {
-        let item = self.0.next();
-        item.map(|item| seed.deserialize(Lenient(item))).transpose()
-    }
-
-    fn size_hint(&self) -> Option<usize> {
-        Some(self.0.len())
-    }
-}
-
-/// The entries of an object. For a struct, `known` has the names of its fields.
-struct Fields {
-    entries: serde_json::map::IntoIter,
-    known: Option<&'static [&'static str]>,
-    /// A bit for each field of `known` that came already: of `Name` and `name`, the first one counts.
-    seen: u128,
-    value: Option<Value>,
-}
-
-impl Fields {
-    fn new(map: Map<String, Value>, known: Option<&'static [&'static str]>) -> Self {
-        let fields = known.map_or(0, <[_]>::len);
-        assert!(fields <= 128, "no type of Docker's has so many fields");
-        Self {
-            entries: map.into_iter(),
-            known,
-            seen: 0,
-            value: None,
-        }
-    }
-}
-
-impl<'de> MapAccess<'de> for Fields {
-    type Error = serde_json::Error;
-
-    fn next_key_seed<K: DeserializeSeed<'de>>(
-        &mut self,
-        seed: K,
-    ) -> Result<Option<K::Value>, Self::Error> {
-        for (key, value) in self.entries.by_ref() {
-            let Some(known) = self.known else {
-                self.value = Some(value);
-                return seed.deserialize(key.into_deserializer()).map(Some);
-            };
-            let mut fields = known.iter();
-            let Some(at) = fields.position(|name| name.eq_ignore_ascii_case(&key)) else {
-                continue;
-            };
-            let bit = 1 << at;
-            if value.is_null() || self.seen & bit != 0 {
-                continue;
-            }
-            self.seen |= bit;
-            self.value = Some(value);
-            let key: StrDeserializer<'_, Self::Error> = known[at].into_deserializer();
-            return seed.deserialize(key).map(Some);
-        }
-        Ok(None)
-    }
-
-    fn next_value_seed<V: DeserializeSeed<'de>>(
-        &mut self,
-        seed: V,
-    ) -> Result<V::Value, Self::Error> {
-        let value = self
-            .value
-            .take()
-            .expect("a value is asked for after its key");
-        seed.deserialize(Lenient(value))
-    }
-}
-
-/// An enum without data, by name.
-struct Variant(String);
-
-impl<'de> EnumAccess<'de> for Variant {
-    type Error = serde_json::Error;
-    type Variant = Self;
-
-    fn variant_seed<V: DeserializeSeed<'de>>(
-        self,
-        seed: V,
-    ) -> Result<(V::Value, Self), Self::Error> {
-        let name: StrDeserializer<'_, Self::Error> = self.0.as_str().into_deserializer();
-        Ok((seed.deserialize(name)?, self))
-    }
-}
-
-impl<'de> VariantAccess<'de> for Variant {
-    type Error = serde_json::Error;
-
-    fn unit_variant(self) -> Result<(), Self::Error> {
-        Ok(())
-    }
-
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, _: T) -> Result<T::Value, Self::Error> {
-        Err(serde::de::Error::custom("expected a name"))
-    }
-
-    fn tuple_variant<V: Visitor<'de>>(self, _: usize, _: V) -> Result<V::Value, Self::Error> {
-        Err(serde::de::Error::custom("expected a name"))
-    }
-
-    fn struct_variant<V: Visitor<'de>>(
-        self,
-        _: &'static [&'static str],
-        _: V,
-    ) -> Result<V::Value, Self::Error> {
-        Err(serde::de::Error::custom("expected a name"))
-    }
 }
 
 /// A float as Go writes it: whole numbers without a fraction.
@@ -386,6 +172,23 @@ mod tests {
         assert!(
             error.starts_with("invalid JSON: TaskTemplate.ContainerSpec.Mounts[1].ReadOnly: "),
             "{error}"
+        );
+    }
+
+    #[test]
+    fn paths_lead_through_maps_and_have_the_names_of_the_api() {
+        let said = |body: &str| {
+            from_slice::<NodeSpec>(body.as_bytes())
+                .unwrap_err()
+                .to_string()
+        };
+        assert_eq!(
+            said(r#"{"labels":{"a":1}}"#),
+            "invalid JSON: Labels.a: invalid type: integer `1`, expected a string"
+        );
+        assert_eq!(
+            said("[]"),
+            "invalid JSON: .: invalid type: sequence, expected an object"
         );
     }
 

@@ -13,6 +13,7 @@ mod event;
 mod files;
 mod image;
 pub mod json;
+mod lenient;
 mod log;
 mod network;
 mod node;

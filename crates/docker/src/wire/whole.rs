@@ -33,7 +33,7 @@ pub fn whole(path: &str, document: &str) -> Option<Value> {
 }
 
 fn typed<T: DeserializeOwned + Serialize>(document: &str) -> Option<Value> {
-    let object: T = serde_json::from_str(document).ok()?;
+    let object: T = super::json::from_slice(document.as_bytes()).ok()?;
     IS_WHOLE.set(true);
     let text = serde_json::to_vec(&object);
     IS_WHOLE.set(false);

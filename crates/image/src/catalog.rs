@@ -39,6 +39,9 @@ pub(crate) struct LayerRecord {
     /// Directories that it has only because of what is in them (see `cover`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) implied: Vec<String>,
+    /// Its directory has only what differs from this layer's (see `patch`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) base: Option<Digest>,
     /// The archive as kept for push and save.
     pub(crate) blob: Descriptor,
 }
@@ -303,12 +306,18 @@ impl Catalog {
             .collect()
     }
 
-    /// Layers that no image has.
-    pub(crate) fn unused_layers(&self) -> Vec<Arc<LayerRecord>> {
+    /// Layers that no image has, that are not `pinned`, and that are the base of no such layer.
+    pub(crate) fn unused_layers<'a>(
+        &'a self,
+        pinned: impl Iterator<Item = &'a Digest>,
+    ) -> Vec<Arc<LayerRecord>> {
+        let base_of = |id| self.layer(id).and_then(|layer| layer.base.as_ref());
         let used: std::collections::BTreeSet<&Digest> = self
             .images
             .values()
             .flat_map(|image| image.document.diff_ids().iter().chain(&image.record.cover))
+            .chain(pinned)
+            .flat_map(|id| base_of(id).into_iter().chain([id]))
             .collect();
         self.layers
             .values()

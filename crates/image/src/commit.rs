@@ -5,12 +5,13 @@ use std::{fs::File, io, sync::Arc};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    catalog::LookupError,
+    catalog::{LayerRecord, LookupError},
     changes::{self, ChangeError},
     digest::Digest,
     image::Image,
     layers::LayerError,
-    record::{Names, RecordError, add_archive, record_image},
+    patch,
+    record::{Names, RecordError, add_unpacked_by, record_image},
     reference::{ParseReferenceError, Reference},
     store::{ImageStore, Inner, Operation},
 };
@@ -83,7 +84,7 @@ impl ImageStore {
                     .for_each(|id| operation.pins.add(id));
                 let parent = inner.catalog().image(&parent.id);
                 let parent = parent.ok_or_else(|| LookupError::NotFound(commit.parent.clone()))?;
-                let diff_id = add_layer(inner, &operation, write)?;
+                let diff_id = add_layer(inner, &operation, None, write)?;
                 let raw = document(&parent, &commit, diff_id.as_ref());
                 let names = Names {
                     tag,
@@ -111,9 +112,11 @@ fn configure(config: &mut Map<String, Value>, instructions: &[String]) -> Result
     changes::apply(config, instructions)
 }
 
+/// `similar` is a pinned layer that may have most of the files.
 pub(crate) fn add_layer(
     inner: &Inner,
     operation: &Operation,
+    similar: Option<&LayerRecord>,
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> Result<Option<Digest>, CommitError> {
     let archive = inner.blobs.temporary_path("commit");
@@ -122,7 +125,19 @@ pub(crate) fn add_layer(
     if file.metadata().map_err(CommitError::Pack)?.len() <= EMPTY_ARCHIVE {
         return Ok(None);
     }
-    let added = add_archive(inner, "to commit", archive, None, &operation.pins, &|_| {});
+    let (name, path) = ("to commit", archive.path().to_owned());
+    let as_patch = |base| {
+        let patch = File::open(&path).and_then(|archive| patch::unpack(inner, archive, base));
+        patch.unwrap_or_else(|error| {
+            tracing::debug!(%error, "failed to compare layers; unpacking the whole one");
+            None
+        })
+    };
+    let unpack = |archive| match similar.and_then(as_patch) {
+        Some(patch) => Ok(patch),
+        None => inner.unpack_layer(name, archive, None, &|_| {}),
+    };
+    let added = add_unpacked_by(inner, name, archive, &operation.pins, &unpack);
     Ok(Some(added?))
 }
 

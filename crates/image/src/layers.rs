@@ -4,6 +4,7 @@ use std::{
     fs::{DirBuilder, File},
     io,
     os::unix::fs::DirBuilderExt as _,
+    path::Path,
     sync::Arc,
 };
 
@@ -36,6 +37,8 @@ pub enum LayerError {
 pub(crate) struct PendingLayer {
     directory: TemporaryPath,
     pub(crate) unpacked: Unpacked,
+    /// The layer that it is a patch of.
+    pub(crate) base: Option<Digest>,
 }
 
 impl Inner {
@@ -70,12 +73,12 @@ impl Inner {
             progress,
         })?;
         if self.sync_layers {
-            let opened = File::open(directory.path()).map_err(|e| io_error("sync", e))?;
-            rustix::fs::syncfs(&opened).map_err(|errno| io_error("sync", errno.into()))?;
+            sync_tree(directory.path()).map_err(|error| io_error("sync", error))?;
         }
         Ok(PendingLayer {
             directory,
             unpacked,
+            base: None,
         })
     }
 
@@ -88,6 +91,7 @@ impl Inner {
         let PendingLayer {
             directory,
             unpacked,
+            base,
         } = pending;
         let named = self.update(|catalog| {
             if catalog.layer(&unpacked.diff_id).is_some() {
@@ -112,6 +116,7 @@ impl Inner {
                 size: unpacked.size,
                 opaque: unpacked.opaque,
                 implied: unpacked.implied,
+                base,
                 blob,
             };
             Ok((
@@ -124,6 +129,27 @@ impl Inner {
         }
         Ok(())
     }
+}
+
+/// Flushes a few files one by one, and many with their whole filesystem. Links and devices cannot be opened to be flushed.
+fn sync_tree(root: &Path) -> io::Result<()> {
+    const FEW: usize = 16;
+    let mut found = vec![root.to_owned()];
+    let mut directories = found.clone();
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory)? {
+            let entry = entry?;
+            let (kind, path) = (entry.file_type()?, entry.path());
+            let is_long = path.as_os_str().len() >= 4096;
+            if found.len() >= FEW || is_long || !(kind.is_dir() || kind.is_file()) {
+                return Ok(rustix::fs::syncfs(File::open(root)?)?);
+            }
+            directories.extend(kind.is_dir().then(|| path.clone()));
+            found.push(path);
+        }
+    }
+    let mut inner_first = found.iter().rev();
+    inner_first.try_for_each(|path| File::open(path)?.sync_all())
 }
 
 /// Brings disk and catalog together after an unclean end: deletes directories and blobs that
@@ -144,6 +170,11 @@ pub(crate) fn heal(inner: &Arc<Inner>) -> Result<(), IndexError> {
                 tracing::warn!(layer = %layer.diff_id, error = &error as &dyn std::error::Error, "missing layer cannot be restored");
                 lost.push(layer.diff_id.clone());
             }
+        }
+    }
+    for layer in catalog.layers() {
+        if layer.base.as_ref().is_some_and(|base| lost.contains(base)) {
+            lost.push(layer.diff_id.clone());
         }
     }
     inner.update(|catalog| {

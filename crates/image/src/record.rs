@@ -13,7 +13,7 @@ use crate::{
     digest::{Digest, HashingWriter, ImageId},
     document::{DocumentError, ImageDocument},
     index::IndexError,
-    layers::LayerError,
+    layers::{LayerError, PendingLayer},
     locks::PinSet,
     store::{Inner, now_nanos, tag_changes},
     unpack::{Compression, compress_zstd},
@@ -42,6 +42,18 @@ pub(crate) fn add_archive(
     pins: &PinSet,
     progress: &(dyn Fn(u64) + Sync),
 ) -> Result<Digest, LayerError> {
+    let unpack = |file| inner.unpack_layer(name, file, expected, progress);
+    add_unpacked_by(inner, name, archive, pins, &unpack)
+}
+
+/// The same, with the caller's way to unpack it.
+pub(crate) fn add_unpacked_by(
+    inner: &Inner,
+    name: &str,
+    archive: TemporaryPath,
+    pins: &PinSet,
+    unpack: &dyn Fn(File) -> Result<PendingLayer, LayerError>,
+) -> Result<Digest, LayerError> {
     let io_error = |action, source| LayerError::Io {
         action,
         layer: name.to_owned(),
@@ -62,7 +74,7 @@ pub(crate) fn add_archive(
         });
         let unpacked = open()
             .map_err(|error| io_error("reading", error))
-            .and_then(|file| inner.unpack_layer(name, file, expected, progress));
+            .and_then(unpack);
         (unpacked, store.join().expect("packing does not panic"))
     });
     let pending = unpacked?;

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::{
     blobs::TemporaryPath,
-    catalog::{Catalog, Change},
+    catalog::{Catalog, Change, LayerRecord},
     commit::{CommitError, add_layer},
     digest::{Digest, ImageId},
     image::Image,
@@ -156,7 +156,7 @@ impl Workshop {
     }
 
     /// Keeps the files of the layers `below` and those that `write` packs, as OCI archives have them. A layer without any file is
-    /// left out.
+    /// left out. Keys that are equal up to a slash are versions of one step, whose layers share the files that are the same.
     pub async fn keep(
         &self,
         key: &str,
@@ -164,10 +164,11 @@ impl Workshop {
         write: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
     ) -> Result<Arc<Image>, CommitError> {
         let (operation, name) = (self.operation.clone(), format!("{PREFIX}{key}"));
+        let similar = self.base_for(key);
         let id = self
             .images
             .blocking(move |inner| {
-                let own = add_layer(inner, &operation, write)?;
+                let own = add_layer(inner, &operation, similar.as_deref(), write)?;
                 let layers: Vec<Digest> = below.into_iter().chain(own).collect();
                 let (architecture, _) = host_architecture();
                 let document = json!({
@@ -191,6 +192,21 @@ impl Workshop {
             })
             .await?;
         Ok(self.images.get(id.as_str())?)
+    }
+
+    /// The whole layer that the latest version of a step is made of, pinned.
+    fn base_for(&self, key: &str) -> Option<Arc<LayerRecord>> {
+        let family = format!("{PREFIX}{}/", key.split_once('/')?.0);
+        let catalog = self.images.inner.catalog();
+        let tags = catalog.tags().filter(|tag| tag.starts_with(&family));
+        let versions = tags.filter_map(|tag| catalog.stored(catalog.tag(tag)?));
+        let latest = versions.max_by_key(|version| version.record.tagged_at)?;
+        let top = catalog.layer(latest.document.diff_ids().last()?)?;
+        let base = top.base.as_ref().unwrap_or(&top.diff_id);
+        self.operation.pins.add(base);
+        // It may have been swept, and even made again, before it was pinned.
+        let base = self.images.inner.catalog().layer(base).cloned();
+        base.filter(|base| base.base.is_none())
     }
 
     /// Records an image by its configuration; its layers are held by this workshop. `names` are given to it.

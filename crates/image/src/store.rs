@@ -291,11 +291,7 @@ impl Inner {
         {
             let pins = self.pins.freeze();
             let swept = self.update(|catalog| {
-                let unused: Vec<_> = catalog
-                    .unused_layers()
-                    .into_iter()
-                    .filter(|layer| !pins.contains_key(&layer.diff_id))
-                    .collect();
+                let unused = catalog.unused_layers(pins.keys());
                 let changes = unused
                     .iter()
                     .map(|layer| Change::DropLayer(layer.diff_id.clone()))

@@ -8,6 +8,7 @@ mod hello;
 mod killed;
 mod layers;
 mod misbehaving;
+mod patches;
 mod push;
 mod registry;
 mod stacks;

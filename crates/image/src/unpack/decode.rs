@@ -25,6 +25,8 @@ const INPUT_BUFFER: usize = 128 * 1024;
 const ZSTD_LEVEL: i32 = 3;
 /// What each processor packs at a time.
 const GZIP_PIECE: usize = 4 << 20;
+/// Each holds a piece twice, so this bounds the memory on large machines.
+const GZIP_THREADS: usize = 6;
 /// About as small as [`ZSTD_LEVEL`] makes it.
 const GZIP_LEVEL: u32 = 4;
 
@@ -225,9 +227,10 @@ pub(crate) fn compress_zstd(input: &mut impl Read, output: File) -> io::Result<(
     Ok((digest, size))
 }
 
-/// The same with gzip, which every engine reads. All processors pack: pieces one after the other are one archive (RFC 1952).
+/// The same with gzip, which every engine reads. Several processors pack: pieces one after the other are one archive (RFC 1952).
 pub(crate) fn compress_gzip(input: &mut impl Read, output: File) -> io::Result<(Digest, u64)> {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let processors = processors.min(GZIP_THREADS);
     let mut output = HashingWriter::new(output);
     let mut is_last = false;
     while !is_last {

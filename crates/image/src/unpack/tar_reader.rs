@@ -17,6 +17,8 @@ use super::{
 
 /// Most bytes of one extended header, as in Go's `maxSpecialFileSize`.
 const EXTENDED_MAX: u64 = 1 << 20;
+/// Most bytes of the records that hold for all members; `git archive` writes 50.
+const GLOBAL_MAX: usize = 64 << 10;
 /// Most bytes behind the mark of the end: writers fill up a record, of a few MiB at the most.
 const REST_MAX: u64 = 64 << 20;
 /// Most data regions of one sparse file; a map of this size is 4 MiB.
@@ -59,7 +61,7 @@ pub struct Extent {
 }
 
 /// One member, without its data.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     /// As in the archive, not yet checked.
     pub path: Vec<u8>,
@@ -100,6 +102,14 @@ impl<R: Read> TarReader<R> {
         }
     }
 
+    pub(crate) fn get_ref(&self) -> &R {
+        &self.inner
+    }
+
+    pub(crate) fn into_inner(self) -> R {
+        self.inner
+    }
+
     /// The next member, or `None` at the end of the archive.
     #[expect(
         clippy::should_implement_trait,
@@ -130,9 +140,17 @@ impl<R: Read> TarReader<R> {
                 // Solaris wrote the same before it was a standard.
                 b'x' | b'X' | b'g' => {
                     let data = self.read_extended(&header)?;
+                    sparse_00.clear();
                     let records = parse_pax(&data, &mut sparse_00)?;
                     if flag == b'g' {
                         self.global.extend(records);
+                        let sizes = self
+                            .global
+                            .iter()
+                            .map(|(key, value)| key.len() + value.len());
+                        if sizes.sum::<usize>() > GLOBAL_MAX {
+                            return Err(TarError::Header("global PAX records beyond 64 KiB"));
+                        }
                     } else {
                         local = records;
                         pending = true;
@@ -287,7 +305,7 @@ impl<R: Read> TarReader<R> {
 
     /// Whether there were as many bytes.
     fn skip(&mut self, mut left: u64) -> io::Result<bool> {
-        let mut sink = [0; 16 * 1024];
+        let mut sink = [0; 4 * BLOCK];
         while left > 0 {
             let want = usize::try_from(left).unwrap_or(sink.len()).min(sink.len());
             match self.inner.read(&mut sink[..want])? {

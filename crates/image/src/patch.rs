@@ -1,0 +1,201 @@
+//! Layers that are unpacked as the few files in which they differ from another layer.
+//!
+//! When one file of thousands changes, a build's `COPY` gives a new archive, and to create all its files again is most of the
+//! build's time. If the archive has every path of an earlier one, the earlier directory with the changed and new files on top
+//! shows the same. The layer's digest and blob stay those of the whole archive, so push and save see no difference.
+//!
+//! A base is always a whole layer, and stays as long as a patch needs it. Hard links to the base would be simpler, but
+//! programs would see their count: gzip, for one, refuses such files.
+
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    fs::File,
+    hash::{BuildHasher as _, RandomState},
+    io::{self, BufReader, Read, Seek as _, SeekFrom},
+};
+
+use crate::{
+    catalog::LayerRecord,
+    digest::{Digest, Hasher},
+    layers::PendingLayer,
+    store::Inner,
+    unpack::{Compression, Kind, Member, TarError, TarReader},
+};
+
+/// A smaller archive is unpacked in no time, and not worth a second directory in each mount.
+const ARCHIVE_MIN: u64 = 256 << 10;
+/// A patch is at most this part of its archive. Beyond that the layer is unpacked whole, and is the next base.
+const PART: u64 = 4;
+const BLOCK: u64 = 512;
+const BUFFER: usize = 64 << 10;
+
+/// Where a member begins and ends in its archive, with its headers and padding.
+type Span = (u64, u64);
+
+struct Difference {
+    /// The members that differ, and the directories they are in.
+    spans: BTreeSet<Span>,
+    diff_id: Digest,
+    /// Bytes of all files of the new archive.
+    size: u64,
+}
+
+/// Unpacks a plain archive as a patch of `base`, which the caller has pinned. `None`: it has to be unpacked whole. Blocks.
+pub(crate) fn unpack(
+    inner: &Inner,
+    mut archive: File,
+    base: &LayerRecord,
+) -> io::Result<Option<PendingLayer>> {
+    let length = archive.metadata()?.len();
+    if length < ARCHIVE_MIN || length > inner.limits.bytes {
+        return Ok(None);
+    }
+    let mut blob = inner.blobs.open_blob(&base.blob.digest)?;
+    let old = Compression::sniff(&mut blob)?.reader(BufReader::new(blob))?;
+    let compared = compare(
+        BufReader::with_capacity(BUFFER, old),
+        BufReader::with_capacity(BUFFER, &archive),
+        length / PART,
+    );
+    let Some(difference) = compared.map_err(io::Error::other)? else {
+        return Ok(None);
+    };
+    let path = inner.blobs.temporary_path("patch");
+    let mut patch = File::create_new(path.path())?;
+    for (start, end) in difference.spans {
+        archive.seek(SeekFrom::Start(start))?;
+        io::copy(&mut (&archive).take(end - start), &mut patch)?;
+    }
+    patch.rewind()?;
+    let pending = inner.unpack_layer(difference.diff_id.as_str(), patch, None, &|_| {});
+    let mut pending = pending.map_err(io::Error::other)?;
+    pending.unpacked.diff_id = difference.diff_id;
+    pending.unpacked.size = difference.size;
+    pending.base = Some(base.diff_id.clone());
+    Ok(Some(pending))
+}
+
+/// `None` unless `new` has the paths of `old` in their order and of their kinds, and at most `most` bytes differ or are hidden.
+fn compare(old: impl Read, new: impl Read, most: u64) -> Result<Option<Difference>, TarError> {
+    let mut old = TarReader::new(old);
+    let mut new = TarReader::new(Measured {
+        inner: new,
+        hasher: Hasher::default(),
+        position: 0,
+    });
+    let mut buffers = [vec![0; BUFFER], vec![0; BUFFER]];
+    let mut paths = Paths::default();
+    let mut spans = BTreeSet::new();
+    let (mut end, mut size, mut bytes) = (0, 0, 0);
+    let mut expected = old.next()?;
+    while let Some(member) = new.next()? {
+        if !is_simple(&member) {
+            return Ok(None);
+        }
+        let data_end = new.get_ref().position + member.size;
+        let span = (end, data_end.next_multiple_of(BLOCK));
+        end = span.1;
+        size += member.size;
+        if !paths.add(&member, span) {
+            return Ok(None);
+        }
+        let mut hidden = 0;
+        if let Some(before) = expected.take_if(|before| before.path == member.path) {
+            if before.kind != member.kind || !is_simple(&before) {
+                return Ok(None);
+            }
+            let is_same = before == member && same_data(&mut old, &mut new, &mut buffers)?;
+            expected = old.next()?;
+            if is_same {
+                continue;
+            }
+            hidden = before.size;
+        }
+        bytes += hidden.max(span.1 - span.0);
+        if bytes > most {
+            return Ok(None);
+        }
+        spans.extend(paths.above(&member.path).chain([span]));
+    }
+    new.drain()?;
+    // A whiteout for a path that is gone would hide it in the layers below the base as well.
+    Ok(expected.is_none().then(|| Difference {
+        spans,
+        diff_id: new.into_inner().hasher.finish(),
+        size,
+    }))
+}
+
+/// Whether a member means the same without the others: no hard link, whiteout or list of permissions that files inherit.
+fn is_simple(member: &Member) -> bool {
+    let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.starts_with(b".wh.");
+    let mut names = without_slash(&member.path).split(|byte| *byte == b'/');
+    names.all(is_name)
+        && match member.kind {
+            Kind::File | Kind::Symlink => member.extents.is_none(),
+            Kind::Directory => member.xattrs.is_empty(),
+            _ => false,
+        }
+}
+
+fn without_slash(path: &[u8]) -> &[u8] {
+    path.strip_suffix(b"/").unwrap_or(path)
+}
+
+/// Of two members of one size.
+fn same_data(
+    old: &mut impl Read,
+    new: &mut impl Read,
+    [ours, theirs]: &mut [Vec<u8>; 2],
+) -> io::Result<bool> {
+    loop {
+        let count = new.read(ours)?;
+        old.read_exact(&mut theirs[..count])?;
+        if count == 0 || ours[..count] != theirs[..count] {
+            return Ok(count == 0);
+        }
+    }
+}
+
+/// The paths of an archive so far.
+#[derive(Default)]
+struct Paths {
+    directories: HashMap<Vec<u8>, Span>,
+    /// Hashes are enough: a collision only has the layer unpacked whole.
+    seen: HashSet<u64>,
+    hasher: RandomState,
+}
+
+impl Paths {
+    /// `false` if the path came before, or its directory did not.
+    fn add(&mut self, member: &Member, span: Span) -> bool {
+        let path = without_slash(&member.path);
+        if member.kind == Kind::Directory {
+            self.directories.insert(path.to_vec(), span);
+        }
+        let slash = path.iter().rposition(|byte| *byte == b'/');
+        slash.is_none_or(|slash| self.directories.contains_key(&path[..slash]))
+            && self.seen.insert(self.hasher.hash_one(path))
+    }
+
+    fn above(&self, path: &[u8]) -> impl Iterator<Item = Span> {
+        let slashes = (0..path.len()).filter(|at| path[*at] == b'/');
+        slashes.filter_map(|slash| self.directories.get(&path[..slash]).copied())
+    }
+}
+
+/// Hashes and counts what is read.
+struct Measured<R> {
+    inner: R,
+    hasher: Hasher,
+    position: u64,
+}
+
+impl<R: Read> Read for Measured<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        self.hasher.update(&buffer[..count]);
+        self.position += count as u64;
+        Ok(count)
+    }
+}

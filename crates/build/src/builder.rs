@@ -8,7 +8,10 @@ use std::{
     },
 };
 
-use futures_util::{FutureExt, future::BoxFuture, future::try_join_all};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, try_join, try_join_all},
+};
 use shoal_engine::{
     Engine, StepNetwork, Tree,
     blueprint::HostOptions,
@@ -23,10 +26,12 @@ use crate::{
     context::{named, replace_stages},
     parse::{Copy, Dockerfile, Instruction, Kind, Lines, parse_one},
     pattern::Ignored,
-    plan::{Plan, Source},
+    plan::{Plan, Source, source, sources},
     prune::trim,
     remote,
+    reuse::Steps,
     state::State,
+    used::Used,
 };
 
 /// Arguments that every step knows without an `ARG`, and that do not make it another step.
@@ -62,6 +67,8 @@ pub struct Request {
     /// What names stand for that are neither stages nor images.
     pub contexts: Contexts,
     pub no_cache: NoCache,
+    /// Images whose steps count as done.
+    pub cache_from: Vec<String>,
     /// Asks registries for images that are here, too.
     pub pull: bool,
     /// `os/arch[/variant]`; empty: the machine's.
@@ -119,8 +126,15 @@ pub async fn build(
         engine: engine.clone(),
         workshop: engine.tools().images.workshop(),
         states: file.stages.iter().map(|_| OnceCell::new()).collect(),
-        context: OnceCell::new(),
+        used: Used::by(
+            plan.needed()
+                .iter()
+                .flat_map(|stage| &file.stages[*stage].steps),
+        ),
+        epoch: epoch(&request.args)?,
+        context: Mutex::default(),
         contexts: Mutex::default(),
+        imported: OnceCell::new(),
         next_step: AtomicU32::new(1),
         keeps_more: AtomicBool::new(false),
         total: u32::try_from(count).unwrap_or(u32::MAX),
@@ -135,7 +149,7 @@ pub async fn build(
         build.client.tell(Event::Warning(&warning));
     }
     let state = state?;
-    let (state, configuration) = build.finish(&state)?;
+    let (state, configuration) = build.finish(&state);
     let Build {
         workshop,
         keeps_more,
@@ -162,9 +176,16 @@ pub(crate) struct Build {
     pub(crate) file: Dockerfile,
     pub(crate) plan: Plan,
     states: Vec<OnceCell<Arc<State>>>,
-    context: OnceCell<Arc<Tree>>,
+    /// What the Dockerfile is known to read of the context.
+    used: Used,
+    /// The time of `SOURCE_DATE_EPOCH`.
+    pub(crate) epoch: Option<jiff::Timestamp>,
+    /// The parts of the context that were fetched.
+    context: Mutex<Vec<(Used, Arc<Tree>)>>,
     /// Those by other names that were fetched.
     contexts: Mutex<BTreeMap<String, Arc<Tree>>>,
+    /// The steps of those images, once one was missed here.
+    pub(crate) imported: OnceCell<Steps>,
     next_step: AtomicU32,
     /// Something was done that is kept for later builds.
     keeps_more: AtomicBool,
@@ -188,10 +209,12 @@ impl Build {
                     for stage in needs {
                         self.stage(stage).await?;
                     }
-                } else {
-                    try_join_all(needs.map(|stage| self.stage(stage))).await?;
+                    return self.build_stage(number).await.map(Arc::new);
                 }
-                self.build_stage(number).await.map(Arc::new)
+                // Its own steps go on until one of them waits for another stage.
+                let others = try_join_all(needs.map(|stage| self.stage(stage)));
+                let (_, state) = try_join(others, self.build_stage(number)).await?;
+                Ok(Arc::new(state))
             });
             state.await.cloned()
         }
@@ -201,6 +224,9 @@ impl Build {
     async fn build_stage(&self, number: usize) -> Result<State, BuildError> {
         let stage = &self.file.stages[number];
         let mut places = Places::new(self, number);
+        if let Source::Stage(base) = self.plan.bases[number] {
+            self.stage(base).await?;
+        }
         let begun = self.begin(&stage.from, &places.next(&stage.from.kind));
         let base = self.base(number, &begun).await;
         let mut state = match base {
@@ -236,6 +262,13 @@ impl Build {
         step: &Instruction,
         place: &str,
     ) -> Result<(), BuildError> {
+        // A step is shown once the stages that it reads are done.
+        for name in sources(&step.kind) {
+            let before = &self.file.stages[..stage];
+            if let Ok(Source::Stage(other)) = source(before, &self.request.contexts, name) {
+                self.stage(other).await?;
+            }
+        }
         let begun = self.begin(step, place);
         let done = async {
             let is_cached = self.carry_out(state, stage, step, &begun).await?;
@@ -363,14 +396,31 @@ impl Build {
         held.ok_or_else(|| begun.error(format!("{name} was removed while it was pulled")))
     }
 
-    /// The files of the build's client.
-    pub(crate) async fn context(&self, begun: &Begun) -> Result<Arc<Tree>, BuildError> {
+    /// Files of the build's client, with `sources` among them.
+    pub(crate) async fn context(
+        &self,
+        sources: &[String],
+        begun: &Begun,
+    ) -> Result<Arc<Tree>, BuildError> {
+        let mut wanted = Used::of(sources);
+        // Held meanwhile, so that nothing is fetched twice.
+        let mut fetched = self.context.lock().await;
+        if let Some((_, files)) = fetched.iter().find(|(part, _)| part.covers(&wanted)) {
+            return Ok(files.clone());
+        }
+        if self.used.covers(&wanted) {
+            wanted.clone_from(&self.used);
+        }
         let ignored = self.request.ignored.lines();
-        let context = self
-            .context
-            .get_or_try_init(|| self.client.context(ignored))
-            .await;
-        context.cloned().map_err(|problem| begun.error(problem))
+        let files = self.client.context(&wanted.paths(), ignored).await;
+        let files = files.map_err(|problem| begun.error(problem))?;
+        fetched.push((wanted, files.clone()));
+        Ok(files)
+    }
+
+    /// The time of files that the builder makes itself, in seconds since the epoch.
+    pub(crate) fn now(&self) -> i64 {
+        self.epoch.unwrap_or_else(jiff::Timestamp::now).as_second()
     }
 
     /// The files of a context that has a name.
@@ -404,38 +454,23 @@ impl Build {
         Ok(files)
     }
 
-    pub(crate) fn uses_cache(&self, stage: usize) -> bool {
-        match &self.request.no_cache {
-            NoCache::Never => true,
-            NoCache::All => false,
-            NoCache::Stages(names) => {
-                let name = self.file.stages[stage].name.as_ref();
-                !name.is_some_and(|name| names.contains(name))
-            }
-        }
-    }
-
     /// The state with what the user adds to it, and the configuration document of the image.
-    fn finish(&self, state: &State) -> Result<(State, Vec<u8>), BuildError> {
+    fn finish(&self, state: &State) -> (State, Vec<u8>) {
         let mut state = state.clone();
+        if !self.request.platform.is_empty() {
+            state.set_platform(&self.plan.platform);
+        }
         for (name, value) in &self.request.labels {
             state.settings.set_label(name.clone(), value.clone());
         }
-        let epoch = self.request.args.get(EPOCH).filter(|text| !text.is_empty());
-        let epoch = epoch.map(|text| {
-            let seconds = text.parse().ok();
-            let time = seconds.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
-            let time = time.map(|time| time.to_string());
-            time.ok_or_else(|| BuildError::Request(format!("invalid {EPOCH}: {text}")))
-        });
-        let epoch = epoch.transpose()?;
+        let epoch = self.epoch.map(|time| time.to_string());
         let authors = self.file.stages[self.plan.target].steps.iter().rev();
         let author = authors.into_iter().find_map(|step| match &step.kind {
             Kind::Maintainer(author) => Some(author.as_str()),
             _ => None,
         });
         let document = state.document(epoch.as_deref(), author);
-        Ok((state, document))
+        (state, document)
     }
 }
 
@@ -485,6 +520,16 @@ impl Places {
         let count = self.count.max(self.at);
         format!("{}{}/{count}", self.stage, self.at)
     }
+}
+
+fn epoch(args: &BTreeMap<String, String>) -> Result<Option<jiff::Timestamp>, BuildError> {
+    let read = |text: &String| {
+        let seconds = text.parse().ok();
+        let time = seconds.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+        time.ok_or_else(|| BuildError::Request(format!("invalid {EPOCH}: {text}")))
+    };
+    let given = args.get(EPOCH).filter(|text| !text.is_empty());
+    given.map(read).transpose()
 }
 
 fn unused(file: &Dockerfile, args: &BTreeMap<String, String>) -> Vec<String> {

@@ -10,9 +10,13 @@ use crate::{Warning, parse::Lines};
 
 /// One end of a build. The other knows neither HTTP nor a protocol.
 pub trait Client: Send + Sync + 'static {
-    /// The files that a build may copy, but for those that these lines of a `.dockerignore` leave out. Asked for once, and only
-    /// if something is copied.
-    fn context<'a>(&'a self, ignored: &'a [String]) -> BoxFuture<'a, Result<Arc<Tree>, String>>;
+    /// The files that a build may copy, but for those that the `ignored` lines of a `.dockerignore` leave out. With `paths`, these
+    /// and what their links lead to are enough. Asked for only if something is copied.
+    fn context<'a>(
+        &'a self,
+        paths: &'a [&'a str],
+        ignored: &'a [String],
+    ) -> BoxFuture<'a, Result<Arc<Tree>, String>>;
 
     /// The files of a [`Context::Lent`](crate::Context::Lent). Asked for once.
     fn named_context<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<Tree>, String>> {

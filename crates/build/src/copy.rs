@@ -1,7 +1,7 @@
 //! `COPY` and `ADD`: which files go where, what they are, and how they become a layer.
 
 use std::{
-    collections::{BTreeMap, HashMap, btree_map::Entry},
+    collections::{BTreeMap, HashMap, HashSet, btree_map::Entry},
     io::{self, Write},
 };
 
@@ -41,21 +41,15 @@ pub(crate) struct Wish<'a> {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     pub(crate) owner: Option<(u32, u32)>,
-    pub(crate) mode: Option<u32>,
-    /// The instruction's own options do not count: files of archives stay as they are.
-    pub(crate) is_final: bool,
+    /// `--chmod` does not count, as for the files of archives.
+    pub(crate) keeps_modes: bool,
 }
 
 impl Changes {
     fn apply(self, status: &FileStatus) -> Look {
         let look = Look::of(status);
         let (uid, gid) = self.owner.unwrap_or((look.uid, look.gid));
-        Look {
-            mode: self.mode.unwrap_or(look.mode),
-            uid,
-            gid,
-            ..look
-        }
+        Look { uid, gid, ..look }
     }
 }
 
@@ -76,6 +70,7 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Ve
         || into
             .status(&into.resolve(target.as_bytes())?)?
             .is_some_and(|status| status.kind == FileType::Directory);
+    let mut parents = HashSet::new();
     for (source, name) in named {
         // What is after `/./` is kept with `--parents`.
         let pivot = source
@@ -99,6 +94,29 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Ve
         };
         if wish.exclude.has(&name) {
             continue;
+        }
+        if wish.parents {
+            // Directories that the image lacks look as they do at the source.
+            let start = name.len() - kept.len();
+            for end in (start + 1..=name.len())
+                .filter(|end| name.get(*end).is_none_or(|byte| *byte == b'/'))
+            {
+                let to = join(target.as_bytes(), &name[start..end]);
+                let real = from.resolve(&name[..end])?;
+                if let Some(status) = from
+                    .status(&real)?
+                    .filter(|is| is.kind == FileType::Directory)
+                    && parents.insert(to.clone())
+                    && into.status(&into.resolve(&to)?)?.is_none()
+                {
+                    items.push(Item {
+                        from: real,
+                        to,
+                        status,
+                        is_top: false,
+                    });
+                }
+            }
         }
         add(from, &real, to, status, is_top, wish, &mut items)?;
     }
@@ -222,11 +240,13 @@ pub(crate) fn digest(from: &Tree, items: &[Item], changes: Changes) -> io::Resul
     for item in items {
         let look = changes.apply(&item.status);
         put(&item.to);
-        put(format!(
-            "{:?} {:o} {} {}",
-            item.status.kind, look.mode, look.uid, look.gid
-        )
-        .as_bytes());
+        let numbers = [
+            item.status.kind.as_raw_mode(),
+            look.mode,
+            look.uid,
+            look.gid,
+        ];
+        put(numbers.map(u32::to_le_bytes).as_flattened());
         match item.status.kind {
             FileType::RegularFile => {
                 let mut file = from.open(&item.from)?;
@@ -318,3 +338,6 @@ pub(crate) fn write(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

@@ -22,13 +22,11 @@ use crate::{
 /// Files of the context belong to root, whatever their owner there.
 const OF_ROOT: Changes = Changes {
     owner: Some((0, 0)),
-    mode: None,
-    is_final: false,
+    keeps_modes: false,
 };
 const OF_ARCHIVE: Changes = Changes {
     owner: None,
-    mode: None,
-    is_final: true,
+    keeps_modes: true,
 };
 /// Of files that are written in the Dockerfile.
 const HEREDOC_MODE: u32 = 0o644;
@@ -68,7 +66,7 @@ impl Build {
             parts.push((lent, plain, Changes::default()));
             return Ok(parts);
         }
-        let context = self.context(begun).await?;
+        let context = self.context(&plain, begun).await?;
         if copy.add && copy.unpack != Some(false) {
             let mut left = Vec::new();
             for source in plain {
@@ -91,7 +89,7 @@ impl Build {
         let mut bundle = Bundle::new(self.engine.tools().images.spool()?);
         let look = NewFile {
             mode: HEREDOC_MODE,
-            modified: jiff::Timestamp::now().as_second(),
+            modified: self.now(),
             ..NewFile::default()
         };
         let file = bundle.add_file(name.as_bytes(), look)?;
@@ -100,7 +98,7 @@ impl Build {
         Ok((tree, vec![name.to_owned()], Changes::default()))
     }
 
-    /// What is in an archive; `None`: the source is none.
+    /// What a source names, with archives unpacked; `None`: it names no archive.
     async fn unpacked(&self, tree: Arc<Tree>, source: &str) -> Result<Option<Vec<Part>>, String> {
         let source = source.to_owned();
         let images = self.engine.tools().images.clone();
@@ -108,19 +106,19 @@ impl Build {
             let mut parts = Vec::new();
             for name in copy::names(&tree, &source)? {
                 let open = || tree.resolve(&name).and_then(|real| tree.open(&real));
-                let Ok(file) = open() else {
-                    // A directory, for one.
-                    return Ok(None);
-                };
-                if !is_archive(file)? {
-                    return Ok(None);
+                // A directory cannot be opened.
+                if !open().map_or(Ok(false), is_archive)? {
+                    let source = remote::literal(&String::from_utf8_lossy(&name));
+                    parts.push((tree.clone(), vec![source], OF_ROOT));
+                    continue;
                 }
                 let mut bundle = Bundle::new(images.spool()?);
                 bundle.add_archive(open()?)?;
                 let files = Arc::new(Tree::bundle(bundle));
                 parts.push((files, vec![".".to_owned()], OF_ARCHIVE));
             }
-            Ok::<_, io::Error>(Some(parts).filter(|parts: &Vec<_>| !parts.is_empty()))
+            let has_archive = parts.iter().any(|(.., changes)| *changes == OF_ARCHIVE);
+            Ok::<_, io::Error>(has_archive.then_some(parts))
         });
         unpacked
             .await

@@ -12,7 +12,9 @@
 mod agent;
 mod builder;
 mod built;
+mod caches;
 mod check;
+mod chmod;
 mod client;
 mod context;
 mod copy;
@@ -26,10 +28,12 @@ pub mod pattern;
 mod plan;
 mod prune;
 mod remote;
+mod reuse;
 mod run;
 mod settings;
 mod state;
 mod steps;
+mod used;
 mod words;
 
 pub use self::{
@@ -40,8 +44,8 @@ pub use self::{
     context::{Context, Contexts},
     error::BuildError,
     parse::Lines,
-    prune::{Choice, Pruned, Room, prune},
-    remote::{is_remote, leave_out, remote_context, without_login},
+    prune::{Choice, Kept, Pruned, Room, kept, prune},
+    remote::{is_remote, leave_out, remote_context, remote_files, without_login},
 };
 
 /// No Dockerfile is larger.

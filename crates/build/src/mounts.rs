@@ -1,16 +1,15 @@
 //! `RUN --mount`: what a step finds beside the files of its image.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Seek},
-    os::unix::fs::{MetadataExt, PermissionsExt, chown},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use shoal_engine::{
     Tree,
     blueprint::{MountPoint, MountSource},
@@ -24,9 +23,10 @@ use tokio::task::JoinSet;
 use crate::{
     BuildError,
     builder::{Begun, Build},
-    copy::{self, Changes, Wish},
+    caches,
+    copy::{self, Changes, Item, Wish},
     layer::LayerWriter,
-    parse::{Command, Mount, MountKind, Run, Sharing},
+    parse::{Command, Mount, MountKind, Run},
     pattern::{Ignored, clean},
     run::SCRIPTS,
     state::State,
@@ -35,7 +35,6 @@ use crate::{
 };
 
 const SECRET_MODE: u32 = 0o400;
-const CACHE_MODE: u32 = 0o755;
 
 /// What a step has mounted, for as long as this lives.
 #[derive(Default)]
@@ -43,8 +42,6 @@ pub(crate) struct Mounted {
     pub(crate) points: Vec<MountPoint>,
     pub(crate) files: Vec<ContainerFile>,
     pub(crate) env: Vec<(String, String)>,
-    /// The parts of it that make another step.
-    pub(crate) key: Vec<Value>,
     pub(crate) scratch: Vec<Scratch>,
     /// Each brings the step's programs to an SSH agent.
     pub(crate) agents: Vec<JoinSet<()>>,
@@ -52,42 +49,103 @@ pub(crate) struct Mounted {
     locks: Vec<File>,
 }
 
+/// A mount with its variables replaced and its files listed.
+pub(crate) struct Asked {
+    mount: Mount,
+    files: Option<Files>,
+}
+
+impl Asked {
+    /// What of it makes another step. What a cache or a secret holds does not.
+    pub(crate) fn key(&self) -> Value {
+        let Mount {
+            kind,
+            target,
+            id,
+            env,
+            uid,
+            gid,
+            mode,
+            read_only,
+            required,
+            ..
+        } = &self.mount;
+        let id = Some(id).filter(|_| !matches!(kind, MountKind::Cache(_)));
+        let files = self.files.as_ref().map(|files| &files.digest);
+        json!([
+            format!("{kind:?}"),
+            target,
+            id,
+            env,
+            uid,
+            gid,
+            mode,
+            read_only,
+            required,
+            files
+        ])
+    }
+
+    fn cache_name(&self) -> String {
+        caches::name(&self.mount, self.files.as_ref())
+    }
+}
+
 impl Build {
-    pub(crate) async fn mounts(
+    /// Finds out what a step asks for. Nothing is copied or locked yet, since the step may have been done before.
+    pub(crate) async fn asked(
         &self,
         run: &Run,
         state: &State,
         stage: usize,
         begun: &Begun,
-    ) -> Result<Mounted, BuildError> {
-        let mut mounted = Mounted::default();
+    ) -> Result<Vec<Arc<Asked>>, BuildError> {
         let lookup = |name: &str| state.variable(name);
         let expanded =
-            |text: &str| expand(text, self.file.escape, &lookup).map_err(|e| begun.error(e));
+            |text: &str| expand(text, self.file.escape, &lookup).map_err(|e| e.to_string());
+        let mut asked = Vec::new();
         for mount in &run.mounts {
-            let mut mount = mount.clone();
-            mount.target = expanded(&mount.target)?;
-            mount.source = expanded(&mount.source)?;
-            mount.id = expanded(&mount.id)?;
+            let mut mount = mount.expanded(&expanded).map_err(|e| begun.error(e))?;
             if !mount.target.is_empty() && !mount.target.starts_with('/') {
                 let directory = state.settings.text("WorkingDir");
                 mount.target = format!("{directory}/{}", mount.target);
             }
+            let source = [mount.source.clone()];
+            let tree = match (mount.kind, &mount.from) {
+                (MountKind::Bind | MountKind::Cache(_), Some(from)) => {
+                    Some(self.from(from, stage, begun).await?)
+                }
+                (MountKind::Bind, None) => Some(self.context(&source, begun).await?),
+                _ => None,
+            };
+            let files = blocking(move || tree.map(|tree| Files::list(tree, &source[0]))).await;
+            let files = files
+                .transpose()
+                .map_err(|error| unreadable(&mount, &error, begun))?;
+            asked.push(Arc::new(Asked { mount, files }));
+        }
+        Ok(asked)
+    }
+
+    pub(crate) async fn mounts(
+        &self,
+        run: &Run,
+        asked: &[Arc<Asked>],
+        begun: &Begun,
+    ) -> Result<Mounted, BuildError> {
+        let mut mounted = Mounted::default();
+        let caches = self.caches(&mut mounted, asked).await;
+        let caches = caches.map_err(|error| begun.error(format!("open cache: {error}")))?;
+        for one in asked {
+            let mount = &one.mount;
             match mount.kind {
-                MountKind::Bind => self.bind(&mut mounted, &mount, stage, begun).await?,
-                MountKind::Cache(sharing) => {
-                    if mount.from.is_some() {
-                        let text = "--mount=type=cache with from= is not supported by shoal yet: fill the cache in a step";
-                        return Err(begun.error(text));
-                    }
-                    let caches = self.engine.tools().images.caches_dir();
-                    let (directory, lock) = {
-                        let mount = mount.clone();
-                        let opened = blocking(move || cache(&caches, &mount, sharing)).await;
-                        opened.map_err(|error| begun.error(format!("open cache: {error}")))?
-                    };
-                    mounted.locks.push(lock);
-                    mounted.add(&directory, &mount.target, mount.read_only == Some(true));
+                MountKind::Bind => {
+                    let bound = self.bind(&mut mounted, one).await;
+                    bound.map_err(|error| unreadable(mount, &error, begun))?;
+                }
+                MountKind::Cache(_) => {
+                    let directory = &caches[&one.cache_name()];
+                    mounted.add(directory, &mount.target, mount.read_only == Some(true));
                 }
                 MountKind::Tmpfs => {
                     // On disk: programs may be executed there, and its size needs no limit.
@@ -100,8 +158,8 @@ impl Build {
                     mounted.add(scratch.path(), &mount.target, false);
                     mounted.scratch.push(scratch);
                 }
-                MountKind::Secret => self.secret(&mut mounted, &mount, begun).await?,
-                MountKind::Ssh => self.agent(&mut mounted, &mount, begun).await?,
+                MountKind::Secret => self.secret(&mut mounted, mount, begun).await?,
+                MountKind::Ssh => self.agent(&mut mounted, mount, begun).await?,
             }
         }
         if let (Command::Shell(_), [script]) = (&run.command, &run.heredocs[..])
@@ -116,6 +174,10 @@ impl Build {
             mounted.add(scratch.path(), SCRIPTS, true);
             mounted.scratch.push(scratch);
         }
+        // Outer before inner.
+        mounted
+            .points
+            .sort_by_key(|point| point.target.components().count());
         Ok(mounted)
     }
 
@@ -154,33 +216,51 @@ impl Build {
         Ok(())
     }
 
-    /// Shows files of the context, a stage or an image. What a step writes there is gone after it.
-    async fn bind(
+    /// Opens each cache once, and all in the order of their names: else steps could wait for their own or each other's locks.
+    async fn caches(
         &self,
         mounted: &mut Mounted,
-        mount: &Mount,
-        stage: usize,
-        begun: &Begun,
-    ) -> Result<(), BuildError> {
-        let lent = match &mount.from {
-            Some(from) => self.from(from, stage, begun).await?,
-            None => self.context(begun).await?,
-        };
-        let scratch = self.engine.tools().images.scratch();
-        let source = mount.source.clone();
+        asked: &[Arc<Asked>],
+    ) -> io::Result<BTreeMap<String, PathBuf>> {
+        let mut wanted = BTreeMap::new();
+        for one in asked {
+            if let MountKind::Cache(sharing) = one.mount.kind {
+                wanted
+                    .entry(one.cache_name())
+                    .or_insert_with(|| (one.clone(), sharing));
+            }
+        }
+        let mut opened = BTreeMap::new();
+        for (name, (one, sharing)) in wanted {
+            let images = self.engine.tools().images.clone();
+            let open = move || caches::open(&images, &one.mount, sharing, one.files.as_ref());
+            let (directory, lock) = blocking(open).await?;
+            mounted.locks.push(lock);
+            opened.insert(name, directory);
+        }
+        Ok(opened)
+    }
+
+    /// Shows a copy of the files. What a step writes there is gone after it.
+    async fn bind(&self, mounted: &mut Mounted, asked: &Arc<Asked>) -> io::Result<()> {
+        let (scratch, one) = (self.engine.tools().images.scratch(), asked.clone());
         let copied = blocking(move || {
-            let path = scratch.path().to_owned();
-            let (file, digest) = copied(&lent, &source, &path)?;
-            Ok::<_, io::Error>((scratch, file, digest))
+            let files = one.files.as_ref().expect("a bind has files");
+            files.write(scratch.path()).map(|path| (scratch, path))
         });
-        let (scratch, path, digest) = copied
-            .await
-            .map_err(|error| begun.error(format!("--mount source={}: {error}", mount.source)))?;
-        mounted.key.push(json!([mount.target, digest]));
-        mounted.add(&path, &mount.target, mount.read_only != Some(false));
+        let (scratch, path) = copied.await?;
+        mounted.add(
+            &path,
+            &asked.mount.target,
+            asked.mount.read_only != Some(false),
+        );
         mounted.scratch.push(scratch);
         Ok(())
     }
+}
+
+fn unreadable(mount: &Mount, error: &io::Error, begun: &Begun) -> BuildError {
+    begun.error(format!("--mount source={}: {error}", mount.source))
 }
 
 impl Mounted {
@@ -198,79 +278,42 @@ impl Mounted {
     }
 }
 
-/// Copies a file or directory below `into`; gives where it is, and what.
-fn copied(from: &Tree, source: &str, into: &Path) -> io::Result<(PathBuf, String)> {
-    let nothing = Arc::new(Tree::nothing());
-    let sources = [if source.is_empty() { "/" } else { source }.to_owned()];
-    let exclude = Ignored::default();
-    let wish = Wish {
-        has_several: false,
-        sources: &sources,
-        target: "/files",
-        parents: false,
-        exclude: &exclude,
-    };
-    let items = copy::select(from, &nothing, &wish)?;
-    let changes = Changes::default();
-    let digest = copy::digest(from, &items, changes)?;
-    fs::create_dir(into)?;
-    let archive = into.join("archive");
-    let mut layer = LayerWriter::new(
-        io::BufWriter::new(File::create_new(&archive)?),
-        &nothing,
-        (0, 0),
-        0,
-    );
-    copy::write(from, &items, changes, &mut layer)?;
-    layer.finish()?.into_inner()?;
-    let mut file = File::open(&archive)?;
-    file.rewind()?;
-    unpack_archive(into, file).map_err(io::Error::other)?;
-    fs::remove_file(&archive)?;
-    Ok((into.join("files"), digest))
+/// Files of the context, a stage or an image that a mount names.
+pub(crate) struct Files {
+    tree: Arc<Tree>,
+    items: Vec<Item>,
+    pub(crate) digest: String,
 }
 
-/// The directory of a cache, made when it is first asked for.
-fn cache(caches: &Path, mount: &Mount, sharing: Sharing) -> io::Result<(PathBuf, File)> {
-    let id = if mount.id.is_empty() {
-        format!("/{}", clean(&mount.target))
-    } else {
-        mount.id.clone()
-    };
-    let name = hex::encode(&Sha256::digest(&id)[..16]);
-    let mut number = 0;
-    loop {
-        let directory = match number {
-            0 => caches.join(&name),
-            number => caches.join(format!("{name}-{number}")),
+impl Files {
+    fn list(tree: Arc<Tree>, source: &str) -> io::Result<Self> {
+        let wish = Wish {
+            has_several: false,
+            sources: &[if source.is_empty() { "/" } else { source }.to_owned()],
+            target: "/files",
+            parents: false,
+            exclude: &Ignored::default(),
         };
-        if !directory.exists() {
-            fs::create_dir_all(&directory)?;
-            chown(&directory, Some(mount.uid), Some(mount.gid))?;
-            let mode = mount.mode.unwrap_or(CACHE_MODE);
-            fs::set_permissions(&directory, fs::Permissions::from_mode(mode))?;
-        }
-        let opened = File::open(&directory)?;
-        let locked = flock(
-            &opened,
-            match sharing {
-                Sharing::Shared => FlockOperation::LockShared,
-                Sharing::Locked => FlockOperation::LockExclusive,
-                Sharing::Private => FlockOperation::NonBlockingLockExclusive,
-            },
-        );
-        if let Err(errno) = locked {
-            if sharing != Sharing::Private {
-                return Err(errno.into());
-            }
-            number += 1;
-            continue;
-        }
-        // It may have been pruned before it was locked.
-        let is_same =
-            |there: fs::Metadata| Ok::<_, io::Error>(there.ino() == opened.metadata()?.ino());
-        if fs::metadata(&directory).and_then(is_same).unwrap_or(false) {
-            return Ok((directory, opened));
-        }
+        let items = copy::select(&tree, &Tree::nothing(), &wish)?;
+        let digest = copy::digest(&tree, &items, Changes::default())?;
+        Ok(Self {
+            tree,
+            items,
+            digest,
+        })
+    }
+
+    /// Copies the file or directory into the new directory `into`, and returns its path.
+    pub(crate) fn write(&self, into: &Path) -> io::Result<PathBuf> {
+        fs::create_dir(into)?;
+        let (archive, nothing) = (into.join("archive"), Tree::nothing());
+        let out = io::BufWriter::new(File::create_new(&archive)?);
+        let mut layer = LayerWriter::new(out, &nothing, (0, 0), 0);
+        copy::write(&self.tree, &self.items, Changes::default(), &mut layer)?;
+        let mut file = layer.finish()?.into_inner()?;
+        fs::remove_file(&archive)?;
+        file.rewind()?;
+        unpack_archive(into, file).map_err(io::Error::other)?;
+        Ok(into.join("files"))
     }
 }

@@ -50,6 +50,9 @@ impl Plan {
             text => read_platform(text).map_err(BuildError::Request)?,
         };
         let mut globals = given(&platform, machine);
+        let target = find_target(&file.stages, &request.target)?;
+        let name = file.stages[target].name.as_deref().unwrap_or("default");
+        globals.insert("TARGETSTAGE".to_owned(), name.to_owned());
         for instruction in &file.globals {
             let Kind::Arg(named) = &instruction.kind else {
                 continue;
@@ -113,7 +116,7 @@ impl Plan {
             needs.push(named);
         }
         let plan = Self {
-            target: find_target(&file.stages, &request.target)?,
+            target,
             bases,
             needs,
             globals,
@@ -186,7 +189,8 @@ fn given(target: &Platform, machine: &Platform) -> BTreeMap<String, String> {
     sides.into_iter().flat_map(of_side).collect()
 }
 
-fn sources(kind: &Kind) -> Vec<&str> {
+/// The names that a step has after `from=`.
+pub(crate) fn sources(kind: &Kind) -> Vec<&str> {
     match kind {
         Kind::Copy(copy) => copy.from.as_deref().into_iter().collect(),
         Kind::Run(run) => run

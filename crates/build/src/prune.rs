@@ -17,11 +17,81 @@ pub struct Pruned {
     pub bytes: u64,
 }
 
+/// BuildKit's names for a step and for the directory of a cache mount.
+const STEP: &str = "regular";
+const CACHE: &str = "exec.cachemount";
+
+/// A step, or the directory of a cache mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Kept {
+    pub id: String,
+    /// By BuildKit's name.
+    pub kind: &'static str,
+    pub bytes: u64,
+    /// An image has its files too.
+    pub is_shared: bool,
+    pub created: jiff::Timestamp,
+}
+
+/// All that is kept for later builds. Each layer counts once.
+pub async fn kept(engine: &Engine) -> Vec<Kept> {
+    let images = engine.tools().images.clone();
+    blocking(move || {
+        let (of_images, mut counted) = (layers_of_images(&images), BTreeSet::new());
+        let mut all = Vec::new();
+        for step in images.steps() {
+            let top = step.diff_ids().last().zip(step.layer_sizes.last());
+            let own = top.filter(|(layer, _)| counted.insert((*layer).clone()));
+            all.push(Kept {
+                id: step.id.short().to_owned(),
+                kind: STEP,
+                bytes: own.map_or(0, |(_, bytes)| *bytes),
+                is_shared: top.is_some_and(|(layer, _)| of_images.contains(layer)),
+                created: step.created.unwrap_or_default(),
+            });
+        }
+        for entry in fs::read_dir(images.caches_dir())
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let changed = entry
+                .metadata()
+                .and_then(|metadata| metadata.modified())
+                .ok();
+            all.push(Kept {
+                id: entry
+                    .file_name()
+                    .to_string_lossy()
+                    .chars()
+                    .take(12)
+                    .collect(),
+                kind: CACHE,
+                // A step may be changing it.
+                bytes: size(&entry.path()).unwrap_or(0),
+                is_shared: false,
+                created: changed
+                    .and_then(|at| at.try_into().ok())
+                    .unwrap_or_default(),
+            });
+        }
+        all
+    })
+    .await
+}
+
+fn layers_of_images(images: &ImageStore) -> BTreeSet<Digest> {
+    let all = images.list().into_iter();
+    all.flat_map(|image| image.diff_ids().to_vec()).collect()
+}
+
 /// Which steps go.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Choice {
     /// How the ids begin of those that may go; empty: all.
     pub ids: Vec<String>,
+    /// The same of [`Kept::kind`].
+    pub kinds: Vec<String>,
     /// Also those whose files an image has, which take no room of their own.
     pub all: bool,
     /// Only those made earlier.
@@ -57,10 +127,12 @@ impl Room {
 pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError> {
     let Choice {
         ids,
+        kinds,
         all,
         before,
         room,
     } = choice;
+    let is_asked = |kind: &str| kinds.is_empty() || kinds.iter().any(|asked| asked == kind);
     let images = &engine.tools().images;
     let surplus = if room == Room::default() {
         None
@@ -76,11 +148,7 @@ pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError
         Some(found.map_err(|error| BuildError::Failed(format!("look at the disk: {error}")))?)
     };
     let kept = images.steps();
-    let of_images: BTreeSet<Digest> = images
-        .list()
-        .iter()
-        .flat_map(|image| image.diff_ids().to_vec())
-        .collect();
+    let of_images = layers_of_images(images);
     let goes = |step: &Image| {
         let is_used = step
             .diff_ids()
@@ -95,7 +163,7 @@ pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError
             };
             ids.is_empty() || ids.iter().any(begins)
         };
-        (all || !is_used) && is_old && is_surplus && is_named()
+        (all || !is_used) && is_old && is_surplus && is_named() && is_asked(STEP)
     };
     let (gone, left): (Vec<_>, Vec<_>) = kept.into_iter().partition(|step| goes(step));
     let mut needed = of_images;
@@ -111,9 +179,9 @@ pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError
     let steps = gone.iter().map(|step| step.id.clone()).collect();
     let forgotten = images.forget_steps(steps).await;
     forgotten.map_err(|error| BuildError::Failed(error_chain(&error)))?;
-    if before.is_none() && surplus.is_none() && ids.is_empty() {
+    if before.is_none() && surplus.is_none() && is_asked(CACHE) {
         let (caches, images) = (images.caches_dir(), images.clone());
-        let emptied = blocking(move || empty(&caches, || images.scratch())).await;
+        let emptied = blocking(move || empty(&caches, &ids, || images.scratch())).await;
         bytes += emptied.map_err(|error| BuildError::Failed(format!("empty caches: {error}")))?;
     }
     Ok(Pruned {
@@ -140,11 +208,7 @@ pub(crate) async fn trim(engine: &Engine, most: u64) {
 
 /// The kept steps, the newest first, each with the bytes that it and all newer ones take beside the files of images.
 fn usage(images: &ImageStore) -> Vec<(ImageId, u64)> {
-    let mut needed: BTreeSet<Digest> = images
-        .list()
-        .iter()
-        .flat_map(|image| image.diff_ids().to_vec())
-        .collect();
+    let mut needed = layers_of_images(images);
     let mut bytes = 0;
     let steps = images.steps().into_iter().rev();
     steps
@@ -175,7 +239,7 @@ fn free(directory: &Path) -> io::Result<u64> {
     Ok(disk.f_bavail * disk.f_frsize)
 }
 
-fn empty(caches: &Path, scratch: impl Fn() -> Scratch) -> io::Result<u64> {
+fn empty(caches: &Path, ids: &[String], scratch: impl Fn() -> Scratch) -> io::Result<u64> {
     let entries = match fs::read_dir(caches) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         entries => entries?,
@@ -183,6 +247,10 @@ fn empty(caches: &Path, scratch: impl Fn() -> Scratch) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in entries {
         let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if !ids.is_empty() && !ids.iter().any(|id| name.starts_with(id)) {
+            continue;
+        }
         let opened = fs::File::open(&path)?;
         if flock(&opened, FlockOperation::NonBlockingLockExclusive).is_err() {
             continue;

@@ -1,6 +1,7 @@
 //! Files that are fetched for a build: what `ADD` names by a URL, and contexts that are elsewhere.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     io::{self, Read, Seek as _},
 };
@@ -84,16 +85,20 @@ pub(crate) async fn added(
     kept.await.map_err(|error: io::Error| error.to_string())
 }
 
-/// The files of a context that is elsewhere: a git repository, an archive, or a Dockerfile alone. What its `.dockerignore` names
-/// stays out.
-pub async fn remote_context(
+/// All files of a context that is elsewhere: a git repository, an archive, or a Dockerfile alone.
+pub async fn remote_files(
     images: &ImageStore,
     url: &str,
     dockerfile: &str,
+    keeps_history: bool,
 ) -> Result<Tree, String> {
     let failed = |problem: String| format!("build from {}: {problem}", without_login(url));
     let bundle = if let Some(repository) = Repository::parse(url) {
-        repository.fetch(images, false).await.map_err(failed)?.0
+        repository
+            .fetch(images, keeps_history)
+            .await
+            .map_err(failed)?
+            .0
     } else if is_web(url) {
         let file = download(images, url).await.map_err(failed)?;
         let (images, name) = (images.clone(), dockerfile.to_owned());
@@ -102,7 +107,20 @@ pub async fn remote_context(
     } else {
         return Err(failed("it is no URL".to_owned()));
     };
-    let mut tree = Tree::bundle(bundle);
+    Ok(Tree::bundle(bundle))
+}
+
+/// The same without what its `.dockerignore` names, for a build with these arguments.
+pub async fn remote_context(
+    images: &ImageStore,
+    url: &str,
+    dockerfile: &str,
+    args: &BTreeMap<String, String>,
+) -> Result<Tree, String> {
+    let failed = |problem: String| format!("build from {}: {problem}", without_login(url));
+    let keeps_history = args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR");
+    let keeps_history = keeps_history.is_some_and(|value| matches!(value.as_str(), "1" | "true"));
+    let mut tree = remote_files(images, url, dockerfile, keeps_history).await?;
     let (own, usual) = (format!("{dockerfile}.dockerignore"), ".dockerignore");
     let read = |name: &str| tree.read(name.as_bytes(), crate::DOCKERFILE_MAX);
     let text = match read(&own) {
@@ -122,7 +140,7 @@ pub async fn remote_context(
 pub(crate) async fn named(images: &ImageStore, url: &str) -> Result<Tree, String> {
     let path = url.split(['?', '#']).next().unwrap_or_default();
     let name = path.rsplit('/').next().filter(|name| !name.is_empty());
-    remote_context(images, url, name.unwrap_or(UNNAMED)).await
+    remote_context(images, url, name.unwrap_or(UNNAMED), &BTreeMap::new()).await
 }
 
 async fn download(images: &ImageStore, url: &str) -> Result<Download, String> {
@@ -158,7 +176,7 @@ fn add(bundle: &mut Bundle, name: &str, look: NewFile, mut content: File) -> io:
 }
 
 /// A name as a source, where some characters mean others.
-fn literal(name: &str) -> String {
+pub(crate) fn literal(name: &str) -> String {
     let mut out = String::with_capacity(name.len());
     for letter in name.chars() {
         if matches!(letter, '*' | '?' | '[' | '\\') {

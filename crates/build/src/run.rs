@@ -47,7 +47,7 @@ impl Build {
             Some("none") => StepNetwork::None,
             _ => self.request.network.clone(),
         };
-        let mounted = self.mounts(run, state, stage, begun).await?;
+        let asked = self.asked(run, state, stage, begun).await?;
         let key = key(&json!([
             "run",
             state.layers,
@@ -56,14 +56,12 @@ impl Build {
             env,
             state.settings.text("User"),
             state.settings.text("WorkingDir"),
-            mounted.key,
+            asked.iter().map(|one| one.key()).collect::<Vec<_>>(),
             format!("{network:?}"),
             self.request.hosts,
         ]));
-        if self.uses_cache(stage)
-            && let Some(image) = self.workshop.step(&key)
-        {
-            state.adopt(&image, &what);
+        if let Some(image) = self.done_before(stage, &key, &state.layers, begun).await {
+            state.adopt(key, &image, &what);
             return Ok(true);
         }
         // They say how to reach others, and nothing about what comes of it.
@@ -75,6 +73,7 @@ impl Build {
                 env.entry(name.to_owned()).or_insert_with(|| value.clone());
             }
         }
+        let mounted = self.mounts(run, &asked, begun).await?;
         env.extend(mounted.env.clone());
         let stubs = self.stubs(state, &mounted, begun)?;
         let ran = self
@@ -86,7 +85,7 @@ impl Build {
         let image = kept
             .await
             .map_err(|error| begun.error(shoal_engine::error_chain(&error)))?;
-        state.adopt(&image, &what);
+        state.adopt(key, &image, &what);
         Ok(false)
     }
 
@@ -135,6 +134,9 @@ impl Build {
         spec.env = env.collect();
         state.settings.text("User").clone_into(&mut spec.user);
         state.settings.text("WorkingDir").clone_into(&mut spec.dir);
+        if let Some(name) = self.request.args.get("BUILDKIT_SANDBOX_HOSTNAME") {
+            spec.hostname = name.replace(|c: char| c.is_whitespace() || c.is_control(), "-");
+        }
         spec.hosts.clone_from(&self.request.hosts);
         spec.ulimits.clone_from(&self.request.ulimits);
         let step = Step {
@@ -205,7 +207,12 @@ pub(crate) const SCRIPTS: &str = "/dev/pipes";
 
 /// Nothing but the beginning of a here-document.
 fn is_alone(line: &str) -> bool {
-    line.starts_with("<<") && line.split_whitespace().count() == 1
+    line.starts_with("<<")
+        && line
+            .trim_start_matches(['<', '-'])
+            .split_whitespace()
+            .count()
+            == 1
 }
 
 #[cfg(test)]
@@ -224,6 +231,8 @@ mod tests {
     #[test]
     fn scripts_are_run_as_they_are_written() {
         let shell = |line: &str| ["/bin/sh", "-c", line].map(str::to_owned).to_vec();
+        assert_eq!(of("RUN << 'E'\na\nE\n"), (shell("a\n"), None));
+        assert_eq!(of("RUN x $(( a << b ))"), (shell("x $(( a << b ))"), None));
         assert_eq!(of("RUN a | b"), (shell("a | b"), None));
         assert_eq!(of("RUN <<E\na\nb\nE\n"), (shell("a\nb\n"), None));
         assert_eq!(

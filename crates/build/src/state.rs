@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value, json};
 use shoal_engine::image::{Digest, Image, Platform};
 
-use crate::settings::Settings;
+use crate::{
+    reuse::{self, Steps},
+    settings::Settings,
+};
 
 /// Where programs are, unless an image says otherwise.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -25,6 +28,7 @@ pub(crate) struct State {
     /// The configuration document that it began with.
     document: Map<String, Value>,
     history: Vec<Value>,
+    steps: Steps,
     /// Id of the image or the step that the files are of; empty: they are of several.
     pub(crate) image: String,
     /// When the latest layer was made: a build that finds everything done gives the same image again.
@@ -54,6 +58,7 @@ impl State {
             lower: Vec::new(),
             document: document.as_object().cloned().unwrap_or_default(),
             history: Vec::new(),
+            steps: Steps::new(),
             image: String::new(),
             created: None,
         }
@@ -70,9 +75,18 @@ impl State {
             layers: image.diff_ids().to_vec(),
             lower: image.lower.clone(),
             image: image.id.to_string(),
+            steps: Steps::new(),
             history: field("history").as_array().cloned().unwrap_or_default(),
             created: field("created").as_str().map(str::to_owned),
             document: document.as_object().cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Declares what the image is for, whatever its last stage began with.
+    pub(crate) fn set_platform(&mut self, platform: &Platform) {
+        if self.document.get("architecture") != Some(&json!(platform.architecture)) {
+            self.document.remove("variant");
+            self.document.extend(Self::scratch(platform).document);
         }
     }
 
@@ -96,8 +110,10 @@ impl State {
     }
 
     /// Goes on with the files that a step left.
-    pub(crate) fn adopt(&mut self, image: &Image, what: &str) {
+    pub(crate) fn adopt(&mut self, key: String, image: &Image, what: &str) {
         self.image = image.id.to_string();
+        self.steps
+            .insert(key, image.diff_ids().get(self.layers.len()).cloned());
         let is_changed = self.layers != image.diff_ids();
         self.layers = image.diff_ids().to_vec();
         self.lower.clone_from(&image.lower);
@@ -106,8 +122,9 @@ impl State {
     }
 
     /// Lays a layer on top that was made by itself.
-    pub(crate) fn lay(&mut self, image: &Image, what: &str) {
+    pub(crate) fn lay(&mut self, key: String, image: &Image, what: &str) {
         self.image.clear();
+        self.steps.insert(key, image.diff_ids().first().cloned());
         self.layers.extend(image.diff_ids().iter().cloned());
         // Overlayfs refuses one directory twice; the upper one of two shows the same.
         self.lower.retain(|name| !image.lower.contains(name));
@@ -151,6 +168,7 @@ impl State {
             ("created", json!(created.unwrap_or_else(now))),
             ("config", Value::Object(self.settings.config().clone())),
             ("rootfs", json!({"type": "layers", "diff_ids": self.layers})),
+            (reuse::FIELD, json!(self.steps)),
             ("history", Value::Array(history)),
         ];
         document.extend(fields.map(|(key, value)| (key.to_owned(), value)));

@@ -1,7 +1,7 @@
 //! What each instruction does to its stage.
 
 use std::{
-    io::{self, BufWriter},
+    io::{self, BufWriter, Write},
     sync::Arc,
 };
 
@@ -18,6 +18,7 @@ use shoal_engine::{
 use crate::{
     BuildError,
     builder::{Begun, Build},
+    chmod::chmod,
     copy::{self, Changes, Item, Wish},
     layer::{LayerWriter, Look},
     parse::{Copy, Instruction, Kind},
@@ -61,7 +62,11 @@ impl Build {
                     let given = self.request.args.get(name).cloned();
                     let value = match (given, default) {
                         (Some(given), _) => Some(given),
-                        (None, Some(default)) => Some(expanded(default)?),
+                        // Unlike `ENV`, it sees the names before it in its own line.
+                        (None, Some(default)) => {
+                            let value = expand(default, escape, &|name| state.variable(name));
+                            Some(value.map_err(|error| begun.error(error))?)
+                        }
                         (None, None) => self.plan.globals.get(name).cloned(),
                     };
                     if let Some(value) = value {
@@ -136,10 +141,16 @@ impl Build {
         } else {
             owner(&over, &user, begun)?
         };
-        let key = key(&json!(["workdir", state.layers, directory, owner]));
+        let key = key(&json!([
+            "workdir",
+            state.layers,
+            directory,
+            owner,
+            self.epoch
+        ]));
+        let now = self.now();
         let path = directory.trim_matches('/').to_owned();
         let kept = self.kept(stage, &key, state.layers.clone(), begun, move |out| {
-            let now = jiff::Timestamp::now().as_second();
             let mut layer = LayerWriter::new(out, &over, owner, now);
             let look = Look {
                 mode: 0o755,
@@ -148,11 +159,10 @@ impl Build {
                 modified: now,
             };
             layer.directory(path.as_bytes(), look)?;
-            layer.finish()?;
-            Ok(())
+            layer.finish()?.flush()
         });
         let (image, is_cached) = kept.await?;
-        state.adopt(&image, &what);
+        state.adopt(key, &image, &what);
         Ok(is_cached)
     }
 
@@ -188,9 +198,7 @@ impl Build {
         begun: &Begun,
         write: impl FnOnce(BufWriter<&mut std::fs::File>) -> std::io::Result<()> + Send + 'static,
     ) -> Result<(Arc<Image>, bool), BuildError> {
-        if self.uses_cache(stage)
-            && let Some(image) = self.workshop.step(key)
-        {
+        if let Some(image) = self.done_before(stage, key, &below, begun).await {
             return Ok((image, true));
         }
         let packed = self.workshop.keep(key, below, move |file| {
@@ -214,18 +222,17 @@ impl Build {
         let name = if copy.add { "ADD" } else { "COPY" };
         let failed = |problem: String| begun.error(format!("{name} failed: {problem}"));
         let over = self.files(state, begun)?;
-        let owner = match &copy.chown {
+        let owner = match copy.chown.as_ref().filter(|user| !user.is_empty()) {
             Some(user) => Some(owner(&over, user, begun)?),
             None => None,
         };
-        let mode = copy.chmod.as_deref().map(|mode| {
-            let mode = u32::from_str_radix(mode, 8).ok();
-            mode.filter(|mode| *mode <= 0o7777)
-        });
-        if mode == Some(None) {
-            return Err(failed(
-                "--chmod takes up to four octal digits, such as 755".to_owned(),
-            ));
+        let mode = copy.chmod.clone().filter(|mode| !mode.is_empty());
+        if mode
+            .as_ref()
+            .is_some_and(|mode| chmod(mode, 0, false).is_none())
+        {
+            let text = "--chmod takes octal digits or symbols, such as 755 or u=rwX,go=rX";
+            return Err(failed(text.to_owned()));
         }
         let target = if copy.target.starts_with('/') {
             copy.target.clone()
@@ -247,15 +254,8 @@ impl Build {
             let mut parts = Vec::new();
             let mut all = Sha256::new();
             for (files, sources, changes) in lent {
-                let changes = if changes.is_final {
-                    changes
-                } else {
-                    Changes {
-                        owner: owner.or(changes.owner),
-                        mode: mode.flatten().or(changes.mode),
-                        is_final: false,
-                    }
-                };
+                let owner = owner.or(changes.owner);
+                let changes = Changes { owner, ..changes };
                 let wish = Wish {
                     sources: &sources,
                     target: &target,
@@ -263,7 +263,13 @@ impl Build {
                     has_several,
                     exclude: &exclude,
                 };
-                let items = copy::select(&files, &into, &wish)?;
+                let mut items = copy::select(&files, &into, &wish)?;
+                if let Some(mode) = mode.as_ref().filter(|_| !changes.keeps_modes) {
+                    for Item { status, .. } in &mut items {
+                        let is_directory = status.kind == FileType::Directory;
+                        status.mode = chmod(mode, status.mode, is_directory).unwrap_or(status.mode);
+                    }
+                }
                 all.update(copy::digest(&files, &items, changes)?);
                 if is_alone {
                     all.update(copy::ground(&into, &items)?);
@@ -286,15 +292,23 @@ impl Build {
             state.layers.clone()
         };
         let implied = owner.unwrap_or((0, 0));
-        let key = key(&json!(["copy", below, copy.link, digest, implied]));
+        let step = key(&json!([
+            "copy",
+            below,
+            copy.link,
+            copy.sources,
+            implied,
+            self.epoch
+        ]));
+        let (key, now) = (format!("{step}/{digest}"), self.now());
         let kept = self.kept(stage, &key, below, begun, move |out| {
-            write_parts(out, &over, implied, &parts)
+            write_parts(LayerWriter::new(out, &over, implied, now), &parts)
         });
         let (image, is_cached) = kept.await?;
         if copy.link {
-            state.lay(&image, what);
+            state.lay(key, &image, what);
         } else {
-            state.adopt(&image, what);
+            state.adopt(key, &image, what);
         }
         Ok(is_cached)
     }
@@ -362,18 +376,13 @@ fn owner(over: &Tree, user: &str, begun: &Begun) -> Result<(u32, u32), BuildErro
 pub(crate) type Part = (Arc<Tree>, Vec<String>, Changes);
 
 fn write_parts(
-    out: BufWriter<&mut std::fs::File>,
-    over: &Tree,
-    implied: (u32, u32),
+    mut layer: LayerWriter<'_, impl Write>,
     parts: &[(Arc<Tree>, Vec<Item>, Changes)],
-) -> std::io::Result<()> {
-    let now = jiff::Timestamp::now().as_second();
-    let mut layer = LayerWriter::new(out, over, implied, now);
+) -> io::Result<()> {
     for (files, items, changes) in parts {
         copy::write(files, items, *changes, &mut layer)?;
     }
-    layer.finish()?;
-    Ok(())
+    layer.finish()?.flush()
 }
 
 fn expand_copy(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     Heredoc, Lines, ParseError,
-    lines::{Statement, cut, raw_words},
+    lines::{Statement, cut, raw_words, with_whole_heredocs},
     mount,
     options::{Options, Takes},
 };
@@ -334,7 +334,7 @@ fn copy(
     rest: &str,
     heredocs: Vec<Heredoc>,
 ) -> Result<Kind, String> {
-    let mut sources = json(rest).unwrap_or_else(|| blanks(rest));
+    let mut sources = json(rest).unwrap_or_else(|| with_whole_heredocs(blanks(rest)));
     let target = sources.pop();
     let Some(target) = target.filter(|_| !sources.is_empty()) else {
         return Err(format!(

@@ -172,10 +172,25 @@ fn can_have_heredocs(word: &str, rest: &str) -> bool {
 
 /// The here-documents that a line begins: name, whether variables are replaced, and whether leading tabs go.
 fn heredocs_of(rest: &str, escape: char) -> Vec<(String, bool, bool)> {
-    raw_words(rest, escape)
-        .iter()
-        .filter_map(|word| heredoc(word))
-        .collect()
+    let words = with_whole_heredocs(raw_words(rest, escape));
+    words.iter().filter_map(|word| heredoc(word)).collect()
+}
+
+/// Makes one word of `<< EOF`. In the shell's arithmetic, `<<` is a shift.
+pub(crate) fn with_whole_heredocs(words: Vec<String>) -> Vec<String> {
+    let (mut whole, mut is_arithmetic) = (Vec::<String>::new(), false);
+    for word in words {
+        match whole.last_mut() {
+            Some(last) if !is_arithmetic && matches!(last.as_str(), "<<" | "<<-") => {
+                last.push_str(&word);
+            }
+            _ => {
+                is_arithmetic = (is_arithmetic || word.contains("((")) && !word.contains("))");
+                whole.push(word);
+            }
+        }
+    }
+    whole
 }
 
 /// `<<NAME`, `<<-NAME`, `3<<"NAME"`.

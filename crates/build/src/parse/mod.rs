@@ -130,12 +130,16 @@ impl Dockerfile {
     }
 }
 
-/// The language that is named like this is the one here, in all of its releases.
-fn check_syntax(line: u32, syntax: &str) -> Result<(), ParseError> {
-    let name = syntax.strip_prefix("docker.io/").unwrap_or(syntax);
+/// Whether the image is Docker's own reader of Dockerfiles, of any release and from any mirror: that language is the one here.
+pub fn is_own_syntax(image: &str) -> bool {
+    let (owner, name) = image.rsplit_once('/').unwrap_or_default();
     let name = name.split(['@', ':']).next().unwrap_or_default();
-    let name = name.strip_suffix("-upstream").unwrap_or(name);
-    if name == "docker/dockerfile" {
+    owner.rsplit('/').next() == Some("docker")
+        && matches!(name, "dockerfile" | "dockerfile-upstream")
+}
+
+fn check_syntax(line: u32, syntax: &str) -> Result<(), ParseError> {
+    if is_own_syntax(syntax) {
         return Ok(());
     }
     let text = format!(

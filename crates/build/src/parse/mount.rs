@@ -1,8 +1,26 @@
 //! `RUN --mount=type=cache,target=/root/.cache`.
 
+/// Options whose values are no free text.
+const TYPED: [&str; 10] = [
+    "gid",
+    "mode",
+    "readonly",
+    "readwrite",
+    "required",
+    "ro",
+    "rw",
+    "sharing",
+    "size",
+    "uid",
+];
+
+type Expand<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+
 /// Something that a step finds beside the files of its image. Nothing of it gets into the image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
+    /// As it was written.
+    text: String,
     pub kind: MountKind,
     pub target: String,
     pub source: String,
@@ -39,8 +57,19 @@ pub enum Sharing {
 }
 
 impl Mount {
+    /// Numbers and switches that are variables have their defaults until [`Self::expanded`].
     pub(super) fn parse(text: &str) -> Result<Self, String> {
+        Self::read(text, None)
+    }
+
+    /// The mount with its variables replaced.
+    pub(crate) fn expanded(&self, expand: Expand<'_>) -> Result<Self, String> {
+        Self::read(&self.text, Some(expand))
+    }
+
+    fn read(text: &str, expand: Option<Expand<'_>>) -> Result<Self, String> {
         let mut mount = Self {
+            text: text.to_owned(),
             kind: MountKind::Bind,
             target: String::new(),
             source: String::new(),
@@ -61,6 +90,14 @@ impl Mount {
                 None => (field, None),
             };
             let key = key.trim().to_ascii_lowercase();
+            let value = match (value, expand) {
+                (Some(value), Some(expand)) if key != "from" => Some(expand(value)?),
+                (Some(value), None) if value.contains('$') && TYPED.contains(&key.as_str()) => {
+                    continue;
+                }
+                _ => value.map(str::to_owned),
+            };
+            let value = value.as_deref();
             let flag = match value {
                 None | Some("true" | "1") => Some(true),
                 Some("false" | "0") => Some(false),

@@ -17,7 +17,7 @@ pub(crate) struct BuildArgs {
     /// Additional build contexts (format: "name=path")
     #[arg(long, value_name = "list")]
     pub(super) build_context: Vec<String>,
-    /// Accepted: shoal finds by itself what it has built before
+    /// Images whose steps need not be done again
     #[arg(long, value_name = "list")]
     pub(super) cache_from: Vec<String>,
     /// Check the Dockerfile without building it

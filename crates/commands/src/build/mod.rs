@@ -76,6 +76,10 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
         .query("dockerfile", archive.dockerfile())
         .query("remote", archive.remote())
         .query("buildargs", Value::Object(build_args).to_string())
+        .query(
+            "cachefrom",
+            Value::from(args.cache_from.clone()).to_string(),
+        )
         .query("labels", labels.to_string())
         .query("memory", bytes(&args.memory)?)
         .query("memswap", swap(&args.memory_swap)?)

@@ -226,6 +226,9 @@ pub struct Position {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct PruneRequest {
+    /// Each has conditions such as `type==regular`, with commas between them.
+    #[prost(string, repeated, tag = "1")]
+    pub filters: Vec<String>,
     #[prost(bool, tag = "2")]
     pub all: bool,
     /// In nanoseconds.
@@ -251,6 +254,8 @@ pub struct UsageRecord {
     pub description: String,
     #[prost(string, tag = "10")]
     pub kind: String,
+    #[prost(bool, tag = "11")]
+    pub shared: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -272,6 +277,8 @@ pub struct BytesMessage {
 pub struct PongResponse {
     #[prost(message, repeated, tag = "1")]
     pub frontend: Vec<Capability>,
+    #[prost(message, repeated, tag = "2")]
+    pub solver: Vec<Capability>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -346,6 +353,23 @@ pub struct Input {
 pub struct Origin {
     #[prost(string, tag = "1")]
     pub identifier: String,
+    #[prost(map = "string, string", tag = "2")]
+    pub attributes: HashMap<String, String>,
+}
+
+/// Of `StatFile` and `ReadFile`.
+#[derive(Clone, PartialEq, Message)]
+pub struct FileRequest {
+    #[prost(string, tag = "1")]
+    pub reference: String,
+    #[prost(string, tag = "2")]
+    pub path: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct StatResponse {
+    #[prost(message, optional, tag = "1")]
+    pub stat: Option<Stat>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -148,6 +148,10 @@ object! {
 
     BuildCacheUsage {
         id: String = "ID";
+        kind: String = "Type";
+        in_use: bool = "InUse";
+        shared: bool = "Shared";
+        created_at: String = "CreatedAt";
         size: i64 = "Size";
     }
 }

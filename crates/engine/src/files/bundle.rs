@@ -16,6 +16,10 @@ use super::tree::{FileStatus, Tree};
 
 /// More is no source of an image.
 const NODES_MAX: usize = 2_000_000;
+/// Bytes of all paths, targets of links and attributes, which are kept in memory.
+const DESCRIBED_MAX: usize = 256 << 20;
+/// As in `PATH_MAX`, less its final zero.
+const PATH_MAX: usize = 4095;
 const PIECE: usize = 128 << 10;
 /// Directories that nobody describes.
 const IMPLIED_MODE: u32 = 0o755;
@@ -37,6 +41,8 @@ pub type ContentId = usize;
 pub struct Bundle {
     spool: Arc<File>,
     end: u64,
+    /// See [`DESCRIBED_MAX`].
+    described: usize,
     nodes: HashMap<Vec<u8>, Node>,
     contents: Vec<Content>,
 }
@@ -84,6 +90,7 @@ impl Bundle {
         Self {
             spool: Arc::new(spool),
             end: 0,
+            described: 0,
             nodes: HashMap::from([(Vec::new(), root)]),
             contents: Vec::new(),
         }
@@ -91,6 +98,7 @@ impl Bundle {
 
     pub fn add_directory(&mut self, path: &[u8], file: NewFile) -> io::Result<()> {
         let real = self.place(path)?;
+        self.count(&real, &file, 0)?;
         let known = self.nodes.get_mut(&real);
         if let Some(Node {
             file: known,
@@ -225,32 +233,47 @@ impl Bundle {
 
     /// The path by names alone; the directories around it are made if they were not sent.
     fn place(&mut self, path: &[u8]) -> io::Result<Vec<u8>> {
-        let names = names(path)?;
-        let Some((_, above)) = names.split_last() else {
-            return Ok(Vec::new());
-        };
-        let above = above.join(&b'/');
-        match self.nodes.get(&above) {
-            Some(Node {
-                what: What::Directory(_),
-                ..
-            }) => {}
-            Some(_) => return Err(invalid(path, "is in something that is no directory")),
-            None => self.add_directory(
-                &above,
-                NewFile {
-                    mode: IMPLIED_MODE,
-                    ..NewFile::default()
-                },
-            )?,
+        let real = names(path)?.join(&b'/');
+        let (mut above, mut missing) = (split(&real).0, Vec::new());
+        loop {
+            match self.nodes.get(above).map(|node| &node.what) {
+                Some(What::Directory(_)) => break,
+                Some(_) => return Err(invalid(path, "is in something that is no directory")),
+                None => missing.push(above),
+            }
+            above = split(above).0;
         }
-        Ok(names.join(&b'/'))
+        for directory in missing.into_iter().rev() {
+            let file = NewFile {
+                mode: IMPLIED_MODE,
+                ..NewFile::default()
+            };
+            self.insert(directory.to_vec(), file, What::Directory(BTreeSet::new()))?;
+        }
+        Ok(real)
+    }
+
+    /// Counts what a file costs in memory.
+    fn count(&mut self, real: &[u8], file: &NewFile, more: usize) -> io::Result<()> {
+        let attributes = file.attributes.iter();
+        let attributes = attributes.map(|pair| size_of_val(pair) + pair.0.len() + pair.1.len());
+        self.described += real.len() + more + attributes.sum::<usize>();
+        if self.nodes.len().max(self.contents.len()) >= NODES_MAX || self.described > DESCRIBED_MAX
+        {
+            return Err(invalid(real, "is one file too many"));
+        }
+        Ok(())
     }
 
     fn insert(&mut self, real: Vec<u8>, file: NewFile, what: What) -> io::Result<()> {
-        if self.nodes.len() >= NODES_MAX {
-            return Err(invalid(&real, "is one file too many"));
-        }
+        let target = match &what {
+            What::Link(target) if target.len() > PATH_MAX => {
+                return Err(invalid(&real, "is a link to a path that is too long"));
+            }
+            What::Link(target) => target.len(),
+            _ => 0,
+        };
+        self.count(&real, &file, target)?;
         let is_full =
             |node: &Node| matches!(&node.what, What::Directory(names) if !names.is_empty());
         if real.is_empty() || self.nodes.get(&real).is_some_and(is_full) {
@@ -369,6 +392,12 @@ impl Read for Reader {
 
 /// The names of a path below the root.
 fn names(path: &[u8]) -> io::Result<Vec<&[u8]>> {
+    if path.len() > PATH_MAX {
+        return Err(invalid(
+            &path[..64],
+            "begins a path of more than 4095 bytes",
+        ));
+    }
     let names = path.split(|byte| *byte == b'/');
     let names = names.filter(|name| !matches!(*name, b"" | b"."));
     let names: Vec<&[u8]> = names.collect();

@@ -342,7 +342,7 @@ pub(crate) async fn disk_usage(
         usage.volumes = Some(volumes::usage(&engine).await?);
     }
     if wanted("build-cache") {
-        usage.build_cache = Some(Vec::new());
+        usage.build_cache = Some(super::build::usage(&engine).await);
     }
     Ok(Json(usage))
 }

@@ -78,7 +78,7 @@ pub(crate) async fn classic(
             let bundle = bundle.map_err(|error| format!("Error processing tar file: {error}"));
             bundle.map(Tree::bundle)
         }
-        url => shoal_build::remote_context(images, url, &dockerfile).await,
+        url => shoal_build::remote_context(images, url, &dockerfile, &request.args).await,
     };
     let files = files.map_err(ApiError::bad_request)?;
     let (request, context) = with_files(request, files, &dockerfile)?;
@@ -173,7 +173,11 @@ struct Classic {
 }
 
 impl Client for Classic {
-    fn context<'a>(&'a self, _: &'a [String]) -> BoxFuture<'a, Result<Arc<Tree>, String>> {
+    fn context<'a>(
+        &'a self,
+        _: &'a [&'a str],
+        _: &'a [String],
+    ) -> BoxFuture<'a, Result<Arc<Tree>, String>> {
         std::future::ready(Ok(self.context.clone())).boxed()
     }
 

@@ -36,16 +36,31 @@ pub(crate) async fn cancel(State(engine): State<Engine>, query: Query) {
     engine.kit.cancel(query.text("id"));
 }
 
+/// What builds keep, for `system df`.
+pub(super) async fn usage(engine: &Engine) -> Vec<wire::BuildCacheUsage> {
+    let Ok(own) = own(engine) else {
+        return Vec::new();
+    };
+    let shown = |kept: shoal_build::Kept| wire::BuildCacheUsage {
+        id: kept.id,
+        kind: kept.kind.to_owned(),
+        in_use: false,
+        shared: kept.is_shared,
+        created_at: kept.created.to_string(),
+        size: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
+    };
+    shoal_build::kept(&own)
+        .await
+        .into_iter()
+        .map(shown)
+        .collect()
+}
+
 pub(crate) async fn prune(
     State(engine): State<Engine>,
     query: Query,
 ) -> ApiResult<Json<wire::BuildsPruned>> {
     let filters = query.filters(PRUNE_FILTERS)?;
-    // All steps are of one kind.
-    let is_other = |kind: &String| !matches!(&**kind, "regular" | "exec.cachemount");
-    if filters.get("type").iter().any(is_other) {
-        return Ok(Json(wire::BuildsPruned::default()));
-    }
     let before = filters.until(now())?;
     let before = before.and_then(|at| jiff::Timestamp::from_nanosecond(at.0.into()).ok());
     let bytes = |name: &str| match query.text(name) {
@@ -59,6 +74,7 @@ pub(crate) async fn prune(
     let choice = shoal_build::Choice {
         all: query.flag("all"),
         ids: filters.get("id").to_vec(),
+        kinds: filters.get("type").to_vec(),
         before,
         room: shoal_build::Room {
             // The name of the same before version 1.48.

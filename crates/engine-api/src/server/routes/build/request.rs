@@ -69,6 +69,7 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
             "" => NoCache::Never,
             stages => NoCache::Stages(stages.split(',').map(str::to_ascii_lowercase).collect()),
         },
+        cache_from: json(query, "cachefrom")?,
         pull: query.flag("pull"),
         platform: query.text("platform").to_owned(),
         network: network(query.text("networkmode"))?,

@@ -41,8 +41,7 @@ pub(crate) async fn create(
 ) -> ApiResult<Response> {
     match (query.text("fromImage"), query.text("fromSrc")) {
         ("", "") => Err(ApiError::bad_request("fromImage or fromSrc must be given")),
-        ("", "-") => import(engine, &query, body).await,
-        ("", _) => Err(ApiError::not_yet("importing from a URL (fromSrc)")),
+        ("", _) => import(engine, &query, body).await,
         (image, _) => pull(engine, image, &query, &headers).await,
     }
 }
@@ -116,7 +115,17 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
         platform: platform(query)?.map_or_else(String::new, |platform| platform.to_string()),
     };
     let (sink, lines) = progress();
-    let archive = reader(body);
+    let archive = match query.text("fromSrc") {
+        "-" => reader(body),
+        url => {
+            let file = engine.images("importing from a URL")?.download(url).await;
+            let file = file.map_err(|error| {
+                let text = format!("fromSrc {url}: {}", with_causes(&error));
+                ApiError::bad_request(shoal_build::without_login(&text))
+            })?;
+            Box::pin(tokio::fs::File::from_std(file.content))
+        }
+    };
     let work = async move {
         let named = request.reference.clone();
         let id = engine.local.import_image(archive, request, sink).await?;
@@ -197,7 +206,21 @@ pub(crate) async fn save_many(State(engine): State<Engine>, query: Query) -> Api
     save(&engine, &names).await
 }
 
+/// A repository's name alone stands for all of its tags.
+fn all_tags(engine: &Engine, name: &str) -> Vec<String> {
+    let is_bare = !name.rsplit('/').next().unwrap_or(name).contains([':', '@']);
+    let own = engine.local.own().filter(|_| is_bare);
+    match own.and_then(|own| own.tools().images.local_tags(name).ok()) {
+        Some(tags) if !tags.is_empty() => tags.iter().map(|tag| format!("{name}:{tag}")).collect(),
+        _ => vec![name.to_owned()],
+    }
+}
+
 pub(super) async fn save(engine: &Engine, names: &[String]) -> ApiResult<Response> {
+    let names: &Vec<String> = &names
+        .iter()
+        .flat_map(|name| all_tags(engine, name))
+        .collect();
     let archive = engine.local.save_images(names).await?;
     for name in names {
         let id = engine.local.image(name).await?.info.id;

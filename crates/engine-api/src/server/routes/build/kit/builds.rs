@@ -7,6 +7,7 @@ use std::{
 };
 
 use shoal_build::Built;
+use shoal_engine::Tree;
 use tokio::{
     sync::{Notify, watch},
     time,
@@ -28,6 +29,8 @@ pub(super) struct Running {
     returned: watch::Sender<Option<ReturnRequest>>,
     /// What its front end has built, until it was given to the client.
     built: Mutex<Vec<Arc<Built>>>,
+    /// Contexts that were fetched for the client to read.
+    files: Mutex<Vec<Arc<Tree>>>,
     cancelled: Notify,
 }
 
@@ -49,7 +52,19 @@ impl Running {
         lock(&self.built).push(built);
     }
 
+    /// Returns the name by which the client asks for them.
+    pub(super) fn keep_files(&self, files: Arc<Tree>) -> String {
+        let mut all = lock(&self.files);
+        all.push(files);
+        (all.len() - 1).to_string()
+    }
+
+    pub(super) fn files(&self, name: &str) -> Option<Arc<Tree>> {
+        lock(&self.files).get(name.parse::<usize>().ok()?).cloned()
+    }
+
     pub(super) fn forget(&self) {
+        lock(&self.files).clear();
         lock(&self.built).clear();
     }
 
@@ -119,6 +134,7 @@ impl Builds {
             asked: watch::Sender::new(None),
             returned: watch::Sender::new(None),
             built: Mutex::default(),
+            files: Mutex::default(),
             cancelled: Notify::new(),
         });
         all.insert(reference.to_owned(), Arc::downgrade(&running));

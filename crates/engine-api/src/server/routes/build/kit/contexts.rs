@@ -14,8 +14,10 @@ use super::messages::Stat;
 /// How long a directory is remembered after a build.
 const KEPT: Duration = Duration::from_mins(10);
 /// How many are.
-const MOST: usize = 4;
-/// Each build adds a file with what it was sent. After so many, the client sends everything again, and the old files go.
+const MOST: usize = 16;
+/// And how many files, each of some 700 bytes of memory. The latest directory may have more.
+const FILES: usize = 50_000;
+/// Each build that was sent something adds a file with it. After so many, the client sends everything again, and the old files go.
 const GENERATIONS: u32 = 16;
 /// A file that was changed so shortly before it was listed may have been changed again without a sign.
 const SETTLED: u128 = 2_000_000_000;
@@ -26,6 +28,8 @@ pub(super) struct Known {
     pub(super) tree: Arc<Tree>,
     /// Files that are certainly the same as long as this is said of them.
     files: HashMap<String, Stat>,
+    /// Of all its files.
+    count: usize,
     generation: u32,
 }
 
@@ -43,13 +47,19 @@ impl Known {
             let status = tree.status(stat.path.as_bytes()).ok().flatten();
             status.is_some_and(|status| i64::try_from(status.size) == Ok(stat.size))
         };
+        let count = listed.len();
+        let generation = earlier.map_or(0, |earlier| {
+            let is_same = count > 0 && listed.iter().all(|stat| earlier.has(stat));
+            earlier.generation + u32::from(!is_same)
+        });
         let certain = listed.into_iter();
         let certain = certain.filter(|stat| is_certain(stat) && is_whole(stat));
         let files = certain.map(|stat| (stat.path.clone(), stat)).collect();
         Self {
             tree,
             files,
-            generation: earlier.map_or(0, |earlier| earlier.generation + 1),
+            count,
+            generation,
         }
     }
 
@@ -81,7 +91,8 @@ impl Contexts {
         let mut all = self.all();
         all.retain(|(other, _)| *other != name);
         all.push((name, known.clone()));
-        if all.len() > MOST {
+        let files = |all: &All| all.iter().map(|(_, known)| known.count).sum::<usize>();
+        while all.len() > MOST || all.len() > 1 && files(&all) > FILES {
             all.remove(0);
         }
         drop(all);
@@ -152,7 +163,7 @@ mod tests {
     async fn the_latest_few_are_kept_and_none_for_ever() {
         let contexts = Contexts::default();
         let tree = Arc::new(Tree::nothing());
-        for number in 0..6 {
+        for number in 0..MOST + 2 {
             let known = Known::new(tree.clone(), Vec::new(), None);
             contexts.keep(number.to_string(), Arc::new(known));
         }

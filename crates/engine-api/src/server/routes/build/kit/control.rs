@@ -4,8 +4,8 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures_util::stream;
 use http::Response;
-use shoal_build::Built;
-use shoal_engine::image::{Image, host_platform};
+use shoal_build::{Built, Kept};
+use shoal_engine::image::host_platform;
 
 use super::{
     builds::Running,
@@ -25,19 +25,23 @@ use crate::server::{
 
 /// The label of a worker whose images are those of the engine is left out: then clients refuse by themselves what asks for another
 /// store (`snapshotter`).
-pub(super) fn workers() -> ListWorkersResponse {
+pub(super) async fn workers(engine: &Engine) -> ListWorkersResponse {
     let platform = host_platform();
     let mut parts = platform.split('/').map(str::to_owned);
     let mut next = || parts.next().unwrap_or_default();
     let (os, architecture, variant) = (next(), next(), next());
-    let gateway = (
-        "org.mobyproject.buildkit.worker.moby.host-gateway-ip".to_owned(),
-        "host-gateway".to_owned(),
-    );
+    // Clients put it in the place of `host-gateway`.
+    let mut labels = HashMap::new();
+    if let Ok(own) = own(engine)
+        && let Ok(bridge) = own.networks().bridge().await
+    {
+        let label = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
+        labels.insert(label.to_owned(), bridge.gateway.to_string());
+    }
     ListWorkersResponse {
         records: vec![Worker {
             id: "shoal".to_owned(),
-            labels: HashMap::from([gateway]),
+            labels,
             platforms: vec![Platform {
                 architecture,
                 os,
@@ -78,12 +82,16 @@ pub(super) async fn solve(engine: &Engine, request: SolveRequest) -> Result<Solv
     check(&request)?;
     let request = Arc::new(request);
     running.begin(request.clone());
-    if let Some(cache) = &request.cache
-        && !cache.exports.is_empty()
+    let options = request
+        .exporters
+        .iter()
+        .flat_map(|exporter| exporter.attributes.keys());
+    for name in
+        options.filter(|name| name.starts_with("annotation") || *name == "rewrite-timestamp")
     {
         running
             .progress
-            .warn("shoal keeps no cache in images: the image is built without it");
+            .warn(&format!("the output option {name} has no effect"));
     }
     let result = if request.frontend.is_empty() {
         let returned = running.returned().await;
@@ -222,26 +230,25 @@ pub(super) async fn status(engine: &Engine, messages: Messages) -> Response<Body
     }))
 }
 
-pub(super) fn disk_usage(engine: &Engine) -> Result<DiskUsageResponse, Status> {
+pub(super) async fn disk_usage(engine: &Engine) -> Result<DiskUsageResponse, Status> {
     let own = own(engine).map_err(|error| Status::new(Status::UNAVAILABLE, error.message))?;
-    let steps = own.tools().images.steps();
-    Ok(DiskUsageResponse {
-        records: steps.iter().map(|step| record(step)).collect(),
-    })
-}
-
-fn record(step: &Image) -> UsageRecord {
-    let size = step.layer_sizes.last().copied().unwrap_or(0);
-    UsageRecord {
-        id: step.id.short().to_owned(),
-        size: i64::try_from(size).unwrap_or(i64::MAX),
-        created: step.created.map(|at| Timestamp {
-            seconds: at.as_second(),
-            nanos: at.subsec_nanosecond(),
+    let record = |kept: Kept| UsageRecord {
+        id: kept.id,
+        size: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
+        created: Some(Timestamp {
+            seconds: kept.created.as_second(),
+            nanos: kept.created.subsec_nanosecond(),
         }),
-        description: "step of a build".to_owned(),
-        kind: "regular".to_owned(),
-    }
+        description: String::new(),
+        kind: kept.kind.to_owned(),
+        shared: kept.is_shared,
+    };
+    let records = shoal_build::kept(&own)
+        .await
+        .into_iter()
+        .map(record)
+        .collect();
+    Ok(DiskUsageResponse { records })
 }
 
 /// One record stands for all that went.
@@ -249,8 +256,25 @@ pub(super) async fn prune(engine: &Engine, request: PruneRequest) -> Result<Usag
     let own = own(engine).map_err(|error| Status::new(Status::UNAVAILABLE, error.message))?;
     let bytes = |bytes: i64| u64::try_from(bytes).unwrap_or_default();
     let age = Some(bytes(request.keep_duration)).filter(|nanos| *nanos > 0);
+    let (mut ids, mut kinds) = (Vec::new(), Vec::new());
+    for condition in request
+        .filters
+        .iter()
+        .flat_map(|filter| filter.split_terminator(','))
+    {
+        match condition
+            .split_once("==")
+            .or_else(|| condition.split_once("~="))
+        {
+            Some(("id", id)) => ids.push(id.to_owned()),
+            Some(("type", kind)) => kinds.push(kind.to_owned()),
+            Some(("until" | "unused-for", _)) => {}
+            _ => return Err(refused(&format!("the filter {condition}"))),
+        }
+    }
     let choice = shoal_build::Choice {
-        ids: Vec::new(),
+        ids,
+        kinds,
         all: request.all,
         before: age.map(|nanos| jiff::Timestamp::now() - Duration::from_nanos(nanos)),
         room: shoal_build::Room {

@@ -31,8 +31,12 @@ const SETGID: u32 = 1 << 22;
 const STICKY: u32 = 1 << 20;
 /// Files that are asked for at once.
 const OPEN_MAX: usize = 256;
-/// What waits to be written.
-const WAITING: usize = 64;
+/// Orders go to the writer together, once they stand for this many bytes: waking it costs more than most of them do.
+const BATCH: usize = 256 << 10;
+/// What an order counts beside its data.
+const ORDER: usize = 1 << 10;
+/// Batches that wait to be written.
+const WAITING: usize = 4;
 
 enum Order {
     Entry(u32, Stat),
@@ -53,14 +57,14 @@ pub(super) async fn receive_changes(
     spool: File,
     earlier: Option<Arc<Known>>,
 ) -> Result<(Bundle, Vec<Stat>), Status> {
-    let (orders, mut receiver) = mpsc::channel(WAITING);
+    let (orders, mut receiver) = mpsc::channel::<Vec<Order>>(WAITING);
     let before = earlier.clone();
     let writing = tokio::task::spawn_blocking(move || {
         let mut writer = Writer {
             bundle: Bundle::new(spool),
             files: HashMap::new(),
         };
-        while let Some(order) = receiver.blocking_recv() {
+        for order in std::iter::from_fn(|| receiver.blocking_recv()).flatten() {
             match order {
                 Order::Entry(id, stat) => writer.entry(id, &stat)?,
                 Order::Known(stat) => {
@@ -89,7 +93,7 @@ pub(super) async fn receive_changes(
 /// Asks for the files that are not known; what is said of all of them.
 async fn take(
     call: Call,
-    orders: &mpsc::Sender<Order>,
+    orders: &mpsc::Sender<Vec<Order>>,
     earlier: Option<&Known>,
 ) -> Result<Vec<Stat>, Status> {
     let Call {
@@ -101,6 +105,7 @@ async fn take(
     let mut listed = Vec::new();
     let (mut wanted, mut open) = (VecDeque::new(), 0);
     let mut is_listed = false;
+    let (mut batch, mut bytes) = (Vec::new(), 0);
     loop {
         while open < OPEN_MAX
             && let Some(id) = wanted.pop_front()
@@ -110,6 +115,8 @@ async fn take(
             open += 1;
         }
         if is_listed && open == 0 {
+            // A writer that has failed says why.
+            let _ = orders.send(batch).await;
             let finish = encode(&Packet::of(Packet::FINISH, 0));
             sender.send(finish).await.map_err(|_| gone())?;
             // The same comes back, and the end of the stream.
@@ -121,6 +128,7 @@ async fn take(
             return Ok(listed);
         }
         let packet = messages.next::<Packet>().await?.ok_or_else(gone)?;
+        bytes += ORDER + packet.data.len();
         let order = match (packet.kind, packet.stat) {
             (Packet::STAT, Some(stat)) => {
                 let id = next_id;
@@ -153,7 +161,12 @@ async fn take(
             }
             _ => continue,
         };
-        if orders.send(order).await.is_err() {
+        batch.push(order);
+        if bytes < BATCH {
+            continue;
+        }
+        bytes = 0;
+        if orders.send(std::mem::take(&mut batch)).await.is_err() {
             // It has failed, and says why.
             return Ok(listed);
         }

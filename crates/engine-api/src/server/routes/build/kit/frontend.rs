@@ -6,7 +6,9 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use prost::Message as _;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
-use shoal_build::{BuildError, Checked, Context, DOCKERFILE_MAX, Request, pattern::Ignored};
+use shoal_build::{
+    BuildError, Checked, Context, DOCKERFILE_MAX, Request, parse::is_own_syntax, pattern::Ignored,
+};
 use shoal_engine::{Tree, image::Platform};
 
 use super::{
@@ -27,11 +29,31 @@ const DOCKERFILE: &str = "dockerfile.v0";
 /// Before the id of something that was built.
 const RESULT: &str = "shoal-result://";
 /// Without `return`, clients end a build in an older way and wait for ever.
-const CAPABILITIES: [&str; 4] = [
+const CAPABILITIES: [&str; 6] = [
+    "readfile",
+    "statfile",
     "return",
     "proto.refarray",
     "gateway.evaluate",
     "reference.output",
+];
+
+/// Several outputs, and what clients put into the graph of a context that is elsewhere (see `remote`).
+const OF_SOLVER: [&str; 14] = [
+    "exporter.multiple",
+    "constraints",
+    "platform",
+    "meta.description",
+    "file.base",
+    "source.http",
+    "source.git",
+    "source.git.fullurl",
+    "source.git.httpauth",
+    "source.git.keepgitdir",
+    "source.git.knownsshhosts",
+    "source.git.mountsshsock",
+    "source.git.subdir",
+    "source.git.checksum",
 ];
 
 pub(super) fn pong() -> PongResponse {
@@ -41,6 +63,7 @@ pub(super) fn pong() -> PongResponse {
     };
     PongResponse {
         frontend: CAPABILITIES.into_iter().map(capability).collect(),
+        solver: OF_SOLVER.into_iter().map(capability).collect(),
     }
 }
 
@@ -49,7 +72,14 @@ pub(super) async fn solve(
     build: &str,
     request: FrontendRequest,
 ) -> Result<FrontendResponse, Status> {
-    if request.frontend != DOCKERFILE {
+    if request.frontend.is_empty()
+        && let Some(graph) = request.definition
+    {
+        return super::remote::solve(engine, build, graph).await;
+    }
+    // With `BUILDKIT_SYNTAX`, clients ask for the image that reads Dockerfiles.
+    let image = request.options.get("source");
+    if request.frontend != DOCKERFILE && !image.is_some_and(|image| is_own_syntax(image)) {
         return Err(refused(&format!("the front end {:?}", request.frontend)));
     }
     let own = own(engine).map_err(|error| Status::new(Status::UNAVAILABLE, error.message))?;
@@ -67,6 +97,11 @@ pub(super) async fn solve(
     }
     let running = engine.kit.builds.get(build);
     let asked = running.asked().await?;
+    for name in &options.unknown {
+        running
+            .progress
+            .warn(&format!("the build option {name} has no effect"));
+    }
     let sessions = &engine.kit.sessions;
     let mut shared = HashMap::new();
     for (directory, session) in &options.sessions {
@@ -97,7 +132,13 @@ pub(super) async fn solve(
             let step = running
                 .progress
                 .internal(&format!("[internal] load remote build context {shown}"));
-            let files = shoal_build::remote_context(images, url, &options.dockerfile).await;
+            let files = shoal_build::remote_context(
+                images,
+                url,
+                &options.dockerfile,
+                &options.request.args,
+            )
+            .await;
             step.end(files.as_ref().err().map(String::as_str));
             let files = files.map_err(|problem| Status::new(Status::UNKNOWN, problem));
             Some(Arc::new(files?))
@@ -190,6 +231,7 @@ fn definition(id: &str) -> Definition {
     let origin = Operation {
         source: Some(Origin {
             identifier: format!("{RESULT}{id}"),
+            ..Origin::default()
         }),
         platform: Some(messages::Platform {
             architecture: platform.architecture,

@@ -10,6 +10,7 @@ mod lent;
 mod older;
 mod options;
 mod progress;
+mod remote;
 pub(super) mod send;
 mod session;
 
@@ -120,13 +121,13 @@ async fn call(engine: Engine, request: Request<Incoming>) -> http::Response<Body
     let messages = Messages::new(body);
     let build = text(&parts.headers, BUILD_ID);
     match parts.uri.path() {
-        "/moby.buildkit.v1.Control/ListWorkers" => answer_one(Ok(control::workers())),
+        "/moby.buildkit.v1.Control/ListWorkers" => answer_one(Ok(control::workers(&engine).await)),
         "/moby.buildkit.v1.Control/Info" => answer_one(Ok(control::info())),
         "/moby.buildkit.v1.Control/Solve" => {
             answer_one(with_one(messages, |request| control::solve(&engine, request)).await)
         }
         "/moby.buildkit.v1.Control/Status" => control::status(&engine, messages).await,
-        "/moby.buildkit.v1.Control/DiskUsage" => answer_one(control::disk_usage(&engine)),
+        "/moby.buildkit.v1.Control/DiskUsage" => answer_one(control::disk_usage(&engine).await),
         "/moby.buildkit.v1.Control/Prune" => {
             answer_one(with_one(messages, |request| control::prune(&engine, request)).await)
         }
@@ -152,6 +153,18 @@ async fn call(engine: Engine, request: Request<Incoming>) -> http::Response<Body
                 Ok(Empty {})
             })
             .await,
+        ),
+        "/moby.buildkit.v1.frontend.LLBBridge/StatFile" => answer_one(
+            messages
+                .one()
+                .await
+                .and_then(|file| remote::stat(&engine, &build, &file)),
+        ),
+        "/moby.buildkit.v1.frontend.LLBBridge/ReadFile" => answer_one(
+            messages
+                .one()
+                .await
+                .and_then(|file| remote::read(&engine, &build, &file)),
         ),
         // What it asks for was built before.
         "/moby.buildkit.v1.frontend.LLBBridge/Evaluate" => answer_one(Ok(Empty {})),

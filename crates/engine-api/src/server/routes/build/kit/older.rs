@@ -179,6 +179,10 @@ fn asked(query: &Query) -> ApiResult<SolveRequest> {
     if query.flag("pull") {
         set("image-resolve-mode", "pull".to_owned());
     }
+    let cache_from: Vec<String> = parsed(query, "cachefrom")?;
+    if !cache_from.is_empty() {
+        set("cache-from", cache_from.join(","));
+    }
     let hosts: Vec<&str> = query.all("extrahosts").collect();
     if !hosts.is_empty() {
         set("add-hosts", hosts.join(","));

@@ -1,9 +1,9 @@
-//! What the options of BuildKit's front end for Dockerfiles ask for. What is not known is refused: a client would take silence for
-//! agreement.
+//! What the options of BuildKit's front end for Dockerfiles ask for. Clients add options from release to release, and BuildKit passes over
+//! those that it does not know; here they get a warning. What must not be passed over, clients name in `frontend.caps`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use shoal_build::{Context, NoCache, Request};
+use shoal_build::{Context, NoCache, Request, parse::is_own_syntax};
 use shoal_engine::blueprint::{HostLimits, HostOptions};
 use shoal_types::spec::{Resources, Ulimit};
 
@@ -15,6 +15,9 @@ use crate::server::{
 
 /// Asks for what is wrong with a Dockerfile, and for nothing else.
 pub(super) const LINT: &str = "frontend.lint";
+
+/// How options begin that clients send by themselves: notes for attestations, and what comes with a result in any case.
+const UNASKED: [&str; 4] = ["attest:", "vcs:", "sharedkey:", "input-metadata:"];
 
 /// A build as the client describes it.
 #[derive(Debug, Default)]
@@ -34,6 +37,8 @@ pub(super) struct Options {
     pub(super) remote: String,
     /// The client lends the Dockerfile all the same.
     pub(super) lends_dockerfile: bool,
+    /// Names of options that have no effect.
+    pub(super) unknown: Vec<String>,
 }
 
 impl Options {
@@ -54,7 +59,7 @@ impl Options {
             };
             let count = || number().map(|number| u64::try_from(number).unwrap_or(0));
             if let Some(name) = key.strip_prefix("build-arg:") {
-                if name == "BUILDKIT_SYNTAX" {
+                if name == "BUILDKIT_SYNTAX" && !is_own_syntax(value) {
                     return Err(refused(&format!("another syntax of Dockerfiles ({value})")));
                 }
                 args.insert(name.to_owned(), value.clone());
@@ -114,30 +119,31 @@ impl Options {
                 "cpusetcpus" => host_limits.cpuset_cpus.clone_from(value),
                 "cpusetmems" => host_limits.cpuset_mems.clone_from(value),
                 "frontend.caps" => {
-                    let known = [
-                        "moby.buildkit.frontend.contexts+forward",
-                        "moby.buildkit.frontend.contexts",
-                    ];
-                    let unknown = value
-                        .split(',')
-                        .find(|cap| !cap.is_empty() && !known.contains(cap));
+                    let is_known = |cap: &str| {
+                        let name = cap.trim_start_matches("moby.buildkit.frontend.");
+                        matches!(
+                            name.trim_end_matches("+forward"),
+                            "" | "contexts" | "inputs" | "subrequests"
+                        )
+                    };
+                    let unknown = value.split(',').find(|cap| !is_known(cap));
                     if let Some(unknown) = unknown {
                         return Err(refused(unknown));
                     }
                 }
-                // A miss is no error, and there is nothing to find; the rest says what is so in any case.
-                "cache-imports" | "cache-from" | "dockerfilekey" | "contextkey"
-                | "multi-platform" => {}
+                "cache-from" => request
+                    .cache_from
+                    .extend(value.split(',').map(str::to_owned)),
+                "cache-imports" => request.cache_from.extend(cache_images(value)),
+                // They say what is so in any case.
+                "dockerfilekey" | "contextkey" | "multi-platform" | "source" | "cmdline" => {}
                 "context" => read.remote.clone_from(value),
                 "requestid" if value == LINT => read.question.clone_from(value),
                 "requestid" => return Err(refused(&format!("{value} (--call)"))),
                 "cgroup-parent" if value.is_empty() => {}
-                // It comes with the result itself.
-                _ if key.starts_with("input-metadata:") => {}
-                _ if key.starts_with("attest:") => {
-                    // Clients ask for the usual ones by themselves.
-                }
-                _ => return Err(refused(&format!("the build option {key}={value}"))),
+                "cgroup-parent" => return Err(refused("a cgroup parent of builds")),
+                _ if UNASKED.iter().any(|start| key.starts_with(start)) => {}
+                _ => read.unknown.push(key.clone()),
             }
         }
         request.args = args;
@@ -149,6 +155,15 @@ impl Options {
         };
         Ok(read)
     }
+}
+
+/// The images among the caches that a client names. Other kinds are misses, which are no error.
+fn cache_images(json: &str) -> Vec<String> {
+    let all: Vec<serde_json::Value> = serde_json::from_str(json).unwrap_or_default();
+    let images = all.iter().filter(|cache| cache["Type"] == "registry");
+    images
+        .filter_map(|cache| Some(cache["Attrs"]["ref"].as_str()?.to_owned()))
+        .collect()
 }
 
 pub(super) fn refused(what: &str) -> Status {
@@ -202,8 +217,15 @@ mod tests {
             ("context:base", "input:0-base"),
             ("image-resolve-mode", "local"),
             ("memory", "33554432"),
+            ("vcs:revision", "abc"),
+            (
+                "frontend.caps",
+                "moby.buildkit.frontend.subrequests+forward",
+            ),
+            ("new", "x"),
         ]);
         let found = found.unwrap();
+        assert_eq!(found.unknown, ["new"]);
         assert_eq!(found.dockerfile, "My.dockerfile");
         assert_eq!(found.request.args["a"], "b=c");
         let stages = ["one", "two"].map(str::to_owned).into();
@@ -221,7 +243,7 @@ mod tests {
     fn what_is_not_known_is_refused_by_name() {
         for (key, value) in [
             ("requestid", "frontend.outline"),
-            ("new", "x"),
+            ("frontend.caps", "moby.buildkit.frontend.new"),
             ("context:a", "oci-layout://b"),
         ] {
             let error = read(&[(key, value)]).unwrap_err();

@@ -149,7 +149,7 @@ fn list(tree: &Tree, send: &impl Fn(&Packet) -> io::Result<()>) -> io::Result<Ve
     Ok(paths)
 }
 
-fn stat(path: &[u8], status: &FileStatus) -> Stat {
+pub(super) fn stat(path: &[u8], status: &FileStatus) -> Stat {
     Stat {
         path: String::from_utf8_lossy(path).into_owned(),
         mode: go_mode(status),

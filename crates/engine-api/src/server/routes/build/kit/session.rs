@@ -130,10 +130,10 @@ impl Lender {
         let spool = self.images.spool();
         let spool = spool.map_err(|error| Status::new(Status::UNKNOWN, error.to_string()))?;
         // Of a few files it does not matter.
-        if lent.directory.is_empty() || !follow.is_empty() {
+        if lent.directory.is_empty() || directory == "dockerfile" || follow == [IGNORE_FILE] {
             return Ok(Arc::new(Tree::bundle(files::receive(call, spool).await?)));
         }
-        let name = format!("{}\0{directory}", lent.directory);
+        let name = format!("{}\0{directory}\0{follow:?}", lent.directory);
         let earlier = self.known.get(&name);
         let (bundle, listed) = files::receive_changes(call, spool, earlier.clone()).await?;
         let tree = Arc::new(Tree::bundle(bundle));
@@ -156,10 +156,14 @@ impl Lender {
 }
 
 impl Client for Lender {
-    fn context<'a>(&'a self, ignored: &'a [String]) -> BoxFuture<'a, Result<Arc<Tree>, String>> {
+    fn context<'a>(
+        &'a self,
+        paths: &'a [&'a str],
+        ignored: &'a [String],
+    ) -> BoxFuture<'a, Result<Arc<Tree>, String>> {
         async {
             let step = self.progress.internal("[internal] load build context");
-            let files = self.files("context", &[], ignored).await;
+            let files = self.files("context", paths, ignored).await;
             step.end(files.as_ref().err().map(|status| status.message.as_str()));
             files.map_err(|status| status.message)
         }

@@ -1,0 +1,97 @@
+//! The directories of `RUN --mount=type=cache`, which builds share.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with},
+    io::Errno,
+};
+use serde_json::json;
+use shoal_engine::image::ImageStore;
+
+use crate::{
+    mounts::Files,
+    parse::{Mount, Sharing},
+    pattern::clean,
+    steps::key,
+};
+
+const MODE: u32 = 0o755;
+
+/// Names the directory. With another owner or other files to begin with it is another cache: a user could not write to root's.
+pub(crate) fn name(mount: &Mount, seed: Option<&Files>) -> String {
+    let id = if mount.id.is_empty() {
+        format!("/{}", clean(&mount.target))
+    } else {
+        mount.id.clone()
+    };
+    let seed = seed.map(|files| &files.digest);
+    key(&json!([id, mount.uid, mount.gid, mount.mode, seed]))
+}
+
+/// The directory, made when it is first asked for, and its lock. Blocks while another step has it for itself.
+pub(crate) fn open(
+    images: &ImageStore,
+    mount: &Mount,
+    sharing: Sharing,
+    seed: Option<&Files>,
+) -> io::Result<(PathBuf, File)> {
+    let (caches, name) = (images.caches_dir(), name(mount, seed));
+    fs::create_dir_all(&caches)?;
+    let operation = match sharing {
+        Sharing::Shared => FlockOperation::LockShared,
+        Sharing::Locked => FlockOperation::LockExclusive,
+        Sharing::Private => FlockOperation::NonBlockingLockExclusive,
+    };
+    let mut number = 0;
+    loop {
+        let directory = caches.join(format!("{name}-{number}"));
+        let opened = match File::open(&directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                make(images, &directory, mount, seed)?;
+                continue;
+            }
+            opened => opened?,
+        };
+        match flock(&opened, operation) {
+            Err(Errno::WOULDBLOCK) => {
+                number += 1;
+                continue;
+            }
+            locked => locked?,
+        }
+        // It may have been pruned before it was locked.
+        let inode = opened.metadata()?.ino();
+        if fs::metadata(&directory).is_ok_and(|there| there.ino() == inode) {
+            return Ok((directory, opened));
+        }
+    }
+}
+
+/// A cache gets its name when it is complete.
+fn make(images: &ImageStore, name: &Path, mount: &Mount, seed: Option<&Files>) -> io::Result<()> {
+    let scratch = images.scratch();
+    let made = match seed {
+        Some(files) => files.write(scratch.path())?,
+        None => scratch.path().to_owned(),
+    };
+    if made.is_file() {
+        return Err(io::Error::other("source= of a cache must be a directory"));
+    }
+    fs::create_dir_all(&made)?;
+    chown(&made, Some(mount.uid), Some(mount.gid))?;
+    fs::set_permissions(
+        &made,
+        fs::Permissions::from_mode(mount.mode.unwrap_or(MODE)),
+    )?;
+    match renameat_with(CWD, &made, CWD, name, RenameFlags::NOREPLACE) {
+        // Another step was quicker.
+        Err(Errno::EXIST) => Ok(()),
+        named => Ok(named?),
+    }
+}

@@ -1,0 +1,77 @@
+//! Steps that need not be done again: those that the node has kept, and those of the images in `--cache-from`.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde_json::Value;
+use shoal_engine::image::{Digest, Image};
+
+use crate::{
+    Event, NoCache,
+    builder::{Begun, Build},
+};
+
+/// Where an image's configuration has its [`Steps`].
+pub(crate) const FIELD: &str = "shoal.steps";
+
+/// The keys of the steps that made an image, each with the layer that it added, if any. Keys are the same on every node.
+pub(crate) type Steps = BTreeMap<String, Option<Digest>>;
+
+impl Build {
+    /// What the step of this key left on the layers `below`.
+    pub(crate) async fn done_before(
+        &self,
+        stage: usize,
+        key: &str,
+        below: &[Digest],
+        begun: &Begun,
+    ) -> Option<Arc<Image>> {
+        if !self.uses_cache(stage) {
+            return None;
+        }
+        if let Some(kept) = self.workshop.step(key) {
+            return Some(kept);
+        }
+        let imported = self.imported.get_or_init(|| self.import(begun)).await;
+        let layers = below.iter().chain(imported.get(key)?).cloned().collect();
+        self.workshop.keep(key, layers, |_| Ok(())).await.ok()
+    }
+
+    fn uses_cache(&self, stage: usize) -> bool {
+        match &self.request.no_cache {
+            NoCache::Never => true,
+            NoCache::All => false,
+            NoCache::Stages(names) => {
+                let name = self.file.stages[stage].name.as_ref();
+                !name.is_some_and(|name| names.contains(name))
+            }
+        }
+    }
+
+    /// An image that cannot be had is no error: the first build of a pipeline has none.
+    async fn import(&self, begun: &Begun) -> Steps {
+        let mut all = Steps::new();
+        for name in &self.request.cache_from {
+            match self.image(name, &self.plan.platform, begun).await {
+                Ok(image) => all.extend(steps_of(&image).unwrap_or_default()),
+                Err(error) => self.client.tell(Event::Output {
+                    step: begun.id,
+                    stream: 1,
+                    bytes: format!("no cache from {name}: {error}\n").as_bytes(),
+                }),
+            }
+        }
+        all
+    }
+}
+
+fn steps_of(image: &Image) -> Option<Steps> {
+    let mut document: Value = serde_json::from_slice(image.config.raw()).ok()?;
+    let mut steps: Steps = serde_json::from_value(document.get_mut(FIELD)?.take()).ok()?;
+    // An image speaks for its own layers only.
+    steps.retain(|_, layer| {
+        layer
+            .as_ref()
+            .is_none_or(|layer| image.diff_ids().contains(layer))
+    });
+    Some(steps)
+}

@@ -1,0 +1,105 @@
+//! Which paths of the context a build reads, so that the client sends no others.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    is_remote,
+    parse::{Instruction, Kind, MountKind},
+    pattern::clean,
+};
+
+/// The paths travel in the head of a request, and the client compares each file with all of them.
+const PATHS_MAX: usize = 64;
+
+/// Paths and patterns, each with all that is below it. The empty path is the whole context.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Used(BTreeSet<String>);
+
+impl Used {
+    /// Without the sources whose variables are known only when their step is reached.
+    pub(crate) fn by<'a>(steps: impl Iterator<Item = &'a Instruction>) -> Self {
+        let mut sources = Vec::new();
+        for step in steps {
+            match &step.kind {
+                Kind::Copy(copy) if copy.from.is_none() => sources.extend(&copy.sources),
+                Kind::Run(run) => {
+                    let binds = run.mounts.iter().filter(|m| m.kind == MountKind::Bind);
+                    let own = binds.filter(|mount| mount.from.is_none());
+                    sources.extend(own.map(|mount| &mount.source));
+                }
+                _ => {}
+            }
+        }
+        sources.retain(|s| !s.contains(['$', '"']) && !s.starts_with("<<") && !is_remote(s));
+        Self::of(sources)
+    }
+
+    pub(crate) fn of<'a>(sources: impl IntoIterator<Item = &'a String>) -> Self {
+        let paths: BTreeSet<String> = sources.into_iter().map(|s| to_ask_for(s)).collect();
+        if paths.len() > PATHS_MAX || paths.contains("") {
+            return Self([String::new()].into());
+        }
+        Self(paths)
+    }
+
+    /// A directory does not cover a path below it, which may be a link that leads out of it.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        self.0.contains("") || self.0.is_superset(&other.0)
+    }
+
+    /// None: everything.
+    pub(crate) fn paths(&self) -> Vec<&str> {
+        let paths = self.0.iter().map(String::as_str);
+        paths.filter(|path| !path.is_empty()).collect()
+    }
+}
+
+/// The source, if all clients read it alike; else the whole context. Clients differ in their patterns, and follow links only in
+/// what is named to them.
+fn to_ask_for(source: &str) -> String {
+    let path = clean(source);
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-@/*".contains(letter);
+    let above = path.rsplit_once('/').map_or("", |(above, _)| above);
+    if path.chars().all(is_plain) && !above.contains('*') && !path.contains("**") {
+        return path;
+    }
+    String::new()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parse::Dockerfile;
+
+    fn used(steps: &str) -> Used {
+        let file = Dockerfile::parse(&format!("FROM x\n{steps}\n")).unwrap();
+        Used::by(file.stages[0].steps.iter())
+    }
+
+    #[test]
+    fn only_what_steps_name_is_asked_for() {
+        let found = used(
+            "COPY ./package*.json /src/ /app/\nCOPY --from=y a b\nADD https://h/f $dir /\n\
+             RUN --mount=source=go.mod,target=/m --mount=type=cache,target=/c x",
+        );
+        assert_eq!(found.paths(), ["go.mod", "package*.json", "src"]);
+        assert!(found.covers(&used("COPY src /")) && !found.covers(&used("COPY src/link /")));
+    }
+
+    #[test]
+    fn what_clients_may_read_otherwise_asks_for_everything() {
+        for step in [
+            "COPY . /",
+            "COPY a/*/b /",
+            "COPY !a /",
+            "COPY ** /",
+            "RUN --mount=target=/s x",
+        ] {
+            let found = used(&format!("COPY b /\n{step}"));
+            assert!(
+                found.paths().is_empty() && found.covers(&used("COPY c /")),
+                "{step}"
+            );
+        }
+    }
+}

@@ -20,6 +20,7 @@ need nft nftables
 need ip iproute2
 need nsenter util-linux
 need curl curl
+need git git
 need zstd zstd
 need xz xz-utils
 need openssl openssl
@@ -61,6 +62,11 @@ if ! "$python/bin/python" -c 'import docker' 2>/dev/null || [ ! -x "$python/bin/
         rm -rf "$python"
     }
 fi
+
+# The package's own launcher ends with 0 whatever Compose says.
+for compose in "$python"/lib/*/site-packages/compose/docker-compose; do
+    [ ! -f "$compose" ] || { chmod +x "$compose" && ln -sf "$compose" "$python/bin/docker-compose"; }
+done
 
 # The distribution's docker, whatever other one is installed.
 [ -x "$python/bin/older-docker" ] || extract docker "$python/bin/older-docker" docker-cli docker.io

@@ -396,6 +396,7 @@ async fn start(
         limit: amounts.start,
         dir: options.work.join("start"),
         tools: tools.directory.clone(),
+        shoal: options.shoal.clone().context("--shoal was not given")?,
         stamp: fs::canonicalize(&options.stamp)
             .with_context(|| format!("find {}", options.stamp.display()))?,
         busybox,

@@ -164,6 +164,7 @@ pub(super) fn states(vips: Vec<Vip>) -> Vec<NetworkState> {
     let places = [(CLIENT, 0), (HERE, 0), (THERE, 1)];
     let state = |here: usize| NetworkState {
         host_access: false,
+        isolates: false,
         id: NETWORK.to_owned(),
         name: NETWORK.to_owned(),
         subnet: "10.0.0.0/16".parse().expect("a subnet"),
@@ -232,6 +233,7 @@ impl Node {
         let endpoint = Endpoint {
             number: 0,
             mac: None,
+            interface: None,
             network: NETWORK.to_owned(),
             addr,
         };

@@ -45,6 +45,7 @@ pub(crate) struct Plan {
     pub(crate) limit: Duration,
     pub(crate) dir: PathBuf,
     pub(crate) tools: PathBuf,
+    pub(crate) shoal: PathBuf,
     /// The static program of `stamp.c`.
     pub(crate) stamp: PathBuf,
     pub(crate) busybox: PathBuf,
@@ -92,7 +93,8 @@ pub(crate) async fn inside(plan: &Path, result: &Path) -> Result<()> {
         .map(|name| OciRuntime::new(name, &tools, &files))
         .collect::<Result<Vec<_>>>()?;
     let ours = OurRuntime::open(&plan, &files).await?;
-    let measured = rounds(&plan, &ours, &peers).await;
+    let alone = OciRuntime::ours(&plan.shoal, &files);
+    let measured = rounds(&plan, &ours, &alone, &peers).await;
     let closed = ours.close().await;
     let sides = measured?;
     closed?;
@@ -101,7 +103,12 @@ pub(crate) async fn inside(plan: &Path, result: &Path) -> Result<()> {
     fs::rename(unfinished, result).context("name the result")
 }
 
-async fn rounds(plan: &Plan, ours: &OurRuntime, peers: &[OciRuntime]) -> Result<Sides> {
+async fn rounds(
+    plan: &Plan,
+    ours: &OurRuntime,
+    alone: &OciRuntime,
+    peers: &[OciRuntime],
+) -> Result<Sides> {
     let deadline = Deadline::after(plan.limit);
     let latency = deadline.share(0.5);
     let names = || [OURS].into_iter().chain(PEERS);
@@ -120,11 +127,12 @@ async fn rounds(plan: &Plan, ours: &OurRuntime, peers: &[OciRuntime]) -> Result<
             "start → exit → deleted, no sandbox made ahead",
             Unit::Millis,
         ),
+        Series::new("shoal oci run, until it has ended", Unit::Millis),
     ];
     // One of each that does not count, so that programs and files are in memory.
     ours.run().await?;
     ours.run_cold().await?;
-    for peer in peers {
+    for peer in peers.iter().chain([alone]) {
         peer.run()?;
     }
     let mut round = 0;
@@ -144,7 +152,9 @@ async fn rounds(plan: &Plan, ours: &OurRuntime, peers: &[OciRuntime]) -> Result<
         }
         tokio::time::sleep(GAP).await;
         let sample = ours.run_cold().await?;
-        for (series, value) in cold.iter_mut().zip([sample.to_main, sample.whole]) {
+        tokio::time::sleep(GAP).await;
+        let values = [sample.to_main, sample.whole, alone.run()?.whole];
+        for (series, value) in cold.iter_mut().zip(values) {
             series.samples.push(value.as_secs_f64() * 1e3);
         }
         round += 1;
@@ -152,7 +162,7 @@ async fn rounds(plan: &Plan, ours: &OurRuntime, peers: &[OciRuntime]) -> Result<
 
     let mut sides: Sides = Sides::new();
     for name in names() {
-        let taken = [&main, &whole].map(|all| all[name].samples.clone());
+        let taken = [&main, &whole, &whole].map(|all| all[name].samples.clone());
         for (ours, theirs) in cold.iter().zip(taken) {
             // A peer makes nothing ahead, so that its times are the same.
             let samples = if name == OURS {

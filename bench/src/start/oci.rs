@@ -1,4 +1,4 @@
-//! crun and runc, by `run`, as a process for each container.
+//! crun, runc and `shoal oci`, by `run`, as a process for each container.
 
 use std::{
     ffi::OsString,
@@ -28,6 +28,8 @@ const HYBRID: &str = "/sys/fs/cgroup/unified";
 pub(super) struct OciRuntime {
     name: &'static str,
     program: PathBuf,
+    /// What comes before `run`.
+    words: &'static [&'static str],
     environment: Vec<(OsString, OsString)>,
     bundles: Vec<PathBuf>,
     count: AtomicUsize,
@@ -38,10 +40,22 @@ impl OciRuntime {
         Ok(Self {
             name,
             program: tools.find(name)?,
+            words: &[],
             environment: tools.environment(),
             bundles: files.bundles.clone(),
             count: AtomicUsize::new(0),
         })
+    }
+
+    pub(super) fn ours(shoal: &Path, files: &Files) -> Self {
+        Self {
+            name: "shoal oci",
+            program: shoal.to_owned(),
+            words: &["oci"],
+            environment: Vec::new(),
+            bundles: files.bundles.clone(),
+            count: AtomicUsize::new(0),
+        }
     }
 
     /// Runs one container from the request to its deletion, which `run` includes.
@@ -95,6 +109,7 @@ impl OciRuntime {
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         let bundle = self.bundles.get(slot).context("a bundle for each slot")?;
         let output = Command::new(&self.program)
+            .args(self.words)
             .args(["run", "--bundle"])
             .arg(bundle)
             .arg(format!("bench-{number}"))

@@ -403,6 +403,24 @@ async fn a_request_whose_answer_is_lost_is_not_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_removal_that_waits_for_tasks_at_the_leader_is_waited_for() {
+    let node = manager();
+    node.guided(|| {
+        let (near, mut far) = by_hand();
+        tokio::spawn(async move {
+            read_request(&mut far).await;
+            tokio::time::sleep(std::time::Duration::from_secs(45)).await;
+            far.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+                .await
+                .unwrap();
+        });
+        Ok(Forward::To(near))
+    });
+    let request = "DELETE /v1.44/networks/net HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+    assert_eq!(ask(node, request.to_owned()).await.0, 204);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_never_answers_is_not_waited_for_for_ever() {
     let node = manager();
     let kept = Arc::new(Mutex::new(Vec::new()));

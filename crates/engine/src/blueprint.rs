@@ -43,6 +43,7 @@ pub struct HostOptions {
     pub cgroup: Share,
     /// Of `/dev/shm`; 0: 64 MiB.
     pub shm_bytes: u64,
+    pub without_shm: bool,
     /// Its cgroups are below this one, a path from the root of the trees; empty: with those of the others.
     pub cgroup_parent: String,
     /// It may change its cgroups.

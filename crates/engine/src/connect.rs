@@ -132,6 +132,19 @@ impl Engine {
         settled(&entry, has_left).await.map_err(EngineError::Failed)
     }
 
+    /// Takes a container out of the network `none`, so that it can be connected to others.
+    pub async fn leave_none(&self, reference: &str) -> Result<(), EngineError> {
+        let entry = self.entry(reference)?;
+        if entry.wanted().blueprint.network != NetworkMode::None {
+            let text = format!("container {} is not connected to network none", entry.id);
+            return Err(EngineError::Forbidden(text));
+        }
+        let changed = self
+            .inner
+            .change(&entry, |wanted| wanted.blueprint.network = NetworkMode::Own);
+        changed.await.map(drop).map_err(EngineError::Failed)
+    }
+
     async fn leave(&self, entry: &Arc<Entry>, network: &str) -> Result<(), EngineError> {
         let network = network.to_owned();
         let changed = self.inner.change(entry, move |wanted| {

@@ -93,6 +93,9 @@ pub struct NetworkWish {
     pub addr: Option<Ipv4Addr>,
     pub addr6: Option<Ipv6Addr>,
     pub mac: Option<[u8; 6]>,
+    /// The network with the highest one leads out.
+    pub priority: i64,
+    pub interface: Option<String>,
     pub aliases: Vec<String>,
     /// Other containers, and what this one calls them.
     pub links: Vec<(String, String)>,
@@ -172,7 +175,12 @@ impl Engine {
             made.map(|()| id)
         };
         let made = tokio::task::spawn_blocking(make).await;
-        made.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+        let id = made.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
+        if let Err(error) = self.fill_volumes(id, &image).await {
+            // The start tries again, and tells the user.
+            tracing::warn!(container.id = %id, %error, "failed to fill volumes from the image");
+        }
+        Ok(id)
     }
 
     /// Looks up everything that the request names.
@@ -191,7 +199,7 @@ impl Engine {
             (&new.uts_of, &mut host.uts),
         ] {
             if let Some(other) = of {
-                *share = Share::Of(self.entry(other)?.id);
+                *share = Share::Of(self.to_join(other).await?);
             }
         }
         if host.runtime.is_empty() && new.spec.init != Some(true) {
@@ -213,12 +221,24 @@ impl Engine {
             links.extend(wishes.iter().flat_map(|wish| wish.links.clone()));
         }
         let links = self.find_links(&links, &networks)?;
+        let hostname = match network {
+            NetworkMode::Of(other) => {
+                let file = self.inner.etc_of(other).hostname;
+                String::from_utf8_lossy(&file)
+                    .lines()
+                    .next()
+                    .unwrap_or_default()
+                    .to_owned()
+            }
+            _ => new.spec.hostname.clone(),
+        };
         let wanted = Wanted {
             blueprint: Blueprint {
                 id,
                 name,
                 spec: ContainerSpec {
                     mounts: Vec::new(),
+                    hostname,
                     ..new.spec
                 },
                 mounts,
@@ -252,6 +272,10 @@ impl Engine {
         };
         make::check(&wanted.blueprint)
             .map_err(|error| EngineError::Invalid(error_chain(&error)))?;
+        self.inner
+            .tools
+            .check_binds(&wanted.blueprint)
+            .map_err(EngineError::Invalid)?;
         apparmor::check(&wanted.blueprint).map_err(EngineError::Invalid)?;
         let runtimes = &self.inner.tools.runtimes;
         let found = runtimes.find(&wanted.blueprint.host.runtime);
@@ -267,6 +291,14 @@ impl Engine {
         Ok(wanted)
     }
 
+    /// The container whose namespace is to be shared: a user's, or any other that runs, by its whole id.
+    async fn to_join(&self, reference: &str) -> Result<ContainerId, EngineError> {
+        match (self.entry(reference), reference.parse()) {
+            (Err(_), Ok(id)) if self.inner.process_of(id, "a").await.is_ok() => Ok(id),
+            (found, _) => Ok(found?.id),
+        }
+    }
+
     async fn memberships(
         &self,
         choice: &NetworkChoice,
@@ -275,7 +307,7 @@ impl Engine {
             NetworkChoice::Host => return Ok((NetworkMode::Host, Vec::new())),
             NetworkChoice::None => return Ok((NetworkMode::None, Vec::new())),
             NetworkChoice::Of(other) => {
-                let id = self.entry(other)?.id;
+                let id = self.to_join(other).await?;
                 return Ok((NetworkMode::Of(id), Vec::new()));
             }
             NetworkChoice::Own(wishes) => wishes,
@@ -298,6 +330,11 @@ impl Engine {
                 let found = self.inner.networks.find(&wish.network);
                 found.ok_or_else(|| NetworkError::NotFound(wish.network.clone()))?
             };
+            // One that is taken may be free by the time of the start.
+            if let Some(addr) = wish.addr.filter(|addr| !network.subnet.contains(*addr)) {
+                let (network, addr) = (network.name.clone(), addr.into());
+                return Err(NetworkError::AddressOutside { network, addr }.into());
+            }
             memberships.push(membership(&network.id, number, wish));
         }
         Ok((NetworkMode::Own, memberships))
@@ -411,6 +448,8 @@ pub(crate) fn membership(network: &str, number: u32, wish: &NetworkWish) -> Memb
         addr: wish.addr,
         addr6: wish.addr6,
         mac: wish.mac,
+        priority: wish.priority,
+        interface: wish.interface.clone(),
         aliases: wish.aliases.clone(),
     }
 }

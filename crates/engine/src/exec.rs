@@ -54,6 +54,13 @@ impl Execs {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Exec>> {
         lock(&self.0)
     }
+
+    /// Drops the execs of a removed container that were never started.
+    pub(crate) fn forget(&self, container: ContainerId) {
+        self.lock().retain(|_, Exec { state, .. }| {
+            state.container != container || state.is_running || state.code.is_some()
+        });
+    }
 }
 
 impl Engine {
@@ -86,10 +93,7 @@ impl Engine {
             running: None,
         };
         let subject = exec.subject.clone();
-        let mut execs = self.inner.execs.lock();
-        // An exec that is never started goes with its container.
-        execs.insert(id.clone(), exec);
-        drop(execs);
+        self.inner.execs.lock().insert(id.clone(), exec);
         let exec = id.clone();
         self.tell_of_exec(&subject, Happening::ExecCreated { exec, command });
         Ok(id)
@@ -158,8 +162,6 @@ impl Engine {
                 code,
             };
             engine.tell_of_exec(&subject, died);
-            time::sleep(KEPT).await;
-            engine.inner.execs.lock().remove(&exec);
         });
         Ok(streams)
     }
@@ -170,6 +172,11 @@ impl Engine {
             exec.running = None;
         }
         self.inner.exec_ended.notify_waiters();
+        let (engine, id) = (self.clone(), id.to_owned());
+        tokio::spawn(async move {
+            time::sleep(KEPT).await;
+            engine.inner.execs.lock().remove(&id);
+        });
     }
 
     /// Waits until the process has ended and its exit code is known.

@@ -20,7 +20,7 @@ use crate::{
     own::{Membership, Placed, Wanted, entry::Entry},
 };
 
-/// Another container by its id, or by its name if there was none of that name yet; with the name that this one has for it.
+/// Another container by its id in `bridge`, and elsewhere by its name, which a successor may take; with the name that this one has for it.
 pub(crate) type Link = (String, String);
 
 /// What a linked container tells of itself, in variables that begin with its name there.
@@ -42,7 +42,8 @@ impl Engine {
         let is_in_bridge = self.inner.is_in_bridge(networks);
         let links = links.iter().map(|(other, alias)| {
             let other = match self.entry(other) {
-                Ok(entry) => entry.id.to_string(),
+                Ok(entry) if is_in_bridge => entry.id.to_string(),
+                Ok(entry) => entry.name(),
                 Err(_) if !is_in_bridge => other.trim_start_matches('/').to_owned(),
                 Err(_) => {
                     let text = format!("could not get container for {other}");

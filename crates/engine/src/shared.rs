@@ -47,7 +47,8 @@ impl Inner {
     pub(crate) fn etc_of(&self, id: ContainerId) -> EtcFiles {
         let entry = self.containers().get(&id).cloned();
         let Some(entry) = entry else {
-            return EtcFiles::default();
+            // A task's.
+            return crate::own::etc::files(&self.tools.runtime.places(id.as_str()).etc);
         };
         let (wanted, seen) = (entry.wanted(), entry.seen());
         let place = self.place(&seen.run, make::Joins::default());
@@ -55,13 +56,14 @@ impl Inner {
         let around = make::Surroundings {
             hostname: tools.hostname.clone(),
             search: tools.search.clone(),
+            files: make::NodeFiles::read().unwrap_or_default(),
             ..make::Surroundings::default()
         };
         make::etc_of(&wanted.blueprint, &place, &around)
     }
 
     pub(crate) fn place(&self, run: &Run, joins: make::Joins) -> make::Place {
-        let first = run.places.first();
+        let first = run.places.iter().min_by_key(|place| place.internal);
         let first = first.and_then(|first| self.networks.get(&first.network));
         let addresses = run.places.iter().flat_map(|place| {
             let v4 = IpAddr::from(place.addr);
@@ -217,6 +219,7 @@ impl Inner {
             let _alone = lock(&entry.changing);
             inner.records.remove(&wanted)?;
             inner.containers().remove(&id);
+            inner.execs.forget(id);
             Ok(())
         };
         let forgotten = tokio::task::spawn_blocking(forget).await;

@@ -217,6 +217,7 @@ impl Engine {
             addr,
             number: 0,
             mac: None,
+            interface: None,
         });
         if let Some(error) = networks.apply().await.first() {
             // The step may do without.

@@ -194,7 +194,8 @@ impl Allocator {
                         network.subnet
                     ));
                 }
-                let is_taken = state.address_owner(network.id, addr).is_some();
+                let is_taken = state.address_owner(network.id, addr).is_some()
+                    || network.spec.sets_aside(addr);
                 if is_taken || !self.reserved.insert((network.id, addr)) {
                     return Err(format!("address {addr} of network {name} is in use"));
                 }
@@ -224,6 +225,7 @@ impl Allocator {
                 *addr != first
                     && Some(*addr) != last
                     && *addr != network.gateway
+                    && !network.spec.sets_aside(*addr)
                     && !self.reserved.contains(&(network.id, *addr))
                     && state.address_owner(network.id, *addr).is_none()
             });

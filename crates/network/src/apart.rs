@@ -64,6 +64,7 @@ pub(crate) fn network(
         ipv6: false,
         subnet6: None,
         host_access: false,
+        isolates: false,
         vips: Vec::new(),
         published: [overlay.port]
             .into_iter()

@@ -216,6 +216,7 @@ impl State {
                 addr,
                 number,
                 mac,
+                ..
             } = endpoint;
             let known = self
                 .networks
@@ -352,7 +353,8 @@ fn ensure_pair(
         batch.rename(link.index, &format!("x{:x}", link.index));
         gone_is_fine(network.route.transact(batch))?;
     }
-    let there = format!("eth{}", leg.endpoint.number);
+    let there = leg.endpoint.interface.clone();
+    let there = there.unwrap_or_else(|| format!("eth{}", leg.endpoint.number));
     let mut batch = Batch::default();
     batch.add_veth(
         End {

@@ -42,6 +42,8 @@ pub struct NetworkState {
     /// The host reaches the network's containers by their addresses, and the gateway's address leads to the host, which sees
     /// them by their own addresses: for networks that belong to this node alone.
     pub host_access: bool,
+    /// Containers of this node do not reach each other.
+    pub isolates: bool,
     pub vips: Vec<Vip>,
     pub published: Vec<Published>,
     /// Names that mean the same to all of the network's containers. Case does not matter.
@@ -227,6 +229,8 @@ pub struct Endpoint {
     pub number: u32,
     /// Instead of the one that follows from the address.
     pub mac: Option<[u8; 6]>,
+    /// Instead of `eth<number>`.
+    pub interface: Option<String>,
 }
 
 /// Part of a desired set that could not be applied. The rest was.

@@ -13,6 +13,7 @@ fn endpoint(network: &str, addr: &str, number: u32) -> Endpoint {
         addr: ip(addr),
         number,
         mac: None,
+        interface: None,
     }
 }
 

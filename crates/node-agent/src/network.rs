@@ -54,6 +54,7 @@ pub fn desired(
             ipv6: network.ingress || !network.internal,
             subnet6: None,
             host_access: false,
+            isolates: false,
             vips: vips(network, &serving),
             published: ingress_ports(network)
                 .chain(host_ports(network, &assignments.tasks, ports))

@@ -51,7 +51,7 @@ pub(crate) fn build(host: &Host, words: &str) -> String {
     try_build(host, words).success(words)
 }
 
-/// What Compose says. Its package for Python ends with 0 whatever happens.
+/// What Compose says.
 pub(crate) fn compose(host: &Host, directory: &str, words: &str) -> String {
     let said = run(host
         .in_network("timeout")

@@ -20,7 +20,7 @@ use nix::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// How often a part is killed; `SHOAL_CRASHES` asks for more.
-fn rounds() -> u64 {
+pub(crate) fn rounds() -> u64 {
     let asked = std::env::var("SHOAL_CRASHES").ok();
     asked.and_then(|text| text.parse().ok()).unwrap_or(30)
 }

@@ -245,3 +245,46 @@ fn a_port_that_is_taken_is_refused_with_who_has_it() {
         "{again:?}"
     );
 }
+
+#[test]
+fn a_container_finds_its_files_as_under_docker() {
+    let host = host();
+    let line = "run --rm --ipc none --tmpfs /t:exec,uid=7,size=1%,noatime busybox:1 cat /.dockerenv /proc/mounts";
+    let mounts = docker(&host, line);
+    let tmpfs = mounts.lines().find(|line| line.contains(" /t ")).unwrap();
+    contains_all(tmpfs, &["uid=7", "noatime", "nosuid"]);
+    assert!(
+        !tmpfs.contains("noexec") && !mounts.contains("/dev/shm"),
+        "{mounts}"
+    );
+    docker(
+        &host,
+        "create --name data --volume programs:/bin busybox:1 true",
+    );
+    docker(
+        &host,
+        "run --rm --volume programs:/other busybox:1 ls /other/busybox",
+    );
+    docker(&host, "start --attach data");
+}
+
+#[test]
+fn what_can_never_run_is_refused_at_create_by_its_field() {
+    let host = host();
+    for (option, value, message) in [
+        ("--workdir", "rel", "(WorkingDir)"),
+        ("--hostname", "a\nb", "(Hostname)"),
+        ("--domainname", "a\nb", "(Domainname)"),
+        ("--dns-option", "a\nb", "(HostConfig.DnsOptions)"),
+        ("--tmpfs", "/t:bind", "invalid tmpfs option"),
+        ("--mount", "type=bind,src=/no/such,dst=/x", "does not exist"),
+    ] {
+        let said = host.try_docker(&["create", option, value, "busybox:1", "true"]);
+        contains_all(&said.stderr, &[message]);
+    }
+    assert_eq!(docker(&host, "ps --all --quiet"), "");
+    let body = serde_json::json!({"Image": "busybox:1", "Cmd": ["nope"], "ExposedPorts": {"3000-3002": {}}});
+    host.api("POST", "/containers/create?name=wrong", Some(&body));
+    assert!(!try_docker(&host, "start wrong").status.success());
+    assert_eq!(docker(&host, "ps --all --format {{.State}}"), "created\n");
+}

@@ -42,7 +42,13 @@ pub(super) fn container(container: &Snapshot, engine: &Engine) -> ContainerInfo 
         command: command(spec, image.as_ref()),
         created: wanted.created,
         labels: labels(spec.labels.clone(), config.labels().clone()),
-        state: state(seen.status),
+        state: match seen.status {
+            // Its first start has failed.
+            Status::Exited if run.start == 1 && run.restarts == 0 && run.started.is_none() => {
+                ContainerState::Created
+            }
+            status => state(status),
+        },
         pid: seen.pid,
         started_at: run.started.unwrap_or(Timestamp::EPOCH),
         finished_at: end.map_or(Timestamp::EPOCH, |end| end.at),

@@ -177,16 +177,7 @@ fn privileges(privileges: wire::Privileges) -> Result<Privileges> {
     let windows = "credential specs are for Windows containers";
     let credentials = privileges.credential_spec.unwrap_or_default();
     only_empty(&credentials, &field("CredentialSpec"), windows)?;
-    let selinux = wire::SeLinux {
-        // There is nothing to switch off.
-        disable: false,
-        ..privileges.selinux_context.unwrap_or_default()
-    };
-    only_empty(
-        &selinux,
-        &field("SELinuxContext"),
-        "SELinux labels are not applied",
-    )?;
+    // `SELinuxContext` is kept for inspect and has no effect, as with a dockerd without `--selinux-enabled`.
     let seccomp = privileges.seccomp.unwrap_or_default();
     if !seccomp.profile.is_empty() && seccomp.mode != "custom" {
         return Err(SpecError::invalid(

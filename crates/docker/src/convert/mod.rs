@@ -22,7 +22,8 @@ pub use self::{
     attachment::{Resolve, service_warnings},
     container::image_reference,
     kept::kept_spec,
-    mount::mount,
+    mount::{mount, tmpfs_option},
+    possible::check_container,
     service::service_spec,
     service_out::{
         generic_resources, health_check, port_config, service, service_spec_out, task_spec_out,

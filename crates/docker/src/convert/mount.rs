@@ -157,17 +157,41 @@ fn within(path: &str, what: &str, field: &str) -> Result<()> {
 
 fn tmpfs(options: wire::TmpfsOptions, base: &str) -> Result<MountKind> {
     let field = |name: &str| format!("{base}.TmpfsOptions.{name}");
-    only_empty(
-        &options.options,
-        &field("Options"),
-        "only size and mode can be set",
-    )?;
+    let words = options
+        .options
+        .iter()
+        .map(|pair| tmpfs_option(&field("Options"), &pair.join("=")));
+    let words = words.collect::<Result<_>>()?;
     let size_bytes = u64::try_from(options.size_bytes)
         .map_err(|_| SpecError::invalid(field("SizeBytes"), "size must not be negative"))?;
     Ok(MountKind::Tmpfs(Tmpfs {
         size_bytes,
         mode: options.mode,
+        options: words,
     }))
+}
+
+/// Checks one word of a tmpfs' options.
+pub fn tmpfs_option(field: &str, option: &str) -> Result<String> {
+    const FLAGS: &str = "exec noexec suid nosuid dev nodev atime noatime diratime nodiratime relatime norelatime \
+                         strictatime nostrictatime async defaults private rprivate slave rslave shared rshared noswap";
+    let is_good = match option.split_once('=') {
+        None => FLAGS.split(' ').any(|flag| flag == option),
+        Some(("uid" | "gid", number)) => number.parse::<u32>().is_ok(),
+        Some(("size" | "nr_inodes" | "nr_blocks", amount)) => {
+            let number = amount.strip_suffix(|unit| "kKmMgGtT%".contains(unit));
+            number.unwrap_or(amount).parse::<u64>().is_ok()
+        }
+        Some(("mpol", policy)) => policy
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || ":-=".contains(c)),
+        Some(_) => false,
+    };
+    if is_good {
+        return Ok(option.to_owned());
+    }
+    let message = format!("invalid tmpfs option {option:?}: see tmpfs(5) and mount(8)");
+    Err(SpecError::invalid(field, message))
 }
 
 pub(super) fn mount_out(mount: &Mount) -> wire::Mount {
@@ -230,7 +254,11 @@ pub(super) fn mount_out(mount: &Mount) -> wire::Mount {
             let options = wire::TmpfsOptions {
                 size_bytes: i64::try_from(tmpfs.size_bytes).unwrap_or(i64::MAX),
                 mode: tmpfs.mode,
-                options: Vec::new(),
+                options: tmpfs
+                    .options
+                    .iter()
+                    .map(|word| word.splitn(2, '=').map(str::to_owned).collect())
+                    .collect(),
             };
             wire::Mount {
                 kind: "tmpfs".into(),

@@ -26,8 +26,40 @@ TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ";
 const LIMITS: &str = "core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack";
 
 pub(super) fn check(spec: &ContainerSpec) -> Result<()> {
+    runnable(spec)?;
+    templates(spec)
+}
+
+/// The same for a user's container, which has no templates, and other names for its fields.
+pub fn check_container(spec: &ContainerSpec) -> Result<()> {
+    const NAMES: [(&str, &str); 12] = [
+        ("Command", "Entrypoint"),
+        ("Args", "Cmd"),
+        ("Dir", "WorkingDir"),
+        ("Groups", "HostConfig.GroupAdd"),
+        ("Hosts", "HostConfig.ExtraHosts"),
+        ("DNSConfig.Nameservers", "HostConfig.Dns"),
+        ("DNSConfig.Search", "HostConfig.DnsSearch"),
+        ("DNSConfig.Options", "HostConfig.DnsOptions"),
+        ("CapabilityAdd", "HostConfig.CapAdd"),
+        ("CapabilityDrop", "HostConfig.CapDrop"),
+        ("Ulimits", "HostConfig.Ulimits"),
+        ("Sysctls", "HostConfig.Sysctls"),
+    ];
+    runnable(spec).map_err(|mut error| {
+        if let SpecError::Invalid { field, .. } = &mut error {
+            let own = &field[FIELD.len() + 1..];
+            let renamed = NAMES
+                .iter()
+                .find_map(|(of_task, name)| Some([name, own.strip_prefix(of_task)?].concat()));
+            *field = renamed.unwrap_or_else(|| own.to_owned());
+        }
+        error
+    })
+}
+
+fn runnable(spec: &ContainerSpec) -> Result<()> {
     texts(spec)?;
-    templates(spec)?;
     let lists = [
         ("CapabilityAdd", &spec.cap_add),
         ("CapabilityDrop", &spec.cap_drop),

@@ -275,8 +275,11 @@ fn mount_kind() -> impl Strategy<Value = MountKind> {
                 "a/b".to_owned()
             },
         }),
-        (0u64..1 << 40, 0u32..0o1777)
-            .prop_map(|(size_bytes, mode)| MountKind::Tmpfs(Tmpfs { size_bytes, mode })),
+        (0u64..1 << 40, 0u32..0o1777).prop_map(|(size_bytes, mode)| MountKind::Tmpfs(Tmpfs {
+            size_bytes,
+            mode,
+            options: vec!["exec".into(), "uid=7".into()]
+        })),
     ]
 }
 

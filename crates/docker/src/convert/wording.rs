@@ -74,11 +74,11 @@ pub(super) fn restore(mut shown: wire::ServiceSpec, defaults: bool) -> wire::Ser
     let Some(text) = shown.labels.remove(LABEL) else {
         return shown;
     };
-    let restored = || -> serde_json::Result<wire::ServiceSpec> {
-        let difference: Value = serde_json::from_str(&text)?;
-        let mut value = serde_json::to_value(&shown)?;
+    let restored = || {
+        let difference = wire::json::parse(text.as_bytes()).ok()?;
+        let mut value = serde_json::to_value(&shown).ok()?;
         apply(&mut value, &difference, defaults);
-        serde_json::from_value(value)
+        wire::json::from_value(value).ok()
     };
     restored().unwrap_or(shown)
 }
@@ -165,7 +165,7 @@ mod tests {
                     "Image": "x", "Labels": {"": ""}, "Command": [""], "Args": ["", "b"], "Hostname": "h", "Env": ["A=", "B"],
                     "Dir": "/", "User": "0", "Groups": ["0"],
                     "Privileges": {
-                        "CredentialSpec": null, "SELinuxContext": {"Disable": true, "User": "", "Role": "", "Type": "", "Level": ""},
+                        "CredentialSpec": null, "SELinuxContext": {"Disable": true, "User": "", "Role": "", "Type": "spc_t", "Level": ""},
                         "Seccomp": {"Mode": "default"}, "AppArmor": {}, "NoNewPrivileges": false,
                     },
                     "Init": false, "StopSignal": "SIGTERM", "TTY": true, "OpenStdin": true, "ReadOnly": true,

@@ -321,6 +321,14 @@ object! {
     }
 
     NetworkSettings {
+        bridge: String = "Bridge";
+        hairpin_mode: bool = "HairpinMode";
+        endpoint_id: String = "EndpointID";
+        link_local_ipv6_address: String = "LinkLocalIPv6Address";
+        link_local_ipv6_prefix_len: u8 = "LinkLocalIPv6PrefixLen";
+        global_ipv6_address: String = "GlobalIPv6Address";
+        global_ipv6_prefix_len: u8 = "GlobalIPv6PrefixLen";
+        ipv6_gateway: String = "IPv6Gateway";
         sandbox_id: String = "SandboxID";
         sandbox_key: String = "SandboxKey";
         ports: BTreeMap<String, Option<Vec<PortBinding>>> = "Ports";

@@ -45,11 +45,6 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
     only_empty(&enable_ipv6, "EnableIPv6", only_v4)?;
     let addresses = addresses(request.ipam.unwrap_or_default())?;
     only_empty(&addresses.v6, "IPAM.Config", only_v4)?;
-    only_empty(
-        &addresses.set_aside,
-        "IPAM.Config[0].AuxiliaryAddresses",
-        "addresses cannot be set aside in networks of the swarm",
-    )?;
     Ok(NetworkSpec {
         name: request.name,
         labels: request.labels,
@@ -59,6 +54,7 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
         attachable: request.attachable,
         ingress: request.ingress,
         ipam: addresses.v4,
+        set_aside: addresses.set_aside,
         ipam_options: addresses.options,
     })
 }
@@ -111,7 +107,7 @@ pub(crate) fn new_network(request: wire::NetworkCreate) -> Result<(NewNetwork, S
         return Err(SpecError::invalid("Name", message));
     }
     only_possible(&request)?;
-    let known = |option: &&String| *option == NetworkSpec::MTU;
+    let known = |option: &&String| NewNetwork::OPTIONS.contains(&option.as_str());
     let mut warnings: Vec<String> = request
         .options
         .keys()
@@ -180,7 +176,12 @@ pub(crate) fn network_inspect(network: &Network) -> wire::NetworkInspect {
                     .map(|r| r.to_string())
                     .unwrap_or_default(),
                 gateway: network.gateway.to_string(),
-                aux_address: wire::Map::new(),
+                aux_address: network
+                    .spec
+                    .set_aside
+                    .iter()
+                    .map(|(name, addr)| (name.clone(), addr.to_string()))
+                    .collect(),
             }]),
         },
         internal: network.spec.internal,

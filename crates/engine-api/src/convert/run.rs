@@ -25,7 +25,7 @@ use self::{
     security::Security,
 };
 use super::{
-    Result, SpecError,
+    Result, SpecError, check_container,
     container::{environment, health_check, oom_score, ulimit},
     only_empty,
 };
@@ -92,6 +92,7 @@ pub(crate) fn new_container(
             shm_bytes: u64::try_from(host.shm_size).map_err(|_| {
                 SpecError::invalid("HostConfig.ShmSize", "SHM size can not be less than 0")
             })?,
+            without_shm: host.ipc_mode == "none",
             cgroup_parent: cgroup_parent(&host.cgroup_parent)?,
             writable_cgroups: security.writable_cgroups,
             apparmor: security.apparmor,
@@ -143,7 +144,16 @@ fn spec(
     privileges: Privileges,
 ) -> Result<ContainerSpec> {
     let (command, args) = command(config.entrypoint, config.cmd.unwrap_or_default());
-    Ok(ContainerSpec {
+    if config
+        .domainname
+        .contains(|c: char| c.is_whitespace() || c.is_control())
+    {
+        return Err(SpecError::invalid(
+            "Domainname",
+            "holds a blank or a control character",
+        ));
+    }
+    let spec = ContainerSpec {
         labels: config.labels.unwrap_or_default(),
         command,
         args,
@@ -177,7 +187,9 @@ fn spec(
             .collect(),
         oom_score_adj: oom_score(host.oom_score_adj)?,
         ..ContainerSpec::new(config.image)
-    })
+    };
+    check_container(&spec)?;
+    Ok(spec)
 }
 
 /// An entrypoint of one empty word takes the image's away, and leaves nothing in its place.

@@ -229,7 +229,10 @@ impl Gate {
             Ok(Forward::Nobody(why)) => {
                 Attempt::Answered(ApiError::unavailable(why).into_response())
             }
-            Ok(Forward::To(stream)) => pass_on(stream, asked).await,
+            Ok(Forward::To(stream)) => {
+                let wait = routes::networks::longest_wait(&self.engine, &asked.parts).await;
+                pass_on(stream, asked, ANSWER_WITHIN.saturating_add(wait)).await
+            }
             Err(error @ EngineError::Unavailable(_)) => Attempt::Again(error.into()),
             Err(error) => Attempt::Answered(ApiError::from(error).into_response()),
         }
@@ -268,14 +271,14 @@ fn marked_as_old(attempt: Attempt, why: &str) -> Attempt {
 }
 
 /// Sends the request to the leader and gives its answer, whose body may still be on its way.
-async fn pass_on(stream: BoxDuplex, asked: &Asked) -> Attempt {
+async fn pass_on(stream: BoxDuplex, asked: &Asked, within: Duration) -> Attempt {
     let method = &asked.parts.method;
     let touched = Arc::new(AtomicBool::new(false));
     let io = Watched {
         stream,
         touched: touched.clone(),
     };
-    let exchanged = timeout(ANSWER_WITHIN, exchange(io, outgoing(asked))).await;
+    let exchanged = timeout(within, exchange(io, outgoing(asked))).await;
     // Whatever failed, its connection is gone by now, so that nothing more is sent.
     let mut response = match exchanged {
         Ok(Ok(response)) => response,

@@ -476,10 +476,7 @@ fn provide(
                     ))
                 });
             }
-            // Docker's words.
-            Err(StepError::Final(format!(
-                "invalid mount config for type \"bind\": bind source path does not exist: {source}"
-            )))
+            Err(StepError::Final(no_source(&bind.source)))
         }
         MountSource::Volume(volume) => {
             let owner = volume.anonymous.then_some(container);
@@ -507,7 +504,25 @@ fn provide(
     }
 }
 
+/// Docker's words.
+fn no_source(path: &std::path::Path) -> String {
+    let path = path.display();
+    format!("invalid mount config for type \"bind\": bind source path does not exist: {path}")
+}
+
 impl Tools {
+    /// Refuses a bind whose source is missing and is not to be made.
+    pub(crate) fn check_binds(&self, blueprint: &Blueprint) -> Result<(), String> {
+        let filled = self.stand_ins.fill(blueprint);
+        let mut mounts = filled.as_ref().unwrap_or(blueprint).mounts.iter();
+        mounts.try_for_each(|mount| match &mount.source {
+            MountSource::Bind(bind) if !bind.create_mountpoint && !bind.source.exists() => {
+                Err(no_source(&bind.source))
+            }
+            _ => Ok(()),
+        })
+    }
+
     pub(crate) async fn surroundings(
         &self,
         blueprint: &Blueprint,

@@ -5,6 +5,7 @@
 
 pub(crate) mod addresses;
 mod of_swarm;
+mod options;
 mod pool6;
 mod state;
 
@@ -144,6 +145,7 @@ pub struct KnownNetwork {
     pub subnet: Ipv4Net,
     pub gateway: Ipv4Addr,
     pub v6: Option<Pool6>,
+    pub internal: bool,
 }
 
 #[derive(Default)]
@@ -292,6 +294,7 @@ impl Networks {
                 subnet: network.subnet,
                 gateway: network.gateway,
                 v6: network.v6.clone(),
+                internal: network.internal,
             });
         }
         let mut swarm = inner.swarm.iter().flatten();
@@ -301,6 +304,7 @@ impl Networks {
             subnet: network.subnet,
             gateway: network.gateway,
             v6: None,
+            internal: network.internal,
         })
     }
 
@@ -352,6 +356,7 @@ impl Networks {
     }
 
     pub async fn create(&self, wanted: NewNetwork) -> Result<Arc<LocalNetwork>, NetworkError> {
+        wanted.check_options()?;
         let taken = if self.in_memory {
             Vec::new()
         } else {

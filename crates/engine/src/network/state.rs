@@ -45,10 +45,8 @@ pub(super) fn state(
         gateway: network.gateway,
         internal: network.internal,
         ingress: false,
-        mtu: network
-            .options
-            .get("com.docker.network.driver.mtu")
-            .and_then(|mtu| mtu.parse().ok()),
+        isolates: network.isolates(),
+        mtu: network.mtu(),
         ipv6: !network.internal,
         subnet6: network.v6.as_ref().map(|pool| Subnet6 {
             subnet: pool.subnet,

@@ -2,6 +2,7 @@
 
 pub(crate) mod decide;
 pub(crate) mod entry;
+pub(crate) mod etc;
 pub(crate) mod places;
 pub(crate) mod records;
 pub(crate) mod restart;
@@ -54,6 +55,12 @@ pub struct Membership {
     pub addr6: Option<Ipv6Addr>,
     #[serde(default)]
     pub mac: Option<[u8; 6]>,
+    /// The network with the highest one leads out.
+    #[serde(default)]
+    pub priority: i64,
+    /// The name of the container's interface, if it was given.
+    #[serde(default)]
+    pub interface: Option<String>,
     #[serde(default)]
     pub aliases: Vec<String>,
 }

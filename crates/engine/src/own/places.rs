@@ -1,6 +1,9 @@
 //! The places of a container in networks: what is wanted, beside what it has.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::{
+    cmp::Reverse,
+    net::{Ipv4Addr, Ipv6Addr},
+};
 
 use serde::{Deserialize, Serialize};
 use shoal_network::Endpoint;
@@ -22,6 +25,9 @@ pub struct Placed {
     pub addr: Ipv4Addr,
     #[serde(default)]
     pub addr6: Option<Ipv6Addr>,
+    /// The network has no way in or out.
+    #[serde(default)]
+    pub internal: bool,
 }
 
 impl Run {
@@ -51,14 +57,38 @@ pub(crate) fn surplus(wanted: &Wanted, run: &Run) -> Vec<Placed> {
     places.cloned().collect()
 }
 
-/// What others in a network know of the container. Its ports lead through the first of its networks.
+fn asked_for<'a>(wanted: &'a Wanted, place: &Placed) -> Option<&'a Membership> {
+    let mut own = wanted.networks.iter();
+    own.find(|membership| membership.number == place.number)
+}
+
+/// The places in the order in which they are taken as the way out.
+fn ranked<'a>(wanted: &Wanted, run: &'a Run) -> Vec<&'a Placed> {
+    let mut places: Vec<&Placed> = run.places.iter().collect();
+    places.sort_by_key(|place| {
+        let membership = asked_for(wanted, place);
+        (
+            place.internal,
+            Reverse(membership.map_or(0, |own| own.priority)),
+        )
+    });
+    places
+}
+
+/// Where the default route leaves and published ports come in.
+pub(crate) fn way_out<'a>(wanted: &Wanted, run: &'a Run) -> Option<&'a Placed> {
+    ranked(wanted, run)
+        .into_iter()
+        .find(|place| !place.internal)
+}
+
+/// What others in a network know of the container.
 pub(crate) fn member(wanted: &Wanted, run: &Run, network: &str) -> Member {
     let place = run.places.iter().find(|place| place.network == network);
     let mut own = wanted.networks.iter();
     let membership = own.find(|membership| {
         membership.network == network || place.is_some() && run.place(membership) == place
     });
-    let first = run.places.first();
     Member {
         container: wanted.blueprint.id,
         addr6: match place {
@@ -69,7 +99,7 @@ pub(crate) fn member(wanted: &Wanted, run: &Run, network: &str) -> Member {
             wanted,
             membership.map_or(&[], |membership| &membership.aliases),
         ),
-        ports: if first.is_some_and(|first| first.network == network) {
+        ports: if way_out(wanted, run).is_some_and(|way| way.network == network) {
             run.ports.clone()
         } else {
             Vec::new()
@@ -97,24 +127,24 @@ pub(crate) fn names(wanted: &Wanted, aliases: &[String]) -> Vec<String> {
     let blueprint = &wanted.blueprint;
     let own = [blueprint.name.clone(), blueprint.id.short().to_owned()];
     let mut names: Vec<String> = own.into_iter().chain(aliases.iter().cloned()).collect();
+    names.extend(Some(blueprint.spec.hostname.clone()).filter(|name| !name.is_empty()));
     let mut seen = std::collections::BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
     names
 }
 
 pub(crate) fn endpoints(wanted: &Wanted, run: &Run) -> Vec<Endpoint> {
-    let mac = |place: &Placed| {
-        let mut own = wanted.networks.iter();
-        own.find(|membership| membership.number == place.number)?
-            .mac
+    let endpoint = |place: &Placed| {
+        let asked = asked_for(wanted, place);
+        Endpoint {
+            network: place.network.clone(),
+            addr: place.addr,
+            number: place.number,
+            mac: asked.and_then(|asked| asked.mac),
+            interface: asked.and_then(|asked| asked.interface.clone()),
+        }
     };
-    let endpoint = |place: &Placed| Endpoint {
-        network: place.network.clone(),
-        addr: place.addr,
-        number: place.number,
-        mac: mac(place),
-    };
-    run.places.iter().map(endpoint).collect()
+    ranked(wanted, run).into_iter().map(endpoint).collect()
 }
 
 #[cfg(test)]
@@ -129,6 +159,8 @@ mod tests {
             addr: None,
             addr6: None,
             mac: None,
+            interface: None,
+            priority: 0,
             aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
         }
     }
@@ -140,6 +172,7 @@ mod tests {
             number,
             addr: [10, 0, 0, 2].into(),
             addr6: None,
+            internal: false,
         }
     }
 

@@ -5,6 +5,7 @@
 //! or `.removing`, and is removed when the store is opened again. A volume with options has a file system of its own on
 //! `_data` while containers use it (`mounted`).
 
+mod fill;
 mod mounted;
 
 use std::{

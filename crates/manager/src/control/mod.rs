@@ -318,6 +318,9 @@ impl Control {
             if spec.is_encrypted() {
                 check_upgraded(&state, |_node| true, "encrypt networks")?;
             }
+            if !spec.set_aside.is_empty() {
+                check_upgraded(&state, |_node| true, "set addresses aside")?;
+            }
             let (network, _claimed) = self.claim_network(id, spec.clone())?;
             let chosen = spec.ipam.subnet.is_none();
             let changes = vec![Change::CreateNetwork(Box::new(network))];
@@ -499,7 +502,6 @@ impl Control {
     }
 }
 
-/// Whether `spec` may be that of service `id`, or of a new one.
 /// Refuses what one of these nodes cannot do yet.
 fn check_upgraded(
     state: &State,
@@ -518,6 +520,7 @@ fn check_upgraded(
     })
 }
 
+/// Whether `spec` may be that of service `id`, or of a new one.
 pub(crate) fn check_service(
     state: &State,
     id: Option<ServiceId>,

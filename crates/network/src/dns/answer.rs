@@ -201,6 +201,7 @@ mod tests {
             ipv6: false,
             subnet6: None,
             host_access: false,
+            isolates: false,
             vips: Vec::new(),
             published: Vec::new(),
             names: names

@@ -262,11 +262,18 @@ fn union<'a>(meanings: impl Iterator<Item = &'a GroupName>) -> Vec<Ipv4Addr> {
     addrs
 }
 
-/// Which name of an address is its own: one that no other address has, and the fullest of those.
-type Rank<'a> = (bool, usize, std::cmp::Reverse<&'a str>);
+/// Which name of an address is its own: one that no other address has, and the fullest of those, unless that is
+/// the container's short id.
+type Rank<'a> = (bool, bool, usize, std::cmp::Reverse<&'a str>);
 
 fn rank<'a>(name: &'a str, addrs: &[Ipv4Addr]) -> Rank<'a> {
-    (addrs.len() == 1, name.len(), std::cmp::Reverse(name))
+    let is_id = name.len() == 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    (
+        addrs.len() == 1,
+        !is_id,
+        name.len(),
+        std::cmp::Reverse(name),
+    )
 }
 
 #[cfg(test)]
@@ -310,6 +317,7 @@ mod tests {
             ipv6: false,
             subnet6: None,
             host_access: false,
+            isolates: false,
             vips: Vec::new(),
             published: Vec::new(),
             names: [("name0".to_owned(), vec![addr(99)])].into(),

@@ -95,6 +95,7 @@ pub(crate) struct Layout {
     host_access6: bool,
     /// Connections may enter by one node and be answered on another.
     is_mesh: bool,
+    isolates: bool,
 }
 
 impl Layout {
@@ -108,6 +109,7 @@ impl Layout {
             host_access: state.host_access,
             host_access6: state.access6().is_some(),
             is_mesh: state.is_mesh(),
+            isolates: state.isolates,
         }
     }
 }
@@ -122,6 +124,7 @@ pub(crate) fn table(layout: &Layout, counts: &BTreeSet<u32>) -> Table {
         host_access,
         host_access6,
         is_mesh,
+        isolates,
     } = *layout;
     let map = |name, key, data| Set {
         name,
@@ -184,6 +187,9 @@ pub(crate) fn table(layout: &Layout, counts: &BTreeSet<u32>) -> Table {
     }
     if is_mesh {
         chains.extend(mesh());
+    }
+    if isolates {
+        chains.push(isolation());
     }
     if has_v6 {
         chains.push(own_address());
@@ -392,6 +398,23 @@ fn prerouting(uplink: Option<(Ipv4Addr, Option<IpAddr>)>) -> Vec<Vec<Expr>> {
         }
     }
     rules
+}
+
+/// Nothing passes from one container to another.
+fn isolation() -> Chain {
+    Chain {
+        name: "isolate".to_owned(),
+        base: Some(Base {
+            kind: "filter",
+            hook: Hook::Forward,
+            priority: 0,
+        }),
+        rules: vec![vec![
+            Expr::FromPrefix(INTERFACE_PREFIX.to_owned()),
+            Expr::ToPrefix(INTERFACE_PREFIX.to_owned()),
+            Expr::Drop,
+        ]],
+    }
 }
 
 /// A container sends from its own address or not at all; IPv6 has no `rp_filter`.

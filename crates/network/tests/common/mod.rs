@@ -489,6 +489,7 @@ pub(crate) fn group(endpoints: &[(&str, &str)]) -> ContainerEndpoints {
         addr: ip(addr),
         number,
         mac: None,
+        interface: None,
     };
     ContainerEndpoints {
         endpoints: endpoints.iter().zip(0..).map(endpoint).collect(),
@@ -514,6 +515,7 @@ pub(crate) fn network(id: &str, subnet: &str) -> NetworkState {
         ipv6: true,
         subnet6: None,
         host_access: false,
+        isolates: false,
         vips: Vec::new(),
         published: Vec::new(),
         names: BTreeMap::new(),

@@ -558,6 +558,7 @@ fn endpoints(task: &Task) -> Vec<Endpoint> {
             addr: attachment.addr,
             number,
             mac: None,
+            interface: None,
         })
         .collect()
 }

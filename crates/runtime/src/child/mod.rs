@@ -53,6 +53,7 @@ pub(crate) use join::{Joining, join};
 pub(crate) use other::{Keeping, keep};
 pub(crate) use overlay::mount_detached;
 pub(crate) use rootfs::{ETC, make_base};
+pub(crate) use sources::copy_up;
 pub(crate) use stage::{WARM, Waiting, wait};
 
 use rootfs::View;

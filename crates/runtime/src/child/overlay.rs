@@ -28,7 +28,7 @@ pub(super) struct Mounted(Vec<(u64, u64)>);
 impl Mounted {
     /// Mounts the layers a container is expected to have. `None`: they cannot be mounted, or not any more.
     pub(super) fn ahead(lower: &[String], view: &View) -> Result<Option<Self>, ChildFailure> {
-        let Ok(directories) = directories(lower, view) else {
+        let (Ok(directories), [_, ..]) = (directories(lower, view), lower) else {
             return Ok(None);
         };
         if mount(lower, view, Layer::Volatile).is_err() {

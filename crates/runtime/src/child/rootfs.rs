@@ -65,7 +65,9 @@ impl View {
 /// Makes the layer below every image's, if there is none: a directory with what every container has something mounted on.
 /// What is missing in it is made in the container's own layer.
 pub(crate) fn make_base(base: &Path) -> io::Result<()> {
-    if base.exists() {
+    // Scripts look for it to know that they are in a container. Made last.
+    let marker = base.join(".dockerenv");
+    if marker.exists() {
         return Ok(());
     }
     fs::create_dir_all(base.join("etc"))?;
@@ -73,9 +75,9 @@ pub(crate) fn make_base(base: &Path) -> io::Result<()> {
         fs::write(base.join("etc").join(name), "")?;
     }
     for top in STAGED {
-        fs::create_dir(base.join(top.trim_start_matches('/')))?;
+        fs::create_dir_all(base.join(top.trim_start_matches('/')))?;
     }
-    Ok(())
+    fs::write(marker, "")
 }
 
 /// Builds the root and makes it ours. Mounts of a sandbox are taken from its `stage`; then `groups` are not needed.

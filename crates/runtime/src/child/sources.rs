@@ -66,7 +66,7 @@ pub(super) fn complete_sources(
     }
     for (mount, source) in mounts.iter().zip(&*sources) {
         if let Some(fill) = source.as_ref().and_then(|source| source.fill.as_ref()) {
-            copy_up(root, mount, fill.as_fd())?;
+            copy_up(root, &mount.target, fill.as_fd())?;
         }
     }
     Ok(())
@@ -195,13 +195,13 @@ pub(super) fn place(
 
 /// Copies the image's directory at the mount's target into `volume`, if that is empty. Two containers that do so at the same
 /// time wait for each other.
-fn copy_up(
+pub(crate) fn copy_up(
     root: BorrowedFd<'_>,
-    mount: &MountPlan,
+    target: &str,
     volume: BorrowedFd<'_>,
 ) -> Result<(), ChildFailure> {
-    let what = || format!("copy the image's files from {} to its mount", mount.target);
-    let of_image = match open_in_root(root, &mount.target) {
+    let what = || format!("copy the image's files from {target} to its mount");
+    let of_image = match open_in_root(root, target) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other.doing(what)?,
     };

@@ -1,12 +1,14 @@
 //! A container's files, for those who read and change them from outside.
 
-use std::os::fd::OwnedFd;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 
 use super::error::{HostMountError, OpenError, OperationError};
 use super::runtime::{Runtime, unexpected};
 use crate::Rootfs;
-use crate::child::mount_detached;
+use crate::child::{copy_up, mount_detached};
 use crate::protocol::{Failure, Reply, Request};
 use crate::supervisor::with_layer;
 
@@ -42,6 +44,27 @@ impl Runtime {
             Err(HostMountError::Kernel(error)) => Err(OperationError::Step(error.to_string())),
             Err(HostMountError::Supervisor(error)) => Err(error.into()),
         }
+    }
+
+    /// Copies directories of a container that has not run yet into empty directories of the node, as its start would.
+    pub async fn fill(
+        &self,
+        id: &str,
+        rootfs: &Rootfs,
+        pairs: Vec<(String, PathBuf)>,
+    ) -> Result<(), OperationError> {
+        let root = self.root(id, rootfs).await?;
+        // That thread has a umask of its own, which copying changes.
+        let copied = self.among_mounts(move || {
+            pairs.iter().try_for_each(|(from, to)| {
+                let copied = copy_up(root.as_fd(), from, File::open(to)?.as_fd());
+                copied.map_err(|failure| io::Error::other(failure.message))
+            })
+        });
+        copied.await.map_err(|error| match error {
+            HostMountError::Kernel(error) => OperationError::Step(error.to_string()),
+            HostMountError::Supervisor(error) => error.into(),
+        })
     }
 
     /// Where the writable layer of a container is: what it changed of its image, as overlayfs notes it. It need not exist.

@@ -219,7 +219,7 @@ fn mappings(linux: &mut Linux) -> Result<Option<Mappings>, InvalidSpec> {
         (false, true, true) => Ok(None),
         (false, ..) => invalid(
             "linux.uidMappings/gidMappings",
-            "are given, and no user namespace for them",
+            "are given, and no user namespace for them is made; that of another process cannot be joined",
         ),
         (true, true, _) => invalid("linux.uidMappings", "a user namespace needs them"),
         (true, _, true) => invalid("linux.gidMappings", "a user namespace needs them"),

@@ -21,7 +21,7 @@ use super::{container, note};
 use crate::cgroup::Cgroup;
 use crate::child::{self, WARM, Waiting};
 use crate::paths::ContainerPaths;
-use crate::plan::{Plan, Shape};
+use crate::plan::{Layer, Plan, Shape};
 use crate::protocol::Failure;
 use crate::sys::fdpass;
 use crate::sys::process::{Cloned, clone_child};
@@ -136,6 +136,15 @@ pub(super) struct Pool {
     not_before: Option<Instant>,
 }
 
+/// The layers that a sandbox mounts ahead for such a container. None for one whose layer is kept: it could not use a volatile
+/// mount, and to retire another would wait for the disk.
+fn to_mount(plan: &Plan) -> &[String] {
+    match plan.layer {
+        Layer::Volatile => &plan.rootfs.lower,
+        Layer::Kept => &[],
+    }
+}
+
 impl Pool {
     /// Notes what was asked for. Whether there may be a sandbox for it.
     fn ask(&mut self, plan: &Plan, now: Instant) -> bool {
@@ -145,7 +154,7 @@ impl Pool {
         if self.shape.as_ref() == Some(&shape) {
             self.others = 0;
             self.demand.add(now);
-            self.lower.clone_from(&plan.rootfs.lower);
+            self.lower = to_mount(plan).to_vec();
             return true;
         }
         self.others += 1;
@@ -154,7 +163,7 @@ impl Pool {
             self.others = 0;
             self.demand = Demand::default();
             self.demand.add(now);
-            self.lower.clone_from(&plan.rootfs.lower);
+            self.lower = to_mount(plan).to_vec();
             // They are of no use any more.
             for (_, sandbox) in std::mem::take(&mut self.sandboxes) {
                 sandbox.retire();
@@ -202,7 +211,7 @@ impl Server {
                 let sandboxes = self.pool.sandboxes.iter();
                 sandboxes.filter(|(_, sandbox)| sandbox.ready)
             };
-            let mut of_image = ready().filter(|(_, sandbox)| sandbox.lower == plan.rootfs.lower);
+            let mut of_image = ready().filter(|(_, sandbox)| sandbox.lower == to_mount(plan));
             let key = *of_image.next().or_else(|| ready().next())?.0;
             let sandbox = self.pool.sandboxes.remove(&key)?;
             for fd in [&sandbox.pidfd, &sandbox.report] {

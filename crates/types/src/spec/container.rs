@@ -161,6 +161,9 @@ pub struct Tmpfs {
     pub size_bytes: u64,
     /// Permission bits; 0: 01777.
     pub mode: u32,
+    /// Other words of tmpfs(5) and mount(8), such as `exec` and `uid=1000`.
+    #[serde(default, with = "format::since_5")]
+    pub options: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ pub struct NetworkSpec {
     pub driver_options: BTreeMap<String, String>,
     /// No way out of the network.
     pub internal: bool,
-    /// Containers that are not tasks may join: there are none.
+    /// Containers that are not tasks may join.
     pub attachable: bool,
     /// The one network that published ports go through.
     pub ingress: bool,
@@ -24,6 +24,9 @@ pub struct NetworkSpec {
     /// For the driver that chooses addresses, which has none: kept for those who ask.
     #[serde(with = "format::since_5")]
     pub ipam_options: Option<BTreeMap<String, String>>,
+    /// Addresses that no task or service gets, by the names that the user gave them.
+    #[serde(with = "format::since_5")]
+    pub set_aside: BTreeMap<String, std::net::IpAddr>,
 }
 
 impl NetworkSpec {
@@ -35,6 +38,10 @@ impl NetworkSpec {
 
     /// Docker's name for the option that has traffic between nodes encrypted.
     pub const ENCRYPTED: &str = "encrypted";
+
+    pub fn sets_aside(&self, addr: Ipv4Addr) -> bool {
+        self.set_aside.values().any(|other| *other == addr)
+    }
 
     /// Whether what passes between nodes is to be encrypted. As in Docker, the option alone says so; a plain no is heeded.
     pub fn is_encrypted(&self) -> bool {

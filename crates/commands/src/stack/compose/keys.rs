@@ -60,10 +60,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("networks.*.internal", Works),
     ("networks.*.ipam", Works),
     ("networks.*.ipam.config", Works),
-    (
-        "networks.*.ipam.config.aux_addresses",
-        Ignored("has no effect: no address is kept free"),
-    ),
+    ("networks.*.ipam.config.aux_addresses", Works),
     ("networks.*.ipam.config.gateway", Works),
     ("networks.*.ipam.config.ip_range", Works),
     ("networks.*.ipam.config.subnet", Works),

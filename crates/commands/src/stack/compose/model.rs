@@ -191,6 +191,7 @@ sections! {
     IpamPool {
         subnet: String = "subnet";
         ip_range: String = "ip_range";
+        aux_addresses: Options = "aux_addresses";
         gateway: String = "gateway";
     }
 

@@ -93,6 +93,9 @@ impl Stack<'_> {
         if !ipam.driver.is_empty() || !ipam.config.is_empty() {
             let pools = ipam.config.iter().map(|pool| {
                 let mut out = json!({"Subnet": pool.subnet});
+                if !pool.aux_addresses.0.is_empty() {
+                    out["AuxiliaryAddresses"] = json!(pool.aux_addresses.0);
+                }
                 for (key, value) in [("IPRange", &pool.ip_range), ("Gateway", &pool.gateway)] {
                     if !value.is_empty() {
                         out[key] = value.as_str().into();

@@ -1,6 +1,6 @@
 //! A container's networks, links and published ports.
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use shoal_engine::{NetworkChoice, NetworkWish, blueprint::PortBinding};
 use shoal_types::spec::Protocol;
@@ -39,7 +39,6 @@ pub(super) fn network(mode: &str, config: wire::NetworkingConfig) -> Result<Netw
 
 pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<NetworkWish> {
     let field = |name: &str| format!("NetworkingConfig.EndpointsConfig.{network}.{name}");
-    // Docker's bridge passes over options of endpoints, too, and shows them.
     let request = super::document(&endpoint).into();
     let ipam = endpoint.ipam_config.unwrap_or_default();
     let mac = Some(endpoint.mac_address).filter(|mac| !mac.is_empty());
@@ -50,21 +49,37 @@ pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<
         &field("IPAMConfig.LinkLocalIPs"),
         "addresses come from the network's subnet",
     )?;
-    only_empty(
-        &endpoint.gw_priority,
-        &field("GwPriority"),
-        "the first network leads out",
-    )?;
     Ok(NetworkWish {
+        interface: interface(
+            &endpoint.driver_opts.unwrap_or_default(),
+            &field("DriverOpts"),
+        )?,
         of_swarm: false,
         request,
         addr: address(&ipam, "IPv4Address", &field)?,
         addr6: address(&ipam, "IPv6Address", &field)?,
         mac: mac.transpose()?,
+        priority: endpoint.gw_priority,
         aliases: endpoint.aliases.unwrap_or_default(),
         links: links(endpoint.links.iter().flatten()),
         network,
     })
+}
+
+/// The name of the container's interface, if it is given. Docker's bridge passes over options that it does not know.
+fn interface(options: &wire::Map, field: &str) -> Result<Option<String>> {
+    if options.contains_key("com.docker.network.endpoint.sysctls") {
+        let message =
+            "sysctls cannot be set for one interface: set net.ipv4.conf.default.* with --sysctl";
+        return Err(SpecError::unsupported(field, message));
+    }
+    let name = options.get("com.docker.network.endpoint.ifname");
+    let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+    if name.is_some_and(|name| name.len() > 15 || !name.bytes().all(is_good)) {
+        let message = "the name of an interface has at most 15 letters, digits, '_', '.' and '-'";
+        return Err(SpecError::invalid(field, message));
+    }
+    Ok(name.filter(|name| !name.is_empty()).cloned())
 }
 
 /// Refuses what a container cannot say that has the network of another, or of the host.
@@ -164,8 +179,15 @@ fn port(text: &str, field: &str) -> Result<(u16, Protocol)> {
 }
 
 pub(super) fn exposed(config: &wire::ContainerConfig) -> Result<Vec<(u16, Protocol)>> {
-    let ports = config.exposed_ports.keys();
-    ports.map(|text| port(text, "ExposedPorts")).collect()
+    let mut all = BTreeSet::new();
+    for text in config.exposed_ports.keys() {
+        // Compose passes ranges on as they are written.
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        let (first, _) = port(first, "ExposedPorts")?;
+        let (last, protocol) = port(last, "ExposedPorts")?;
+        all.extend((first..=last).map(|number| (number, protocol)));
+    }
+    Ok(all.into_iter().collect())
 }
 
 pub(super) fn ports(host: &wire::HostConfig) -> Result<Vec<PortBinding>> {

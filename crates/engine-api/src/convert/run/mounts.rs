@@ -6,7 +6,7 @@ use shoal_engine::{NewMount, VolumesFrom};
 use shoal_types::spec::{Bind, MountKind, Tmpfs};
 
 use crate::{
-    convert::{Result, SpecError, mount},
+    convert::{Result, SpecError, mount, tmpfs_option},
     wire,
 };
 
@@ -107,26 +107,19 @@ fn bind(text: &str) -> Result<NewMount> {
 
 fn tmpfs(target: &str, options: &str) -> Result<NewMount> {
     let field = format!("HostConfig.Tmpfs.{target}");
-    let invalid = |option: &str| {
-        let message = format!("invalid tmpfs option {option:?}; there are size, mode, ro and rw");
-        SpecError::invalid(&field, message)
-    };
     let mut made = Tmpfs {
         size_bytes: 0,
         mode: 0,
+        options: Vec::new(),
     };
     let mut read_only = false;
     for option in options.split(',') {
         match option.split_once('=') {
-            Some(("size", size)) => {
-                made.size_bytes = bytes(size).ok_or_else(|| invalid(option))?;
-            }
-            Some(("mode", mode)) => {
-                made.mode = u32::from_str_radix(mode, 8).map_err(|_| invalid(option))?;
-            }
-            None if matches!(option, "" | "rw" | "noexec" | "nosuid" | "nodev") => {}
-            None if option == "ro" => read_only = true,
-            _ => return Err(invalid(option)),
+            Some(("size", size)) if let Some(bytes @ 1..) = bytes(size) => made.size_bytes = bytes,
+            Some(("mode", mode)) if let Ok(mode) = u32::from_str_radix(mode, 8) => made.mode = mode,
+            None if option.is_empty() => {}
+            None if matches!(option, "ro" | "rw") => read_only = option == "ro",
+            _ => made.options.push(tmpfs_option(&field, option)?),
         }
     }
     Ok(NewMount {

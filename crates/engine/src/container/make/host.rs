@@ -30,6 +30,11 @@ pub(super) fn apply(oci: &mut Spec, blueprint: &Blueprint, joins: &Joins) -> Res
         oci.set_domainname(Some(host.domainname.clone()));
     }
     share(oci, host, joins);
+    if host.without_shm
+        && let Some(mounts) = oci.mounts_mut()
+    {
+        mounts.retain(|mount| *mount.destination() != Path::new(SHM));
+    }
     if host.shm_bytes > 0 && host.ipc == Share::Own {
         edit_mount(oci, SHM, |options| {
             options.retain(|option| !option.starts_with("size="));

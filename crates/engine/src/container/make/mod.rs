@@ -23,6 +23,7 @@ use shoal_types::spec::{ContainerSpec, LogDriver, LogDriverError, LogKeeping, Se
 
 use self::capabilities::{Capabilities, capability_mask};
 pub use self::names::NodeFiles;
+pub(crate) use self::names::own_names;
 use super::{
     cdi::{self, CdiError},
     signal,

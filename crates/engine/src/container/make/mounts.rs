@@ -63,6 +63,8 @@ pub(super) fn add_mount(
             if tmpfs.size_bytes > 0 {
                 options.push(format!("size={}", tmpfs.size_bytes));
             }
+            // The last word counts.
+            options.extend(tmpfs.options.iter().cloned());
             MountBuilder::default()
                 .typ("tmpfs")
                 .source("tmpfs")

@@ -52,7 +52,7 @@ pub(super) fn etc(
     let hosts = if is_on_host && extra.is_empty() {
         around.files.hosts.clone()
     } else {
-        hosts(hostname, addresses, &extra)
+        hosts(&own_names(blueprint, hostname), addresses, &extra)
     };
     let resolv_conf = if is_on_host {
         nodes_resolv_conf(&spec.dns, &around.files.resolv_conf)
@@ -63,6 +63,18 @@ pub(super) fn etc(
         hostname: format!("{hostname}\n").into_bytes(),
         hosts: hosts.into_bytes(),
         resolv_conf: resolv_conf.into_bytes(),
+    }
+}
+
+/// What stands behind the container's own addresses in its hosts file: the full name, then its first part.
+pub(crate) fn own_names(blueprint: &Blueprint, hostname: &str) -> String {
+    let full = match blueprint.host.domainname.as_str() {
+        "" => hostname.to_owned(),
+        domain => format!("{hostname}.{domain}"),
+    };
+    match full.split_once('.') {
+        Some((first, _)) => format!("{full} {first}"),
+        None => full,
     }
 }
 

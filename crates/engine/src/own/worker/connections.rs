@@ -6,11 +6,11 @@ use tracing::warn;
 use super::Worker;
 use crate::{
     blueprint::NetworkMode,
-    container::StepError,
+    container::{StepError, make},
     error_chain,
     events::Happening,
     network::{BRIDGE, NetworkError},
-    own::{Membership, Placed, Wanted, places},
+    own::{Membership, Placed, Wanted, etc, places},
 };
 
 impl Worker {
@@ -37,6 +37,7 @@ impl Worker {
                 number: membership.number,
                 addr,
                 addr6: None,
+                internal: self.is_internal(network.as_str()),
             };
             self.run.places.push(place.clone());
             let member = places::member(wanted, &self.run, &place.network);
@@ -57,9 +58,15 @@ impl Worker {
                 number: membership.number,
                 addr,
                 addr6,
+                internal: self.is_internal(&membership.network),
             });
         }
         Ok(())
+    }
+
+    fn is_internal(&self, network: &str) -> bool {
+        let known = self.engine.networks.known(network);
+        known.is_some_and(|network| network.internal)
     }
 
     /// Connects the container to its networks. Also used for running containers after a restart of the daemon.
@@ -103,7 +110,16 @@ impl Worker {
         if ports.is_empty() || self.container.holds_ports() {
             return Ok(());
         }
-        let ports = ports.clone();
+        // As in Docker, ports wait until the container is in a network that has a way in.
+        let Some(way) = places::way_out(wanted, &self.run) else {
+            return Ok(());
+        };
+        let network = self.engine.networks.get(&way.network);
+        let usual = network.and_then(|network| network.host_binding());
+        let mut ports = ports.clone();
+        for port in &mut ports {
+            port.host_ip = port.host_ip.or(usual);
+        }
         let taken = match self.container.publish(&ports) {
             Ok(taken) => taken,
             Err(error) => return Err(self.container.port_trouble(error).await),
@@ -182,11 +198,27 @@ impl Worker {
         for network in joined.iter().filter(|_| was_attached) {
             self.tell_of_network(network, true);
         }
+        if !left.is_empty() || !joined.is_empty() {
+            self.update_hosts(wanted);
+        }
         self.introduce(wanted);
         self.save();
         self.publish(wanted).await?;
         here.apply().await;
         Ok(())
+    }
+
+    fn update_hosts(&self, wanted: &Wanted) {
+        let (blueprint, tools) = (&wanted.blueprint, &self.engine.tools);
+        let names = make::own_names(blueprint, &make::hostname(blueprint, &tools.hostname));
+        let addresses = self
+            .engine
+            .place(&self.run, make::Joins::default())
+            .addresses;
+        let directory = tools.runtime.places(self.entry.id.as_str()).etc;
+        if let Err(error) = etc::set_addresses(&directory, &names, &addresses) {
+            warn!(container.id = %self.entry.id, %error, "failed to update the container's hosts file");
+        }
     }
 
     /// Updates the container's names and ports in its networks.

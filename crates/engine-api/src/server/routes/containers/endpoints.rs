@@ -11,7 +11,7 @@ pub(super) fn networks(container: &ContainerInfo) -> BTreeMap<String, wire::Endp
     let asked = |network: &ContainerNetwork| {
         let all = &container.request.as_ref()?["NetworkingConfig"]["EndpointsConfig"];
         let sent = all.get(&network.name).or_else(|| all.get(&network.id))?;
-        serde_json::from_value::<wire::EndpointSettings>(sent.clone()).ok()
+        wire::json::from_value::<wire::EndpointSettings>(sent.clone()).ok()
     };
     let endpoint = |network: &ContainerNetwork| wire::EndpointSettings {
         endpoint_id: endpoint_id(container, network),
@@ -38,6 +38,7 @@ pub(super) fn networks(container: &ContainerInfo) -> BTreeMap<String, wire::Endp
         wire::EndpointSettings {
             ipam_config: asked.ipam_config,
             links: asked.links,
+            gw_priority: asked.gw_priority,
             driver_opts: asked.driver_opts,
             mac_address: if shown.mac_address.is_empty() {
                 asked.mac_address
@@ -71,6 +72,7 @@ fn dns_names(container: &ContainerInfo, network: &ContainerNetwork) -> Vec<Strin
     let mut names: Vec<String> = own
         .into_iter()
         .chain(network.aliases.iter().cloned())
+        .chain([container.hostname.clone()])
         .collect();
     let mut seen = std::collections::BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));

@@ -149,11 +149,7 @@ pub(super) fn details(container: &ContainerInfo) -> wire::ContainerInspect {
             open_stdin: spec.open_stdin,
             env: Some(container.env.clone()),
             cmd: some(command.unwrap_or(&container.command)),
-            healthcheck: spec
-                .health
-                .as_ref()
-                .or(defaults.health.as_ref())
-                .map(convert::health_check),
+            healthcheck: health_check(container),
             volumes: Some(set(&defaults.volumes)).filter(|volumes| !volumes.is_empty()),
             entrypoint: some(entrypoint),
             stop_signal: stop_signal.clone(),
@@ -165,6 +161,27 @@ pub(super) fn details(container: &ContainerInfo) -> wire::ContainerInspect {
         network_settings: network_settings(container),
         ..wire::ContainerInspect::default()
     }
+}
+
+/// What the container leaves open is the image's.
+fn health_check(container: &ContainerInfo) -> Option<wire::HealthConfig> {
+    let both = [&container.spec.health, &container.defaults.health];
+    let or = |own, of_image| if own == 0 { of_image } else { own };
+    both.into_iter()
+        .flatten()
+        .map(convert::health_check)
+        .reduce(|own, image| wire::HealthConfig {
+            test: if own.test.is_empty() {
+                image.test
+            } else {
+                own.test
+            },
+            interval: or(own.interval, image.interval),
+            timeout: or(own.timeout, image.timeout),
+            start_period: or(own.start_period, image.start_period),
+            start_interval: or(own.start_interval, image.start_interval),
+            retries: or(own.retries, image.retries),
+        })
 }
 
 /// Lines of a hosts file, `IP name…`, as Docker's `name:IP`.
@@ -238,6 +255,7 @@ fn network_settings(container: &ContainerInfo) -> wire::NetworkSettings {
     wire::NetworkSettings {
         ports,
         networks,
+        endpoint_id: bridge.endpoint_id,
         gateway: bridge.gateway,
         ip_address: bridge.ip_address,
         ip_prefix_len: bridge.ip_prefix_len,

@@ -43,6 +43,24 @@ pub(crate) async fn create(
             found.map_err(unless_image)?;
         }
     }
+    let of_network = match &mut new.network {
+        NetworkChoice::Of(other) => Some(other),
+        _ => None,
+    };
+    let joined = [
+        of_network,
+        new.pid_of.as_mut(),
+        new.ipc_of.as_mut(),
+        new.uts_of.as_mut(),
+    ];
+    for other in joined.into_iter().flatten() {
+        // The engine knows no names of tasks.
+        if own.find(other).is_err()
+            && let Ok(task) = engine.any(other).await
+        {
+            *other = task.id.to_string();
+        }
+    }
     let id = match own.create(new).await {
         Err(error @ EngineError::NoImage(_)) => return Err(error.into()),
         Err(error) => return Err(unless_image(error.into())),

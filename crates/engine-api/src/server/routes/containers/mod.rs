@@ -355,7 +355,7 @@ fn network_mode(container: &ContainerInfo) -> String {
 fn annotations(container: &ContainerInfo) -> wire::Map {
     let sent = container.request.as_ref();
     let sent = sent.map(|request| request["HostConfig"]["Annotations"].clone());
-    let sent = sent.and_then(|sent| serde_json::from_value(sent).ok());
+    let sent = sent.and_then(|sent| wire::json::from_value(sent).ok());
     sent.unwrap_or_default()
 }
 

@@ -23,6 +23,7 @@ pub(super) fn with_request(
     // These are what the container has, not what was asked for.
     let filled = [
         "Hostname",
+        "Healthcheck",
         "Env",
         "Cmd",
         "Entrypoint",

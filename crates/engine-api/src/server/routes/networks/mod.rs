@@ -36,8 +36,7 @@ use crate::{
     wire,
 };
 
-/// How long a removal waits for tasks to end, beyond the time that they may take for it. A manager that passed it on gives up
-/// after `ANSWER_WITHIN`, which may be earlier: the removal then has to be asked for again.
+/// How long a removal waits for tasks to end, beyond the time that they may take for it.
 const LEAVING: Duration = Duration::from_secs(20);
 
 const FILTERS: &[&str] = &["dangling", "driver", "id", "label", "name", "scope", "type"];
@@ -286,6 +285,24 @@ pub(crate) async fn remove(
     until_left(&manager, id).await?;
     manager.control.remove_network(id).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// The longest that the leader may wait for tasks before it answers this request.
+pub(in crate::server) async fn longest_wait(
+    engine: &Engine,
+    request: &http::request::Parts,
+) -> Duration {
+    if request.method != http::Method::DELETE || !request.uri.path().starts_with("/networks/") {
+        return Duration::ZERO;
+    }
+    let grace = async {
+        let state = engine.manager().ok()?.control.state().await.ok()?;
+        state
+            .tasks()
+            .map(|task| task.spec.container.stop_grace)
+            .max()
+    };
+    LEAVING.saturating_add(grace.await.unwrap_or_default())
 }
 
 /// Waits while the only users of a network are tasks that are told to end: whoever removes a stack removes its

@@ -291,6 +291,11 @@ pub(crate) async fn disconnect(
     Path(network): Path<String>,
     Json(request): Json<wire::NetworkDisconnect>,
 ) -> ApiResult<StatusCode> {
+    if find::own_network(&network).is_some_and(|network| network.name == "none") {
+        let own = engine.changing(&request.container).await?;
+        own.leave_none(&request.container).await?;
+        return Ok(StatusCode::OK);
+    }
     let mut left = NetworkWish {
         network,
         ..NetworkWish::default()

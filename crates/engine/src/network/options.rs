@@ -1,0 +1,54 @@
+//! The options of Docker's bridge driver that have an effect.
+
+use std::net::IpAddr;
+
+use shoal_types::spec::NetworkSpec;
+
+use super::{LocalNetwork, NetworkError, NewNetwork};
+
+const ICC: &str = "com.docker.network.bridge.enable_icc";
+const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
+
+impl NewNetwork {
+    pub const OPTIONS: [&str; 3] = [NetworkSpec::MTU, ICC, HOST_BINDING];
+
+    pub(super) fn check_options(&self) -> Result<(), NetworkError> {
+        for (name, value) in &self.options {
+            let wanted = match name.as_str() {
+                ICC if switch(value).is_none() => "true or false",
+                HOST_BINDING if value.parse::<IpAddr>().is_err() => "an address of the host",
+                _ => continue,
+            };
+            return Err(NetworkError::Invalid(format!("{name} takes {wanted}")));
+        }
+        Ok(())
+    }
+}
+
+impl LocalNetwork {
+    /// As the datapath takes it, which leaves room for VXLAN's headers. The option is what containers get.
+    pub(super) fn mtu(&self) -> Option<u16> {
+        const VXLAN: u16 = 50;
+        let told: u16 = self.options.get(NetworkSpec::MTU)?.parse().ok()?;
+        (told > 0).then(|| told.saturating_add(VXLAN))
+    }
+
+    /// Its containers do not reach each other.
+    pub(super) fn isolates(&self) -> bool {
+        self.options.get(ICC).and_then(|text| switch(text)) == Some(false)
+    }
+
+    /// The host's address for published ports that name none.
+    pub(crate) fn host_binding(&self) -> Option<IpAddr> {
+        let addr: IpAddr = self.options.get(HOST_BINDING)?.parse().ok()?;
+        Some(addr).filter(|addr| !addr.is_unspecified())
+    }
+}
+
+fn switch(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "1" | "t" | "true" => Some(true),
+        "0" | "f" | "false" => Some(false),
+        _ => None,
+    }
+}

@@ -1,0 +1,52 @@
+//! The files of `/etc` that a running container has. It may have written to them.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    net::IpAddr,
+    path::Path,
+};
+
+use shoal_runtime::EtcFiles;
+
+/// No more of a file is read.
+const MOST: usize = 1 << 20;
+
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    File::open(path)?.take(MOST as u64).read_to_end(&mut text)?;
+    if text.len() == MOST {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(text)
+}
+
+/// A file that cannot be read counts as empty.
+pub(crate) fn files(directory: &Path) -> EtcFiles {
+    let file = |name| read(&directory.join(name)).unwrap_or_default();
+    EtcFiles {
+        hostname: file("hostname"),
+        hosts: file("hosts"),
+        resolv_conf: file("resolv.conf"),
+    }
+}
+
+/// Gives the container's own `names` these addresses in its hosts file, and leaves all other lines.
+pub(crate) fn set_addresses(directory: &Path, names: &str, addresses: &[IpAddr]) -> io::Result<()> {
+    let path = directory.join("hosts");
+    let (before, ours) = (read(&path)?, format!("\t{names}\n"));
+    let lines = before.split_inclusive(|byte| *byte == b'\n');
+    let mut text: Vec<u8> = lines
+        .filter(|line| !line.ends_with(ours.as_bytes()))
+        .flatten()
+        .copied()
+        .collect();
+    if !text.ends_with(b"\n") {
+        text.push(b'\n');
+    }
+    for address in addresses {
+        text.extend(format!("{address}{ours}").bytes());
+    }
+    // In place: the file is mounted.
+    fs::write(path, text)
+}

@@ -1,0 +1,196 @@
+//! What steps of a build share and skip: mounts, the context, layers, time.
+
+use std::{fmt::Write as _, fs, os::unix::fs::symlink};
+
+use cluster_tests::{
+    Host, REGISTRY, Registry,
+    line::{docker, try_docker},
+};
+
+use crate::build::{build, compose, directory, host, run};
+
+const COMPOSE: (&str, &str) = ("compose.yaml", "services: {app: {build: ., image: app}}");
+
+fn in_app(host: &Host, script: &str) -> String {
+    host.docker(&["run", "--rm", "--pull", "never", "app", "sh", "-c", script])
+}
+
+#[test]
+fn mounts_take_variables_and_caches_belong_to_their_users() {
+    let host = host();
+    let file = "FROM busybox:1 AS seed
+RUN mkdir /seed && echo seeded >/seed/file
+FROM busybox:1
+ARG UID=1000 HOW=locked
+RUN --mount=type=cache,id=x,target=/a,sharing=$HOW --mount=type=cache,id=x,target=/b,sharing=locked \\
+    echo same >/a/f && cp /b/f /out && chmod 666 /out
+RUN --mount=type=cache,from=seed,source=/seed,target=/c cat /c/file >>/out
+COPY --chmod=u=rwX,g=u,o= d /copied/
+USER $UID
+RUN --mount=type=cache,id=x,target=/a,uid=${UID} echo own >>/a/f && cat /a/f >>/out
+USER 0
+";
+    let context = directory(&host, "app", &[("Dockerfile", file), ("d/e/f", "")]);
+    build(&host, &format!("-t app {context}"));
+    let seen = in_app(&host, "cat /out; busybox stat -c %a /copied/e /copied/e/f");
+    assert_eq!(seen, "same\nseeded\nown\n770\n660\n");
+}
+
+#[test]
+fn a_stage_works_beside_those_that_it_copies_from_and_only_what_is_named_is_sent() {
+    let host = host();
+    // Each stage waits for a sign of the other.
+    let file = "FROM busybox:1 AS other
+RUN --mount=type=cache,target=/c touch /c/1; until [ -e /c/2 ]; do sleep 0.1; done; echo met >/met
+FROM busybox:1
+RUN --mount=type=cache,target=/c touch /c/2; until [ -e /c/1 ]; do sleep 0.1; done
+ARG LATE=late
+COPY --from=other /met /out/
+COPY pack*.json link /out/
+COPY ${LATE}/ /out/
+";
+    let files = [
+        COMPOSE,
+        ("Dockerfile", file),
+        ("package.json", "pattern\n"),
+        ("far/away", "link\n"),
+        ("late/variable", "variable\n"),
+    ];
+    let context = directory(&host, "app", &files);
+    symlink("far/away", format!("{context}/link")).unwrap();
+    let unused = fs::File::create(format!("{context}/unused")).unwrap();
+    unused.set_len(200 << 20).unwrap();
+    let written = || -> u64 {
+        let counters = fs::read_to_string(format!("/proc/{}/io", host.daemon_pid())).unwrap();
+        let count = counters
+            .lines()
+            .find_map(|line| line.strip_prefix("wchar: "));
+        count.unwrap().parse().unwrap()
+    };
+    let before = written();
+    let said = compose(&host, &context, "build");
+    assert!(written() - before < 50 << 20, "{said}");
+    assert_eq!(
+        in_app(&host, "cat /out/*"),
+        "link\nmet\npattern\nvariable\n"
+    );
+}
+
+#[test]
+fn a_layer_that_shares_files_with_an_earlier_one_is_whole_wherever_it_goes() {
+    let host = host();
+    let large = (0..60_000).fold(String::new(), |mut text, number| {
+        writeln!(text, "{number}").unwrap();
+        text
+    });
+    let file = ("Dockerfile", "FROM busybox:1\nCOPY src /src\n");
+    let context = directory(
+        &host,
+        "app",
+        &[file, ("src/large", &large), ("src/small", "1")],
+    );
+    build(&host, &format!("-t first {context}"));
+    fs::write(format!("{context}/src/small"), "2").unwrap();
+    build(&host, &format!("-t app {context}"));
+    docker(&host, "rmi first");
+    docker(&host, "builder prune --all --force");
+    let look = || {
+        in_app(
+            &host,
+            "cat /src/small; wc -l </src/large; busybox stat -c %h /src/large",
+        )
+    };
+    assert_eq!(look(), "260000\n1\n");
+    let archive = host.path("app.tar");
+    docker(&host, &format!("save -o {archive} app"));
+    docker(&host, "rmi app");
+    docker(&host, &format!("load -i {archive}"));
+    assert_eq!(look(), "260000\n1\n");
+}
+
+#[test]
+fn what_the_builder_makes_has_the_time_that_it_is_given() {
+    let host = host();
+    let file = "FROM busybox:1\nWORKDIR /w\nCOPY <<E /d/f\nE\n";
+    let context = directory(&host, "app", &[("Dockerfile", file)]);
+    build(
+        &host,
+        &format!("-t app --build-arg SOURCE_DATE_EPOCH=7 {context}"),
+    );
+    assert_eq!(in_app(&host, "busybox stat -c %Y /w /d /d/f"), "7\n7\n7\n");
+}
+
+#[test]
+fn a_pipeline_builds_in_a_checkout_pushes_and_finds_its_steps_in_the_registry() {
+    let host = host();
+    let _registry = Registry::start(&host, false);
+    let name = format!("{REGISTRY}/app:1");
+    let project = format!(
+        "services: {{app: {{image: '{name}', build: {{context: ., cache_from: ['{name}'], extra_hosts: ['h:host-gateway']}}}}}}"
+    );
+    let file = "FROM busybox:1\nWORKDIR /w\nCOPY Dockerfile .\nRUN grep -w h /etc/hosts && cat /proc/sys/kernel/random/uuid >id\n";
+    let context = directory(
+        &host,
+        "app",
+        &[("compose.yaml", &project), ("Dockerfile", file)],
+    );
+    let script =
+        "git init -q && git add . && git -c user.name=a -c user.email=a@example.org commit -qm a";
+    run(host
+        .in_network("sh")
+        .args(["-c", script])
+        .current_dir(&context))
+    .success(script);
+    let id_after = |words: &str| {
+        let said = compose(&host, &context, words);
+        try_docker(&host, &format!("run --rm --pull never {name} cat id")).success(&said)
+    };
+    let kept = || {
+        host.api("GET", "/system/df", None)["BuildCache"]
+            .as_array()
+            .unwrap()
+            .len()
+    };
+    let first = id_after("build --push");
+    docker(&host, &format!("save -o {context}.tar {REGISTRY}/app"));
+    docker(&host, &format!("rmi {name}"));
+    docker(
+        &host,
+        "builder prune --all --force --filter type=exec.cachemount",
+    );
+    assert_eq!(kept(), 3);
+    docker(&host, "builder prune --all --force");
+    assert_eq!(kept(), 0);
+    assert_eq!(id_after("build"), first);
+    assert_ne!(id_after("build --no-cache"), first);
+}
+
+#[test]
+fn dockerfiles_of_today_mean_what_they_mean_to_buildkit() {
+    let host = host();
+    let file = "# syntax=mirror.example:5000/docker/dockerfile:1
+FROM busybox:1 AS files
+RUN mkdir -p /e/f && chown -R 7 /e && chmod 700 /e
+FROM busybox:1 AS last
+ARG TARGETSTAGE NOBODY A=1 B=$A
+COPY --parents --from=files /e/f /
+ADD --chown=$NOBODY s.t* /p/
+RUN --mount=type=cache,target=/w/in --mount=target=/w,rw touch /w/in/x
+RUN cat << EOF >/out
+$TARGETSTAGE $B
+EOF
+";
+    let context = directory(
+        &host,
+        "app",
+        &[("Dockerfile", file), ("s.txt", ""), ("packed", "")],
+    );
+    run(host
+        .in_network("tar")
+        .args(["czf", "s.tgz", "packed"])
+        .current_dir(&context))
+    .success("tar");
+    build(&host, &format!("-t app {context}"));
+    let seen = in_app(&host, "cat /out; ls /p; busybox stat -c %u:%a /e /e/f");
+    assert_eq!(seen, "last 1\npacked\ns.txt\n7:700\n7:755\n");
+}

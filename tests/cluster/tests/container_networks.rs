@@ -1,0 +1,126 @@
+//! Which of its networks a container uses for what, and the options of networks.
+
+use cluster_tests::{
+    Host,
+    line::{docker, refused, try_docker},
+    wait_for,
+};
+
+use crate::build::host;
+
+fn answers(host: &Host, port: u16) {
+    let url = format!("http://127.0.0.1:{port}/");
+    wait_for("an answer", || host.get(&url), Result::is_ok).unwrap();
+}
+
+#[test]
+fn ports_and_the_default_route_take_a_network_that_leads_out() {
+    let host = host();
+    docker(&host, "network create --internal back");
+    docker(&host, "network create --subnet 10.71.0.0/24 front");
+    docker(&host, "network create --subnet 10.72.0.0/24 side");
+    let web = "run -d --name web --hostname www --network back -p 8081:80 shoal/hello";
+    docker(&host, web);
+    assert_eq!(docker(&host, "port web"), "");
+    docker(&host, "network connect front web");
+    answers(&host, 8081);
+    docker(&host, "restart --time 0 web");
+    answers(&host, 8081);
+
+    docker(
+        &host,
+        "run -d --name ask --network front busybox:1 sleep 100",
+    );
+    docker(&host, "exec ask busybox wget -q -O /dev/null http://www/");
+    let body = serde_json::json!({"Container": "ask", "EndpointConfig": {"GwPriority": 1}});
+    host.api("POST", "/networks/side/connect", Some(&body));
+    let routes = || docker(&host, "exec ask busybox ip route");
+    assert!(routes().contains("default via 10.72.0.1"), "{}", routes());
+    docker(&host, "network disconnect side ask");
+    assert!(routes().contains("default via 10.71.0.1"), "{}", routes());
+}
+
+#[test]
+fn a_network_may_keep_its_containers_apart_and_its_ports_to_one_address() {
+    let host = host();
+    let option = "--opt com.docker.network.bridge";
+    let wrong = format!("network create {option}.enable_icc=never apart");
+    refused(&try_docker(&host, &wrong), "enable_icc takes true or false");
+    let options = format!("{option}.enable_icc=false {option}.host_binding_ipv4=127.0.0.1");
+    docker(&host, &format!("network create {options} apart"));
+    docker(
+        &host,
+        "run -d --name web --network apart -p 8082:80 shoal/hello",
+    );
+    answers(&host, 8082);
+    assert_eq!(docker(&host, "port web"), "80/tcp -> 127.0.0.1:8082\n");
+    let ping = try_docker(
+        &host,
+        "run --rm --network apart busybox:1 busybox ping -c 1 -W 1 web",
+    );
+    assert!(ping.stdout.contains("100% packet loss"), "{ping:?}");
+}
+
+#[test]
+fn addresses_that_are_set_aside_in_a_network_of_the_swarm_stay_free() {
+    let host = Host::local();
+    let pool = "--subnet 10.73.0.0/24 --aux-address a=10.73.0.2 --aux-address b=10.73.0.3";
+    docker(&host, &format!("network create -d overlay {pool} net"));
+    assert!(docker(&host, "network inspect net").contains(r#""b": "10.73.0.3""#));
+    docker(
+        &host,
+        "service create -d --no-resolve-image --name web --network net shoal/hello",
+    );
+    host.wait_running("web", 1);
+    assert!(docker(&host, "service inspect web").contains("10.73.0.4/24"));
+}
+
+#[test]
+fn names_follow_containers_through_networks_and_successors() {
+    let host = host();
+    docker(
+        &host,
+        "network create --subnet 10.74.0.0/24 --opt com.docker.network.driver.mtu=1300 a",
+    );
+    let sleep = |options: &str| docker(&host, &format!("run -d {options} busybox:1 sleep 100"));
+    let ask = |line: &str| docker(&host, &format!("exec app busybox {line}"));
+    sleep("--name db --network a");
+    sleep("--name app --network none --hostname h --domainname ex.test");
+    docker(&host, "network disconnect none app");
+    let named = "--driver-opt com.docker.network.endpoint.ifname=lan0";
+    docker(
+        &host,
+        &format!("network connect --link db:sql {named} a app"),
+    );
+    assert_eq!(ask("cat /sys/class/net/lan0/mtu"), "1300\n");
+    assert!(ask("cat /etc/hosts").ends_with("\n10.74.0.3\th.ex.test h\n"));
+    assert!(ask("nslookup 10.74.0.2").contains("name = db"));
+    docker(&host, "rm -f db");
+    sleep("--name db --network a --ip 10.74.0.9");
+    let ping = || try_docker(&host, "exec app busybox ping -c 1 -W 1 sql").stdout;
+    wait_for("the successor", ping, |said| {
+        said.contains("from 10.74.0.9")
+    });
+    let sidecar = "run --rm --network container:app busybox:1 busybox hostname";
+    assert_eq!(docker(&host, sidecar), "h\n");
+    docker(&host, "network disconnect a app");
+    assert!(!ask("cat /etc/hosts").contains("10.74"));
+}
+
+#[test]
+fn a_container_may_look_into_the_network_of_a_task() {
+    let host = host();
+    docker(&host, "swarm init --advertise-addr 127.0.0.1");
+    docker(
+        &host,
+        "service create -d --no-resolve-image --name web shoal/hello",
+    );
+    host.wait_running("web", 1);
+    let task = docker(&host, "ps --format {{.Names}}");
+    let line = format!("run --rm --network container:{task} busybox:1 busybox wget -qO- 127.0.0.1");
+    wait_for(
+        "the task's answer",
+        || try_docker(&host, &line),
+        |said| said.stdout.contains("task:"),
+    );
+}

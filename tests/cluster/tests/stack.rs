@@ -420,7 +420,8 @@ fn a_stack_is_updated_pruned_and_waited_for() {
     // Without the words in front that programs look for.
     let said = docker
         .stderr
-        .replace("rpc error: code = InvalidArgument desc = ", "");
+        .replace("rpc error: code = InvalidArgument desc = ", "")
+        .replace('\n', ": its content cannot change; give it another name\n");
     assert_eq!((shoal.status, shoal.stderr), (docker.status, said));
 
     for (text, said) in [

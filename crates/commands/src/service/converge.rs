@@ -48,7 +48,7 @@ pub(super) struct View {
     pub(super) is_job: bool,
     /// What keeps the first of those from running that do not.
     pub(super) obstacle: Option<Obstacle>,
-    /// The ids of all tasks that failed.
+    /// The ids of all tasks that failed, or ended though they were to run on.
     pub(super) failures: Vec<String>,
 }
 
@@ -82,12 +82,19 @@ impl View {
             (false, _) => return,
             (true, _) => {
                 let obstacle = self.obstacle.take();
-                self.obstacle = obstacle.or_else(|| obstacle_of(task, others));
+                let others: Vec<&Value> = others.collect();
+                let ends = !self.is_job && others.iter().any(|other| state(other) == COMPLETE);
+                self.obstacle = obstacle
+                    .or_else(|| obstacle_of(task, others.into_iter()))
+                    .or_else(|| ends.then(|| Obstacle::Failed(ENDS.to_owned())));
             }
         }
         self.wanted += 1;
     }
 }
+
+const ENDS: &str =
+    "the program ends with status 0 and is started again; --mode replicated-job runs it once";
 
 fn obstacle_of<'a>(task: &Value, others: impl Iterator<Item = &'a Value>) -> Option<Obstacle> {
     let error = |task: &Value| text(task, "/Status/Err").replace('\n', " ");
@@ -145,9 +152,9 @@ pub(super) fn view(
     } else {
         return Err(CliError::message("unrecognized service mode"));
     };
-    let failed = tasks
-        .iter()
-        .filter(|task| matches!(state(task), FAILED | REJECTED));
+    let failed = tasks.iter().filter(|task| {
+        matches!(state(task), FAILED | REJECTED) || (state(task) == COMPLETE && !view.is_job)
+    });
     view.failures = failed.map(|task| text(task, "/ID").to_owned()).collect();
     Ok(view)
 }

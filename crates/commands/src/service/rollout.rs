@@ -57,6 +57,7 @@ pub(super) struct Rollout {
     /// When more tasks ran than ever before.
     progress_at: Instant,
     most: u64,
+    relapses: usize,
     failures: BTreeSet<String>,
     /// Why the orchestrator rolls back.
     rollback: String,
@@ -71,6 +72,7 @@ impl Rollout {
             settled_at: None,
             progress_at: now,
             most: 0,
+            relapses: 0,
             failures: BTreeSet::new(),
             rollback: String::new(),
         }
@@ -182,8 +184,20 @@ impl Rollout {
             };
         }
         if self.converged_at.take().is_some() {
-            self.progress_at = now;
-            return Verdict::Relapsed;
+            self.relapses += 1;
+            if self.relapses == 1 {
+                self.progress_at = now;
+            }
+            if self.relapses < FAILURES || now.duration_since(self.progress_at) < CRASHING {
+                return Verdict::Relapsed;
+            }
+            let why = match &view.obstacle {
+                Some(Obstacle::Unplaced(why) | Obstacle::Rejected(why) | Obstacle::Failed(why)) => {
+                    why
+                }
+                None => "they are started again and again",
+            };
+            return Verdict::Failed(format!("tasks do not stay running: {why}"));
         }
         let waited = now.duration_since(self.progress_at);
         let (patience, why) = match &view.obstacle {
@@ -349,5 +363,22 @@ mod tests {
             Verdict::Going
         );
         failed(after(&mut rollout, &none, &crashing(&["b", "c"]), 99));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn tasks_that_run_for_a_moment_again_and_again_end_the_wait() {
+        let (mut rollout, none) = (Rollout::new(Asked::Rollout, Instant::now()), json!({}));
+        let crashed = View {
+            obstacle: Some(Obstacle::Failed("exit 3".into())),
+            ..view(0, 1)
+        };
+        let mut round = |at| {
+            after(&mut rollout, &none, &view(1, 1), at);
+            after(&mut rollout, &none, &crashed, at + 2)
+        };
+        for at in (0..60).step_by(7) {
+            assert_eq!(round(at), Verdict::Relapsed);
+        }
+        assert_eq!(failed(round(63)), "tasks do not stay running: exit 3");
     }
 }

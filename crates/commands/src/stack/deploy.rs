@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::{
     compose,
     convert::{self, IMAGE, Stack},
+    fixed,
     plan::{self, Existing},
     stack_filter,
     wanted::{Wanted, WantedService},
@@ -83,18 +84,17 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
         stack,
         wanted,
     };
+    let existing = deployment.look().await?;
     if args.plan {
-        return deployment.show().await;
+        output::line(plan::show(&deployment.wanted, &existing, args.prune))?;
+        return deployment.check(&existing).await;
     }
     if args.detach.is_none() {
         output::note(
             "Tasks start in the background. With --detach=false, this command waits for them.",
         );
     }
-    deployment.external_networks().await?;
-    for kind in [References::Secrets, References::Configs] {
-        deployment.external_files(kind).await?;
-    }
+    deployment.check(&existing).await?;
     if args.prune {
         deployment.prune().await?;
     }
@@ -144,15 +144,27 @@ impl Deployment<'_> {
         api.list(Request::get(&[kind]).filters(&filters)).await
     }
 
-    /// Prints what would change.
-    async fn show(&self) -> Result {
-        let existing = Existing {
+    async fn look(&self) -> Result<Existing> {
+        Ok(Existing {
             networks: self.session.api.list(Request::get(&["networks"])).await?,
             secrets: self.existing("secrets").await?,
             configs: self.existing("configs").await?,
             services: self.existing("services").await?,
-        };
-        output::line(plan::show(&self.wanted, &existing, self.args.prune))
+        })
+    }
+
+    /// Fails if the deployment would stop halfway.
+    async fn check(&self, existing: &Existing) -> Result {
+        self.external_networks().await?;
+        for kind in [References::Secrets, References::Configs] {
+            self.external_files(kind).await?;
+        }
+        fixed::networks(&self.wanted.networks, &existing.networks)
+            .iter()
+            .for_each(output::note);
+        let all = self.session.api.list(Request::get(&["services"])).await?;
+        let obstacles = fixed::obstacles(&self.wanted, existing, &all);
+        CliError::all(obstacles.into_iter().map(CliError::message).collect())
     }
 
     /// Removes the services that the project has no more.
@@ -242,7 +254,12 @@ impl Deployment<'_> {
                         .query("version", version)
                         .json(spec);
                     let what = format!("update {word}");
-                    api.done(request).await.map_err(failed(&what, name))?;
+                    match api.done(request).await.map_err(failed(&what, name)) {
+                        Err(error) if error.to_string().contains("only updates to Labels") => {
+                            return Err(CliError::message(format!("{error}: {}", fixed::CONTENT)));
+                        }
+                        result => result?,
+                    }
                 }
                 Err(error) if error.is_not_found() => {
                     output::line(format!("Creating {word} {name}"))?;

@@ -7,6 +7,7 @@ mod convert;
 mod deploy;
 #[cfg(test)]
 mod every_key;
+mod fixed;
 mod plan;
 mod wanted;
 

@@ -38,16 +38,6 @@ pub(super) fn show(wanted: &Wanted, existing: &Existing, prunes: bool) -> String
         let missing = names.filter(|name| !has(objects, name, path));
         lines.extend(missing.map(|name| format!("Create {word} {name}")));
     }
-    for config in &wanted.configs {
-        let mut others = existing.configs.iter();
-        let old = others.find(|old| text(old, "/Spec/Name") == text(config, "/Name"));
-        if old.is_some_and(|old| old["Spec"]["Data"] != config["Data"]) {
-            let name = text(config, "/Name");
-            lines.push(format!(
-                "Fail at config {name}: its content cannot change; give it another name"
-            ));
-        }
-    }
     for service in &wanted.services {
         let name = text(&service.spec, "/Name");
         let mut others = existing.services.iter();

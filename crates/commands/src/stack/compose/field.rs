@@ -12,6 +12,17 @@ use crate::opts::{Bytes, GoDuration};
 pub(super) trait Field: Sized + Default + PartialEq {
     fn read(node: &Node) -> Result<Self, Faults>;
 
+    /// Takes away what is at `path`, or all.
+    fn clear(&mut self, path: &[String]) {
+        match path.split_first() {
+            Some((key, rest)) => self.clear_part(key, rest),
+            None => *self = Self::default(),
+        }
+    }
+
+    /// The same below `key`, for what has keys.
+    fn clear_part(&mut self, _key: &str, _path: &[String]) {}
+
     /// Lays what a later file says over this. Empty values say nothing, so that they take nothing away.
     fn merge(&mut self, over: Self) {
         if over != Self::default() {
@@ -166,6 +177,12 @@ impl<T: Field> Field for Option<T> {
         }
     }
 
+    fn clear_part(&mut self, key: &str, path: &[String]) {
+        if let Some(value) = self {
+            value.clear_part(key, path);
+        }
+    }
+
     fn write(&self) -> Node {
         self.as_ref().map(T::write).unwrap_or_default()
     }
@@ -240,8 +257,21 @@ impl<T: Field> Field for Named<T> {
         }
     }
 
+    fn clear_part(&mut self, key: &str, path: &[String]) {
+        clear_entry(&mut self.0, key, path);
+    }
+
     fn write(&self) -> Node {
         sorted(self.0.iter().map(|(name, value)| (name, value.write())))
+    }
+}
+
+/// [`Field::clear_part`] of a mapping whose keys are the user's.
+pub(super) fn clear_entry<T: Field>(all: &mut BTreeMap<String, T>, key: &str, path: &[String]) {
+    if path.is_empty() {
+        all.remove(key);
+    } else if let Some(value) = all.get_mut(key) {
+        value.clear(path);
     }
 }
 
@@ -363,6 +393,12 @@ macro_rules! sections {
             fn merge(&mut self, over: Self) {
                 $( self.$field.merge(over.$field); )*
                 self.extensions.merge(over.extensions);
+            }
+
+            fn clear_part(&mut self, key: &str, path: &[String]) {
+                $( if key == $key {
+                    $crate::stack::compose::field::Field::clear(&mut self.$field, path);
+                } )*
             }
 
             fn write(&self) -> Node {

@@ -11,11 +11,12 @@ use super::{
     dotenv,
     fault::Faults,
     field::Field,
-    interpolate::interpolate,
-    model::{Included, Project, Service},
+    interpolate::{interpolate, substitute},
+    model::{Included, Objects, Project, Service},
     node::{Data, Node, first_document},
     partly,
     report::Report,
+    resets::Resets,
     surroundings::Surroundings,
     uses::Mount,
     values::{External, ListFile, Pairs},
@@ -38,6 +39,16 @@ pub(super) struct File<'a> {
 pub(super) struct Part {
     pub(super) project: Project,
     pub(super) name: String,
+    resets: Resets,
+}
+
+impl Part {
+    pub(super) fn lay_over(&mut self, base: &mut Project, report: &mut Report) {
+        self.resets.clear(&[], base);
+        lost("networks", &base.networks, &self.project.networks, report);
+        lost("volumes", &base.volumes, &self.project.volumes, report);
+        base.merge(std::mem::take(&mut self.project));
+    }
 }
 
 impl File<'_> {
@@ -50,10 +61,10 @@ impl File<'_> {
             }
         };
         self.complete(&mut part.project, report);
-        self.extend(&mut part.project, report);
+        self.extend(&mut part, report);
         for include in std::mem::take(&mut part.project.include) {
             let mut base = self.include(&include.0, report);
-            base.merge(std::mem::take(&mut part.project));
+            part.lay_over(&mut base, report);
             part.project = base;
         }
         part
@@ -84,10 +95,16 @@ impl File<'_> {
         let mut remarks = Remarks::default();
         let mut faults = Faults::default();
         if self.interpolates {
-            let lookup = |name: &str| self.surroundings.get(name);
+            let around = |name: &str| self.surroundings.get(name);
+            let own = root.get("name").and_then(Node::as_text);
+            let own = own.and_then(|name| substitute(name, &around, &mut Vec::new()).ok());
+            let lookup = |name: &str| {
+                around(name).or_else(|| own.clone().filter(|_| name == super::PROJECT_NAME))
+            };
             faults.add(interpolate(&mut root, &lookup, &mut remarks));
             report.unread(&faults);
         }
+        let resets = Resets::take(&mut root);
         faults.add(check(&mut root, &mut remarks));
         let mut wrong = Faults::default();
         let project = readable(&mut root, &mut wrong);
@@ -96,7 +113,11 @@ impl File<'_> {
         let name = root.get("name").and_then(Node::as_text).unwrap_or_default();
         let name = name.to_owned();
         report.file(self.name, root, faults, remarks);
-        Part { project, name }
+        Part {
+            project,
+            name,
+            resets,
+        }
     }
 
     fn syntax(&self, error: &serde_saphyr::Error, text: &str) -> String {
@@ -116,6 +137,15 @@ impl File<'_> {
                 .nth(place.saturating_sub(1))
                 .unwrap_or_default(),
         );
+        // A key that is followed by one is no key, which shows only at the next one.
+        let mut before = text.lines().take(place);
+        let hint = match before.position(|line| line.contains(":\u{a0}")) {
+            Some(n) if hint.is_empty() => format!(
+                "; line {} has a no-break space, which is no blank to YAML",
+                n + 1
+            ),
+            _ => hint.to_owned(),
+        };
         format!("{}:{line}: {said}{hint}", self.name)
     }
 
@@ -298,18 +328,18 @@ impl File<'_> {
                 ..*self
             };
             let part = file.other(&path.to_string_lossy(), &directory, report);
-            all.merge(part.unwrap_or_default().project);
+            part.unwrap_or_default().lay_over(&mut all, report);
         }
         all
     }
 
     /// Lays each service that extends another one over it.
-    fn extend(&self, project: &mut Project, report: &mut Report) {
-        let names: Vec<String> = project.services.0.keys().cloned().collect();
+    fn extend(&self, part: &mut Part, report: &mut Report) {
+        let names: Vec<String> = part.project.services.0.keys().cloned().collect();
         for name in names {
-            let service = self.extended(project, &name, &mut Vec::new(), report);
+            let service = self.extended(part, &name, &mut Vec::new(), report);
             if let Some(service) = service {
-                project.services.0.insert(name, service);
+                part.project.services.0.insert(name, service);
             }
         }
     }
@@ -317,12 +347,12 @@ impl File<'_> {
     /// The service with what those before it give it; `None` if there is no such service.
     fn extended(
         &self,
-        project: &Project,
+        part: &Part,
         name: &str,
         seen: &mut Vec<String>,
         report: &mut Report,
     ) -> Option<Service> {
-        let mut service = project.services.0.get(name)?.clone();
+        let mut service = part.project.services.0.get(name)?.clone();
         let Some(base) = service.extends.0.take() else {
             return Some(service);
         };
@@ -333,7 +363,7 @@ impl File<'_> {
                 report.problem(&path, "leads back to the service itself");
                 return Some(service);
             }
-            self.extended(project, &base.service, seen, report)
+            self.extended(part, &base.service, seen, report)
         } else {
             let file = absolute(self.directory, &base.file);
             let directory = file.parent().unwrap_or_else(|| Path::new("/"));
@@ -347,8 +377,23 @@ impl File<'_> {
             );
             return Some(service);
         };
+        part.resets.clear(&["services", name], &mut whole);
         whole.merge(service);
         Some(whole)
+    }
+}
+
+/// Names the keys that objects lose to a later file: Compose would keep them.
+fn lost<T: Field>(kind: &str, base: &Objects<T>, over: &Objects<T>, report: &mut Report) {
+    for (name, new) in &over.0 {
+        let (old, new) = (
+            base.0.get(name).map(T::write).unwrap_or_default(),
+            new.write(),
+        );
+        let keys = old.entries().iter().map(|entry| entry.key.as_str());
+        for key in keys.filter(|key| new.get(key).is_none()) {
+            report.remark_at(&[kind, name, key], "is dropped, since a later file replaces the whole; repeat the key there to keep it");
+        }
     }
 }
 

@@ -53,7 +53,8 @@ pub(super) enum Bad {
 
 /// The text with its variables replaced. Names of variables that are nowhere go to `unset`.
 ///
-/// `$$` is a dollar. After a name in braces, `:-` and `-` give a default, `:+` and `+` what stands in for a value, `:?` and
+/// `$$` is a dollar, and so is one that no name follows.
+/// After a name in braces, `:-` and `-` give a default, `:+` and `+` what stands in for a value, `:?` and
 /// `?` what to say when there is none; the colon takes an empty value for none. What follows may hold variables, too.
 pub(super) fn substitute(
     text: &str,
@@ -64,9 +65,9 @@ pub(super) fn substitute(
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('$') {
         out.push_str(before);
-        if let Some(after) = after.strip_prefix('$') {
+        if !after.starts_with(|c: char| c.is_ascii_alphabetic() || "_{".contains(c)) {
             out.push('$');
-            rest = after;
+            rest = after.strip_prefix('$').unwrap_or(after);
             continue;
         }
         let inner = after.strip_prefix('{');
@@ -165,6 +166,7 @@ mod tests {
             ("${A?no}${EMPTY?no}", "a"),
             ("${NO:-a:-b}", "a:-b"),
             ("${NO:-}", ""),
+            ("^/(.*)$ $1 a$", "^/(.*)$ $1 a$"),
             ("${NO:-${EMPTY:-x${A}}}y", "xay"),
             ("${A:+on}${EMPTY:+on}${EMPTY+set}${NO+set}", "onset"),
             ("${NO:-{}}", "{}"),
@@ -178,10 +180,9 @@ mod tests {
     fn what_cannot_be_replaced_is_named() {
         let missing = |what: &str| Bad::Missing(format!("required variable {what}"));
         for (text, bad) in [
-            ("a$", Bad::Template),
             ("${", Bad::Template),
             ("${A", Bad::Template),
-            ("$1", Bad::Template),
+            ("${1}", Bad::Template),
             ("${A!x}", Bad::Template),
             ("${A:}", Bad::Template),
             ("${NO?why}", missing("NO is missing a value: why")),
@@ -193,7 +194,7 @@ mod tests {
 
     #[test]
     fn faults_and_missing_variables_have_their_lines() {
-        let mut node = Node::parse("a:\n  - x\n  - b: ${\n  - $NO\nc: ${NO} $1\n").unwrap();
+        let mut node = Node::parse("a:\n  - x\n  - b: ${\n  - $NO\nc: ${NO} ${1}\n").unwrap();
         let mut remarks = Remarks::default();
         let faults = interpolate(&mut node, &env, &mut remarks).in_order();
         let faults: Vec<String> = faults

@@ -14,6 +14,7 @@ mod model;
 mod node;
 mod partly;
 mod report;
+mod resets;
 mod surroundings;
 #[cfg(test)]
 mod tests;
@@ -21,7 +22,10 @@ mod uses;
 mod values;
 mod yaml;
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use field::Field;
 use file::{File, Part};
@@ -50,6 +54,9 @@ use crate::{
 
 /// The newest version of the format that Docker's stacks have, which `config` shows for every other.
 const VERSION: &str = "3.13";
+
+/// The variable that has the name of the stack.
+const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 /// What a project is read from.
 #[derive(Debug, clap::Args)]
@@ -144,7 +151,7 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
     let mut report = Report::default();
     let mut surroundings = Surroundings::read(&sources.env_file, &directory, &mut report);
     if !stack.is_empty() {
-        surroundings.set_default("COMPOSE_PROJECT_NAME", stack);
+        surroundings.set_default(PROJECT_NAME, stack);
     }
     let mut whole = Part::default();
     for (n, name) in files.iter().enumerate() {
@@ -155,14 +162,17 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
             interpolates,
             within: &[],
         };
-        let part = file.read(&mut report);
+        let mut part = file.read(&mut report);
+        if !part.name.is_empty() {
+            surroundings.set_default(PROJECT_NAME, &part.name);
+        }
         if n == 0 {
             whole = part;
             continue;
         }
         // Extensions of the whole are those of the first file.
         let extensions = whole.project.extensions.clone();
-        whole.project.merge(part.project);
+        part.lay_over(&mut whole.project, &mut report);
         whole.project.extensions = extensions;
     }
     let mut project = whole.project;
@@ -185,12 +195,14 @@ fn version(version: &mut String) {
     }
 }
 
-/// Takes out the services of profiles that are not active.
+/// Takes out the services of profiles that are not active, with the files that only they need.
 fn leave_out(project: &mut Project, active: &[String], report: &mut Report) {
     let is_active = |profile: &String| active.contains(profile) || active.iter().any(|a| a == "*");
+    let before = used_files(project);
     project.services.0.retain(|name, service| {
         let stays = service.profiles.is_empty() || service.profiles.iter().any(is_active);
         if !stays {
+            report.forget(&["services", name, "env_file"]);
             let profiles = service.profiles.join(", ");
             report.remark(
                 "profiles",
@@ -201,6 +213,29 @@ fn leave_out(project: &mut Project, active: &[String], report: &mut Report) {
         }
         stays
     });
+    let after = used_files(project);
+    let files = [&mut project.secrets, &mut project.configs];
+    for ((files, before), after) in files.into_iter().zip(before).zip(after) {
+        files
+            .0
+            .retain(|name, _| after.contains(name) || !before.contains(name));
+    }
+}
+
+/// The names of the secrets, and of the configs, that services have.
+fn used_files(project: &Project) -> [BTreeSet<String>; 2] {
+    let services = || project.services.0.values();
+    let name = |file: &FileUse| file.source.clone();
+    [
+        services()
+            .flat_map(|service| &service.secrets.0)
+            .map(name)
+            .collect(),
+        services()
+            .flat_map(|service| &service.configs.0)
+            .map(name)
+            .collect(),
+    ]
 }
 
 /// `path` below `directory`, without `.` and `..`.

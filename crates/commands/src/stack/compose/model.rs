@@ -343,6 +343,10 @@ impl Field for Logging {
         }
     }
 
+    fn clear_part(&mut self, key: &str, path: &[String]) {
+        self.0.clear_part(key, path);
+    }
+
     fn write(&self) -> Node {
         self.0.write()
     }
@@ -365,7 +369,7 @@ impl Field for Order {
     }
 }
 
-/// Networks, volumes, secrets or configs: a later file replaces one as a whole.
+/// Networks, volumes, secrets or configs: a later file replaces one as a whole, as stacks that exist rely on.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Objects<T>(pub(crate) BTreeMap<String, T>);
 
@@ -376,6 +380,10 @@ impl<T: Field> Field for Objects<T> {
 
     fn merge(&mut self, over: Self) {
         self.0.extend(over.0);
+    }
+
+    fn clear_part(&mut self, key: &str, path: &[String]) {
+        super::field::clear_entry(&mut self.0, key, path);
     }
 
     fn write(&self) -> Node {

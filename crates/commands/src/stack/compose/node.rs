@@ -6,7 +6,7 @@ use serde::{
     Deserialize, Deserializer,
     de::{MapAccess, SeqAccess, Visitor},
 };
-use serde_saphyr::{Location, Spanned};
+use serde_saphyr::{Location, Spanned, Tagged};
 
 use super::fault::Faults;
 
@@ -20,6 +20,8 @@ pub(crate) struct Node {
     typed: Option<String>,
     /// The bytes of the file that it was read from.
     span: Range<usize>,
+    /// Such as `!reset`.
+    pub(super) tag: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -250,14 +252,15 @@ pub(super) fn float(value: f64) -> String {
 
 impl<'de> Deserialize<'de> for Node {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let spanned = Spanned::<Data>::deserialize(deserializer)?;
+        let spanned = Spanned::<Tagged<Data>>::deserialize(deserializer)?;
         let span = spanned.defined.span();
         let place = |at: Option<u64>| at.and_then(|at| usize::try_from(at).ok());
         let start = place(span.byte_offset()).unwrap_or_default();
         let length = place(span.byte_len()).unwrap_or_default();
         Ok(Self {
             line: line(&spanned.referenced),
-            data: spanned.value,
+            data: spanned.value.0,
+            tag: spanned.value.1,
             typed: None,
             span: start..start.saturating_add(length),
         })

@@ -36,16 +36,6 @@ pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) 
             report.remark_at(&at("security_opt"), &what);
         }
     }
-    for mount in &service.tmpfs.0 {
-        let options = mount.split_once(':').map_or("", |(_, options)| options);
-        for option in options.split(',') {
-            if option.starts_with("uid=") || option.starts_with("gid=") {
-                let what =
-                    format!("has no effect with {option}: it belongs to root; use mode=1777");
-                report.remark_at(&at("tmpfs"), &what);
-            }
-        }
-    }
 }
 
 pub(super) fn network(path: &[&str; 2], network: &Network, report: &mut Report) {

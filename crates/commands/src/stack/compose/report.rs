@@ -26,6 +26,12 @@ pub(crate) struct Report {
 }
 
 impl Report {
+    /// Drops the problems of a field that is not needed after all.
+    pub(super) fn forget(&mut self, path: &[&str]) {
+        let field = format!(": {}: ", path.join("."));
+        self.problems.retain(|problem| !problem.contains(&field));
+    }
+
     /// Notes what was found in the tree of a file.
     pub(super) fn file(&mut self, name: &str, root: Node, faults: Faults, remarks: Remarks) {
         for fault in faults.in_order() {

@@ -35,6 +35,132 @@ fn a_later_file_replaces_texts_and_adds_to_lists() {
     );
 }
 
+/// The project of some files, beside which is `e.env`.
+fn loaded(texts: &[&str]) -> Loaded {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("e.env"), "A=file\nB=file\n").unwrap();
+    let write = |(n, text)| {
+        let file = directory.path().join(format!("{n}.yml"));
+        std::fs::write(&file, text).unwrap();
+        file.to_string_lossy().into_owned()
+    };
+    let sources = Sources {
+        compose_file: texts.iter().enumerate().map(write).collect(),
+        ..Sources::of(Path::new(""))
+    };
+    let mut loaded = load(&sources, "", true).unwrap();
+    loaded.report.check().unwrap();
+    loaded
+}
+
+fn of_files(texts: &[&str]) -> String {
+    loaded(texts).to_yaml()
+}
+
+#[test]
+fn a_key_that_a_network_loses_is_named() {
+    let files = [
+        "networks: {n: {internal: true}}",
+        "networks: {n: {labels: [a]}}",
+    ];
+    let said = loaded(&files).report.remarks().join("\n");
+    assert!(
+        said.contains("internal") && said.contains("is dropped"),
+        "{said}"
+    );
+}
+
+#[test]
+fn later_files_and_services_that_extend_replace_and_take_away() {
+    for (base, over, whole) in [
+        (
+            "ports: ['80:80']",
+            "ports: !override ['81:80']",
+            "ports: ['81:80']",
+        ),
+        ("volumes: ['/a:/a']", "volumes: !reset []", ""),
+        (
+            "environment: [A=1, B=2]",
+            "environment: {A: !reset null}",
+            "environment: [B=2]",
+        ),
+        (
+            "labels: {a: b}",
+            "labels: !override {c: 1.10}",
+            "labels: [c=1.10]",
+        ),
+        (
+            "deploy: {replicas: 2, labels: [a]}",
+            "deploy: {labels: !reset {}}",
+            "deploy: {replicas: 2}",
+        ),
+        (
+            "deploy: {replicas: 2}",
+            "deploy: {replicas: !override 3}",
+            "deploy: {replicas: 3}",
+        ),
+        ("read_only: true", "read_only: false", ""),
+        ("command: a", "command: []", ""),
+        (
+            "healthcheck: {test: a, retries: 2}",
+            "healthcheck: {test: b}",
+            "healthcheck: {test: b, retries: 2}",
+        ),
+        (
+            "environment: [A=own]",
+            "env_file: e.env",
+            "env_file: e.env, environment: [A=own, B=file]",
+        ),
+    ] {
+        let file = |fields| format!("services: {{a: {{image: x, {fields}}}}}");
+        assert_eq!(
+            of_files(&[&file(base), &file(over)]),
+            of_files(&[&file(whole)]),
+            "{over}"
+        );
+        assert_eq!(
+            of_files(&[&format!(
+                "services: {{a: {{{base}}}, b: {{extends: a, {over}}}}}"
+            )]),
+            of_files(&[&format!("services: {{a: {{{base}}}, b: {{{whole}}}}}")]),
+            "{over}"
+        );
+    }
+}
+
+#[test]
+fn files_are_one_project() {
+    for (base, over, whole) in [
+        (
+            "services: {a: {image: x}, b: {image: x}}",
+            "services: {b: !reset null}",
+            "services: {a: {image: x}}",
+        ),
+        (
+            "networks: {n: {internal: true}}",
+            "networks: {n: {labels: [a]}}",
+            "networks: {n: {labels: [a]}}",
+        ),
+        (
+            "secrets: {s: {external: true}}",
+            "secrets: {s: {file: /s}}",
+            "secrets: {s: {file: /s}}",
+        ),
+        (
+            "name: p\nservices: {a: {image: $COMPOSE_PROJECT_NAME}}",
+            "services: {a: {user: $COMPOSE_PROJECT_NAME}}",
+            "services: {a: {image: p, user: p}}",
+        ),
+        (
+            "services: {a: {env_file: none, secrets: [s]}}\nsecrets: {s: {file: none}}",
+            "services: {a: {profiles: [dev]}}",
+            "services: {}",
+        ),
+    ] {
+        assert_eq!(of_files(&[base, over]), of_files(&[whole]), "{over}");
+    }
+}
+
 #[test]
 fn a_zero_counts_where_it_says_something() {
     assert_eq!(

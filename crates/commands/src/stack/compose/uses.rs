@@ -317,6 +317,10 @@ impl Field for Attachments {
         }
     }
 
+    fn clear_part(&mut self, key: &str, path: &[String]) {
+        super::field::clear_entry(&mut self.0, key, path);
+    }
+
     fn write(&self) -> Node {
         sorted(self.0.iter().map(|(name, network)| (name, network.write())))
     }

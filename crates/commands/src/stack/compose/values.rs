@@ -69,10 +69,6 @@ impl Field for Test {
         Ok(Self(string_or_list(node)?.unwrap_or_else(shell)))
     }
 
-    fn merge(&mut self, over: Self) {
-        self.0.merge(over.0);
-    }
-
     fn write(&self) -> Node {
         self.0.write()
     }
@@ -108,19 +104,33 @@ fn pairs(node: &Node) -> Result<BTreeMap<String, Option<String>>, Faults> {
 
 /// Variables; one without a value takes that of the client, if it has one.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Variables(pub(crate) BTreeMap<String, Option<String>>);
+pub(crate) struct Variables(
+    pub(crate) BTreeMap<String, Option<String>>,
+    /// Those that `environment` names, which count more than any `env_file`.
+    std::collections::BTreeSet<String>,
+);
 
 impl Field for Variables {
     fn read(node: &Node) -> Result<Self, Faults> {
-        pairs(node).map(Self)
+        let all = pairs(node)?;
+        let named = all.keys().cloned().collect();
+        Ok(Self(all, named))
     }
 
     /// An empty value is a value, too: it takes away what an earlier file says.
     fn merge(&mut self, over: Self) {
         for (key, value) in over.0 {
+            let stays = self.1.contains(&key) && !over.1.contains(&key);
             let own = self.0.entry(key).or_default();
-            *own = value.or_else(|| own.take());
+            if own.is_none() || (value.is_some() && !stays) {
+                *own = value;
+            }
         }
+        self.1.extend(over.1);
+    }
+
+    fn clear_part(&mut self, key: &str, path: &[String]) {
+        super::field::clear_entry(&mut self.0, key, path);
     }
 
     fn write(&self) -> Node {
@@ -150,6 +160,10 @@ impl Field for Pairs {
         self.0.extend(over.0);
     }
 
+    fn clear_part(&mut self, key: &str, path: &[String]) {
+        super::field::clear_entry(&mut self.0, key, path);
+    }
+
     fn write(&self) -> Node {
         sorted(self.0.iter().map(|(key, value)| (key, value.write())))
     }
@@ -170,6 +184,10 @@ impl Field for Options {
 
     fn merge(&mut self, over: Self) {
         self.0.extend(over.0);
+    }
+
+    fn clear_part(&mut self, key: &str, path: &[String]) {
+        super::field::clear_entry(&mut self.0, key, path);
     }
 
     fn write(&self) -> Node {

@@ -140,14 +140,14 @@ impl Stack<'_> {
     }
 }
 
-/// A file system in memory. Options of mount(8) beside those that the API has change nothing that a program notices, but for
-/// an owner.
+/// A file system in memory. Options that the API has no field for are passed on as they are.
 fn tmpfs(target: &str, options: &str) -> Result<Value> {
     let mut mount = json!({"Type": "tmpfs", "Target": target});
     let mut own = Map::new();
+    let mut others = Vec::new();
     for option in options.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
-            ("size", size) => {
+            ("size", size) if !size.ends_with('%') => {
                 let size: Bytes = size.parse().map_err(|error| format!("{option}: {error}"))?;
                 put(&mut own, "SizeBytes", size.0);
             }
@@ -160,9 +160,11 @@ fn tmpfs(target: &str, options: &str) -> Result<Value> {
                 );
             }
             ("ro", _) => mount["ReadOnly"] = true.into(),
-            _ => {}
+            ("" | "rw", _) => {}
+            _ => others.push(option.splitn(2, '=').collect::<Value>()),
         }
     }
+    put(&mut own, "Options", Value::Array(others));
     if !own.is_empty() {
         mount["TmpfsOptions"] = Value::Object(own);
     }
@@ -173,4 +175,19 @@ fn defined<'a>(volumes: &'a BTreeMap<String, Volume>, name: &str) -> Result<&'a 
     volumes
         .get(name)
         .ok_or_else(|| format!("undefined volume {name:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_option_of_a_tmpfs_is_lost() {
+        let mount = tmpfs("/t", "rw,exec,size=50%,mode=700,uid=7").unwrap();
+        let others = json!([["exec"], ["size", "50%"], ["uid", "7"]]);
+        assert_eq!(
+            mount["TmpfsOptions"],
+            json!({"Mode": 0o700, "Options": others})
+        );
+    }
 }

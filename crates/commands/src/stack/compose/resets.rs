@@ -1,0 +1,53 @@
+//! What a file takes away from those before it, and a service from the one that it extends.
+
+use super::{
+    field::Field,
+    node::{Data, Entry, Node},
+};
+
+/// The paths of values that are not added to earlier ones.
+#[derive(Debug, Default)]
+pub(super) struct Resets(Vec<Vec<String>>);
+
+impl Resets {
+    /// Finds them in a file, and takes out the values that stand for nothing.
+    pub(super) fn take(root: &mut Node) -> Self {
+        let mut resets = Self::default();
+        resets.find(root, &mut Vec::new());
+        resets
+    }
+
+    fn find(&mut self, node: &mut Node, path: &mut Vec<String>) {
+        let is_reset = |node: &Node| node.tag.as_deref() == Some("!reset");
+        match &mut node.data {
+            Data::List(items) => items.retain(|item| !is_reset(item)),
+            Data::Map(entries) => entries.retain_mut(|entry| {
+                path.push(entry.key.clone());
+                if is_reset(&entry.value) || replaces(entry, path) {
+                    self.0.push(path.clone());
+                }
+                self.find(&mut entry.value, path);
+                path.pop();
+                !is_reset(&entry.value)
+            }),
+            _ => {}
+        }
+    }
+
+    /// Takes them out of `base`, which is about to get what the file has at `place`.
+    pub(super) fn clear(&self, place: &[&str], base: &mut impl Field) {
+        for path in &self.0 {
+            if path.len() > place.len() && path[..place.len()] == *place {
+                base.clear(&path[place.len()..]);
+            }
+        }
+    }
+}
+
+/// `false` and an empty command say something, though they are what a field has when nothing is said.
+fn replaces(entry: &Entry, path: &[String]) -> bool {
+    let is_command = matches!(entry.key.as_str(), "command" | "entrypoint") && path.len() == 3;
+    is_command
+        || entry.value.tag.as_deref() == Some("!override")
+        || matches!(bool::read(&entry.value), Ok(false))
+}

@@ -49,7 +49,8 @@ run_cargo() {
     log=$(mktemp)
     total=$(cargo tree --locked --package shoal --edges normal,build --prefix none 2>/dev/null | sed 's/ (\*)$//' | sort -u | wc -l) || total=?
     [ ! -t 1 ] || every=1
-    cargo "$@" >"$log" 2>&1 </dev/null &
+    # Huge pages save the compiler some of its time.
+    MALLOC_CONF=thp:always cargo "$@" >"$log" 2>&1 </dev/null &
     local cargo=$!
     trap 'kill "$cargo" 2>/dev/null' INT TERM
     while [ -e "/proc/$cargo" ]; do

@@ -37,6 +37,7 @@ pub(crate) fn measure(daemon: &Daemon, plan: &Plan) -> (Vec<Series>, Vec<String>
         millis("docker build, ten steps"),
         millis("the same again, nothing changed"),
         millis("the same, one of 10,000 files changed"),
+        millis("ten steps, nothing changed, 100 files"),
     ];
     let size = u64::from(LAYERS) * LAYER_MEBIBYTES as u64;
     let mut transfers = [
@@ -84,7 +85,7 @@ impl<'a> Docker<'a> {
 }
 
 /// A Dockerfile whose late step copies a context of many files.
-fn build(daemon: &Daemon, plan: &Plan, series: &mut [Series; 3]) -> Result<()> {
+fn build(daemon: &Daemon, plan: &Plan, series: &mut [Series; 4]) -> Result<()> {
     let docker = Docker::new(daemon, plan)?;
     let context = super::containers::directory(daemon, "context")?;
     for number in 0..FILES {
@@ -112,6 +113,13 @@ fn build(daemon: &Daemon, plan: &Plan, series: &mut [Series; 3]) -> Result<()> {
         let number = series[2].samples.len();
         fs::write(context.join("src/07/7.txt"), format!("change {number}\n"))?;
         series[2].samples.push(docker.run(&cached)?);
+    }
+    for number in 1..100 {
+        fs::remove_dir_all(context.join(format!("src/{number:02}")))?;
+    }
+    docker.run(&cached)?;
+    while plan.deadline.allows(series[3].samples.len(), plan.samples) {
+        series[3].samples.push(docker.run(&cached)?);
     }
     Ok(())
 }

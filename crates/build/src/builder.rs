@@ -21,7 +21,7 @@ use shoal_types::spec::{Resources, Ulimit};
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::{
-    BuildError, Built, Checked, Client, Context, Contexts, Event, check,
+    BuildError, Built, Checked, Client, Context, Contexts, Event, GitAccess, check,
     client::StepId,
     context::{named, replace_stages},
     parse::{Copy, Dockerfile, Instruction, Kind, Lines, parse_one},
@@ -131,6 +131,7 @@ pub async fn build(
                 .iter()
                 .flat_map(|stage| &file.stages[*stage].steps),
         ),
+        began: jiff::Timestamp::now(),
         epoch: epoch(&request.args)?,
         context: Mutex::default(),
         contexts: Mutex::default(),
@@ -178,6 +179,7 @@ pub(crate) struct Build {
     states: Vec<OnceCell<Arc<State>>>,
     /// What the Dockerfile is known to read of the context.
     used: Used,
+    pub(crate) began: jiff::Timestamp,
     /// The time of `SOURCE_DATE_EPOCH`.
     pub(crate) epoch: Option<jiff::Timestamp>,
     /// The parts of the context that were fetched.
@@ -412,10 +414,21 @@ impl Build {
             wanted.clone_from(&self.used);
         }
         let ignored = self.request.ignored.lines();
-        let files = self.client.context(&wanted.paths(), ignored).await;
+        let mut files = self.client.context(&wanted.paths(), ignored).await;
+        if files
+            .as_ref()
+            .is_ok_and(|files| wanted.may_be_missing(files))
+        {
+            wanted = Used::all();
+            files = self.client.context(&[], ignored).await;
+        }
         let files = files.map_err(|problem| begun.error(problem))?;
         fetched.push((wanted, files.clone()));
         Ok(files)
+    }
+
+    pub(crate) fn secret_of_client(&self, id: String) -> BoxFuture<'_, Option<Vec<u8>>> {
+        async move { self.client.secret(&id).await.ok().flatten() }.boxed()
     }
 
     /// The time of files that the builder makes itself, in seconds since the epoch.
@@ -446,7 +459,10 @@ impl Build {
                 let files = built.files();
                 files.map(Arc::new).map_err(|error| error.to_string())
             }
-            Context::Remote(url) => remote::named(images, url).await.map(Arc::new),
+            Context::Remote(url) => {
+                let access = GitAccess::of(url, false, &|id| self.secret_of_client(id)).await;
+                remote::named(images, url, &access).await.map(Arc::new)
+            }
             Context::Lent => self.client.named_context(name).await,
         };
         let files = files.map_err(|error| begun.error(error))?;

@@ -68,6 +68,8 @@ pub(crate) fn open(
         // It may have been pruned before it was locked.
         let inode = opened.metadata()?.ino();
         if fs::metadata(&directory).is_ok_and(|there| there.ino() == inode) {
+            // Pruning by age goes by it.
+            opened.set_modified(jiff::Timestamp::now().into())?;
             return Ok((directory, opened));
         }
     }

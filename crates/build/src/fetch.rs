@@ -11,7 +11,7 @@ use shoal_engine::{
 };
 
 use crate::{
-    BuildError,
+    BuildError, GitAccess,
     builder::{Begun, Build},
     copy::{self, Changes},
     parse::Copy,
@@ -49,7 +49,9 @@ impl Build {
                 let part = self.written(&heredoc.name, &heredoc.content);
                 parts.push(part.map_err(|error| begun.error(error))?);
             } else if copy.add && is_remote(source) {
-                let added = remote::added(&self.engine.tools().images, copy, source).await;
+                let access =
+                    GitAccess::of(source, copy.keep_git_dir, &|id| self.secret_of_client(id)).await;
+                let added = remote::added(&self.engine.tools().images, copy, source, &access).await;
                 let (tree, name) = added.map_err(|problem| {
                     begun.error(without_login(&format!("ADD {source}: {problem}")))
                 })?;

@@ -2,6 +2,8 @@
 
 use std::{io::Seek as _, path::Path, process::Stdio};
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures_util::future::BoxFuture;
 use shoal_engine::{Bundle, image::ImageStore};
 use tokio::process::Command;
 
@@ -18,6 +20,56 @@ const SETTINGS: [&str; 8] = [
     "-c",
     "protocol.file.allow=never",
 ];
+
+/// Asks a build's client for a secret.
+type Secrets<'a, 'b> = &'a (dyn Fn(String) -> BoxFuture<'b, Option<Vec<u8>>> + Sync);
+
+/// How a repository is fetched.
+pub struct GitAccess {
+    keeps_history: bool,
+    /// Settings of git with the login. They go by the environment, which other users cannot see.
+    settings: Vec<(String, String)>,
+}
+
+impl GitAccess {
+    /// The login is in the secrets that BuildKit takes it from, and goes to the server of `url` alone.
+    pub async fn of(url: &str, keeps_history: bool, secrets: Secrets<'_, '_>) -> Self {
+        let mut settings = Vec::new();
+        if let Some((scheme @ ("http" | "https"), rest)) = without_login(url).split_once("://")
+            && Repository::parse(url).is_some()
+            && let Some((host, _)) = rest.split_once('/')
+            && let Some(login) = login(host, secrets).await
+        {
+            let key = |name: &str| format!("http.{scheme}://{host}/.{name}");
+            settings.push((key("extraHeader"), format!("Authorization: {login}")));
+            settings.push((key("followRedirects"), "false".to_owned()));
+        }
+        Self {
+            keeps_history,
+            settings,
+        }
+    }
+
+    /// Whether the arguments of a build ask for `.git` in its context.
+    pub fn is_history_asked(args: &std::collections::BTreeMap<String, String>) -> bool {
+        let value = args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR");
+        value.is_some_and(|value| matches!(value.as_str(), "1" | "true"))
+    }
+}
+
+async fn login(host: &str, secrets: Secrets<'_, '_>) -> Option<String> {
+    let line = |secret: Vec<u8>| String::from_utf8_lossy(&secret).replace(char::is_control, "");
+    for ending in [format!(".{host}"), String::new()] {
+        if let Some(header) = secrets(format!("GIT_AUTH_HEADER{ending}")).await {
+            return Some(line(header));
+        }
+        if let Some(token) = secrets(format!("GIT_AUTH_TOKEN{ending}")).await {
+            let pair = format!("x-access-token:{}", line(token));
+            return Some(format!("Basic {}", BASE64_STANDARD.encode(pair)));
+        }
+    }
+    None
+}
 
 /// `URL#REFERENCE:DIRECTORY`, of which the last two may be left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +102,7 @@ impl<'a> Repository<'a> {
     pub(crate) async fn fetch(
         &self,
         images: &ImageStore,
-        keeps_history: bool,
+        access: &GitAccess,
     ) -> Result<(Bundle, String), String> {
         if self.reference.starts_with('-') {
             return Err(format!("invalid reference {:?}", self.reference));
@@ -62,8 +114,8 @@ impl<'a> Repository<'a> {
         } else {
             self.reference
         };
-        self.git(at, &["init", "--quiet"]).await?;
-        self.git(at, &["remote", "add", "--", "origin", self.url])
+        self.git(access, at, &["init", "--quiet"]).await?;
+        self.git(access, at, &["remote", "add", "--", "origin", self.url])
             .await?;
         let fetch = ["fetch", "--quiet", "--no-tags", "origin", wanted];
         let shallow = [
@@ -76,20 +128,27 @@ impl<'a> Repository<'a> {
         ];
         let mut found = "FETCH_HEAD";
         // Some servers send whole branches only, and some only what has a name.
-        if self.git(at, &shallow).await.is_err() && self.git(at, &fetch).await.is_err() {
+        if self.git(access, at, &shallow).await.is_err()
+            && self.git(access, at, &fetch).await.is_err()
+        {
             let all = "+refs/heads/*:refs/heads/*";
-            self.git(at, &["fetch", "--quiet", "--tags", "origin", all])
+            self.git(access, at, &["fetch", "--quiet", "--tags", "origin", all])
                 .await?;
             found = wanted;
         }
-        self.git(at, &["checkout", "--quiet", "--force", "--detach", found])
-            .await?;
+        self.git(
+            access,
+            at,
+            &["checkout", "--quiet", "--force", "--detach", found],
+        )
+        .await?;
         let modules = ["submodule", "update", "--quiet", "--init", "--recursive"];
         if at.join(".gitmodules").exists() {
-            self.git(at, &modules).await?;
+            self.git(access, at, &modules).await?;
         }
-        let commit = self.git(at, &["rev-parse", "HEAD"]).await?;
+        let commit = self.git(access, at, &["rev-parse", "HEAD"]).await?;
         let (images, directory) = (images.clone(), self.directory.to_owned());
+        let keeps_history = access.keeps_history;
         let bundle = blocking(move || {
             let bundle = pack(&images, place.path(), &directory, keeps_history);
             bundle.map_err(|error| format!("{directory}: {error}"))
@@ -97,9 +156,14 @@ impl<'a> Repository<'a> {
         Ok((bundle.await?, commit.trim().to_owned()))
     }
 
-    async fn git(&self, at: &Path, args: &[&str]) -> Result<String, String> {
+    async fn git(&self, access: &GitAccess, at: &Path, args: &[&str]) -> Result<String, String> {
         let mut command = Command::new("git");
         command.arg("-C").arg(at).args(SETTINGS);
+        for (number, (key, value)) in access.settings.iter().enumerate() {
+            command.env("GIT_CONFIG_COUNT", (number + 1).to_string());
+            command.env(format!("GIT_CONFIG_KEY_{number}"), key);
+            command.env(format!("GIT_CONFIG_VALUE_{number}"), value);
+        }
         // As for other requests of this program.
         if ["//127.", "//localhost", "//[::1]"]
             .iter()
@@ -170,6 +234,28 @@ mod tests {
         }
         for text in ["https://x/y.tar.gz", "y.git", "https://x/y#z.git", "/git@x"] {
             assert!(Repository::parse(text).is_none(), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_token_is_for_the_server_of_its_repository() {
+        let secrets: Secrets<'_, '_> =
+            &|id| Box::pin(async move { (id == "GIT_AUTH_TOKEN.a.test").then(|| b"t\n".to_vec()) });
+        let found = GitAccess::of("https://me@a.test/r.git#main", false, secrets).await;
+        let (key, value) = &found.settings[0];
+        assert_eq!(key, "http.https://a.test/.extraHeader");
+        assert_eq!(value, "Authorization: Basic eC1hY2Nlc3MtdG9rZW46dA==");
+        for other in [
+            "https://b.test/r.git",
+            "https://a.test/file.tar",
+            "git://a.test/r",
+        ] {
+            assert!(
+                GitAccess::of(other, false, secrets)
+                    .await
+                    .settings
+                    .is_empty()
+            );
         }
     }
 }

@@ -24,7 +24,6 @@ mod git;
 mod layer;
 mod mounts;
 pub mod parse;
-pub mod pattern;
 mod plan;
 mod prune;
 mod remote;
@@ -34,7 +33,9 @@ mod settings;
 mod state;
 mod steps;
 mod used;
-mod words;
+
+pub use shoal_engine::image::pattern;
+use shoal_engine::image::words;
 
 pub use self::{
     builder::{NoCache, Request, build, check_for},
@@ -43,6 +44,7 @@ pub use self::{
     client::{Client, Event, StepId},
     context::{Context, Contexts},
     error::BuildError,
+    git::GitAccess,
     parse::Lines,
     prune::{Choice, Kept, Pruned, Room, kept, prune},
     remote::{is_remote, leave_out, remote_context, remote_files, without_login},

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, io, path::Path};
 use rustix::fs::{FlockOperation, flock};
 use shoal_engine::{
     Engine, error_chain,
-    image::{Digest, Image, ImageId, ImageStore, Scratch},
+    image::{Digest, ImageId, ImageStore, Scratch},
 };
 
 use crate::{BuildError, steps::blocking};
@@ -30,7 +30,8 @@ pub struct Kept {
     pub bytes: u64,
     /// An image has its files too.
     pub is_shared: bool,
-    pub created: jiff::Timestamp,
+    /// When a build last made or used it.
+    pub used: jiff::Timestamp,
 }
 
 /// All that is kept for later builds. Each layer counts once.
@@ -39,15 +40,15 @@ pub async fn kept(engine: &Engine) -> Vec<Kept> {
     blocking(move || {
         let (of_images, mut counted) = (layers_of_images(&images), BTreeSet::new());
         let mut all = Vec::new();
-        for step in images.steps() {
+        for step in images.steps().into_iter().rev() {
             let top = step.diff_ids().last().zip(step.layer_sizes.last());
             let own = top.filter(|(layer, _)| counted.insert((*layer).clone()));
             all.push(Kept {
                 id: step.id.short().to_owned(),
                 kind: STEP,
                 bytes: own.map_or(0, |(_, bytes)| *bytes),
-                is_shared: top.is_some_and(|(layer, _)| of_images.contains(layer)),
-                created: step.created.unwrap_or_default(),
+                is_shared: top.is_none_or(|(layer, _)| of_images.contains(layer)),
+                used: images.last_used(&step),
             });
         }
         for entry in fs::read_dir(images.caches_dir())
@@ -70,7 +71,7 @@ pub async fn kept(engine: &Engine) -> Vec<Kept> {
                 // A step may be changing it.
                 bytes: size(&entry.path()).unwrap_or(0),
                 is_shared: false,
-                created: changed
+                used: changed
                     .and_then(|at| at.try_into().ok())
                     .unwrap_or_default(),
             });
@@ -85,7 +86,7 @@ fn layers_of_images(images: &ImageStore) -> BTreeSet<Digest> {
     all.flat_map(|image| image.diff_ids().to_vec()).collect()
 }
 
-/// Which steps go.
+/// Which steps and caches go.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Choice {
     /// How the ids begin of those that may go; empty: all.
@@ -94,7 +95,7 @@ pub struct Choice {
     pub kinds: Vec<String>,
     /// Also those whose files an image has, which take no room of their own.
     pub all: bool,
-    /// Only those made earlier.
+    /// Only those that were last used earlier.
     pub before: Option<jiff::Timestamp>,
     pub room: Room,
 }
@@ -123,50 +124,40 @@ impl Room {
     }
 }
 
+impl Choice {
+    /// The ids of what goes, where the disk has `free` bytes.
+    fn among(&self, mut kept: Vec<Kept>, free: u64) -> Vec<String> {
+        let own = |one: &Kept| if one.is_shared { 0 } else { one.bytes };
+        let stays = self.room.stays(kept.iter().map(own).sum(), free);
+        kept.sort_by_key(|one| one.used);
+        let mut newer = 0;
+        let gone = kept.into_iter().rev().filter(|one| {
+            newer += own(one);
+            let is_named = |id: &String| {
+                let id = id.trim_start_matches("sha256:");
+                one.id.starts_with(id) || id.starts_with(&one.id)
+            };
+            (self.all || !one.is_shared)
+                && (self.room == Room::default() || newer > stays)
+                && self.before.is_none_or(|before| one.used < before)
+                && (self.ids.is_empty() || self.ids.iter().any(is_named))
+                && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == one.kind))
+        });
+        gone.map(|one| one.id).collect()
+    }
+}
+
 /// Forgets kept steps and empties caches that no step has mounted.
 pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError> {
-    let Choice {
-        ids,
-        kinds,
-        all,
-        before,
-        room,
-    } = choice;
-    let is_asked = |kind: &str| kinds.is_empty() || kinds.iter().any(|asked| asked == kind);
     let images = &engine.tools().images;
-    let surplus = if room == Room::default() {
-        None
-    } else {
-        let images = images.clone();
-        let find = move || {
-            let usage = usage(&images);
-            let used = usage.last().map_or(0, |(_, bytes)| *bytes);
-            let free = free(&images.caches_dir())?;
-            Ok::<_, io::Error>(surplus(usage, room.stays(used, free)))
-        };
-        let found = blocking(find).await;
-        Some(found.map_err(|error| BuildError::Failed(format!("look at the disk: {error}")))?)
-    };
-    let kept = images.steps();
-    let of_images = layers_of_images(images);
-    let goes = |step: &Image| {
-        let is_used = step
-            .diff_ids()
-            .last()
-            .is_none_or(|top| of_images.contains(top));
-        let is_old = before.is_none_or(|before| step.created.is_none_or(|made| made < before));
-        let is_surplus = surplus.as_ref().is_none_or(|gone| gone.contains(&step.id));
-        let is_named = || {
-            let id = step.id.to_string();
-            let begins = |named: &String| {
-                id.starts_with(&**named) || id.trim_start_matches("sha256:").starts_with(&**named)
-            };
-            ids.is_empty() || ids.iter().any(begins)
-        };
-        (all || !is_used) && is_old && is_surplus && is_named() && is_asked(STEP)
-    };
-    let (gone, left): (Vec<_>, Vec<_>) = kept.into_iter().partition(|step| goes(step));
-    let mut needed = of_images;
+    let free = free(&images.caches_dir());
+    let free = free.map_err(|error| BuildError::Failed(format!("look at the disk: {error}")))?;
+    let ids = BTreeSet::from_iter(choice.among(kept(engine).await, free));
+    let (gone, left): (Vec<_>, Vec<_>) = images
+        .steps()
+        .into_iter()
+        .partition(|step| ids.contains(step.id.short()));
+    let mut needed = layers_of_images(images);
     needed.extend(left.iter().flat_map(|step| step.diff_ids().to_vec()));
     let mut bytes = 0;
     for step in &gone {
@@ -179,18 +170,16 @@ pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError
     let steps = gone.iter().map(|step| step.id.clone()).collect();
     let forgotten = images.forget_steps(steps).await;
     forgotten.map_err(|error| BuildError::Failed(error_chain(&error)))?;
-    if before.is_none() && surplus.is_none() && is_asked(CACHE) {
-        let (caches, images) = (images.caches_dir(), images.clone());
-        let emptied = blocking(move || empty(&caches, &ids, || images.scratch())).await;
-        bytes += emptied.map_err(|error| BuildError::Failed(format!("empty caches: {error}")))?;
-    }
+    let (caches, images) = (images.caches_dir(), images.clone());
+    let emptied = blocking(move || empty(&caches, &ids, || images.scratch())).await;
+    bytes += emptied.map_err(|error| BuildError::Failed(format!("empty caches: {error}")))?;
     Ok(Pruned {
         steps: gone.iter().map(|step| step.id.to_string()).collect(),
         bytes,
     })
 }
 
-/// Forgets the oldest steps as long as all together take more than `most` bytes beside the files of images. It is tried after each
+/// Forgets the steps that were used longest ago, as long as all together take more than `most` bytes beside the files of images. It is tried after each
 /// build, and what fails then is done after the next.
 pub(crate) async fn trim(engine: &Engine, most: u64) {
     let images = engine.tools().images.clone();
@@ -239,7 +228,7 @@ fn free(directory: &Path) -> io::Result<u64> {
     Ok(disk.f_bavail * disk.f_frsize)
 }
 
-fn empty(caches: &Path, ids: &[String], scratch: impl Fn() -> Scratch) -> io::Result<u64> {
+fn empty(caches: &Path, ids: &BTreeSet<String>, scratch: impl Fn() -> Scratch) -> io::Result<u64> {
     let entries = match fs::read_dir(caches) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         entries => entries?,
@@ -248,7 +237,7 @@ fn empty(caches: &Path, ids: &[String], scratch: impl Fn() -> Scratch) -> io::Re
     for entry in entries {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if !ids.is_empty() && !ids.iter().any(|id| name.starts_with(id)) {
+        if !ids.iter().any(|id| name.starts_with(id)) {
             continue;
         }
         let opened = fs::File::open(&path)?;
@@ -307,5 +296,46 @@ mod tests {
         ] {
             assert_eq!(room.stays(100, 10), stays, "{room:?}");
         }
+    }
+
+    #[test]
+    fn steps_and_caches_go_alike_by_their_last_use() {
+        let at = |second| jiff::Timestamp::from_second(second).unwrap();
+        let gone = |choice: Choice| {
+            let all =
+                [("a", CACHE, 1), ("b", STEP, 2), ("c", CACHE, 3)].map(|(id, kind, used)| Kept {
+                    id: id.to_owned(),
+                    kind,
+                    bytes: 10,
+                    is_shared: false,
+                    used: at(used),
+                });
+            choice.among(all.into(), 0).concat()
+        };
+        let room = Room {
+            reserved: 15,
+            ..Room::default()
+        };
+        assert_eq!(
+            gone(Choice {
+                room,
+                ..Choice::default()
+            }),
+            "ba"
+        );
+        assert_eq!(
+            gone(Choice {
+                before: Some(at(2)),
+                ..Choice::default()
+            }),
+            "a"
+        );
+        assert_eq!(
+            gone(Choice {
+                kinds: vec![CACHE.to_owned()],
+                ..Choice::default()
+            }),
+            "ca"
+        );
     }
 }

@@ -1,7 +1,6 @@
 //! Files that are fetched for a build: what `ADD` names by a URL, and contexts that are elsewhere.
 
 use std::{
-    collections::BTreeMap,
     fs::File,
     io::{self, Read, Seek as _},
 };
@@ -12,7 +11,13 @@ use shoal_engine::{
     image::{Download, ImageStore},
 };
 
-use crate::{fetch::is_archive, git::Repository, parse::Copy, pattern::Ignored, steps::blocking};
+use crate::{
+    fetch::is_archive,
+    git::{GitAccess, Repository},
+    parse::Copy,
+    pattern::Ignored,
+    steps::blocking,
+};
 
 /// As Docker's builder has it: who copies secrets by mistake shows them to no other user.
 const FILE_MODE: u32 = 0o600;
@@ -48,10 +53,11 @@ pub(crate) async fn added(
     images: &ImageStore,
     copy: &Copy,
     source: &str,
+    access: &GitAccess,
 ) -> Result<(Tree, String), String> {
     let wanted = copy.checksum.as_deref();
     if let Some(repository) = Repository::parse(source) {
-        let (bundle, commit) = repository.fetch(images, copy.keep_git_dir).await?;
+        let (bundle, commit) = repository.fetch(images, access).await?;
         if let Some(wanted) = wanted.filter(|wanted| !commit.starts_with(wanted)) {
             return Err(format!("expected commit {wanted}, and it is {commit}"));
         }
@@ -90,15 +96,11 @@ pub async fn remote_files(
     images: &ImageStore,
     url: &str,
     dockerfile: &str,
-    keeps_history: bool,
+    access: &GitAccess,
 ) -> Result<Tree, String> {
     let failed = |problem: String| format!("build from {}: {problem}", without_login(url));
     let bundle = if let Some(repository) = Repository::parse(url) {
-        repository
-            .fetch(images, keeps_history)
-            .await
-            .map_err(failed)?
-            .0
+        repository.fetch(images, access).await.map_err(failed)?.0
     } else if is_web(url) {
         let file = download(images, url).await.map_err(failed)?;
         let (images, name) = (images.clone(), dockerfile.to_owned());
@@ -110,17 +112,15 @@ pub async fn remote_files(
     Ok(Tree::bundle(bundle))
 }
 
-/// The same without what its `.dockerignore` names, for a build with these arguments.
+/// The same without what its `.dockerignore` names.
 pub async fn remote_context(
     images: &ImageStore,
     url: &str,
     dockerfile: &str,
-    args: &BTreeMap<String, String>,
+    access: &GitAccess,
 ) -> Result<Tree, String> {
     let failed = |problem: String| format!("build from {}: {problem}", without_login(url));
-    let keeps_history = args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR");
-    let keeps_history = keeps_history.is_some_and(|value| matches!(value.as_str(), "1" | "true"));
-    let mut tree = remote_files(images, url, dockerfile, keeps_history).await?;
+    let mut tree = remote_files(images, url, dockerfile, access).await?;
     let (own, usual) = (format!("{dockerfile}.dockerignore"), ".dockerignore");
     let read = |name: &str| tree.read(name.as_bytes(), crate::DOCKERFILE_MAX);
     let text = match read(&own) {
@@ -137,10 +137,14 @@ pub async fn remote_context(
 }
 
 /// The files of a context that has a name. One that is a file alone keeps its own.
-pub(crate) async fn named(images: &ImageStore, url: &str) -> Result<Tree, String> {
+pub(crate) async fn named(
+    images: &ImageStore,
+    url: &str,
+    access: &GitAccess,
+) -> Result<Tree, String> {
     let path = url.split(['?', '#']).next().unwrap_or_default();
     let name = path.rsplit('/').next().filter(|name| !name.is_empty());
-    remote_context(images, url, name.unwrap_or(UNNAMED), &BTreeMap::new()).await
+    remote_context(images, url, name.unwrap_or(UNNAMED), access).await
 }
 
 async fn download(images: &ImageStore, url: &str) -> Result<Download, String> {

@@ -13,11 +13,12 @@ use crate::{
 /// Where an image's configuration has its [`Steps`].
 pub(crate) const FIELD: &str = "shoal.steps";
 
-/// The keys of the steps that made an image, each with the layer that it added, if any. Keys are the same on every node.
-pub(crate) type Steps = BTreeMap<String, Option<Digest>>;
+/// The keys of the steps that made an image, each with the layer that it added, if any, and its time. Keys are the same on
+/// every node.
+pub(crate) type Steps = BTreeMap<String, (Option<Digest>, jiff::Timestamp)>;
 
 impl Build {
-    /// What the step of this key left on the layers `below`.
+    /// What the step of this key left on the layers `below`. The caller has claimed the key.
     pub(crate) async fn done_before(
         &self,
         stage: usize,
@@ -26,14 +27,20 @@ impl Build {
         begun: &Begun,
     ) -> Option<Arc<Image>> {
         if !self.uses_cache(stage) {
-            return None;
+            // Services that are built together share their common steps all the same.
+            let kept = self.workshop.step(key);
+            return kept.filter(|step| step.created > Some(self.began));
         }
         if let Some(kept) = self.workshop.step(key) {
             return Some(kept);
         }
         let imported = self.imported.get_or_init(|| self.import(begun)).await;
-        let layers = below.iter().chain(imported.get(key)?).cloned().collect();
-        self.workshop.keep(key, layers, |_| Ok(())).await.ok()
+        let (layer, created) = imported.get(key)?;
+        let layers = below.iter().chain(layer).cloned().collect();
+        self.workshop
+            .keep_as_of(key, layers, *created, |_| Ok(()))
+            .await
+            .ok()
     }
 
     fn uses_cache(&self, stage: usize) -> bool {
@@ -51,7 +58,17 @@ impl Build {
     async fn import(&self, begun: &Begun) -> Steps {
         let mut all = Steps::new();
         for name in &self.request.cache_from {
-            match self.image(name, &self.plan.platform, begun).await {
+            let name = name
+                .split(',')
+                .find_map(|part| part.strip_prefix("ref="))
+                .unwrap_or(name);
+            // A pull would take the name from an image of the node.
+            let own = self.engine.tools().images.get(name).ok();
+            let found = match own.and_then(|image| self.workshop.hold(&image)) {
+                Some(image) => Ok(image),
+                None => self.image(name, &self.plan.platform, begun).await,
+            };
+            match found {
                 Ok(image) => all.extend(steps_of(&image).unwrap_or_default()),
                 Err(error) => self.client.tell(Event::Output {
                     step: begun.id,
@@ -68,7 +85,7 @@ fn steps_of(image: &Image) -> Option<Steps> {
     let mut document: Value = serde_json::from_slice(image.config.raw()).ok()?;
     let mut steps: Steps = serde_json::from_value(document.get_mut(FIELD)?.take()).ok()?;
     // An image speaks for its own layers only.
-    steps.retain(|_, layer| {
+    steps.retain(|_, (layer, _)| {
         layer
             .as_ref()
             .is_none_or(|layer| image.diff_ids().contains(layer))

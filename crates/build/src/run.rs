@@ -60,6 +60,7 @@ impl Build {
             format!("{network:?}"),
             self.request.hosts,
         ]));
+        let _alone = self.workshop.claim(&key).await;
         if let Some(image) = self.done_before(stage, &key, &state.layers, begun).await {
             state.adopt(key, &image, &what);
             return Ok(true);

@@ -112,8 +112,13 @@ impl State {
     /// Goes on with the files that a step left.
     pub(crate) fn adopt(&mut self, key: String, image: &Image, what: &str) {
         self.image = image.id.to_string();
-        self.steps
-            .insert(key, image.diff_ids().get(self.layers.len()).cloned());
+        self.steps.insert(
+            key,
+            (
+                image.diff_ids().get(self.layers.len()).cloned(),
+                image.created.unwrap_or_default(),
+            ),
+        );
         let is_changed = self.layers != image.diff_ids();
         self.layers = image.diff_ids().to_vec();
         self.lower.clone_from(&image.lower);
@@ -124,7 +129,13 @@ impl State {
     /// Lays a layer on top that was made by itself.
     pub(crate) fn lay(&mut self, key: String, image: &Image, what: &str) {
         self.image.clear();
-        self.steps.insert(key, image.diff_ids().first().cloned());
+        self.steps.insert(
+            key,
+            (
+                image.diff_ids().first().cloned(),
+                image.created.unwrap_or_default(),
+            ),
+        );
         self.layers.extend(image.diff_ids().iter().cloned());
         // Overlayfs refuses one directory twice; the upper one of two shows the same.
         self.lower.retain(|name| !image.lower.contains(name));
@@ -157,7 +168,11 @@ impl State {
             document.remove(gone);
         }
         let mut history = self.history.clone();
+        let mut steps = self.steps.clone();
         if let Some(epoch) = epoch {
+            for (_, created) in steps.values_mut() {
+                *created = epoch.parse().unwrap_or_default();
+            }
             for step in &mut history {
                 step["created"] = json!(epoch);
             }
@@ -168,7 +183,7 @@ impl State {
             ("created", json!(created.unwrap_or_else(now))),
             ("config", Value::Object(self.settings.config().clone())),
             ("rootfs", json!({"type": "layers", "diff_ids": self.layers})),
-            (reuse::FIELD, json!(self.steps)),
+            (reuse::FIELD, json!(steps)),
             ("history", Value::Array(history)),
         ];
         document.extend(fields.map(|(key, value)| (key.to_owned(), value)));

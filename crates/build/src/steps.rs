@@ -62,11 +62,7 @@ impl Build {
                     let given = self.request.args.get(name).cloned();
                     let value = match (given, default) {
                         (Some(given), _) => Some(given),
-                        // Unlike `ENV`, it sees the names before it in its own line.
-                        (None, Some(default)) => {
-                            let value = expand(default, escape, &|name| state.variable(name));
-                            Some(value.map_err(|error| begun.error(error))?)
-                        }
+                        (None, Some(default)) => Some(expanded(default)?),
                         (None, None) => self.plan.globals.get(name).cloned(),
                     };
                     if let Some(value) = value {
@@ -198,6 +194,7 @@ impl Build {
         begun: &Begun,
         write: impl FnOnce(BufWriter<&mut std::fs::File>) -> std::io::Result<()> + Send + 'static,
     ) -> Result<(Arc<Image>, bool), BuildError> {
+        let _alone = self.workshop.claim(key).await;
         if let Some(image) = self.done_before(stage, key, &below, begun).await {
             return Ok((image, true));
         }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use shoal_engine::Tree;
+
 use crate::{
     is_remote,
     parse::{Instruction, Kind, MountKind},
@@ -37,9 +39,23 @@ impl Used {
     pub(crate) fn of<'a>(sources: impl IntoIterator<Item = &'a String>) -> Self {
         let paths: BTreeSet<String> = sources.into_iter().map(|s| to_ask_for(s)).collect();
         if paths.len() > PATHS_MAX || paths.contains("") {
-            return Self([String::new()].into());
+            return Self::all();
         }
         Self(paths)
+    }
+
+    pub(crate) fn all() -> Self {
+        Self([String::new()].into())
+    }
+
+    /// Clients follow each link only once, so a path may lack what lies behind one.
+    pub(crate) fn may_be_missing(&self, sent: &Tree) -> bool {
+        let mut paths = self.0.iter().map(String::as_bytes);
+        paths.any(|path| {
+            !sent
+                .resolve(path)
+                .is_ok_and(|real| real == path || matches!(sent.status(&real), Ok(Some(_))))
+        })
     }
 
     /// A directory does not cover a path below it, which may be a link that leads out of it.

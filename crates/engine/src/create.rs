@@ -115,20 +115,22 @@ impl NetworkWish {
 }
 
 impl Inner {
-    /// From here on the container exists.
-    fn write(&self, wanted: &Wanted) -> Result<(), EngineError> {
+    /// From here on the container exists. Returns the volumes that were made for it.
+    fn write(&self, wanted: &Wanted) -> Result<Vec<String>, EngineError> {
+        let mut new = Vec::new();
         let id = wanted.blueprint.id;
         for volume in wanted.blueprint.volumes() {
             let owner = volume.anonymous.then_some(id);
             let volumes = &self.tools.volumes;
             let made = volumes.ensure(&volume.name, &volume.labels, &volume.options, owner);
-            made.map_err(|error| volume_error(&volume.name, error))?;
+            let made = made.map_err(|error| volume_error(&volume.name, error))?;
+            new.extend(made.is_new.then_some(made.name));
         }
         self.records.store(wanted).map_err(EngineError::failed)?;
         if !wanted.auto_remove {
             self.disown_volumes(wanted);
         }
-        Ok(())
+        Ok(new)
     }
 }
 
@@ -161,8 +163,11 @@ impl Engine {
             lock(&inner.making).insert(id);
             let made = inner.write(&wanted);
             match &made {
-                Ok(()) => {
+                Ok(volumes) => {
                     let entry = Arc::new(Entry::new(wanted, Run::default()));
+                    for volume in volumes.iter().cloned() {
+                        inner.tell(&entry, crate::events::Happening::VolumeCreated { volume });
+                    }
                     inner.clone().employ(entry, true);
                 }
                 Err(_) => {
@@ -172,7 +177,7 @@ impl Engine {
             }
             lock(&inner.making).remove(&id);
             drop(reserved);
-            made.map(|()| id)
+            made.map(|_| id)
         };
         let made = tokio::task::spawn_blocking(make).await;
         let id = made.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;

@@ -1,6 +1,6 @@
 //! What a container's worker needs of the others, and of the node's records.
 
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 use shoal_runtime::{EtcFiles, Phase, Signal};
 use shoal_types::ContainerId;
@@ -65,12 +65,8 @@ impl Inner {
     pub(crate) fn place(&self, run: &Run, joins: make::Joins) -> make::Place {
         let first = run.places.iter().min_by_key(|place| place.internal);
         let first = first.and_then(|first| self.networks.get(&first.network));
-        let addresses = run.places.iter().flat_map(|place| {
-            let v4 = IpAddr::from(place.addr);
-            std::iter::once(v4).chain(place.addr6.map(IpAddr::from))
-        });
         make::Place {
-            addresses: addresses.collect(),
+            addresses: crate::own::places::addresses(&run.places),
             gateway: first.map(|network| network.gateway),
             joins,
             variables: Vec::new(),
@@ -213,7 +209,10 @@ impl Inner {
                         users.iter().map(ToString::to_string).collect()
                     };
                     // One that another container mounts stays, and so does one that cannot be removed.
-                    let _ = inner.tools.volumes.remove(&volume.name, users);
+                    if inner.tools.volumes.remove(&volume.name, users).is_ok() {
+                        let volume = volume.name.clone();
+                        inner.tell(&entry, Happening::VolumeRemoved { volume });
+                    }
                 }
             }
             let _alone = lock(&entry.changing);

@@ -2,6 +2,10 @@
 
 use serde_json::{Map, Value, json};
 
+use crate::words::{Lookup, expand, raw_words};
+
+const ESCAPE: char = '\\';
+
 /// An instruction cannot be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
@@ -51,6 +55,24 @@ fn instruction(
         problem,
         text: rest.to_owned(),
     };
+    let env = config
+        .get("Env")
+        .and_then(Value::as_array)
+        .cloned()
+        .unwrap_or_default();
+    let lookup = |name: &str| {
+        let mut entries = env
+            .iter()
+            .filter_map(|entry| entry.as_str()?.split_once('='));
+        entries
+            .rfind(|(key, _)| *key == name)
+            .map(|(_, value)| value.to_owned())
+    };
+    let expanded = match word {
+        "EXPOSE" | "USER" | "STOPSIGNAL" | "WORKDIR" => expand(rest, ESCAPE, &lookup).ok(),
+        _ => None,
+    };
+    let rest = expanded.as_deref().unwrap_or(rest);
     match word {
         "CMD" => {
             config.insert("Cmd".to_owned(), json!(command(rest)));
@@ -59,12 +81,15 @@ fn instruction(
             config.insert("Entrypoint".to_owned(), json!(command(rest)));
         }
         "ENV" => {
-            for (key, value) in key_values(rest).ok_or_else(|| bad("ENV", "expected NAME=value"))? {
+            for (key, value) in
+                key_values(rest, &lookup).ok_or_else(|| bad("ENV", "expected NAME=value"))?
+            {
                 set_env(config, &key, &value);
             }
         }
         "LABEL" => {
-            let pairs = key_values(rest).ok_or_else(|| bad("LABEL", "expected name=value"))?;
+            let pairs =
+                key_values(rest, &lookup).ok_or_else(|| bad("LABEL", "expected name=value"))?;
             let labels = object(config, "Labels");
             labels.extend(
                 pairs
@@ -81,7 +106,7 @@ fn instruction(
         "VOLUME" => {
             let paths = match json_list(rest) {
                 Some(paths) => paths,
-                None => words(rest).ok_or_else(|| bad("VOLUME", "unbalanced quotes"))?,
+                None => words(rest, &lookup).ok_or_else(|| bad("VOLUME", "unbalanced quotes"))?,
             };
             if paths.is_empty() || paths.iter().any(|path| path.trim().is_empty()) {
                 return Err(bad("VOLUME", "expected a path"));
@@ -161,13 +186,16 @@ fn set_env(config: &mut Map<String, Value>, key: &str, value: &str) {
 }
 
 /// `a=b c="d e"`, or the old form `a b c` that means a = "b c".
-fn key_values(rest: &str) -> Option<Vec<(String, String)>> {
+fn key_values(rest: &str, lookup: Lookup<'_>) -> Option<Vec<(String, String)>> {
     let first = rest.split_whitespace().next()?;
     if !first.contains('=') {
         let (key, value) = rest.split_once(char::is_whitespace)?;
-        return Some(vec![(key.to_owned(), value.trim().to_owned())]);
+        return Some(vec![(
+            key.to_owned(),
+            expand(value.trim(), ESCAPE, lookup).ok()?,
+        )]);
     }
-    words(rest)?
+    words(rest, lookup)?
         .into_iter()
         .map(|word| {
             let (key, value) = word.split_once('=')?;
@@ -176,26 +204,12 @@ fn key_values(rest: &str) -> Option<Vec<(String, String)>> {
         .collect()
 }
 
-/// Splits at blanks outside quotes; a backslash takes the next character as it is.
-fn words(text: &str) -> Option<Vec<String>> {
-    let mut words = Vec::new();
-    let mut word: Option<String> = None;
-    let mut quote = None;
-    let mut chars = text.chars();
-    while let Some(c) = chars.next() {
-        match (quote, c) {
-            (Some(open), c) if c == open => quote = None,
-            (None, '"' | '\'') => {
-                quote = Some(c);
-                word.get_or_insert_default();
-            }
-            (None | Some('"'), '\\') => word.get_or_insert_default().push(chars.next()?),
-            (None, c) if c.is_whitespace() => words.extend(word.take()),
-            (_, c) => word.get_or_insert_default().push(c),
-        }
-    }
-    words.extend(word);
-    quote.is_none().then_some(words)
+/// Splits at blanks outside quotes, then replaces variables.
+fn words(text: &str, lookup: Lookup<'_>) -> Option<Vec<String>> {
+    let words = raw_words(text, ESCAPE).into_iter();
+    words
+        .map(|word| expand(&word, ESCAPE, lookup).ok())
+        .collect()
 }
 
 fn ports(rest: &str) -> Option<Vec<String>> {
@@ -358,5 +372,17 @@ mod tests {
                 "{change}"
             );
         }
+    }
+
+    #[test]
+    fn variables_are_replaced_as_in_a_dockerfile() {
+        let mut config = Map::new();
+        let lines = "ENV A=\"x y\"\nENV B=/z:$A C='$A'\nWORKDIR /${A}\nCMD $A";
+        apply(&mut config, &[lines.to_owned()]).unwrap();
+        assert_eq!(config["Env"], json!(["A=x y", "B=/z:x y", "C=$A"]));
+        assert_eq!(
+            (&config["WorkingDir"], &config["Cmd"][2]),
+            (&json!("/x y"), &json!("$A"))
+        );
     }
 }

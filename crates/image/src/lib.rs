@@ -45,6 +45,7 @@ mod load;
 mod locks;
 mod outgoing;
 mod patch;
+pub mod pattern;
 mod progress;
 mod pull;
 mod push;
@@ -59,6 +60,7 @@ mod store;
 pub mod tls;
 mod unpack;
 mod web;
+pub mod words;
 
 pub use catalog::{Descriptor, LookupError};
 pub use changes::ChangeError;

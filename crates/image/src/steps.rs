@@ -111,7 +111,17 @@ impl ImageStore {
         root.unwrap_or(&self.inner.layers_dir).join(CACHES)
     }
 
-    /// The kept steps, oldest first.
+    /// When a build last made or used a step: the time of its configuration's file, which costs no write to the index.
+    pub fn last_used(&self, step: &Image) -> jiff::Timestamp {
+        let modified =
+            std::fs::metadata(self.inner.blobs.path(&step.id.0)).and_then(|file| file.modified());
+        modified
+            .ok()
+            .and_then(|at| at.try_into().ok())
+            .unwrap_or_default()
+    }
+
+    /// The kept steps, from the one that was used longest ago.
     pub fn steps(&self) -> Vec<Arc<Image>> {
         let catalog = self.inner.catalog();
         let kept = step_ids(&catalog);
@@ -120,7 +130,7 @@ impl ImageStore {
             .filter(|image| kept.contains(&image.record.id))
             .filter_map(|image| catalog.image(&image.record.id))
             .collect();
-        steps.sort_by_key(|step| step.created);
+        steps.sort_by_cached_key(|step| (self.last_used(step), step.created));
         steps
     }
 
@@ -152,7 +162,16 @@ impl Workshop {
     pub fn step(&self, key: &str) -> Option<Arc<Image>> {
         let catalog = self.images.inner.catalog();
         let id = catalog.tag(&format!("{PREFIX}{key}"))?;
+        // Without it the step is pruned sooner.
+        let file = self.images.inner.blobs.open_blob(&id.0);
+        let _ = file.and_then(|file| file.set_modified(jiff::Timestamp::now().into()));
         self.hold(&*catalog.image(id)?)
+    }
+
+    /// Waits until nobody else works on the step of this key, in any build.
+    pub async fn claim(&self, key: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        let locks = &self.images.inner.layer_locks;
+        locks.acquire(&Digest::of(key.as_bytes())).await
     }
 
     /// Keeps the files of the layers `below` and those that `write` packs, as OCI archives have them. A layer without any file is
@@ -161,6 +180,18 @@ impl Workshop {
         &self,
         key: &str,
         below: Vec<Digest>,
+        write: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
+    ) -> Result<Arc<Image>, CommitError> {
+        self.keep_as_of(key, below, jiff::Timestamp::now(), write)
+            .await
+    }
+
+    /// The same for a step that was done at another time.
+    pub async fn keep_as_of(
+        &self,
+        key: &str,
+        below: Vec<Digest>,
+        created: jiff::Timestamp,
         write: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
     ) -> Result<Arc<Image>, CommitError> {
         let (operation, name) = (self.operation.clone(), format!("{PREFIX}{key}"));
@@ -174,7 +205,8 @@ impl Workshop {
                 let document = json!({
                     "architecture": architecture,
                     "os": "linux",
-                    "created": jiff::Timestamp::now().to_string(),
+                    "created": created.to_string(),
+                    "comment": name,
                     "rootfs": {"type": "layers", "diff_ids": layers},
                 });
                 let raw = serde_json::to_vec(&document).expect("a JSON value prints");

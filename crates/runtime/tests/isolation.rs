@@ -439,15 +439,19 @@ async fn nothing_can_be_written_through_the_supervisors_executable() {
 }
 
 #[tokio::test]
-async fn an_own_init_hides_its_executable() {
+async fn an_own_init_is_open_to_its_program_and_has_nothing_of_the_supervisor() {
     let node = Node::start().await;
-    let mut request = node.shell("tr '\\0' ' ' < /proc/1/cmdline; (head -c 4 /proc/1/exe) 2>&1");
+    let mut request =
+        node.shell("{ tr '\\0' ' ' </proc/1/cmdline; wc -c </proc/1/exe; } >/proc/1/fd/1");
     request.init = true;
     request.user = "1000".to_owned();
     let (_, text) = node.output(request).await;
-    assert!(text.contains("Permission denied"), "{text}");
-    let shown = text.split("head").next().expect("a part").trim();
-    assert_eq!(shown, "shoal-init");
+    let size = text.trim().strip_prefix("shoal-init 2 ");
+    assert!(
+        size.and_then(|size| size.parse().ok())
+            .is_some_and(|size: u32| size < 100_000),
+        "{text}"
+    );
     node.finish().await;
 }
 

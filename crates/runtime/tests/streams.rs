@@ -112,7 +112,7 @@ async fn input_that_is_open_once_ends_with_its_writer() {
 async fn all_that_was_written_before_the_start_is_read_though_its_writer_has_gone() {
     let node = Node::start().await;
     for init in [false, true] {
-        let mut request = node.request(&["cat"]);
+        let mut request = node.request(&["cat", "/dev/stdin"]);
         (request.input, request.init) = (Input::Once, init);
         let id = create(&node, request).await;
         let mut input = node.runtime.input(&id).await.expect("a writer");

@@ -24,7 +24,7 @@ CMD busybox md5sum -c /sums
 /// How many layers, blobs, unfinished files and caches the store has.
 fn stored(host: &Host) -> [usize; 4] {
     ["layers", "blobs/sha256", "tmp", "caches"].map(|folder| {
-        let entries = fs::read_dir(format!("{}/images/{folder}", host.data_root()));
+        let entries = fs::read_dir(format!("{}/image/{folder}", host.data_root()));
         entries.map_or(0, Iterator::count)
     })
 }

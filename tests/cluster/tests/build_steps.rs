@@ -162,6 +162,7 @@ fn a_pipeline_builds_in_a_checkout_pushes_and_finds_its_steps_in_the_registry() 
     docker(&host, "builder prune --all --force");
     assert_eq!(kept(), 0);
     assert_eq!(id_after("build"), first);
+    assert_eq!(docker(&host, "images --quiet --filter dangling=true"), "");
     assert_ne!(id_after("build --no-cache"), first);
 }
 
@@ -172,7 +173,8 @@ fn dockerfiles_of_today_mean_what_they_mean_to_buildkit() {
 FROM busybox:1 AS files
 RUN mkdir -p /e/f && chown -R 7 /e && chmod 700 /e
 FROM busybox:1 AS last
-ARG TARGETSTAGE NOBODY A=1 B=$A
+ARG TARGETSTAGE NOBODY A=1
+ARG B=$A
 COPY --parents --from=files /e/f /
 ADD --chown=$NOBODY s.t* /p/
 RUN --mount=type=cache,target=/w/in --mount=target=/w,rw touch /w/in/x
@@ -193,4 +195,25 @@ EOF
     build(&host, &format!("-t app {context}"));
     let seen = in_app(&host, "cat /out; ls /p; busybox stat -c %u:%a /e /e/f");
     assert_eq!(seen, "last 1\npacked\ns.txt\n7:700\n7:755\n");
+}
+
+#[test]
+fn services_do_a_step_once_that_they_share() {
+    let host = host();
+    let file = "FROM busybox:1 AS deps\nRUN sleep 1; cat /proc/sys/kernel/random/uuid >/id\n\
+                FROM deps AS a\nCOPY link/deep/a link/b /\nFROM deps AS b\n";
+    let project =
+        "services: {a: {image: a, build: {target: a}}, b: {image: b, build: {target: b}}}";
+    let files = [
+        ("compose.yaml", project),
+        ("Dockerfile", file),
+        ("real/deep/a", ""),
+        ("real/b", ""),
+    ];
+    let context = directory(&host, "app", &files);
+    symlink("real", format!("{context}/link")).unwrap();
+    let said = compose(&host, &context, "build");
+    let id =
+        |name| try_docker(&host, &format!("run --rm --pull never {name} cat /id")).success(&said);
+    assert_eq!(id("a"), id("b"));
 }

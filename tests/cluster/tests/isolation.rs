@@ -58,7 +58,7 @@ fn only_its_own_processes_files_mounts_and_devices_are_there() {
     );
     assert_eq!(
         line("root "),
-        "bin dev etc proc root sys tmp",
+        ".dockerenv bin dev etc proc root sys tmp",
         "the image's and no other"
     );
     for mount in log

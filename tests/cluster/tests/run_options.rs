@@ -288,3 +288,34 @@ fn what_can_never_run_is_refused_at_create_by_its_field() {
     assert!(!try_docker(&host, "start wrong").status.success());
     assert_eq!(docker(&host, "ps --all --format {{.State}}"), "created\n");
 }
+
+#[test]
+fn files_that_are_copied_before_the_start_land_in_the_volumes() {
+    let host = host();
+    let shared = host.path("shared");
+    fs::create_dir(&shared).unwrap();
+    docker(
+        &host,
+        &format!("volume create -o type=none -o o=bind -o device={shared} bound"),
+    );
+    docker(&host, "run --name maker busybox:1 mkdir -m 700 /own");
+    docker(&host, "commit maker made");
+    docker(
+        &host,
+        "create --name app -v bound:/data -v /own made busybox stat -c %a /own",
+    );
+    docker(&host, "cp /etc/passwd app:/data/");
+    docker(&host, "cp /etc/passwd app:/own/");
+    assert!(Path::new(&shared).join("passwd").exists());
+    assert_eq!(docker(&host, "start --attach app"), "700\n");
+}
+
+#[test]
+fn a_full_log_keeps_the_last_words() {
+    let host = host();
+    docker(
+        &host,
+        "run --name app --log-opt max-size=1k --log-opt max-file=1 busybox:1 busybox seq 100",
+    );
+    assert_eq!(docker(&host, "logs --tail 1 app"), "100\n");
+}

@@ -38,6 +38,10 @@ fn exit_codes_and_streams_are_those_of_the_program() {
     host.shoal(&[&name[..], &["sleep", "1000"]].concat());
     let ended = host.try_shoal(&["exec", "-e", "A=b", "web", "sh", "-c", "echo $A; exit 4"]);
     assert_eq!((ended.status.code(), &*ended.stdout), (Some(4), "b\n"));
+    assert_eq!(
+        host.shoal(&["exec", "web", "sh", "-c", "sleep 1000 & echo x"]),
+        "x\n"
+    );
     host.shoal(&["kill", "web"]);
     assert_eq!(host.shoal(&["wait", "web"]), "137\n");
     assert_eq!(host.shoal(&["rm", "web"]), "web\n");

@@ -1,6 +1,7 @@
 //! A Dockerfile cut into instructions: directives, continued lines, comments and here-documents.
 
 use super::{Lines, ParseError};
+pub(crate) use crate::words::raw_words;
 
 /// One instruction as it is written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -207,34 +208,6 @@ pub(crate) fn heredoc(word: &str) -> Option<(String, bool, bool)> {
         .collect();
     let is_name = !name.is_empty() && !rest.contains('<');
     is_name.then(|| (name.clone(), name == rest, chomp))
-}
-
-/// The words of a line with their quotes.
-pub(crate) fn raw_words(line: &str, escape: char) -> Vec<String> {
-    let mut words = Vec::new();
-    let (mut word, mut quote) = (String::new(), None);
-    let mut chars = line.chars();
-    while let Some(c) = chars.next() {
-        match quote {
-            None if c.is_whitespace() => {
-                if !word.is_empty() {
-                    words.push(std::mem::take(&mut word));
-                }
-                continue;
-            }
-            None if matches!(c, '"' | '\'') => quote = Some(c),
-            Some(end) if c == end => quote = None,
-            _ => {}
-        }
-        word.push(c);
-        if c == escape && quote != Some('\'') {
-            word.extend(chars.next());
-        }
-    }
-    if !word.is_empty() {
-        words.push(word);
-    }
-    words
 }
 
 #[cfg(test)]

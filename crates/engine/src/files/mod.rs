@@ -328,19 +328,18 @@ impl Files {
         let mut root = Root::new(root.map_err(EngineError::failed)?);
         // Nobody starts it while we have the lock: if it runs now, the tree is its own, with all that is mounted there.
         let runs = self.runs().await;
-        let (mounts, volumes) = (
-            self.of.mounts.clone(),
-            self.engine.inner.tools.volumes.clone(),
-        );
+        let mut mounts = Vec::new();
+        for mount in &self.of.mounts {
+            let mounted = match &mount.volume {
+                Some(name) if !runs => self.mount_volume(name).await?,
+                _ => None,
+            };
+            mounts.push((mount.clone(), mounted));
+        }
         let covered = blocking(move || {
-            for mount in mounts {
-                let needs_driver = |name: &String| {
-                    let volume = volumes.get(name);
-                    volume.is_ok_and(|volume| !volume.options.is_empty())
-                };
-                // What a driver mounts is there while containers run that use it.
-                let is_away = runs || mount.volume.as_ref().is_some_and(needs_driver);
-                let source = match mount.source.filter(|_| !is_away) {
+            for (mount, mounted) in mounts {
+                let source = match mount.source.filter(|_| !runs) {
+                    _ if mounted.is_some() => mounted,
                     Some(source) => match open(&source) {
                         Err(Errno::NOENT) => None,
                         source => Some(source?),
@@ -358,6 +357,31 @@ impl Files {
             root,
             _lock: lock.filter(|_| !runs),
         })
+    }
+
+    /// The file system of a volume that has one of its own, which is not mounted while no container runs with it.
+    async fn mount_volume(&self, name: &str) -> Result<Option<OwnedFd>, EngineError> {
+        let tools = &self.engine.inner.tools;
+        let Some(volume) = tools
+            .volumes
+            .get(name)
+            .ok()
+            .filter(|volume| !volume.options.is_empty())
+        else {
+            return Ok(None);
+        };
+        let target = volume.mountpoint.clone();
+        tools
+            .mounted
+            .provide(volume)
+            .await
+            .map_err(EngineError::failed)?;
+        tools
+            .runtime
+            .open_mounted(target)
+            .await
+            .map(Some)
+            .map_err(EngineError::failed)
     }
 
     /// Containers of services are started once, and have no lock.

@@ -31,22 +31,24 @@ pub(crate) fn files(directory: &Path) -> EtcFiles {
     }
 }
 
-/// Gives the container's own `names` these addresses in its hosts file, and leaves all other lines.
-pub(crate) fn set_addresses(directory: &Path, names: &str, addresses: &[IpAddr]) -> io::Result<()> {
+/// Gives the container's own `names` these `addresses` in its hosts file, and takes those away that it has `left`.
+pub(crate) fn set_addresses(
+    directory: &Path,
+    names: &str,
+    addresses: &[IpAddr],
+    left: &[IpAddr],
+) -> io::Result<()> {
     let path = directory.join("hosts");
-    let (before, ours) = (read(&path)?, format!("\t{names}\n"));
+    let line = |address: &IpAddr| format!("{address}\t{names}\n").into_bytes();
+    let ours: Vec<Vec<u8>> = addresses.iter().chain(left).map(line).collect();
+    let before = read(&path)?;
     let lines = before.split_inclusive(|byte| *byte == b'\n');
-    let mut text: Vec<u8> = lines
-        .filter(|line| !line.ends_with(ours.as_bytes()))
-        .flatten()
-        .copied()
-        .collect();
+    let others = lines.filter(|line| !ours.iter().any(|own| own == line));
+    let mut text: Vec<u8> = others.flatten().copied().collect();
     if !text.ends_with(b"\n") {
         text.push(b'\n');
     }
-    for address in addresses {
-        text.extend(format!("{address}{ours}").bytes());
-    }
+    text.extend(addresses.iter().flat_map(line));
     // In place: the file is mounted.
     fs::write(path, text)
 }

@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    net::{Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
 use serde::{Deserialize, Serialize};
@@ -55,6 +55,12 @@ pub(crate) fn surplus(wanted: &Wanted, run: &Run) -> Vec<Placed> {
     };
     let places = run.places.iter().filter(|place| !is_wanted(place));
     places.cloned().collect()
+}
+
+/// Of both versions.
+pub(crate) fn addresses(places: &[Placed]) -> Vec<IpAddr> {
+    let of = |place: &Placed| [Some(place.addr.into()), place.addr6.map(IpAddr::V6)];
+    places.iter().flat_map(of).flatten().collect()
 }
 
 fn asked_for<'a>(wanted: &'a Wanted, place: &Placed) -> Option<&'a Membership> {

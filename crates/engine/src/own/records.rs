@@ -13,6 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use shoal_types::ContainerId;
 use tracing::warn;
@@ -246,6 +247,9 @@ pub(crate) fn write<T: Serialize>(
         file.write_all(&bytes)?;
         if flush {
             file.sync_data()?;
+        } else if renameat_with(CWD, &temporary, CWD, path, RenameFlags::EXCHANGE).is_ok() {
+            // ext4 writes a file out at once that is renamed over another.
+            return fs::remove_file(&temporary);
         }
         fs::rename(&temporary, path)
     };

@@ -27,7 +27,7 @@ impl Engine {
                     .is_ok_and(|found| found.options.is_empty())
                 && let directory = tools.volumes.mountpoint(&volume.name)
                 && fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_none())
-                && self.has_files(image, &mount.target)
+                && self.has_more(image, &mount.target).unwrap_or(false)
             {
                 empty.push((mount.target.to_string_lossy().into_owned(), directory));
             }
@@ -44,10 +44,11 @@ impl Engine {
         filled.map_err(EngineError::failed)
     }
 
-    fn has_files(&self, image: &Image, directory: &Path) -> bool {
-        let names = self
-            .tree(&image.lower)
-            .and_then(|tree| tree.names(&tree.resolve(directory.as_os_str().as_bytes())?));
-        names.is_ok_and(|names| !names.is_empty())
+    /// Whether the image's directory has files, or another owner or mode than a new volume.
+    fn has_more(&self, image: &Image, directory: &Path) -> std::io::Result<bool> {
+        let tree = self.tree(&image.lower)?;
+        let real = tree.resolve(directory.as_os_str().as_bytes())?;
+        let look = tree.status(&real)?.map(|is| (is.uid, is.gid, is.mode));
+        Ok(!tree.names(&real)?.is_empty() || look != Some((0, 0, 0o755)))
     }
 }

@@ -32,19 +32,9 @@ pub(super) fn become_program(
 
     process::block_signals();
     if plan.init {
-        // Before there is a program that could look: see `init`. The program's exec makes its own process dumpable again.
-        process::set_not_dumpable().map_err(|error| {
-            ChildFailure::new(format!("hide init's executable: {}", describe(&error)))
-        })?;
-        // Else it shows the supervisor's arguments, which name paths of the node. Where /proc is missing, nobody sees them.
-        let _ = process::show_as(b"shoal-init");
-    }
-    if plan.init
-        && let Some(program) = process::fork().map_err(|error| {
+        init::start(&env).map_err(|error| {
             ChildFailure::new(format!("fork the program from init: {}", describe(&error)))
-        })?
-    {
-        init::run(program);
+        })?;
     }
     process::restore_signals();
     let error = process::execve(&c_path, &args, &env);

@@ -1,16 +1,56 @@
 //! A container's own init: process 1 that reaps orphans, forwards signals and ends with the program's status.
 //!
-//! It is the process that built the container, gone on after forking the program: no second executable is needed, and its
-//! memory stays shared with the supervisor's. It has the program's user, capabilities and filter, and is not dumpable (since
-//! before the fork), so that `/proc/1/exe` can only be opened from within by who may trace; and nobody can write through it.
+//! It is the process that built the container, with the program's user, capabilities and filter. Its memory is a copy of the
+//! supervisor's, so it is not dumpable. But programs write to `/proc/1/fd/1` and read `/proc/1/environ`: so it executes a tiny
+//! program (`init/main.rs`), which has nothing to hide. Where a filter or the kernel forbids that, it does the same work itself.
 
+use std::convert::Infallible;
+use std::ffi::CString;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use rustix::process::{Pid, WaitOptions, kill_process, wait};
 
 use crate::sys::process;
 
-/// Waits for `program` to end. Called with all signals blocked.
-pub(super) fn run(program: i32) -> ! {
-    // Neither the FIFOs nor anything else may be held by init: the report FIFO must close when the program executes.
+const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
+
+/// Forks, and returns in the child once the parent is init. Called with all signals blocked.
+pub(super) fn start(env: &[CString]) -> io::Result<()> {
+    // Before there is a program that could look. An exec makes a process dumpable again.
+    process::set_not_dumpable()?;
+    // Else it shows the supervisor's arguments, which name paths of the node. Where /proc is missing, nobody sees them.
+    let _ = process::show_as(b"shoal-init");
+    let (mut reader, writer) = io::pipe()?;
+    let Some(program) = process::fork()? else {
+        drop(writer);
+        return reader.read(&mut [0]).map(drop);
+    };
+    if rustix::stdio::dup2_stdin(&writer).is_ok() {
+        let _refused = execute(program, env);
+    }
+    run(program)
+}
+
+fn execute(program: i32, env: &[CString]) -> io::Result<Infallible> {
+    let flags = MemfdFlags::ALLOW_SEALING | MemfdFlags::CLOEXEC;
+    // Before Linux 6.3 there is no such flag, and every one can be executed.
+    let made = memfd_create("init", flags | MemfdFlags::EXEC);
+    let mut file = File::from(made.or_else(|_| memfd_create("init", flags))?);
+    file.write_all(PROGRAM)?;
+    fcntl_add_seals(
+        &file,
+        SealFlags::WRITE | SealFlags::GROW | SealFlags::SHRINK,
+    )?;
+    let args = [c"shoal-init".to_owned(), CString::new(program.to_string())?];
+    Err(process::execute(file.as_fd(), &args, env))
+}
+
+/// Waits for `program` to end.
+fn run(program: i32) -> ! {
+    // The report FIFO must close when the program executes.
     let _ = process::close_from(0);
     let program = Pid::from_raw(program).expect("fork returned a positive pid");
     loop {

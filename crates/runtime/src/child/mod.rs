@@ -284,16 +284,22 @@ fn complete(
         Some(relay) => Some(terminal::make(relay.as_fd())?),
         None => None,
     };
-    let ([both_ways, reader], [out, err]) = (&pipes.input, &pipes.output);
+    // A pipe without a name: to open a FIFO again as /dev/stdin would wait for a writer that may have gone. The daemon gets its
+    // end through /proc before the start.
+    let once = (plan.process.input == Input::Once)
+        .then(io::pipe)
+        .transpose();
+    let once = once.doing(|| "make the stdin pipe".to_owned())?;
+    let once = once.map(|(reader, writer)| (fs::File::from(OwnedFd::from(reader)), writer));
+    let own_input = once.as_ref().map_or(&pipes.input[0], |(reader, _)| reader);
+    let [out, err] = &pipes.output;
     let [input, out, err] = match (&terminal, plan.process.input) {
         (Some(terminal), _) => [terminal; 3],
         (None, Input::Nothing) => [&pipes.null, out, err],
-        // Whoever has a FIFO open both ways is its own writer, and never sees the end.
-        (None, Input::Open) => [both_ways, out, err],
-        // Here the other descriptor is that writer, until the program is executed.
-        (None, Input::Once) => [reader, out, err],
+        // Whoever has a FIFO open both ways is its own writer, and never sees the end. The pipe's writer goes with the exec.
+        (None, Input::Open | Input::Once) => [own_input, out, err],
     };
-    for file in [both_ways, out, err] {
+    for file in [own_input, out, err] {
         // So that /dev/stdout and its like can be opened again by the user the program runs as.
         rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None)
             .doing(|| "hand over the FIFOs".to_owned())?;

@@ -190,7 +190,14 @@ pub(super) fn place(
 ) -> Result<(), ChildFailure> {
     let what = || format!("bind mount on {target}");
     let directory = ensure(root, target, source.is_dir).doing(what)?;
-    attach_to(source.tree.as_fd(), directory.as_fd()).doing(what)
+    let mode = rustix::fs::fstat(&directory).doing(what)?.st_mode;
+    let is_alike = rustix::fs::FileType::from_raw_mode(mode).is_dir() == source.is_dir;
+    let hint = if is_alike {
+        ""
+    } else {
+        " (a directory onto a file, or a file onto a directory)"
+    };
+    attach_to(source.tree.as_fd(), directory.as_fd()).doing(|| what() + hint)
 }
 
 /// Copies the image's directory at the mount's target into `volume`, if that is empty. Two containers that do so at the same

@@ -6,10 +6,12 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use nix::sched::{CloneFlags, setns, unshare};
+use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
 use rustix::mount::{self, MountFlags, MountPropagationFlags, UnmountFlags};
 
 use super::error::{HostMountError, OpenError};
@@ -56,6 +58,19 @@ impl Runtime {
             }
         };
         self.among_mounts(work).await
+    }
+
+    /// What is mounted on `target`. It stays for whoever has the descriptor.
+    pub async fn open_mounted(&self, target: PathBuf) -> Result<OwnedFd, HostMountError> {
+        self.among_mounts(move || {
+            let root = File::open(target)?;
+            let status = statx(&root, "", AtFlags::EMPTY_PATH, StatxFlags::empty())?;
+            if !status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
+                return Err(io::Error::other("it was unmounted meanwhile: try again"));
+            }
+            Ok(root.into())
+        })
+        .await
     }
 
     /// The directories below `directory` on which something is mounted. Asks no file system.

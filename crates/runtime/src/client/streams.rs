@@ -63,10 +63,19 @@ impl Runtime {
     }
 
     /// Writes to the container's standard input, or to its terminal. With [`crate::Input::Once`] the input ends when no
-    /// writer is left, so the first one is to be asked for between [`Self::create`] and [`Self::start`].
+    /// writer is left, and writers are to be asked for between [`Self::create`] and [`Self::start`].
     pub async fn input(&self, id: &str) -> Result<InputWriter, OperationError> {
         let own = self.bundle(id)?;
-        match pipe::OpenOptions::new().open_sender(own.input()) {
+        let mut path = own.input();
+        // Until its start the process is ours, and so are its descriptors.
+        if let Ok(Some(state)) = self.state(id).await
+            && let Phase::Created { pid } = state.phase
+            && let stdin = format!("/proc/{pid}/fd/0")
+            && std::fs::read_link(&stdin).is_ok_and(|to| to.to_string_lossy().starts_with("pipe:"))
+        {
+            path = stdin.into();
+        }
+        match pipe::OpenOptions::new().open_sender(path) {
             Ok(sender) => Ok(InputWriter(sender)),
             Err(error) => Err(self.refusal(id, "reads no input", error).await),
         }

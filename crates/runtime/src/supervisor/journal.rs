@@ -229,7 +229,11 @@ impl Journal {
                 discard(fifo, &self.null)
             };
         }
-        let prepared = output.log.prepare();
+        // A full file makes way only for more: else a log of one file would lose its container's last words.
+        let prepared = match rustix::io::ioctl_fionread(fifo) {
+            Ok(0) => output.log.open(),
+            _ => output.log.prepare(),
+        };
         let head = self
             .begin(stream, output, false)
             .map_err(PumpError::Stuck)?;

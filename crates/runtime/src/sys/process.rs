@@ -408,7 +408,15 @@ pub(crate) fn reset_signals() {
     // SAFETY: SIG_DFL is a valid disposition, the set is initialised before it is used; failures (SIGKILL) are harmless.
     unsafe {
         for signal in 1..=libc::SIGRTMAX() {
-            libc::signal(signal, libc::SIG_DFL);
+            // Not by the C library, which leaves two signals of its own as they are. All zeros are the default action.
+            let default = [0_u64; 4];
+            libc::syscall(
+                libc::SYS_rt_sigaction,
+                signal,
+                default.as_ptr(),
+                0_usize,
+                8_usize,
+            );
         }
         let mut set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut set);

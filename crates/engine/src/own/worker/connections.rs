@@ -199,7 +199,7 @@ impl Worker {
             self.tell_of_network(network, true);
         }
         if !left.is_empty() || !joined.is_empty() {
-            self.update_hosts(wanted);
+            self.update_hosts(wanted, &left);
         }
         self.introduce(wanted);
         self.save();
@@ -208,15 +208,12 @@ impl Worker {
         Ok(())
     }
 
-    fn update_hosts(&self, wanted: &Wanted) {
+    fn update_hosts(&self, wanted: &Wanted, left: &[Placed]) {
         let (blueprint, tools) = (&wanted.blueprint, &self.engine.tools);
         let names = make::own_names(blueprint, &make::hostname(blueprint, &tools.hostname));
-        let addresses = self
-            .engine
-            .place(&self.run, make::Joins::default())
-            .addresses;
+        let (addresses, left) = (places::addresses(&self.run.places), places::addresses(left));
         let directory = tools.runtime.places(self.entry.id.as_str()).etc;
-        if let Err(error) = etc::set_addresses(&directory, &names, &addresses) {
+        if let Err(error) = etc::set_addresses(&directory, &names, &addresses, &left) {
             warn!(container.id = %self.entry.id, %error, "failed to update the container's hosts file");
         }
     }

@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    kit::{Lent, no_agent, older},
+    kit::{Lent, git_access, no_agent, older},
     own, request,
 };
 use crate::{
@@ -78,7 +78,10 @@ pub(crate) async fn classic(
             let bundle = bundle.map_err(|error| format!("Error processing tar file: {error}"));
             bundle.map(Tree::bundle)
         }
-        url => shoal_build::remote_context(images, url, &dockerfile, &request.args).await,
+        url => {
+            let access = git_access(lent.as_ref(), url, &request.args).await;
+            shoal_build::remote_context(images, url, &dockerfile, &access).await
+        }
     };
     let files = files.map_err(ApiError::bad_request)?;
     let (request, context) = with_files(request, files, &dockerfile)?;

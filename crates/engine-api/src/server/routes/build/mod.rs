@@ -46,7 +46,7 @@ pub(super) async fn usage(engine: &Engine) -> Vec<wire::BuildCacheUsage> {
         kind: kept.kind.to_owned(),
         in_use: false,
         shared: kept.is_shared,
-        created_at: kept.created.to_string(),
+        created_at: kept.used.to_string(),
         size: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
     };
     shoal_build::kept(&own)

@@ -132,6 +132,12 @@ pub(super) fn details(container: &ContainerInfo) -> wire::ContainerInspect {
             cap_drop: some(&spec.cap_drop),
             readonly_rootfs: spec.read_only,
             memory: signed(container.memory_bytes),
+            memory_swap: container
+                .request
+                .as_ref()
+                .map_or(0, |_| signed(container.memory_bytes.saturating_mul(2))),
+            port_bindings: Some(BTreeMap::new()),
+            devices: Some(Vec::new()),
             nano_cpus: signed(container.nano_cpus),
             pids_limit: (container.pids > 0).then(|| signed(container.pids)),
             ..wire::HostConfig::default()

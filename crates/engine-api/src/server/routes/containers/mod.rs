@@ -3,6 +3,7 @@
 mod endpoints;
 mod files;
 mod inspect;
+mod last_words;
 mod life;
 mod links;
 mod own;

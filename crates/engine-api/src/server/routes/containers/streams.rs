@@ -19,7 +19,7 @@ use tokio::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::own::subject;
+use super::{last_words::until, own::subject};
 use crate::{
     engine::{ContainerInfo, ContainerState},
     server::{
@@ -334,7 +334,7 @@ async fn serve_exec(
                 }
             };
             tokio::select! {
-                () = show(output, &mut writer, is_framed) => {}
+                () = show(until(output, ended(&own, &id)), &mut writer, is_framed) => {}
                 () = incoming => return,
             }
         }
@@ -350,6 +350,8 @@ async fn serve_exec(
                 };
                 std::future::pending::<()>().await;
             };
+            let [stdout, stderr] =
+                [stdout, stderr].map(|pipe| Some(until(pipe?, ended(&own, &id))));
             tokio::select! {
                 _end = multiplex(stdout, stderr, &mut writer) => {}
                 () = incoming => {}
@@ -359,6 +361,11 @@ async fn serve_exec(
     // Clients ask for the exit code right after the end of the stream.
     own.wait_exec(&id).await;
     leave(reader, writer).await;
+}
+
+fn ended(own: &shoal_engine::Engine, exec: &str) -> impl Future<Output = ()> + use<> {
+    let (own, exec) = (own.clone(), exec.to_owned());
+    async move { own.wait_exec(&exec).await }
 }
 
 /// Sends what a terminal shows, until either end has gone.
@@ -384,8 +391,12 @@ fn output_of(
     let (reader, mut writer) = tokio::io::duplex(PIECE);
     tokio::spawn(async move {
         match streams {
-            ExecStreams::Terminal(terminal) => show(terminal, &mut writer, is_framed).await,
+            ExecStreams::Terminal(terminal) => {
+                show(until(terminal, ended(&own, &id)), &mut writer, is_framed).await;
+            }
             ExecStreams::Pipes { stdout, stderr, .. } => {
+                let [stdout, stderr] =
+                    [stdout, stderr].map(|pipe| Some(until(pipe?, ended(&own, &id))));
                 let _ = multiplex(stdout, stderr, &mut writer).await;
             }
         }

@@ -236,8 +236,8 @@ pub(super) async fn disk_usage(engine: &Engine) -> Result<DiskUsageResponse, Sta
         id: kept.id,
         size: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
         created: Some(Timestamp {
-            seconds: kept.created.as_second(),
-            nanos: kept.created.subsec_nanosecond(),
+            seconds: kept.used.as_second(),
+            nanos: kept.used.subsec_nanosecond(),
         }),
         description: String::new(),
         kind: kept.kind.to_owned(),

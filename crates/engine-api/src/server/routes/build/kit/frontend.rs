@@ -13,7 +13,7 @@ use shoal_engine::{Tree, image::Platform};
 
 use super::{
     grpc::Status,
-    lent::UPLOADS,
+    lent::{UPLOADS, git_access},
     messages::{
         self, Any, BuildResult, Capability, Definition, Empty, FrontendRequest, FrontendResponse,
         Input, Operation, Origin, PongResponse, Reference, RpcStatus,
@@ -95,6 +95,11 @@ pub(super) async fn solve(
         let context = Context::Built(found.ok_or_else(missing)?);
         options.request.contexts.insert(name, context);
     }
+    if request.inputs.contains_key("context") && options.remote.is_empty() {
+        return Err(refused(
+            "bake from a URL with a context below its top (clone it first)",
+        ));
+    }
     let running = engine.kit.builds.get(build);
     let asked = running.asked().await?;
     for name in &options.unknown {
@@ -132,13 +137,10 @@ pub(super) async fn solve(
             let step = running
                 .progress
                 .internal(&format!("[internal] load remote build context {shown}"));
-            let files = shoal_build::remote_context(
-                images,
-                url,
-                &options.dockerfile,
-                &options.request.args,
-            )
-            .await;
+            let lent = sessions.get(&asked.session).await?;
+            let access = git_access(Some(&lent), url, &options.request.args).await;
+            let files =
+                shoal_build::remote_context(images, url, &options.dockerfile, &access).await;
             step.end(files.as_ref().err().map(String::as_str));
             let files = files.map_err(|problem| Status::new(Status::UNKNOWN, problem));
             Some(Arc::new(files?))

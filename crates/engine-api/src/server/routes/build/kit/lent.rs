@@ -1,9 +1,11 @@
 //! What a client offers through its session beside directories: secrets, logins, SSH agents, archives, and places for what was built.
 
-use std::fmt::Write as _;
+use std::{collections::BTreeMap, fmt::Write as _};
 
+use futures_util::FutureExt as _;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use hyper::client::conn::http2::SendRequest;
+use shoal_build::GitAccess;
 use shoal_engine::{
     Bundle, Tree,
     image::{ImageStore, RegistryAuth},
@@ -169,6 +171,16 @@ impl Lent {
         let method = "/moby.filesync.v1.FileSend/DiffCopy";
         Call::begin(self.connection.clone(), method, metadata, None).await
     }
+}
+
+/// How the repository of a build's context is fetched.
+pub(in crate::server::routes::build) async fn git_access(
+    lent: Option<&Lent>,
+    url: &str,
+    args: &BTreeMap<String, String>,
+) -> GitAccess {
+    let secret = |id: String| async move { lent?.secret(&id).await.ok().flatten() }.boxed();
+    GitAccess::of(url, GitAccess::is_history_asked(args), &secret).await
 }
 
 pub(in crate::server::routes::build) fn no_agent(id: &str) -> String {

@@ -24,7 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use self::{builds::Builds, contexts::Contexts, older::Uploads, session::Sessions};
 pub(super) use self::{
-    lent::{Lent, no_agent},
+    lent::{Lent, git_access, no_agent},
     older::older,
 };
 use super::own;

@@ -29,8 +29,13 @@ pub(super) async fn solve(
         .ok_or_else(|| refused("building another graph than that of a Dockerfile"))?;
     let own = own(engine).map_err(|error| Status::new(Status::UNAVAILABLE, error.message))?;
     let running = engine.kit.builds.get(build);
-    running.asked().await?;
-    let files = shoal_build::remote_files(&own.tools().images, &url, "context", false).await;
+    let lent = engine
+        .kit
+        .sessions
+        .get(&running.asked().await?.session)
+        .await?;
+    let access = super::git_access(Some(&lent), &url, &Default::default()).await;
+    let files = shoal_build::remote_files(&own.tools().images, &url, "context", &access).await;
     let files = files.map_err(|problem| Status::new(Status::UNKNOWN, problem))?;
     let reference = Reference {
         id: running.keep_files(Arc::new(files)),

@@ -3,25 +3,21 @@
 /// A word that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("failed to process \"{word}\": {problem}")]
-pub(crate) struct WordError {
+pub struct WordError {
     word: String,
     problem: String,
 }
 
 /// Gives the value of a variable; `None`: it is not set.
-pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Replaces variables and takes the quotes away.
-pub(crate) fn expand(text: &str, escape: char, lookup: Lookup<'_>) -> Result<String, WordError> {
+pub fn expand(text: &str, escape: char, lookup: Lookup<'_>) -> Result<String, WordError> {
     Ok(read(text, escape, lookup)?.whole)
 }
 
 /// Replaces variables in a text where quotes stand for themselves.
-pub(crate) fn expand_text(
-    text: &str,
-    escape: char,
-    lookup: Lookup<'_>,
-) -> Result<String, WordError> {
+pub fn expand_text(text: &str, escape: char, lookup: Lookup<'_>) -> Result<String, WordError> {
     let mut reader = Reader::new(text, escape, lookup);
     reader.has_quotes = false;
     let whole = reader.until(None, &mut Words::default());
@@ -32,12 +28,36 @@ pub(crate) fn expand_text(
 }
 
 /// The same for a list: what is not quoted is split at blanks, in values of variables too.
-pub(crate) fn expand_list(
-    text: &str,
-    escape: char,
-    lookup: Lookup<'_>,
-) -> Result<Vec<String>, WordError> {
+pub fn expand_list(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Vec<String>, WordError> {
     Ok(read(text, escape, lookup)?.words)
+}
+
+/// The words of a line with their quotes.
+pub fn raw_words(line: &str, escape: char) -> Vec<String> {
+    let mut words = Vec::new();
+    let (mut word, mut quote) = (String::new(), None);
+    let mut chars = line.chars();
+    while let Some(c) = chars.next() {
+        match quote {
+            None if c.is_whitespace() => {
+                if !word.is_empty() {
+                    words.push(std::mem::take(&mut word));
+                }
+                continue;
+            }
+            None if matches!(c, '"' | '\'') => quote = Some(c),
+            Some(end) if c == end => quote = None,
+            _ => {}
+        }
+        word.push(c);
+        if c == escape && quote != Some('\'') {
+            word.extend(chars.next());
+        }
+    }
+    if !word.is_empty() {
+        words.push(word);
+    }
+    words
 }
 
 struct Read {

@@ -216,7 +216,7 @@ impl Ignored {
 }
 
 /// A path without `.`, `..` and slashes that mean nothing; from the root it is the same path.
-pub(crate) fn clean(path: &str) -> String {
+pub fn clean(path: &str) -> String {
     let mut names: Vec<&str> = Vec::new();
     for name in path.split('/') {
         match name {

@@ -1,0 +1,73 @@
+//! The output of an exec ends soon after its process, although children in the background may keep the stream open.
+
+use bytes::BytesMut;
+use futures_util::{FutureExt as _, stream};
+use tokio::{
+    io::{self, AsyncRead, AsyncReadExt as _},
+    time::{Duration, Instant, timeout},
+};
+use tokio_util::io::StreamReader;
+
+use crate::server::hijack::PIECE;
+
+/// How long more output is waited for. Time that a slow client takes does not count, so it loses nothing.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// More than a pipe holds: what comes beyond it is not the process's.
+const MOST: usize = 4 << 20;
+
+/// Reads `output` to its end, or until a while after `ended`.
+pub(super) fn until<R, F>(output: R, ended: F) -> impl AsyncRead + Unpin + use<R, F>
+where
+    R: AsyncRead + Unpin + Send + 'static,
+    F: Future<Output = ()> + Send + 'static,
+{
+    let start = (output, ended.boxed().shared(), PATIENCE, 0);
+    let pieces = stream::unfold(
+        start,
+        |(mut output, ended, mut left, mut late)| async move {
+            let mut piece = BytesMut::with_capacity(PIECE);
+            // Cancel-safe: bytes are taken only by the read that returns them.
+            let read = tokio::select! {
+                biased;
+                () = ended.clone() => {
+                    let began = Instant::now();
+                    let read = timeout(left, output.read_buf(&mut piece)).await.ok();
+                    (left, late) = (left.saturating_sub(began.elapsed()), late + piece.len());
+                    read.filter(|_| late < MOST && !left.is_zero())
+                }
+                read = output.read_buf(&mut piece) => Some(read),
+            };
+            match read {
+                Some(Ok(0)) => None,
+                Some(read) => Some((read.map(|_| piece), (output, ended, left, late))),
+                None => {
+                    // A child that writes on is not to die of it.
+                    tokio::spawn(async move { io::copy(&mut output, &mut io::sink()).await });
+                    None
+                }
+            }
+        },
+    );
+    StreamReader::new(futures_util::StreamExt::fuse(Box::pin(pieces)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{io::AsyncWriteExt as _, time::sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_client_gets_everything_and_waits_for_no_child() {
+        let (mut child, output) = io::duplex(4 * PIECE);
+        child.write_all(&vec![0; 3 * PIECE]).await.unwrap();
+        let mut output = until(output, async {});
+        output.read_u8().await.unwrap();
+        sleep(10 * PATIENCE).await;
+        assert_eq!(
+            output.read_to_end(&mut Vec::new()).await.unwrap(),
+            3 * PIECE - 1
+        );
+        child.write_all(&vec![0; 8 * PIECE]).await.unwrap();
+    }
+}

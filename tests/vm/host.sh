@@ -188,6 +188,30 @@ recipe() {
         here && fence == 2 * wanted - 1 { sub(/ +#.*/, ""); print }' deploy/firewall.md
 }
 from_outside() { ip netns exec outside curl -fsS --max-time 3 -o /dev/null "http://10.9.0.1:$1/"; }
+# The ports of the cluster at which packets from an address come through, as a chain behind all others sees them.
+open_to() {
+    nft -f - <<'RULES'
+table ip probe {
+    chain last {
+        type filter hook input priority 200;
+        iifname out0 tcp dport 2377 counter drop
+        iifname out0 udp dport 4789 counter drop
+        iifname out0 udp dport 4790 counter drop
+    }
+}
+RULES
+    ip netns exec outside python3 - "$1" <<'PYTHON'
+import socket, sys
+for kind, port in (socket.SOCK_DGRAM, 4789), (socket.SOCK_DGRAM, 4790), (socket.SOCK_STREAM, 2377):
+    with socket.socket(type=kind) as sender:
+        sender.bind((sys.argv[1], 0))
+        sender.settimeout(0.5)
+        if sender.connect_ex(("10.9.0.1", port)) == 0:
+            sender.send(b"x")
+PYTHON
+    nft list table ip probe | sed -n 's/.*dport \([0-9]*\) counter packets [1-9].*/\1/p' | xargs
+    nft delete table ip probe
+}
 # Behind a firewall that opens port 8080, and not 8090 unless it opens all: behind NAME [all]
 behind() {
     until_ok "$1: the open port answers" from_outside 8080
@@ -196,6 +220,8 @@ behind() {
     all:) fail "$1: the other port does not answer" ;;
     *) pass "$1: another port is as its page says" ;;
     esac
+    is "$1: open to nodes" "$(open_to 10.0.1.2)" "2377 4789 4790"
+    is "$1: open to strangers" "$(open_to 10.9.0.2)" ""
     ok "$1: containers reach others" shoal run --rm busybox /bin/wget -q -O /dev/null http://10.9.0.2:8000/
     ok "$1: the host reaches its services" answers "$URL"
 }
@@ -207,7 +233,9 @@ firewalls() {
     ip address add 10.9.0.1/24 dev out0
     ip link set out0 up
     ip -n outside address add 10.9.0.2/24 dev eth0
+    ip -n outside address add 10.0.1.2/32 dev eth0
     ip -n outside link set eth0 up
+    ip route add 10.0.1.2 via 10.9.0.2
     ip -n outside route add default via 10.9.0.1
     mkdir -p /tmp/served
     echo hello >/tmp/served/index.html

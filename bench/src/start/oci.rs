@@ -61,7 +61,10 @@ impl OciRuntime {
     /// Runs one container from the request to its deletion, which `run` includes.
     pub(super) fn run(&self) -> Result<Sample> {
         let one = || {
-            hide_hybrid()?;
+            // Ours takes the host as it is.
+            if self.words.is_empty() {
+                hide_hybrid()?;
+            }
             let requested = monotonic()?;
             let output = self.container(0)?;
             let deleted = monotonic()?;

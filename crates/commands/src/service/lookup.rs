@@ -125,9 +125,12 @@ pub(crate) async fn pin_image(
         return None;
     }
     let request = Request::get(&["distribution", &image, "json"]).registry_auth(auth);
-    let Ok(distribution) = api.json(request).await else {
+    let answer = api.json(request).await.map_err(|error| error.to_string());
+    let Ok(distribution) = answer else {
+        let limit = answer.err().filter(|why| why.contains("toomanyrequests"));
+        let limit = limit.map(|why| why + "\n").unwrap_or_default();
         return Some(format!(
-            "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
+            "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n{limit}"
         ));
     };
     let digest = text(&distribution, "/Descriptor/digest");

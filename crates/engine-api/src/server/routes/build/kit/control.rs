@@ -151,6 +151,14 @@ async fn export(
 ) -> Result<SolveResponse, Status> {
     let id = result.reference.unwrap_or_default().id;
     let mut answer = SolveResponse::default();
+    let caches = request.cache.iter().flat_map(|cache| &cache.exports);
+    for cache in caches.filter(|cache| cache.kind != "inline") {
+        let warning = format!(
+            "WARNING: no cache of type {} is written; name the image itself in --cache-from",
+            cache.kind
+        );
+        running.progress.internal(&warning).end(None);
+    }
     // Without one it is a question about what we can do, or a build for the sake of its cache.
     for (number, exporter) in request.exporters.iter().enumerate() {
         if id.is_empty() {

@@ -70,10 +70,7 @@ fn shape(command: Command, path: &str) -> Command {
     }
     for name in names {
         let path = format!("{path} {name}");
-        command = command.mut_subcommand(name, |sub| {
-            let order = usize::from(!sub.has_subcommands());
-            shape(sub, &path).display_order(order)
-        });
+        command = command.mut_subcommand(name, |sub| shape(sub, &path).display_order(0));
     }
     command
 }

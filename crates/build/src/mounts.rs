@@ -56,7 +56,7 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
-    /// What of it makes another step. What a cache or a secret holds does not.
+    /// Its part of the cache key of a step. The content of a cache or a secret is left out.
     pub(crate) fn key(&self) -> Value {
         let Mount {
             kind,

@@ -25,7 +25,7 @@
 //! **What is synced.** A blob is synced before its rename. A layer's files are flushed together
 //! by one `syncfs(2)` before its directory gets its name ([`ImageConfig::sync_layers`]): per-file
 //! syncs would cost a disk write each, none would let a power cut leave empty files in a layer
-//! that the index calls complete. A layer of a few files has each synced, so that it waits for nobody else's data.
+//! that the index calls complete. A layer of a few files has each synced, so that it does not wait for unrelated writes.
 
 pub mod archive;
 mod blobs;

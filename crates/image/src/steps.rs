@@ -168,7 +168,7 @@ impl Workshop {
         self.hold(&*catalog.image(id)?)
     }
 
-    /// Waits until nobody else works on the step of this key, in any build.
+    /// Waits until no other stage or build works on the step of this key.
     pub async fn claim(&self, key: &str) -> tokio::sync::OwnedMutexGuard<()> {
         let locks = &self.images.inner.layer_locks;
         locks.acquire(&Digest::of(key.as_bytes())).await

@@ -21,7 +21,7 @@ const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
 pub(super) fn start(env: &[CString]) -> io::Result<()> {
     // Before there is a program that could look. An exec makes a process dumpable again.
     process::set_not_dumpable()?;
-    // Else it shows the supervisor's arguments, which name paths of the node. Where /proc is missing, nobody sees them.
+    // Else it shows the supervisor's arguments, which name paths of the node. Without /proc they cannot be read.
     let _ = process::show_as(b"shoal-init");
     let (mut reader, writer) = io::pipe()?;
     let Some(program) = process::fork()? else {

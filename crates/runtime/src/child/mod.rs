@@ -296,7 +296,7 @@ fn complete(
     let [input, out, err] = match (&terminal, plan.process.input) {
         (Some(terminal), _) => [terminal; 3],
         (None, Input::Nothing) => [&pipes.null, out, err],
-        // Whoever has a FIFO open both ways is its own writer, and never sees the end. The pipe's writer goes with the exec.
+        // A process with a FIFO open both ways is its own writer, and never sees the end. The pipe's writer goes with the exec.
         (None, Input::Open | Input::Once) => [own_input, out, err],
     };
     for file in [own_input, out, err] {

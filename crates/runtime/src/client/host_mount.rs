@@ -60,7 +60,7 @@ impl Runtime {
         self.among_mounts(work).await
     }
 
-    /// What is mounted on `target`. It stays for whoever has the descriptor.
+    /// What is mounted on `target`. It stays usable while the descriptor is open.
     pub async fn open_mounted(&self, target: PathBuf) -> Result<OwnedFd, HostMountError> {
         self.among_mounts(move || {
             let root = File::open(target)?;

@@ -9,7 +9,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use oci_spec::runtime::{Hooks, Process};
-use rustix::fs::{CWD, FileType, FlockOperation, Mode, OFlags};
+use rustix::fs::{CWD, FileType, FlockOperation, Mode, OFlags, RenameFlags};
 use serde::{Deserialize, Serialize};
 
 use super::error::Doing;
@@ -191,7 +191,12 @@ impl Place {
         let save = || -> io::Result<()> {
             let fresh = self.0.join("state.json.new");
             fs::write(&fresh, serde_json::to_vec(record)?)?;
-            fs::rename(fresh, &path)
+            // ext4 writes a file to the disk that is renamed over another, and its removal then waits for that. No record
+            // outlives a reboot.
+            match rustix::fs::renameat_with(CWD, &fresh, CWD, &path, RenameFlags::EXCHANGE) {
+                Ok(()) => fs::remove_file(fresh),
+                Err(_) => fs::rename(fresh, &path),
+            }
         };
         save().doing(|| format!("write {}", path.display()))
     }

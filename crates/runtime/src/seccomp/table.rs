@@ -4,6 +4,9 @@
 //! tables (`arch/x86/entry/syscalls/syscall_64.tbl`, `syscall_32.tbl`, `scripts/syscall.tbl`), up to Linux 6.17. Numbers
 //! from 424 on are the same everywhere.
 
+use std::collections::HashMap;
+use std::sync::OnceLock;
+
 /// Calls 0 to 335 of x86-64.
 #[cfg(target_arch = "x86_64")]
 const OWN: &str = "\
@@ -168,17 +171,17 @@ impl Programs {
             #[cfg(target_arch = "aarch64")]
             Self::Older => "",
         };
-        let own = names.split_whitespace().zip(0..);
-        let common = COMMON.split_whitespace().zip(COMMON_START..);
+        let own = names.split_ascii_whitespace().zip(0..);
+        let common = COMMON.split_ascii_whitespace().zip(COMMON_START..);
         own.chain(common).filter(|(name, _)| *name != "-")
     }
 
     /// The number of the call `name`, if they have it.
     pub(super) fn number(self, name: &str) -> Option<u32> {
-        let mut calls = self.calls();
-        calls
-            .find(|(known, _)| *known == name)
-            .map(|(_, number)| number)
+        // A profile asks for hundreds of names.
+        static NUMBERS: [OnceLock<HashMap<&str, u32>>; 2] = [OnceLock::new(), OnceLock::new()];
+        let numbers = NUMBERS[self as usize].get_or_init(|| self.calls().collect());
+        numbers.get(name).copied()
     }
 }
 

@@ -277,7 +277,9 @@ impl Control {
         }
         if node.status.state == NodeState::Ready && !force {
             return Err(ControlError::Precondition {
-                message: format!("node {id} is not down and can't be removed"),
+                message: format!(
+                    "node {id} is not down and can't be removed: run `docker swarm leave` on it first, or use --force"
+                ),
             });
         }
         self.propose(Change::RemoveNode { id }).await

@@ -47,10 +47,7 @@ pub(super) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
         "TaskTemplate.Resources.Reservations",
         &spec.task.reservations,
     )?;
-    let constraints = Constraint::parse_all(&spec.task.placement.constraints);
-    constraints.map_err(|error| {
-        ControlError::invalid("TaskTemplate.Placement.Constraints", error.to_string())
-    })?;
+    constraints(state, id, spec)?;
     update("UpdateConfig", &spec.update)?;
     update("RollbackConfig", &spec.rollback)?;
     container(&spec.task.container)?;
@@ -58,6 +55,18 @@ pub(super) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     networks(state, spec)?;
     files(state, spec)?;
     port_conflicts(state, id, spec)
+}
+
+/// Those that the service has already pass, so that one of an older release can still be changed.
+fn constraints(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
+    let stored = id.and_then(|id| state.service(&id));
+    let had = stored.map_or(&[][..], |service| &service.spec.task.placement.constraints);
+    let all = spec.task.placement.constraints.iter();
+    all.filter(|text| !had.contains(text))
+        .try_for_each(|text| Constraint::check(text))
+        .map_err(|error| {
+            ControlError::invalid("TaskTemplate.Placement.Constraints", error.to_string())
+        })
 }
 
 fn size(spec: &ServiceSpec) -> Checked {

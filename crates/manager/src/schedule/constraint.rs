@@ -26,7 +26,7 @@ enum Key {
     Unknown,
 }
 
-/// The text is not a constraint. The messages are Docker's.
+/// The text is no constraint, in Docker's words, or one that no node can ever meet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ConstraintError {
     #[error("constraint expected one operator from ==, !=")]
@@ -35,11 +35,35 @@ pub(crate) enum ConstraintError {
     Key(String),
     #[error("value '{0}' is invalid")]
     Value(String),
+    #[error(
+        "no node can match '{0}': the keys are node.id, node.hostname, node.ip, node.role, node.platform.os, \
+         node.platform.arch, node.labels.NAME and engine.labels.NAME"
+    )]
+    UnknownKey(String),
+    #[error("no node can match '{0}': node.role is manager or worker")]
+    UnknownRole(String),
+    #[error("no node can match '{0}': node.ip is an address, or a network such as 10.0.0.0/24")]
+    Address(String),
 }
 
 impl Constraint {
     pub(crate) fn parse_all(texts: &[String]) -> Result<Vec<Self>, ConstraintError> {
         texts.iter().map(|text| Self::parse(text)).collect()
+    }
+
+    /// Refuses what is no constraint, and what no node can ever meet.
+    pub(crate) fn check(text: &str) -> Result<(), ConstraintError> {
+        let Self { key, equal, value } = Self::parse(text)?;
+        let is_role = ["manager", "worker"].contains(&value.to_lowercase().as_str());
+        let address = value.split_once('/').map_or(&*value, |(net, _)| net);
+        match key {
+            Key::Unknown => Err(ConstraintError::UnknownKey(text.to_owned())),
+            Key::Role if equal && !is_role => Err(ConstraintError::UnknownRole(text.to_owned())),
+            Key::Ip if address.parse::<IpAddr>().is_err() => {
+                Err(ConstraintError::Address(text.to_owned()))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, ConstraintError> {
@@ -201,6 +225,27 @@ mod tests {
             "node.color != red",
         ] {
             assert!(!matches(&node, text), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_no_node_can_ever_meet_is_refused() {
+        for (text, advice) in [
+            ("node.label.zone==a", "node.labels.NAME"),
+            ("node.rol!=manager", "node.role"),
+            ("node.role==master", "manager or worker"),
+            ("node.ip!=here", "an address"),
+        ] {
+            let error = Constraint::check(text).expect_err(text).to_string();
+            assert!(error.contains(text) && error.contains(advice), "{error}");
+        }
+        for text in [
+            "node.role==Worker",
+            "node.role!=x",
+            "node.ip==10.0.0.0/8",
+            "node.labels.a==b",
+        ] {
+            assert_eq!(Constraint::check(text), Ok(()), "{text}");
         }
     }
 

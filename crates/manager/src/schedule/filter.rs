@@ -209,6 +209,13 @@ pub(crate) fn unmet<'a>(
             });
         }
     }
+    let is_taken = |port: &&(Protocol, u16)| nodes.clone().any(|info| info.uses_port(**port));
+    let has_all = |info: &NodeInfo| !request.ports.iter().any(|port| info.uses_port(*port));
+    if !nodes.clone().any(has_all) {
+        let taken = request.ports.iter().filter(is_taken);
+        let taken: Vec<String> = taken.map(|(kind, port)| format!("{port}/{kind}")).collect();
+        unmet.push(format!("port {} free", taken.join(" and ")));
+    }
     if cpus > largest {
         let whole =
             |nanos: u64| format!("{}.{:02}", nanos / 1_000_000_000, nanos / 10_000_000 % 100);

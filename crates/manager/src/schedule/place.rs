@@ -443,7 +443,7 @@ mod tests {
         let placed = place(&mut index(1), &task, 2);
         assert_eq!(
             placed[1],
-            Err("no suitable node (host-mode port already in use on 1 node)".to_owned())
+            Err("no suitable node (host-mode port already in use on 1 node): no node has port 8080/tcp free".to_owned())
         );
 
         let mut task = testing::task(1, 1);

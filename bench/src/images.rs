@@ -38,6 +38,9 @@ pub(crate) fn measure(daemon: &Daemon, plan: &Plan) -> (Vec<Series>, Vec<String>
         millis("the same again, nothing changed"),
         millis("the same, one of 10,000 files changed"),
         millis("ten steps, nothing changed, 100 files"),
+        millis("each side's own command: nothing changed"),
+        millis("each side's own command: one of 10,000 files changed"),
+        millis("each side's own command: nothing changed, 100 files"),
     ];
     let size = u64::from(LAYERS) * LAYER_MEBIBYTES as u64;
     let mut transfers = [
@@ -54,7 +57,7 @@ pub(crate) fn measure(daemon: &Daemon, plan: &Plan) -> (Vec<Series>, Vec<String>
     (builds.into_iter().chain(transfers).collect(), failed)
 }
 
-/// Docker's command line, as its users have it.
+/// Docker's command line as its users have it, or one that takes the same words.
 struct Docker<'a> {
     program: PathBuf,
     daemon: &'a Daemon,
@@ -85,7 +88,7 @@ impl<'a> Docker<'a> {
 }
 
 /// A Dockerfile whose late step copies a context of many files.
-fn build(daemon: &Daemon, plan: &Plan, series: &mut [Series; 4]) -> Result<()> {
+fn build(daemon: &Daemon, plan: &Plan, series: &mut [Series; 7]) -> Result<()> {
     let docker = Docker::new(daemon, plan)?;
     let context = super::containers::directory(daemon, "context")?;
     for number in 0..FILES {
@@ -104,22 +107,40 @@ fn build(daemon: &Daemon, plan: &Plan, series: &mut [Series; 4]) -> Result<()> {
     while plan.deadline.allows(series[0].samples.len(), plan.samples) {
         series[0].samples.push(docker.run(&uncached)?);
     }
-    // The first takes what a build without the cache has left.
-    docker.run(&cached)?;
-    while plan.deadline.allows(series[1].samples.len(), plan.samples) {
-        series[1].samples.push(docker.run(&cached)?);
-    }
-    while plan.deadline.allows(series[2].samples.len(), plan.samples) {
-        let number = series[2].samples.len();
-        fs::write(context.join("src/07/7.txt"), format!("change {number}\n"))?;
-        series[2].samples.push(docker.run(&cached)?);
+    let own = Docker {
+        program: daemon.program().unwrap_or(&docker.program).to_owned(),
+        daemon,
+    };
+    let mut changes = 0;
+    for (client, same, changed) in [(&docker, 1, 2), (&own, 4, 5)] {
+        // The first takes what the build before it has left.
+        client.run(&cached)?;
+        while plan
+            .deadline
+            .allows(series[same].samples.len(), plan.samples)
+        {
+            series[same].samples.push(client.run(&cached)?);
+        }
+        while plan
+            .deadline
+            .allows(series[changed].samples.len(), plan.samples)
+        {
+            changes += 1;
+            fs::write(context.join("src/07/7.txt"), format!("change {changes}\n"))?;
+            series[changed].samples.push(client.run(&cached)?);
+        }
     }
     for number in 1..100 {
         fs::remove_dir_all(context.join(format!("src/{number:02}")))?;
     }
-    docker.run(&cached)?;
-    while plan.deadline.allows(series[3].samples.len(), plan.samples) {
-        series[3].samples.push(docker.run(&cached)?);
+    for (client, few) in [(&docker, 3), (&own, 6)] {
+        client.run(&cached)?;
+        while plan
+            .deadline
+            .allows(series[few].samples.len(), plan.samples)
+        {
+            series[few].samples.push(client.run(&cached)?);
+        }
     }
     Ok(())
 }

@@ -120,6 +120,11 @@ impl Daemon {
         }
     }
 
+    /// Shoal's program, if this is its daemon.
+    pub(crate) fn program(&self) -> Option<&Path> {
+        self.purge.as_deref()
+    }
+
     /// Name and version, as the daemon tells.
     pub(crate) async fn version(&mut self) -> Result<String> {
         let version = self.engine.get("/version").await?;

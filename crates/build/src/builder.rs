@@ -79,6 +79,8 @@ pub struct Request {
     pub ulimits: Vec<Ulimit>,
     pub limits: Resources,
     pub host: HostOptions,
+    /// Files that steps add are no newer than `SOURCE_DATE_EPOCH`.
+    pub rewrites_times: bool,
     /// One stage after the other, for clients that show one step at a time.
     pub in_order: bool,
 }
@@ -434,6 +436,12 @@ impl Build {
     /// The time of files that the builder makes itself, in seconds since the epoch.
     pub(crate) fn now(&self) -> i64 {
         self.epoch.unwrap_or_else(jiff::Timestamp::now).as_second()
+    }
+
+    /// The time that no new file is to be newer than, if there is one.
+    pub(crate) fn latest(&self) -> Option<i64> {
+        let epoch = self.epoch.filter(|_| self.request.rewrites_times);
+        epoch.map(jiff::Timestamp::as_second)
     }
 
     /// The files of a context that has a name.

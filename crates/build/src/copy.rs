@@ -10,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 use shoal_engine::{FileStatus, Tree};
 
 use crate::{
+    chmod::chmod,
     layer::{LayerWriter, Look},
     pattern::{Ignored, Pattern, clean},
 };
@@ -21,8 +22,8 @@ pub(crate) struct Item {
     /// Its path in the image.
     pub(crate) to: Vec<u8>,
     pub(crate) status: FileStatus,
-    /// A directory that was named itself: what is in it is copied, and it says only how a new one looks.
-    is_top: bool,
+    /// A directory that was named itself: what is in it is copied, and its own mode and owner are not.
+    pub(crate) is_top: bool,
 }
 
 /// What is asked for, with all variables replaced.
@@ -76,7 +77,12 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Ve
         let pivot = source
             .find("/./")
             .map_or(0, |at| clean(&source[..at]).len());
-        let real = from.resolve(&name)?;
+        let is_literal = name == clean(source).replace('\\', "").as_bytes();
+        let mut real = from.resolve(&name)?;
+        if !is_literal && from.status(&real)?.is_none() {
+            // A pattern has met a link that leads nowhere.
+            real = from.resolve_entry(&name)?;
+        }
         let status = from.status(&real)?;
         let status = status.ok_or_else(|| missing(source))?;
         let kept = &name[pivot.min(name.len())..];
@@ -92,7 +98,14 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Ve
             // A link that is named itself is followed.
             into.resolve(target.as_bytes())?
         };
-        if wish.exclude.has(&name) {
+        // Exclusions are for what is below a directory that is named, and for what a pattern names.
+        let shown = if wish.parents {
+            join(b"", kept)
+        } else {
+            last.to_vec()
+        };
+        let is_kept_whole = is_top && (is_literal || wish.exclude.may_keep_below(&shown));
+        if !is_kept_whole && wish.exclude.has(&shown) {
             continue;
         }
         if wish.parents {
@@ -118,7 +131,14 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Ve
                 }
             }
         }
-        add(from, &real, to, status, is_top, wish, &mut items)?;
+        let top = Item {
+            from: real,
+            to,
+            status,
+            is_top,
+        };
+        let above = if wish.parents { &shown[..] } else { b"" };
+        add(from, top, above, wish.exclude, &mut items)?;
     }
     Ok(items)
 }
@@ -131,12 +151,16 @@ fn missing(source: &str) -> io::Error {
 }
 
 fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
-    let names = [directory, name].into_iter().map(|part| {
+    let [directory, name] = [directory, name].map(|part| {
         let start = part.iter().position(|byte| *byte != b'/');
         &part[start.unwrap_or(part.len())..]
     });
-    let names: Vec<&[u8]> = names.filter(|part| !part.is_empty()).collect();
-    names.join(&b'/')
+    let slash: &[u8] = if directory.is_empty() || name.is_empty() {
+        b""
+    } else {
+        b"/"
+    };
+    [directory, slash, name].concat()
 }
 
 /// The paths that a source names; several, or none, only if it is a pattern.
@@ -188,44 +212,60 @@ fn below(from: &Tree, real: &[u8], path: &[u8], found: &mut Vec<Vec<u8>>) -> io:
     Ok(())
 }
 
+/// Adds `top` and what is in it. `exclude` sees the paths below `top`, with `above` before them.
 fn add(
     from: &Tree,
-    real: &[u8],
-    to: Vec<u8>,
-    status: FileStatus,
-    is_top: bool,
-    wish: &Wish<'_>,
+    top: Item,
+    above: &[u8],
+    exclude: &Ignored,
     items: &mut Vec<Item>,
 ) -> io::Result<()> {
-    let top = real.len();
-    let mut open = vec![Item {
-        from: real.to_vec(),
-        to,
-        status,
-        is_top,
-    }];
-    while let Some(item) = open.pop() {
+    let start = top.from.len();
+    // With whether it is only read for what the exclusions take back.
+    let mut open = vec![(top, false)];
+    while let Some((item, is_excluded)) = open.pop() {
         if item.status.kind == FileType::Directory {
             // The last is taken first.
             for name in from.names(&item.from)?.into_iter().rev() {
                 let child = join(&item.from, &name);
-                let within = &child[top..];
-                let within = within.strip_prefix(b"/").unwrap_or(within);
-                if wish.exclude.has(&child) || wish.exclude.has(within) {
+                let shown = (!exclude.is_empty()).then(|| join(above, &child[start..]));
+                let excluded = shown.filter(|shown| exclude.has(shown));
+                if excluded
+                    .as_ref()
+                    .is_some_and(|shown| !exclude.may_keep_below(shown))
+                {
                     continue;
                 }
                 let Some(status) = from.status(&child)? else {
                     continue;
                 };
-                open.push(Item {
+                let child = Item {
                     to: join(&item.to, &name),
                     from: child,
                     status,
                     is_top: false,
-                });
+                };
+                open.push((child, excluded.is_some()));
             }
         }
-        items.push(item);
+        if !is_excluded {
+            items.push(item);
+        }
+    }
+    Ok(())
+}
+
+/// Gives the files the mode of `--chmod`, and if it is a number, also a target directory that the image lacks.
+pub(crate) fn set_modes(items: &mut [Item], mode: &str, into: &Tree) -> io::Result<()> {
+    let is_number = mode.bytes().all(|byte| byte.is_ascii_digit());
+    for item in items {
+        if item.is_top && is_number && into.status(&into.resolve(&item.to)?)?.is_none() {
+            item.is_top = false;
+            (item.status.uid, item.status.gid) = (0, 0);
+        }
+        let status = &mut item.status;
+        let is_directory = status.kind == FileType::Directory;
+        status.mode = chmod(mode, status.mode, is_directory).unwrap_or(status.mode);
     }
     Ok(())
 }
@@ -321,7 +361,7 @@ pub(crate) fn write(
             FileType::Directory => layer.directory(&item.to, look)?,
             FileType::RegularFile => {
                 if let Some(first) = links.get(&item.status.inode) {
-                    layer.hard_link(&item.to, first)?;
+                    layer.hard_link(&item.to, look, first)?;
                     continue;
                 }
                 let file = from.open(&item.from)?;

@@ -14,9 +14,10 @@ use crate::{
     BuildError, GitAccess,
     builder::{Begun, Build},
     copy::{self, Changes},
+    copying::Part,
     parse::Copy,
     remote::{self, is_remote, without_login},
-    steps::{Part, blocking},
+    steps::blocking,
 };
 
 /// Files of the context belong to root, whatever their owner there.

@@ -135,6 +135,12 @@ impl<'a> Repository<'a> {
             self.git(access, at, &["fetch", "--quiet", "--tags", "origin", all])
                 .await?;
             found = wanted;
+            let known = ["rev-parse", "--verify", "--quiet", wanted];
+            if self.git(access, at, &known).await.is_err() {
+                return Err(format!(
+                    "the repository has no branch, tag or commit {wanted}"
+                ));
+            }
         }
         self.git(
             access,

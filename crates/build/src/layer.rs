@@ -116,10 +116,15 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         Ok(real)
     }
 
-    /// Another name of a file that this layer has.
-    pub(crate) fn hard_link(&mut self, path: &[u8], real_target: &[u8]) -> io::Result<()> {
+    /// Another name of a file that this layer has. Other engines give the file the `look` of its last name.
+    pub(crate) fn hard_link(
+        &mut self,
+        path: &[u8],
+        look: Look,
+        real_target: &[u8],
+    ) -> io::Result<()> {
         let real = self.leaf(path)?;
-        let header = header(Look::default(), EntryType::Link);
+        let header = header(look, EntryType::Link);
         self.append(header, &real, real_target, &[], io::empty())
     }
 

@@ -18,6 +18,7 @@ mod chmod;
 mod client;
 mod context;
 mod copy;
+mod copying;
 mod error;
 mod fetch;
 mod git;
@@ -40,7 +41,7 @@ use shoal_engine::image::words;
 pub use self::{
     builder::{NoCache, Request, build, check_for},
     built::Built,
-    check::{Checked, Rule, VariablesOf, Warning, check},
+    check::{Checked, Rule, VariablesOf, Warning, check, excerpt},
     client::{Client, Event, StepId},
     context::{Context, Contexts},
     error::BuildError,

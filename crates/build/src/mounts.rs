@@ -28,6 +28,7 @@ use crate::{
     layer::LayerWriter,
     parse::{Command, Mount, MountKind, Run},
     pattern::{Ignored, clean},
+    remote::literal,
     run::SCRIPTS,
     state::State,
     steps::blocking,
@@ -289,12 +290,16 @@ impl Files {
     fn list(tree: Arc<Tree>, source: &str) -> io::Result<Self> {
         let wish = Wish {
             has_several: false,
-            sources: &[if source.is_empty() { "/" } else { source }.to_owned()],
+            sources: &[literal(if source.is_empty() { "/" } else { source })],
             target: "/files",
             parents: false,
             exclude: &Ignored::default(),
         };
-        let items = copy::select(&tree, &Tree::nothing(), &wish)?;
+        let mut items = copy::select(&tree, &Tree::nothing(), &wish)?;
+        // A mount shows a directory with its own mode and owner.
+        for item in &mut items {
+            item.is_top = false;
+        }
         let digest = copy::digest(&tree, &items, Changes::default())?;
         Ok(Self {
             tree,

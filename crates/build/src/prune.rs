@@ -14,6 +14,8 @@ use crate::{BuildError, steps::blocking};
 pub struct Pruned {
     /// Ids of the steps that are forgotten.
     pub steps: Vec<String>,
+    /// These and the caches that were chosen, as they were.
+    pub gone: Vec<Kept>,
     pub bytes: u64,
 }
 
@@ -93,6 +95,8 @@ pub struct Choice {
     pub ids: Vec<String>,
     /// The same of [`Kept::kind`].
     pub kinds: Vec<String>,
+    /// Kinds that stay.
+    pub other_than: Vec<String>,
     /// Also those whose files an image has, which take no room of their own.
     pub all: bool,
     /// Only those that were last used earlier.
@@ -125,6 +129,18 @@ impl Room {
 }
 
 impl Choice {
+    /// Whether something has the id, the kind and the age that are asked for.
+    pub fn names(&self, one: &Kept) -> bool {
+        let is_named = |id: &String| {
+            let id = id.trim_start_matches("sha256:");
+            one.id.starts_with(id) || id.starts_with(&one.id)
+        };
+        self.before.is_none_or(|before| one.used < before)
+            && (self.ids.is_empty() || self.ids.iter().any(is_named))
+            && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == one.kind))
+            && self.other_than.iter().all(|kind| kind != one.kind)
+    }
+
     /// The ids of what goes, where the disk has `free` bytes.
     fn among(&self, mut kept: Vec<Kept>, free: u64) -> Vec<String> {
         let own = |one: &Kept| if one.is_shared { 0 } else { one.bytes };
@@ -133,15 +149,9 @@ impl Choice {
         let mut newer = 0;
         let gone = kept.into_iter().rev().filter(|one| {
             newer += own(one);
-            let is_named = |id: &String| {
-                let id = id.trim_start_matches("sha256:");
-                one.id.starts_with(id) || id.starts_with(&one.id)
-            };
             (self.all || !one.is_shared)
                 && (self.room == Room::default() || newer > stays)
-                && self.before.is_none_or(|before| one.used < before)
-                && (self.ids.is_empty() || self.ids.iter().any(is_named))
-                && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == one.kind))
+                && self.names(one)
         });
         gone.map(|one| one.id).collect()
     }
@@ -152,7 +162,9 @@ pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError
     let images = &engine.tools().images;
     let free = free(&images.caches_dir());
     let free = free.map_err(|error| BuildError::Failed(format!("look at the disk: {error}")))?;
-    let ids = BTreeSet::from_iter(choice.among(kept(engine).await, free));
+    let mut chosen = kept(engine).await;
+    let ids = BTreeSet::from_iter(choice.among(chosen.clone(), free));
+    chosen.retain(|one| ids.contains(&one.id));
     let (gone, left): (Vec<_>, Vec<_>) = images
         .steps()
         .into_iter()
@@ -175,6 +187,7 @@ pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError
     bytes += emptied.map_err(|error| BuildError::Failed(format!("empty caches: {error}")))?;
     Ok(Pruned {
         steps: gone.iter().map(|step| step.id.to_string()).collect(),
+        gone: chosen,
         bytes,
     })
 }
@@ -337,5 +350,10 @@ mod tests {
             }),
             "ca"
         );
+        let steps = gone(Choice {
+            other_than: vec![CACHE.to_owned()],
+            ..Choice::default()
+        });
+        assert_eq!(steps, "b");
     }
 }

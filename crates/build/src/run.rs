@@ -59,6 +59,7 @@ impl Build {
             asked.iter().map(|one| one.key()).collect::<Vec<_>>(),
             format!("{network:?}"),
             self.request.hosts,
+            self.latest(),
         ]));
         let _alone = self.workshop.claim(&key).await;
         if let Some(image) = self.done_before(stage, &key, &state.layers, begun).await {
@@ -80,8 +81,9 @@ impl Build {
         let ran = self
             .start(state, &words, env, network, &mounted, begun)
             .await?;
+        let latest = self.latest();
         let kept = self.workshop.keep(&key, state.layers.clone(), move |file| {
-            ran.pack(file, &stubs)
+            ran.pack(file, &stubs, latest)
         });
         let image = kept
             .await

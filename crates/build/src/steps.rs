@@ -18,11 +18,8 @@ use shoal_engine::{
 use crate::{
     BuildError,
     builder::{Begun, Build},
-    chmod::chmod,
-    copy::{self, Changes, Item, Wish},
     layer::{LayerWriter, Look},
     parse::{Copy, Instruction, Kind},
-    pattern::Ignored,
     plan::{Source, source},
     state::State,
     words::{expand, expand_list, expand_text},
@@ -62,7 +59,11 @@ impl Build {
                     let given = self.request.args.get(name).cloned();
                     let value = match (given, default) {
                         (Some(given), _) => Some(given),
-                        (None, Some(default)) => Some(expanded(default)?),
+                        // Unlike `ENV`, it sees those before it in its own line.
+                        (None, Some(default)) => {
+                            let value = expand(default, escape, &|name| state.variable(name));
+                            Some(value.map_err(|error| begun.error(error))?)
+                        }
                         (None, None) => self.plan.globals.get(name).cloned(),
                     };
                     if let Some(value) = value {
@@ -208,108 +209,6 @@ impl Build {
         }
     }
 
-    pub(crate) async fn copy(
-        &self,
-        state: &mut State,
-        stage: usize,
-        copy: &Copy,
-        what: &str,
-        begun: &Begun,
-    ) -> Result<bool, BuildError> {
-        let name = if copy.add { "ADD" } else { "COPY" };
-        let failed = |problem: String| begun.error(format!("{name} failed: {problem}"));
-        let over = self.files(state, begun)?;
-        let owner = match copy.chown.as_ref().filter(|user| !user.is_empty()) {
-            Some(user) => Some(owner(&over, user, begun)?),
-            None => None,
-        };
-        let mode = copy.chmod.clone().filter(|mode| !mode.is_empty());
-        if mode
-            .as_ref()
-            .is_some_and(|mode| chmod(mode, 0, false).is_none())
-        {
-            let text = "--chmod takes octal digits or symbols, such as 755 or u=rwX,go=rX";
-            return Err(failed(text.to_owned()));
-        }
-        let target = if copy.target.starts_with('/') {
-            copy.target.clone()
-        } else {
-            format!("{}/{}", state.settings.text("WorkingDir"), copy.target)
-        };
-        let target = if copy.target == "." {
-            format!("{target}/")
-        } else {
-            target
-        };
-        let lent = self.sources(copy, stage, begun).await?;
-        let exclude = Ignored::of(copy.exclude.iter().map(String::as_str));
-        let exclude = exclude.map_err(|error| failed(error.to_string()))?;
-        let over = Arc::new(over);
-        let (into, keep_parents, is_alone) = (over.clone(), copy.parents, copy.link);
-        let has_several = copy.sources.len() > 1;
-        let listed = blocking(move || {
-            let mut parts = Vec::new();
-            let mut all = Sha256::new();
-            for (files, sources, changes) in lent {
-                let owner = owner.or(changes.owner);
-                let changes = Changes { owner, ..changes };
-                let wish = Wish {
-                    sources: &sources,
-                    target: &target,
-                    parents: keep_parents,
-                    has_several,
-                    exclude: &exclude,
-                };
-                let mut items = copy::select(&files, &into, &wish)?;
-                if let Some(mode) = mode.as_ref().filter(|_| !changes.keeps_modes) {
-                    for Item { status, .. } in &mut items {
-                        let is_directory = status.kind == FileType::Directory;
-                        status.mode = chmod(mode, status.mode, is_directory).unwrap_or(status.mode);
-                    }
-                }
-                all.update(copy::digest(&files, &items, changes)?);
-                if is_alone {
-                    all.update(copy::ground(&into, &items)?);
-                }
-                parts.push((files, items, changes));
-            }
-            Ok::<_, std::io::Error>((parts, hex::encode(all.finalize())))
-        });
-        let (parts, digest) = listed.await.map_err(|error| match &copy.from {
-            None => failed(error.to_string()),
-            Some(from) => {
-                let in_context = "file not found in build context or excluded by .dockerignore";
-                let text = error.to_string();
-                failed(text.replace(in_context, &format!("file not found in {from}")))
-            }
-        })?;
-        let below = if copy.link {
-            Vec::new()
-        } else {
-            state.layers.clone()
-        };
-        let implied = owner.unwrap_or((0, 0));
-        let step = key(&json!([
-            "copy",
-            below,
-            copy.link,
-            copy.sources,
-            implied,
-            self.epoch
-        ]));
-        let (key, now) = (format!("{step}/{digest}"), self.now());
-        let kept = self.kept(stage, &key, below, begun, move |out| {
-            write_parts(LayerWriter::new(out, &over, implied, now), &parts)
-        });
-        let (image, is_cached) = kept.await?;
-        if copy.link {
-            state.lay(key, &image, what);
-        } else {
-            state.adopt(key, &image, what);
-        }
-        Ok(is_cached)
-    }
-
     /// What a name in `--from` stands for.
     pub(crate) async fn from(
         &self,
@@ -352,7 +251,7 @@ fn is_directory(over: &Tree, path: &str) -> io::Result<bool> {
 }
 
 /// Whose files are to be.
-fn owner(over: &Tree, user: &str, begun: &Begun) -> Result<(u32, u32), BuildError> {
+pub(crate) fn owner(over: &Tree, user: &str, begun: &Begun) -> Result<(u32, u32), BuildError> {
     let unknown = || {
         begun.error(format!(
             "unable to find user {user}: no matching entries in passwd file"
@@ -367,19 +266,6 @@ fn owner(over: &Tree, user: &str, begun: &Begun) -> Result<(u32, u32), BuildErro
         return Ok((number, number));
     }
     over.owner(user).ok_or_else(unknown)
-}
-
-/// Files of one origin: their sources, and how they look unless the instruction says otherwise.
-pub(crate) type Part = (Arc<Tree>, Vec<String>, Changes);
-
-fn write_parts(
-    mut layer: LayerWriter<'_, impl Write>,
-    parts: &[(Arc<Tree>, Vec<Item>, Changes)],
-) -> io::Result<()> {
-    for (files, items, changes) in parts {
-        copy::write(files, items, *changes, &mut layer)?;
-    }
-    layer.finish()?.flush()
 }
 
 fn expand_copy(

@@ -131,19 +131,24 @@ impl Request {
         self
     }
 
-    /// `X-Registry-Config`: credentials of several registries, in their encoded form.
-    pub(crate) fn registry_config(mut self, config: &str) -> Self {
-        if let Ok(value) = HeaderValue::from_str(config) {
-            self.headers.insert("x-registry-config", value);
+    /// Names a session of builds, by which they ask for what this process lends them. The daemon remembers the files of
+    /// earlier sessions with the same `directories`.
+    pub(crate) fn session(mut self, id: &str, directories: &str) -> Self {
+        for (name, value) in [
+            ("x-docker-expose-session-uuid", id),
+            ("x-docker-expose-session-sharedkey", directories),
+        ] {
+            if let Ok(value) = HeaderValue::from_str(value) {
+                self.headers.insert(name, value);
+            }
         }
-        self
+        self.http2()
     }
 
-    /// Names a session of builds, by which they ask for what this process lends them.
-    pub(crate) fn session(mut self, id: &str) -> Self {
-        if let Ok(value) = HeaderValue::from_str(id) {
-            self.headers.insert("x-docker-expose-session-uuid", value);
-        }
+    /// Has [`Api::hijack`] ask for a connection of HTTP/2.
+    pub(crate) fn http2(mut self) -> Self {
+        let protocol = HeaderValue::from_static("h2c");
+        self.headers.insert(header::UPGRADE, protocol);
         self
     }
 
@@ -240,7 +245,7 @@ impl Api {
         let message = if message.is_empty() {
             status.to_string()
         } else {
-            own_commands(bare(&message))
+            own_commands(&without_layers(bare(&message)))
         };
         Err(CliError::Refused {
             status: status.as_u16(),
@@ -253,7 +258,8 @@ impl Api {
         let (method, path) = (request.method.clone(), request.path.clone());
         let headers = &mut request.headers;
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-        headers.insert(header::UPGRADE, HeaderValue::from_static("tcp"));
+        let protocol = headers.entry(header::UPGRADE);
+        protocol.or_insert(HeaderValue::from_static("tcp"));
         let response = self.send(request).await?;
         let status = response.status().as_u16();
         match Hijacked::take(response).await {
@@ -387,6 +393,15 @@ fn bare(message: &str) -> &str {
         .map_or(message, |(_, said)| said)
 }
 
+/// The reason of a failed start alone. The daemon wraps it as dockerd's layers do, whose words Docker's clients read.
+fn without_layers(message: &str) -> String {
+    match message.split_once("unable to start container process: ") {
+        Some((_, reason)) => reason.strip_suffix(": unknown").unwrap_or(reason),
+        None => message,
+    }
+    .replace(" set in config.json", "")
+}
+
 /// A message whose commands are this program's: the daemon tells Docker's clients to use `docker`.
 pub(crate) fn own_commands(message: &str) -> String {
     let quoted = ["\"", "'", "`"].into_iter();
@@ -422,6 +437,15 @@ mod tests {
             own_commands("Use \"docker swarm init\" or 'docker login' for docker.io/a"),
             "Use \"shoal swarm init\" or 'shoal login' for docker.io/a"
         );
+    }
+
+    #[test]
+    fn a_failed_start_says_its_reason_alone() {
+        let reason = "exec: \"ehco\": executable file not found in $PATH";
+        let wrapped = format!(
+            "OCI runtime create failed: unable to start container process: {reason}: unknown"
+        );
+        assert_eq!(without_layers(&wrapped), reason);
     }
 
     #[tokio::test]

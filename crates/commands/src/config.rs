@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// What the file says; nothing when there is none.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Config {
     file: Value,
     /// Logins of `DOCKER_AUTH_CONFIG`, in the same form.
@@ -113,23 +113,8 @@ impl Config {
         Ok(base64::engine::general_purpose::URL_SAFE.encode(login.to_string()))
     }
 
-    /// `X-Registry-Config` for those of these registries that there are credentials for.
-    pub(crate) fn registry_config<'a>(
-        &self,
-        registries: impl Iterator<Item = &'a str>,
-    ) -> Result<String> {
-        let mut logins = Map::new();
-        for registry in registries {
-            if let Some(mut login) = self.login(registry)? {
-                login["serveraddress"] = registry.into();
-                logins.insert(registry.to_owned(), login);
-            }
-        }
-        Ok(base64::engine::general_purpose::URL_SAFE.encode(Value::Object(logins).to_string()))
-    }
-
     /// Of the environment first, then of the helper that the file names, then of the file.
-    fn login(&self, registry: &str) -> Result<Option<Value>> {
+    pub(crate) fn login(&self, registry: &str) -> Result<Option<Value>> {
         let of = |file: &Value| credentials::login(credentials::find(&file["auths"], registry)?);
         if let Some(given) = of(&self.environment) {
             return Ok(Some(given));

@@ -61,10 +61,16 @@ pub struct Ran {
 }
 
 impl Ran {
-    /// Packs what the program changed as a layer of an image, without these directories if nothing is in them.
-    pub fn pack(&self, file: &mut File, without: &[Vec<u8>]) -> io::Result<()> {
+    /// Packs what the program changed as a layer of an image, without these directories if nothing is in them. No file in it is
+    /// newer than `latest`, in seconds since the epoch.
+    pub fn pack(
+        &self,
+        file: &mut File,
+        without: &[Vec<u8>],
+        latest: Option<i64>,
+    ) -> io::Result<()> {
         remove_empty(&self.layer, without)?;
-        pack_layer(&self.layer, file)
+        pack_layer(&self.layer, file, latest)
     }
 }
 

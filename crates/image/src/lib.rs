@@ -75,7 +75,7 @@ pub use layers::LayerError;
 pub use load::{LoadError, Loaded};
 pub use progress::{Progress, ProgressSink};
 pub use pull::PullError;
-pub use push::{PushError, Pushed};
+pub use push::{Extent, PushError, Pushed};
 pub use record::RecordError;
 pub use reference::{ParseReferenceError, Reference};
 pub use registry::{

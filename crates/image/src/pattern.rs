@@ -78,11 +78,25 @@ impl Pattern {
 
     /// Takes time for the length of the text times that of the pattern, whatever they are.
     pub fn matches(&self, text: &[u8]) -> bool {
+        // Most names differ from most patterns in the plain bytes at either end.
+        let (mut tokens, mut text) = (&self.0[..], text);
+        while let [Token::Byte(byte), rest @ ..] = tokens {
+            let Some(shorter) = text.strip_prefix(&[*byte]) else {
+                return false;
+            };
+            (tokens, text) = (rest, shorter);
+        }
+        while let [rest @ .., Token::Byte(byte)] = tokens {
+            let Some(shorter) = text.strip_suffix(&[*byte]) else {
+                return false;
+            };
+            (tokens, text) = (rest, shorter);
+        }
         // For each position, whether the tokens so far can end there.
         let mut ends = vec![false; text.len() + 1];
+        let mut next = ends.clone();
         ends[0] = true;
-        for token in &self.0 {
-            let mut next = vec![false; text.len() + 1];
+        for token in tokens {
             let mut open = false;
             for at in 0..=text.len() {
                 let before = at.checked_sub(1).map(|before| text[before]);
@@ -101,9 +115,22 @@ impl Pattern {
                     }
                 }
             }
-            ends = next;
+            std::mem::swap(&mut ends, &mut next);
         }
         ends[text.len()]
+    }
+
+    /// Whether a path below this directory could match. In doubt it could.
+    fn may_match_below(&self, directory: &[u8]) -> bool {
+        let mut tokens = self.0.iter();
+        for byte in directory.iter().chain(b"/") {
+            match tokens.next() {
+                Some(Token::Byte(own)) if own == byte => {}
+                Some(Token::Byte(_)) | None => return false,
+                Some(_) => return true,
+            }
+        }
+        true
     }
 }
 
@@ -199,10 +226,10 @@ impl Ignored {
     /// Whether something is left out, itself or with a directory around it.
     pub fn has(&self, path: &[u8]) -> bool {
         let ends = (1..=path.len()).filter(|end| path.get(*end).is_none_or(|byte| *byte == b'/'));
-        let around: Vec<&[u8]> = ends.map(|end| &path[..end]).collect();
+        let around = ends.map(|end| &path[..end]);
         let mut is_ignored = false;
         for (pattern, is_kept) in &self.rules {
-            if *is_kept == is_ignored && around.iter().any(|path| pattern.matches(path)) {
+            if *is_kept == is_ignored && around.clone().any(|path| pattern.matches(path)) {
                 is_ignored = !is_kept;
             }
         }
@@ -210,8 +237,9 @@ impl Ignored {
     }
 
     /// Whether something below a directory that is left out may be taken back.
-    pub fn may_keep_below(&self) -> bool {
-        self.rules.iter().any(|(_, is_kept)| *is_kept)
+    pub fn may_keep_below(&self, directory: &[u8]) -> bool {
+        let mut rules = self.rules.iter();
+        rules.any(|(pattern, is_kept)| *is_kept && pattern.may_match_below(directory))
     }
 }
 
@@ -274,6 +302,9 @@ mod tests {
         assert!(has("README") && has("src/a.tmp") && has("docs/src"));
         assert!(!has("src") && !has("src/a/b") && !has("src/keep.tmp"));
         assert_eq!(ignored.lines(), ["*", "!src", "src/*.tmp", "!src/keep.tmp"]);
+        assert!(ignored.may_keep_below(b"src") && !ignored.may_keep_below(b"docs"));
+        let anywhere = Ignored::parse("docs\n!**/keep\n").unwrap();
+        assert!(anywhere.may_keep_below(b"docs/a"));
     }
 
     proptest! {

@@ -14,6 +14,15 @@ pub struct Progress {
     pub total: Option<u64>,
 }
 
+const DELAY: &str = " is busy and asks to wait for ";
+
+impl Progress {
+    /// Whether it says that a registry has us wait.
+    pub fn is_delay(&self) -> bool {
+        self.id.is_none() && self.status.contains(DELAY)
+    }
+}
+
 /// Where progress goes. Called from any thread, so it must not block: an HTTP stream should drop
 /// or coalesce lines that its client is too slow to read.
 #[derive(Clone, Default)]
@@ -31,6 +40,10 @@ impl ProgressSink {
 
     pub(crate) fn line(&self, status: impl Into<String>) {
         self.send(status.into(), None, None, None);
+    }
+
+    pub(crate) fn delay(&self, host: &str, span: &str) {
+        self.line(format!("{host}{DELAY}{span}"));
     }
 
     pub(crate) fn item(&self, id: &str, status: impl Into<String>) {

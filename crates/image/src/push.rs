@@ -69,12 +69,32 @@ pub struct Pushed {
     pub size: u64,
 }
 
+/// How much of an image for several platforms is pushed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Extent {
+    /// Its index with all platforms, where this node or the registry has them.
+    Whole,
+    /// The one that is unpacked here, without the index.
+    OnePlatform,
+}
+
 impl ImageStore {
     /// Pushes an image under one name, which has to be a tag of it. What the registry has already is not sent. Dropping
     /// the future ends the push.
     pub fn push<'a>(
         &'a self,
         reference: &'a str,
+        auth: Option<RegistryAuth>,
+        progress: ProgressSink,
+    ) -> BoxFuture<'a, Result<Pushed, PushError>> {
+        self.push_of(reference, Extent::Whole, auth, progress)
+    }
+
+    /// As [`ImageStore::push`], with a choice of how much.
+    pub fn push_of<'a>(
+        &'a self,
+        reference: &'a str,
+        extent: Extent,
         auth: Option<RegistryAuth>,
         progress: ProgressSink,
     ) -> BoxFuture<'a, Result<Pushed, PushError>> {
@@ -108,7 +128,7 @@ impl ImageStore {
                 operation,
                 progress,
             };
-            push.run(auth).await
+            push.run(extent, auth).await
         })
     }
 
@@ -215,7 +235,7 @@ struct Push<'a> {
 }
 
 impl Push<'_> {
-    async fn run(&self, auth: Option<RegistryAuth>) -> Result<Pushed, PushError> {
+    async fn run(&self, extent: Extent, auth: Option<RegistryAuth>) -> Result<Pushed, PushError> {
         let (view, names) = self.view().await?;
         let asker = Asker {
             reference: self.reference,
@@ -229,14 +249,13 @@ impl Push<'_> {
         let registry = &self.store.inner.registry;
         let session = registry.pushing(asker.clone(), repositories).await?;
 
-        let plan = match view.whole() {
-            Some(plan) => plan,
-            None => view.single(),
-        };
+        let is_whole = extent == Extent::Whole;
+        let plan = view.whole().filter(|_| is_whole);
+        let plan = plan.unwrap_or_else(|| view.single());
         self.blobs(&session, &plan.blobs, &names).await?;
         let mut documents = plan.documents;
         // The rest of an image for several machines may be at the registry already.
-        for index in view.indexes() {
+        for index in view.indexes().filter(|_| is_whole) {
             let is_sent = documents.iter().any(|document| document.digest == *index);
             if is_sent || !self.sources.contains_key(index) {
                 continue;
@@ -306,6 +325,10 @@ impl Push<'_> {
                 self.progress.item(name, status);
             }
         };
+        // Registries lose a blob that is sent to one repository twice at once. Who waits here finds it there.
+        let place = format!("push {} {}", self.reference.name(), blob.digest);
+        let locks = &self.store.inner.layer_locks;
+        let _alone = locks.acquire(&Digest::of(place.as_bytes())).await;
         if session.has_blob(&blob.digest).await? {
             tell("Layer already exists".to_owned());
             return Ok(());

@@ -131,6 +131,11 @@ fn docker_builds_stages_and_finds_them_done_the_second_time() {
     let ports = serde_json::json!({"80/tcp": {}});
     assert_eq!(image["Config"]["ExposedPorts"], ports);
     let id = image["Id"].clone();
+    let short = &id.as_str().unwrap()[7..19];
+    contains_all(
+        &said,
+        &[&format!(" ---> {short}\nSuccessfully built {short}\n")],
+    );
 
     let again = build(&host, &format!("-t shop:2 {shop}"));
     // All but those that say what a stage begins with.
@@ -370,7 +375,10 @@ fn files_and_contexts_come_from_elsewhere() {
         host.docker(&show),
         "600:0:5:/x/a file\n600:0:10:/x/b[1].tar\n755:0:3:/abc\n644:0:7:/docs/page\n"
     );
+    // What has a checksum is not asked for again.
+    fs::rename(format!("{served}/abc"), format!("{served}/away")).unwrap();
     let again = build(&host, &format!("-t mixed {path}"));
+    fs::rename(format!("{served}/away"), format!("{served}/abc")).unwrap();
     assert_eq!(again.matches("Using cache").count(), 3, "{again}");
     let history = docker(&host, "history --no-trunc mixed");
     for said in [&again, &history] {

@@ -62,7 +62,7 @@ fn steps_ask_the_ssh_agent_of_the_client() {
     let tools = with_ssh_add(&host);
     let path = directory(&host, "keys", &[("Dockerfile", KEYS)]);
     let lent = format!("default={socket}");
-    let built = host.shoal(&[
+    let built = host.try_shoal(&[
         "build",
         "--ssh",
         &lent,
@@ -72,7 +72,10 @@ fn steps_ask_the_ssh_agent_of_the_client() {
         "keys",
         &path,
     ]);
-    contains_all(&built, &["700:33\n"]);
+    contains_all(
+        &built.stderr,
+        &["700:33\n", "naming to docker.io/library/keys"],
+    );
     assert_eq!(docker(&host, "run --rm keys cat /out/keys"), key);
 
     let file = format!(
@@ -194,7 +197,7 @@ fn what_is_built_can_be_files_of_the_client() {
         &path,
     ]));
     assert!(piped.stdout.contains("closed/file"), "{piped:?}");
-    assert!(piped.stderr.contains("Step 1/"), "{piped:?}");
+    assert!(piped.stderr.contains("[made 2/2] RUN"), "{piped:?}");
 }
 
 #[test]

@@ -217,3 +217,94 @@ fn services_do_a_step_once_that_they_share() {
         |name| try_docker(&host, &format!("run --rm --pull never {name} cat /id")).success(&said);
     assert_eq!(id("a"), id("b"));
 }
+
+#[test]
+fn what_is_excluded_mounted_or_given_a_mode_is_as_in_buildkit() {
+    let host = host();
+    let file = "FROM busybox:1 AS made
+RUN mkdir -m 700 /d && chown www /d
+FROM busybox:1
+ARG A=x B=${A}y
+COPY --exclude=a --exclude=a/b a /named/
+COPY --exclude=b --exclude=!b/c/keep a /back/
+COPY --chmod=777 a /open
+COPY l* /links/
+RUN --mount=from=made,source=/d,target=/d --mount=source=a/[id],target=/i \\
+    echo $B $(busybox stat -c %a:%u /d /open) $(cat /i) >/out
+";
+    let files = [
+        ("Dockerfile", file),
+        ("a/b/c/keep", ""),
+        ("a/b/other", ""),
+        ("a/[id]", "plain"),
+    ];
+    let context = directory(&host, "app", &files);
+    symlink("nowhere", format!("{context}/link")).unwrap();
+    build(&host, &format!("-t app {context}"));
+    let seen = in_app(
+        &host,
+        "cat /out; find /named /back /links ! -type d | busybox sort",
+    );
+    let expected = "xy 700:33 777:0 plain\n/back/[id]\n/back/b/c/keep\n/links/link\n\
+                    /named/[id]\n/named/b/c/keep\n/named/b/other\n";
+    assert_eq!(seen, expected);
+}
+
+#[test]
+fn every_name_of_a_copied_file_has_its_mode_and_owner_in_the_layer() {
+    let host = host();
+    let file = "FROM scratch\nCOPY --chown=7:8 --chmod=750 a b /\n";
+    let context = directory(&host, "app", &[("Dockerfile", file), ("a", "")]);
+    fs::hard_link(format!("{context}/a"), format!("{context}/b")).unwrap();
+    let archive = host.path("files.tar");
+    host.shoal(&["build", "-o", &format!("type=tar,dest={archive}"), &context]);
+    let listed = run(host.in_network("tar").args(["tvf", &archive])).success("tar");
+    let looks: Vec<&str> = listed.lines().map(|line| &line[..14]).collect();
+    assert_eq!(looks, ["-rwxr-x--- 7/8", "hrwxr-x--- 7/8"]);
+}
+
+#[test]
+fn a_build_whose_times_are_rewritten_gives_the_same_image_again() {
+    let host = host();
+    let file = "FROM busybox:1\nCOPY a /d/\nRUN echo b >/d/b\n";
+    let id = |seconds: u64| {
+        let context = directory(&host, "app", &[("Dockerfile", file), ("a", "a")]);
+        let changed = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
+        let source = fs::File::open(format!("{context}/a")).unwrap();
+        source.set_modified(changed).unwrap();
+        let words = "build -q -t app --no-cache --build-arg SOURCE_DATE_EPOCH=7 -o type=image,rewrite-timestamp=true";
+        host.shoal(&words.split(' ').chain([&*context]).collect::<Vec<_>>())
+    };
+    assert_eq!(id(100), id(200));
+    assert_eq!(
+        in_app(&host, "busybox stat -c %Y /d /d/a /d/b"),
+        "7\n7\n7\n"
+    );
+}
+
+#[test]
+fn an_image_is_not_saved_pushed_or_loaded_as_one_of_another_platform() {
+    let host = host();
+    let archive = host.path("image.tar");
+    docker(&host, &format!("tag busybox:1 {REGISTRY}/b:1"));
+    docker(&host, &format!("save -o {archive} busybox:1"));
+    let platform = "platform=linux/s390x";
+    for (method, path) in [
+        ("GET", format!("get?names=busybox:1&{platform}")),
+        ("POST", format!("{REGISTRY}/b/push?tag=1&{platform}")),
+        ("POST", format!("load?{platform}")),
+    ] {
+        let socket = host.socket().replace("unix://", "");
+        let (body, url) = (format!("@{archive}"), format!("http://x/images/{path}"));
+        let mut curl = host.in_network("curl");
+        curl.args(["-s", "--unix-socket", &socket, "-X", method, &url]);
+        if path.starts_with("load") {
+            curl.args(["--data-binary", &body]);
+        }
+        let said = run(&mut curl).stdout;
+        assert!(
+            said.contains("linux/s390x") && !said.contains("Loaded"),
+            "{path}: {said:.200}"
+        );
+    }
+}

@@ -7,6 +7,8 @@ mod as_sent;
 mod asked_for;
 mod attachable;
 mod build;
+mod build_application;
+mod build_client;
 mod build_crashes;
 mod build_lent;
 mod build_steps;

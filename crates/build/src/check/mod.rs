@@ -38,6 +38,20 @@ impl fmt::Display for Warning {
     }
 }
 
+/// Some lines of the Dockerfile `name`, marked, among their neighbours.
+pub fn excerpt(name: &str, text: &str, lines: Lines) -> String {
+    let mut out = format!("{name}:{}\n{EDGE}\n", lines.first);
+    for (number, line) in (1..).zip(text.lines()) {
+        let is_meant = (lines.first..=lines.last).contains(&number);
+        let is_near = number + NEAR >= lines.first && number <= lines.last.saturating_add(NEAR);
+        if is_near {
+            let mark = if is_meant { ">>>" } else { "   " };
+            let _ = writeln!(out, "{number:4} | {mark} {line}");
+        }
+    }
+    out + EDGE + "\n"
+}
+
 /// What was found, in the order of lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checked {
@@ -56,22 +70,8 @@ impl Checked {
             lines,
         } in &self.warnings
         {
-            let _ = write!(
-                out,
-                "WARNING: {} - {}\n{found}\n{name}:{}\n{EDGE}\n",
-                rule.name,
-                rule.url(),
-                lines.first
-            );
-            for (number, line) in (1..).zip(text.lines()) {
-                let is_meant = (lines.first..=lines.last).contains(&number);
-                let is_near = number + NEAR >= lines.first && number <= lines.last + NEAR;
-                if is_near {
-                    let mark = if is_meant { ">>>" } else { "   " };
-                    let _ = writeln!(out, "{number:4} | {mark} {line}");
-                }
-            }
-            let _ = writeln!(out, "{EDGE}\n");
+            let (url, excerpt) = (rule.url(), excerpt(name, text, *lines));
+            let _ = writeln!(out, "WARNING: {} - {url}\n{found}\n{excerpt}", rule.name);
         }
         let found = match self.warnings.len() {
             0 => "no warnings found.".to_owned(),

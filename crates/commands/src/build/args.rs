@@ -150,7 +150,6 @@ pub(crate) struct BuildArgs {
     pub(super) path: String,
 }
 
-/// All but the last look the same: a line is written as it comes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Progress {
     Auto,

@@ -1,4 +1,4 @@
-//! What the user lends to a build beside its context: secrets, SSH agents and more contexts.
+//! What the user lends to a build: directories, secrets, SSH agents and logins.
 
 use std::{
     collections::BTreeMap,
@@ -7,18 +7,68 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde_json::{Value, json};
-use shoal_docker::client::Lent;
-
-use super::context::Archive;
-use crate::{
-    api::{Api, Request},
-    error::{CliError, Result},
-    opts::reference::Reference,
+use shoal_docker::{
+    buildkit::messages::CredentialsResponse,
+    client::{Directories, Logins},
 };
 
-/// In a context's place, where the daemon is to ask for it.
-const LENT: &str = "session";
+use super::files::{Part, Texts};
+use crate::{
+    config::Config,
+    credentials,
+    error::{CliError, Result},
+    json::text,
+    output,
+};
+
+/// The directories that a build may ask for, by their names.
+#[derive(Default)]
+pub(super) struct Offered {
+    pub(super) on_disk: BTreeMap<String, PathBuf>,
+    pub(super) in_memory: BTreeMap<String, Texts>,
+}
+
+impl Offered {
+    /// The same for every build from these directories of this machine.
+    pub(super) fn key(&self) -> String {
+        let places = self.on_disk.values().map(|path| path.canonicalize().ok());
+        let places: Vec<_> = places.collect();
+        let all = format!("{:?} {places:?}", nix::unistd::gethostname());
+        shoal_engine::image::Digest::of(all.as_bytes()).to_string()
+    }
+
+    pub(super) fn into_directories(self) -> Directories {
+        Box::new(move |name, selection| {
+            if let Some(texts) = self.in_memory.get(name) {
+                return Ok(Box::new(texts.clone()));
+            }
+            let root = self.on_disk.get(name);
+            let root = root.ok_or_else(|| format!("no directory {name} is lent"))?;
+            Ok(Box::new(Part::new(root.clone(), selection)?))
+        })
+    }
+}
+
+/// The daemon is given the login of a registry when it has to pull from there.
+pub(super) fn logins(config: Config) -> Logins {
+    Box::new(move |host| {
+        let login = config.login(credentials::key(Some(host)));
+        let login = login.unwrap_or_else(|error| {
+            output::note(format!("WARNING: {error}"));
+            None
+        });
+        let login = login.unwrap_or_default();
+        let (username, secret) = match text(&login, "/identitytoken") {
+            "" => (text(&login, "/username"), text(&login, "/password")),
+            token => ("", token),
+        };
+        CredentialsResponse {
+            username: username.to_owned(),
+            secret: secret.to_owned(),
+            registry_token: text(&login, "/registrytoken").to_owned(),
+        }
+    })
+}
 
 /// `--secret id=NAME[,src=FILE|,env=VARIABLE]`.
 pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
@@ -49,7 +99,7 @@ pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
         }
     }
     let data = if variable.is_empty() {
-        fs::read(file).map_err(CliError::file(file.to_owned()))?
+        crate::brought::read_bytes(Path::new(file))?
     } else {
         let value = std::env::var_os(variable);
         let value = value.ok_or_else(|| wrong(&format!("{variable} is not set")))?;
@@ -81,7 +131,7 @@ pub(super) fn agent(text: &str) -> Result<(String, PathBuf)> {
 }
 
 /// `--build-context NAME=VALUE`: what the daemon is told, and the directory that it will ask for.
-pub(super) fn context(text: &str) -> Result<(String, String, Option<Archive>)> {
+pub(super) fn context(text: &str) -> Result<(String, String, Option<PathBuf>)> {
     let wrong = |problem: &str| {
         CliError::message(format!(
             "invalid value {text:?} for --build-context: {problem}"
@@ -105,53 +155,9 @@ pub(super) fn context(text: &str) -> Result<(String, String, Option<Archive>)> {
     if !Path::new(value).is_dir() {
         return Err(wrong("there is no such directory"));
     }
-    Ok((name, LENT.to_owned(), Some(Archive::directory(value)?)))
-}
-
-/// A request with all that a build may ask for; `None` when nothing is lent.
-pub(super) struct Lending {
-    pub(super) lent: Lent,
-    /// What the names of contexts mean.
-    pub(super) contexts: BTreeMap<String, String>,
-    pub(super) outputs: Value,
-}
-
-impl Lending {
-    pub(super) fn is_needed(&self) -> bool {
-        let Lent {
-            secrets, agents, ..
-        } = &self.lent;
-        let has_files = self.contexts.values().any(|value| value == LENT);
-        !secrets.is_empty() || !agents.is_empty() || has_files || !self.outputs.is_null()
-    }
-
-    /// Those of images that contexts stand for.
-    pub(super) fn registries(&self) -> impl Iterator<Item = String> {
-        let values = self.contexts.values();
-        let images = values.filter_map(|value| value.strip_prefix("docker-image://"));
-        let references = images.filter_map(Reference::parse);
-        references.map(|reference| reference.registry().to_owned())
-    }
-
-    /// Opens a session if there is anything to ask for, and tells the daemon of it.
-    pub(super) async fn begin(self, api: &Api, request: Request) -> Result<Request> {
-        let is_needed = self.is_needed();
-        let mut request = request;
-        if !self.contexts.is_empty() {
-            request = request.query("contexts", json!(self.contexts).to_string());
-        }
-        if !self.outputs.is_null() {
-            request = request.query("outputs", json!([self.outputs]).to_string());
-        }
-        if !is_needed {
-            return Ok(request);
-        }
-        let id = hex::encode(rand::random::<[u8; 16]>());
-        let session = Request::post(&["session"]).session(&id);
-        let connection = api.hijack(session).await?;
-        tokio::spawn(self.lent.serve(connection));
-        Ok(request.query("session", id))
-    }
+    // Not its plain name, which may be `context`.
+    let lent = format!("local:named-{name}");
+    Ok((name, lent, Some(value.into())))
 }
 
 #[cfg(test)]
@@ -195,8 +201,8 @@ mod tests {
     #[test]
     fn contexts_are_directories_urls_and_images() {
         let plain = |text: &str| {
-            let (name, value, archive) = context(text).unwrap();
-            assert!(archive.is_none());
+            let (name, value, directory) = context(text).unwrap();
+            assert!(directory.is_none());
             (name, value)
         };
         let pair = |a: &str, b: &str| (a.to_owned(), b.to_owned());
@@ -205,8 +211,8 @@ mod tests {
             pair("go", "docker-image://golang:1")
         );
         assert_eq!(plain("a=https://x/y.git"), pair("a", "https://x/y.git"));
-        let (_, value, archive) = context("a=/").unwrap();
-        assert!(value == LENT && archive.is_some());
+        let (_, value, directory) = context("a=/").unwrap();
+        assert_eq!((&*value, directory), ("local:named-a", Some("/".into())));
         for (wrong, expected) in [
             ("a", "NAME=VALUE"),
             ("a=target:b", "service:NAME"),

@@ -7,12 +7,21 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use serde_json::{Value, json};
 use shoal_docker::client::Receiver;
 use tar::EntryType;
 use tokio::net::UnixStream;
 
 use crate::error::{CliError, Result};
+
+/// The field that is the daemon's to read.
+const REWRITE: &str = "rewrite-timestamp";
+
+/// The fields of `--output` that the daemon is told.
+pub(super) fn attributes(text: &str) -> impl Iterator<Item = (String, String)> {
+    let fields = text.split(',').filter_map(|field| field.split_once('='));
+    let passed = fields.filter(|(key, _)| key.trim() == REWRITE);
+    passed.map(|(_, value)| (REWRITE.to_owned(), value.to_owned()))
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Output {
@@ -40,6 +49,7 @@ impl Output {
             match key.trim() {
                 "type" => kind = value,
                 "dest" => place = value,
+                REWRITE => {}
                 other => return Err(wrong(&format!("{other} is not supported by shoal yet"))),
             }
         }
@@ -72,17 +82,12 @@ impl Output {
         Ok(Self::Archive(kind.to_owned(), file))
     }
 
-    /// Whether standard output is for something else than people.
-    pub(super) fn takes_stdout(&self) -> bool {
-        matches!(self, Self::Archive(_, None))
-    }
-
-    /// What the daemon is told; null: it keeps the image.
-    pub(super) fn wish(&self) -> Value {
+    /// BuildKit's name for it.
+    pub(super) fn exporter(&self) -> &str {
         match self {
-            Self::Image => Value::Null,
-            Self::Directory(_) => json!({"Type": "tar"}),
-            Self::Archive(kind, _) => json!({"Type": kind}),
+            Self::Image => "moby",
+            Self::Directory(_) => "tar",
+            Self::Archive(kind, _) => kind,
         }
     }
 
@@ -154,7 +159,7 @@ mod tests {
         assert_eq!(parse("type=docker"), Output::Image);
         let file = Output::Archive("oci".to_owned(), Some("a.tar".into()));
         assert_eq!(parse("type=oci,dest=a.tar"), file);
-        assert_eq!(file.wish(), json!({"Type": "oci"}));
+        assert_eq!(file.exporter(), "oci");
         for (text, expected) in [
             ("type=local", "dest=DIRECTORY is missing"),
             ("type=registry", "--push"),

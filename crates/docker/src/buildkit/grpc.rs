@@ -81,7 +81,12 @@ impl Status {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let code = text(STATUS)?.parse().unwrap_or(Self::UNKNOWN);
         let message = unescape(text(MESSAGE).unwrap_or_default());
-        (code != 0).then(|| Self::new(code, message))
+        let details = text(DETAILS).map(|text| text.trim_end_matches('='));
+        let details = details.and_then(|text| BASE64_STANDARD_NO_PAD.decode(text).ok());
+        (code != 0).then(|| Self {
+            details,
+            ..Self::new(code, message)
+        })
     }
 }
 
@@ -109,7 +114,7 @@ fn escape(text: &str) -> String {
     out
 }
 
-fn unescape(text: &str) -> String {
+pub(crate) fn unescape(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
     let mut at = 0;
@@ -129,12 +134,18 @@ fn unescape(text: &str) -> String {
 
 /// A message with its prefix.
 pub fn encode(message: &impl Message) -> Bytes {
+    let mut out = BytesMut::new();
+    append(message, &mut out);
+    out.freeze()
+}
+
+/// Adds a message to others that are sent together: a frame of HTTP/2 costs more than a small message does.
+pub fn append(message: &impl Message, out: &mut BytesMut) {
     let length = message.encoded_len();
-    let mut out = BytesMut::with_capacity(PREFIX + length);
+    out.reserve(PREFIX + length);
     out.put_u8(0);
     out.put_u32(u32::try_from(length).expect("messages are small"));
-    message.encode(&mut out).expect("the buffer grows");
-    out.freeze()
+    message.encode(out).expect("the buffer grows");
 }
 
 /// The messages of a body.
@@ -268,6 +279,15 @@ pub struct Call {
 }
 
 impl Call {
+    /// Takes a call of the other end, with the answer that carries what is sent on it.
+    pub fn accept(messages: Messages) -> (Self, Response<Body>) {
+        let (sender, receiver) = mpsc::channel(WAITING);
+        let sent = stream::unfold(receiver, |mut receiver| async {
+            Some((Ok(receiver.recv().await?), receiver))
+        });
+        (Self { sender, messages }, answer(sent))
+    }
+
     /// Calls a method, with metadata, and with a first message if there is one.
     pub async fn begin(
         mut connection: SendRequest<Body>,

@@ -250,12 +250,23 @@ pub struct UsageRecord {
     pub size: i64,
     #[prost(message, optional, tag = "6")]
     pub created: Option<Timestamp>,
+    #[prost(message, optional, tag = "7")]
+    pub last_used: Option<Timestamp>,
     #[prost(string, tag = "9")]
     pub description: String,
     #[prost(string, tag = "10")]
     pub kind: String,
     #[prost(bool, tag = "11")]
     pub shared: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct DiskUsageRequest {
+    /// As in [`PruneRequest`].
+    #[prost(string, repeated, tag = "1")]
+    pub filters: Vec<String>,
+    #[prost(int64, tag = "2")]
+    pub age_limit: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -432,8 +443,9 @@ impl Packet {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Stat {
-    #[prost(string, tag = "1")]
-    pub path: String,
+    /// A string in the protocol, but Go puts any bytes into one, as file names do.
+    #[prost(bytes = "vec", tag = "1")]
+    pub path: Vec<u8>,
     /// Of Go's `os.FileMode`.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
@@ -446,8 +458,8 @@ pub struct Stat {
     /// Nanoseconds since the epoch.
     #[prost(int64, tag = "6")]
     pub modified: i64,
-    #[prost(string, tag = "7")]
-    pub link: String,
+    #[prost(bytes = "vec", tag = "7")]
+    pub link: Vec<u8>,
     #[prost(int64, tag = "8")]
     pub device_major: i64,
     #[prost(int64, tag = "9")]
@@ -485,4 +497,7 @@ pub struct CredentialsResponse {
     pub username: String,
     #[prost(string, tag = "2")]
     pub secret: String,
+    /// Shoal's own field: a bearer token that is sent to the registry as it is.
+    #[prost(string, tag = "100")]
+    pub registry_token: String,
 }

@@ -1,4 +1,4 @@
-//! What a program lends to its builds by a session: secrets, SSH agents, archives, and a place for what is built
+//! What a program lends to its builds by a session: directories, secrets, logins, SSH agents, archives, and a place for what is built
 //! (moby/buildkit:session).
 
 use std::{
@@ -22,8 +22,12 @@ use tokio::{
 
 use super::Hijacked;
 use crate::buildkit::{
-    grpc::{self, Body, Messages, Status, answer, answer_one, encode},
-    messages::{AgentRequest, BytesMessage, Empty, SecretRequest, SecretResponse},
+    directory::{self, Directory},
+    grpc::{self, Body, Call, Messages, Status, answer, answer_one, encode, unescape},
+    messages::{
+        AgentRequest, BytesMessage, CredentialsRequest, CredentialsResponse, Empty, SecretRequest,
+        SecretResponse,
+    },
 };
 
 const PIECE: usize = 64 << 10;
@@ -38,8 +42,26 @@ const FAILURE: [u8; 5] = [0, 0, 0, 1, 5];
 /// Reads what was built to its end, and does with it what the user wants.
 pub type Receiver = Box<dyn FnOnce(UnixStream) -> BoxFuture<'static, io::Result<()>> + Send>;
 
+/// Which part of a directory a build asks for.
+#[derive(Debug, Default)]
+pub struct Selection {
+    /// Paths and patterns, with what is below them and what their links lead to; none: everything.
+    pub paths: Vec<String>,
+    /// Lines of a `.dockerignore`.
+    pub ignored: Vec<String>,
+}
+
+/// Opens the directory of a name; the error is for the user.
+pub type Directories =
+    Box<dyn Fn(&str, Selection) -> Result<Box<dyn Directory>, String> + Send + Sync>;
+
+/// Finds the login for a registry's host; empty without one.
+pub type Logins = Box<dyn Fn(&str) -> CredentialsResponse + Send + Sync>;
+
 #[derive(Default)]
 pub struct Lent {
+    pub directories: Option<Directories>,
+    pub logins: Option<Logins>,
     pub secrets: HashMap<String, Vec<u8>>,
     /// Sockets of SSH agents by the names that a Dockerfile has for them.
     pub agents: HashMap<String, PathBuf>,
@@ -66,7 +88,9 @@ impl Lent {
         let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         builder
             .initial_connection_window_size(grpc::CONNECTION_WINDOW)
-            .initial_stream_window_size(grpc::STREAM_WINDOW);
+            .initial_stream_window_size(grpc::STREAM_WINDOW)
+            // The lines of a `.dockerignore` come as headers.
+            .max_header_list_size(16 << 20);
         // The build says what it lacks when it is cut off.
         let _ = builder.serve_connection(connection, service).await;
     }
@@ -75,6 +99,8 @@ impl Lent {
         let (parts, body) = request.into_parts();
         let messages = Messages::new(body);
         match parts.uri.path() {
+            "/moby.filesync.v1.FileSync/DiffCopy" => self.directory(&parts.headers, messages),
+            "/moby.filesync.v1.Auth/Credentials" => answer_one(self.login(messages).await),
             "/moby.buildkit.secrets.v1.Secrets/GetSecret" => {
                 answer_one(self.secret(messages).await)
             }
@@ -99,6 +125,33 @@ impl Lent {
                 answer_one::<Empty>(Err(Status::new(Status::UNIMPLEMENTED, text)))
             }
         }
+    }
+
+    fn directory(&self, metadata: &HeaderMap, messages: Messages) -> Response<Body> {
+        let name = text(metadata, "dir-name");
+        let selection = Selection {
+            paths: texts(metadata, "followpaths"),
+            ignored: texts(metadata, "exclude-patterns"),
+        };
+        let found = match &self.directories {
+            Some(open) => open(&name, selection),
+            None => Err(format!("no directory {name}")),
+        };
+        match found {
+            Ok(files) => {
+                let (call, response) = Call::accept(messages);
+                // The build ends with the error, if there is one.
+                tokio::spawn(directory::send(call, files));
+                response
+            }
+            Err(problem) => answer_one::<Empty>(Err(missing(problem))),
+        }
+    }
+
+    async fn login(&self, messages: Messages) -> Result<CredentialsResponse, Status> {
+        let CredentialsRequest { host } = messages.one().await?;
+        let found = self.logins.as_ref().map(|find| find(&host));
+        Ok(found.unwrap_or_default())
     }
 
     async fn secret(&self, messages: Messages) -> Result<SecretResponse, Status> {
@@ -150,6 +203,21 @@ fn missing(what: String) -> Status {
 fn text(headers: &HeaderMap, name: &str) -> String {
     let value = headers.get(name).and_then(|value| value.to_str().ok());
     value.unwrap_or_default().to_owned()
+}
+
+/// All values of a name. They are escaped if one of them is not plain text.
+fn texts(headers: &HeaderMap, name: &str) -> Vec<String> {
+    let is_escaped = headers.contains_key(format!("{name}-encoded"));
+    let values = headers.get_all(name).iter();
+    let values = values.filter_map(|value| value.to_str().ok());
+    let plain = values.map(|value| {
+        if is_escaped {
+            unescape(value)
+        } else {
+            value.to_owned()
+        }
+    });
+    plain.collect()
 }
 
 fn pieces(

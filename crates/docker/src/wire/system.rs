@@ -152,6 +152,7 @@ object! {
         in_use: bool = "InUse";
         shared: bool = "Shared";
         created_at: String = "CreatedAt";
+        last_used_at: String = "LastUsedAt";
         size: i64 = "Size";
     }
 }

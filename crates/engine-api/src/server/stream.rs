@@ -97,10 +97,12 @@ where
 
 fn progress(line: engine::Progress) -> Progress {
     let bytes = |n: Option<u64>| n.map_or(0, |n| i64::try_from(n).unwrap_or(i64::MAX));
+    // Docker's client draws a line with details again in place, so only those of layers may have them.
+    let is_of_layer = line.id.is_some() && !line.status.starts_with("Pulling from ");
     Progress {
         status: line.status,
         id: line.id.unwrap_or_default(),
-        progress_detail: Some(ProgressDetail {
+        progress_detail: is_of_layer.then(|| ProgressDetail {
             current: bytes(line.current),
             total: bytes(line.total),
         }),
@@ -127,4 +129,27 @@ where
         "application/json",
         futures_util::StreamExt::map(items, |item| json::to_bytes(&item)),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lines_of_layers_have_details() {
+        for (id, status, has_details) in [
+            (Some("1"), "Pulling from a/b", false),
+            (Some("c2aea95b91ae"), "Pull complete", true),
+            (None, "Digest: sha256:86b3", false),
+        ] {
+            let line = engine::Progress {
+                status: status.to_owned(),
+                id: id.map(str::to_owned),
+                current: None,
+                total: None,
+            };
+            let sent = String::from_utf8(encode(&progress(line)).into()).unwrap();
+            assert_eq!(sent.contains("progressDetail"), has_details, "{sent}");
+        }
+    }
 }

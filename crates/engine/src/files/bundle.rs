@@ -2,6 +2,7 @@
 //! their names are, nothing else is written.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeSet, HashMap},
     fs::File,
     io::{self, Read},
@@ -43,7 +44,7 @@ pub struct Bundle {
     end: u64,
     /// See [`DESCRIBED_MAX`].
     described: usize,
-    nodes: HashMap<Vec<u8>, Node>,
+    nodes: HashMap<Vec<u8>, Node, foldhash::fast::RandomState>,
     contents: Vec<Content>,
 }
 
@@ -91,7 +92,7 @@ impl Bundle {
             spool: Arc::new(spool),
             end: 0,
             described: 0,
-            nodes: HashMap::from([(Vec::new(), root)]),
+            nodes: [(Vec::new(), root)].into_iter().collect(),
             contents: Vec::new(),
         }
     }
@@ -128,8 +129,7 @@ impl Bundle {
     /// Adds a file with the content that it has in an earlier bundle.
     pub fn keep(&mut self, path: &[u8], file: NewFile, earlier: &Tree) -> io::Result<()> {
         let known = earlier.bundled().and_then(|earlier| {
-            let real = names(path).ok()?.join(&b'/');
-            match earlier.nodes.get(&real)?.what {
+            match earlier.nodes.get(&*real(path).ok()?)?.what {
                 What::File(content) => Some(earlier.contents[content].clone()),
                 _ => None,
             }
@@ -148,8 +148,7 @@ impl Bundle {
 
     /// Gives a file another name.
     pub fn add_name(&mut self, path: &[u8], first: &[u8]) -> io::Result<()> {
-        let first = names(first)?.join(&b'/');
-        let found = self.nodes.get(&first);
+        let found = self.nodes.get(&*real(first)?);
         let Some(Node {
             file,
             what: What::File(content),
@@ -170,7 +169,9 @@ impl Bundle {
         let parts = &mut self.contents[content].parts;
         match parts.last_mut() {
             Some((start, known)) if *start + *known == at => *known += length,
-            _ => parts.push((at, length)),
+            Some(_) => parts.push((at, length)),
+            // Most files have no second part, for which a push would leave room.
+            None => *parts = vec![(at, length)],
         }
         Ok(())
     }
@@ -233,7 +234,7 @@ impl Bundle {
 
     /// The path by names alone; the directories around it are made if they were not sent.
     fn place(&mut self, path: &[u8]) -> io::Result<Vec<u8>> {
-        let real = names(path)?.join(&b'/');
+        let real = real(path)?.into_owned();
         let (mut above, mut missing) = (split(&real).0, Vec::new());
         loop {
             match self.nodes.get(above).map(|node| &node.what) {
@@ -390,8 +391,8 @@ impl Read for Reader {
     }
 }
 
-/// The names of a path below the root.
-fn names(path: &[u8]) -> io::Result<Vec<&[u8]>> {
+/// A path below the root, by its names alone.
+fn real(path: &[u8]) -> io::Result<Cow<'_, [u8]>> {
     if path.len() > PATH_MAX {
         return Err(invalid(
             &path[..64],
@@ -399,12 +400,14 @@ fn names(path: &[u8]) -> io::Result<Vec<&[u8]>> {
         ));
     }
     let names = path.split(|byte| *byte == b'/');
-    let names = names.filter(|name| !matches!(*name, b"" | b"."));
-    let names: Vec<&[u8]> = names.collect();
-    if names.iter().any(|name| *name == b".." || name.contains(&0)) {
+    if path.contains(&0) || names.clone().any(|name| name == b"..") {
         return Err(invalid(path, "leads out of the directory"));
     }
-    Ok(names)
+    let is_name = |name: &&[u8]| !matches!(*name, b"" | b".");
+    if names.clone().all(|name| is_name(&name)) {
+        return Ok(path.into());
+    }
+    Ok(names.filter(is_name).collect::<Vec<_>>().join(&b'/').into())
 }
 
 fn split(real: &[u8]) -> (&[u8], &[u8]) {

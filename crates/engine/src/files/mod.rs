@@ -287,7 +287,13 @@ impl Files {
             match open(&layer) {
                 // It was never started.
                 Err(Errno::NOENT) => {}
-                layer => pack(&Root::new(layer?), b"", None, Form::Layer, &mut out)?,
+                layer => pack(
+                    &Root::new(layer?),
+                    b"",
+                    None,
+                    Form::Layer { latest: None },
+                    &mut out,
+                )?,
             }
             out.flush()
         });

@@ -38,8 +38,8 @@ const ATTRIBUTES_MAX: usize = 64 << 10;
 pub(super) enum Form {
     /// Files as a container sees them.
     Tree,
-    /// The writable layer of an overlay, for an image.
-    Layer,
+    /// The writable layer of an overlay, for an image. Later times of files than `latest` become that.
+    Layer { latest: Option<i64> },
 }
 
 /// Packs what is at `from`. In the archive it is called `name`, and with `None` only what is in it is there.
@@ -102,7 +102,10 @@ impl Packer<'_> {
         let Some(name) = name else {
             return Ok(names(&found)?);
         };
-        if self.form == Form::Layer {
+        if let Form::Layer { latest } = self.form {
+            if let Some(latest) = latest.filter(|latest| *latest < stat.st_mtime) {
+                header.set_mtime(u64::try_from(latest).unwrap_or(0));
+            }
             if is_whiteout(&found, &stat) {
                 return self
                     .mark(&beside(name, WHITEOUT, true))
@@ -155,7 +158,7 @@ impl Packer<'_> {
             &attributes,
             io::empty(),
         )?;
-        if self.form == Form::Layer && is_opaque(found) {
+        if self.form != Form::Tree && is_opaque(found) {
             self.mark(&[name, b"/", OPAQUE].concat())?;
         }
         let type_of_system = u64::try_from(fs::fstatfs(&opened)?.f_type).unwrap_or(0);

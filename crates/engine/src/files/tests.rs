@@ -203,7 +203,7 @@ fn a_layers_archive_says_what_is_gone() {
     let directory = tempfile::tempdir().unwrap();
     let (upper, _) = layers(directory.path());
     std_fs::write(upper.join(".wh.etc"), "").unwrap();
-    let names = listed(&packed_tree(&upper, None, Form::Layer));
+    let names = listed(&packed_tree(&upper, None, Form::Layer { latest: None }));
     assert_eq!(
         names,
         [

@@ -443,9 +443,15 @@ pub(crate) fn remove_empty(layer: &Path, paths: &[Vec<u8>]) -> io::Result<()> {
 }
 
 /// Packs the writable layer of a container as layers of images are.
-pub(crate) fn pack_layer(layer: &Path, file: &mut File) -> io::Result<()> {
+pub(crate) fn pack_layer(layer: &Path, file: &mut File, latest: Option<i64>) -> io::Result<()> {
     let mut out = BufWriter::with_capacity(PIECE, file);
-    pack(&Root::new(open(layer)?), b"", None, Form::Layer, &mut out)?;
+    pack(
+        &Root::new(open(layer)?),
+        b"",
+        None,
+        Form::Layer { latest },
+        &mut out,
+    )?;
     out.flush()
 }
 

@@ -63,6 +63,8 @@ pub enum LoadError {
         "load: archive holds neither manifest.json nor index.json: it is no image archive; to make an image of a root filesystem, import it"
     )]
     NotAnImage,
+    #[error("the archive has no image for {0}")]
+    NoPlatform(String),
     #[error("load: {file} is missing from the archive")]
     Missing { file: String },
     #[error("load: {file} is not of the expected shape")]
@@ -192,7 +194,7 @@ impl Loader<'_> {
             Vec::new()
         };
         let mut loaded = Vec::new();
-        for item in items {
+        for item in self.of_platform(items)? {
             let leaf = leaves
                 .iter()
                 .find(|leaf: &&Leaf| item.config.ends_with(leaf.config.digest.hex()));
@@ -205,6 +207,23 @@ impl Loader<'_> {
             })?);
         }
         Ok(loaded)
+    }
+
+    /// Those for the platform that is asked for, if one is.
+    fn of_platform(&self, mut items: Vec<DockerItem>) -> Result<Vec<DockerItem>, LoadError> {
+        if !self.wanted.is_strict {
+            return Ok(items);
+        }
+        // What cannot be read is refused when it is loaded.
+        items.retain(|item| {
+            let raw = self.archive.read(&item.config).ok();
+            let document = raw.and_then(|raw| crate::ImageDocument::parse(&raw).ok());
+            document.is_none_or(|document| self.wanted.platform.fits(&document.platform()))
+        });
+        if items.is_empty() {
+            return Err(LoadError::NoPlatform(self.wanted.platform.to_string()));
+        }
+        Ok(items)
     }
 
     fn oci(&self) -> Result<Vec<Loaded>, LoadError> {

@@ -193,8 +193,7 @@ impl Exchange {
             Next::Wait(wait) => {
                 let host = self.endpoint.base.host_str().unwrap_or_default();
                 let spoken = patience::spoken(wait);
-                self.progress
-                    .line(format!("{host} is busy and asks to wait for {spoken}"));
+                self.progress.delay(host, &spoken);
                 tokio::time::sleep(wait).await;
                 true
             }

@@ -44,12 +44,13 @@ impl Header {
     pub(super) fn new(block: &[u8; BLOCK]) -> Result<Self, TarError> {
         let header = Self(*block);
         let said = header.number(CHECKSUM);
-        let (mut unsigned, mut signed) = (0_i64, 0_i64);
-        for (at, &byte) in header.0.iter().enumerate() {
-            let byte = if CHECKSUM.contains(&at) { b' ' } else { byte };
-            unsigned += i64::from(byte);
-            signed += i64::from(byte.cast_signed());
-        }
+        // In plain loops over the whole block, which the compiler can vectorise.
+        let mut summed = *block;
+        summed[CHECKSUM].fill(b' ');
+        let unsigned: u32 = summed.iter().map(|byte| u32::from(*byte)).sum();
+        let negative: u32 = summed.iter().map(|byte| u32::from(*byte >> 7)).sum();
+        let unsigned = i64::from(unsigned);
+        let signed = unsigned - 256 * i64::from(negative);
         if said == Some(unsigned) || said == Some(signed) {
             return Ok(header);
         }

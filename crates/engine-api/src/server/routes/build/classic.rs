@@ -1,41 +1,31 @@
 //! `POST /build`: a context as an archive, and lines of JSON in return.
 
-use std::{collections::BTreeMap, sync::Arc};
-
-use axum::{
-    body::Body,
-    extract::State,
-    response::{IntoResponse as _, Response},
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
 };
+
+use axum::{body::Body, extract::State, response::Response};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
 use shoal_build::{BuildError, Built, Client, DOCKERFILE_MAX, Event, Request, pattern::Ignored};
-use shoal_engine::{
-    Bundle, Tree,
-    image::{ImageStore, RegistryAuth},
-};
+use shoal_engine::{Bundle, Tree, image::RegistryAuth};
 use shoal_types::text::without_error_numbers;
-use tokio::{
-    net::UnixStream,
-    sync::mpsc::{self, UnboundedReceiver, UnboundedSender},
-};
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use super::{
-    kit::{Lent, git_access, no_agent, older},
+    kit::{git_access, no_agent, older},
     own, request,
 };
-use crate::{
-    buildkit::grpc::Status,
-    server::{
-        Engine,
-        body::{Json, reader},
-        error::{ApiError, ApiResult},
-        query::Query,
-        stream::response,
-    },
+use crate::server::{
+    Engine,
+    body::reader,
+    error::{ApiError, ApiResult},
+    query::Query,
+    stream::response,
 };
 
 /// Docker Hub as clients call it in their configuration.
@@ -53,18 +43,6 @@ pub(crate) async fn classic(
     let own = own(&engine)?;
     let request = request::read(&query)?;
     let names = request::names(query.all("t"))?;
-    let output = request::output(&query)?;
-    let lent = match query.text("session") {
-        "" if output.is_some() => {
-            let text = "an output that is no image needs a session, by which it is sent";
-            return Err(ApiError::bad_request(text));
-        }
-        "" => None,
-        id => {
-            let found = engine.kit.sessions.get(id).await;
-            Some(found.map_err(|status| ApiError::bad_request(status.message))?)
-        }
-    };
     let is_quiet = query.flag("q");
     let dockerfile = match query.text("dockerfile") {
         "" => "Dockerfile".to_owned(),
@@ -79,39 +57,22 @@ pub(crate) async fn classic(
             bundle.map(Tree::bundle)
         }
         url => {
-            let access = git_access(lent.as_ref(), url, &request.args).await;
+            let access = git_access(None, url, &request.args).await;
             shoal_build::remote_context(images, url, &dockerfile, &access).await
         }
     };
     let files = files.map_err(ApiError::bad_request)?;
     let (request, context) = with_files(request, files, &dockerfile)?;
-    if query.flag("check") {
-        let checked = shoal_build::check_for(&own, &request).map_err(|error| refusal(&error))?;
-        let text = checked.explained(&dockerfile, &request.dockerfile);
-        let count = checked.warnings.len();
-        let line = json!({"stream": text, "aux": {"warnings": count}});
-        return Ok(Json(line).into_response());
-    }
     let (lines, receiver) = mpsc::unbounded_channel();
     let client = Arc::new(Classic {
         context,
         logins: logins(&headers),
-        lent: lent.clone(),
-        images: images.clone(),
         lines: lines.clone(),
         is_quiet,
+        reached: Mutex::default(),
     });
     let work = async move {
-        let built = Arc::new(shoal_build::build(&own, request, client).await?);
-        if let (Some(output), Some(lent)) = (output, lent) {
-            let images = &own.tools().images;
-            let sent = async {
-                let call = lent.output(0).await?;
-                output.send(&built, images, &names, call).await
-            };
-            let sent: Result<(), Status> = sent.await;
-            return sent.map_err(|status| BuildError::Failed(status.message));
-        }
+        let built = shoal_build::build(&own, request, client).await?;
         built.keep(&names).await?;
         for name in &names {
             let id = built.id.to_string();
@@ -167,12 +128,12 @@ fn logins(headers: &HeaderMap) -> BTreeMap<String, Value> {
 
 struct Classic {
     context: Arc<Tree>,
-    /// What `shoal build` lends beside it.
-    lent: Option<Lent>,
-    images: ImageStore,
     logins: BTreeMap<String, Value>,
     lines: UnboundedSender<Value>,
     is_quiet: bool,
+    /// The line with the id that the last step has come to. It is sent when the next step begins: the id after the last step
+    /// is that of the image.
+    reached: Mutex<Option<Value>>,
 }
 
 impl Client for Classic {
@@ -184,35 +145,8 @@ impl Client for Classic {
         std::future::ready(Ok(self.context.clone())).boxed()
     }
 
-    fn named_context<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<Tree>, String>> {
-        async move {
-            let Some(lent) = &self.lent else {
-                return Err(format!("the client lends no context {name}"));
-            };
-            lent.files(name, &self.images).await.map(Arc::new)
-        }
-        .boxed()
-    }
-
-    fn secret<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, String>> {
-        match &self.lent {
-            Some(lent) => lent.secret(id).boxed(),
-            None => std::future::ready(Ok(None)).boxed(),
-        }
-    }
-
     fn has_agent<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), String>> {
-        match &self.lent {
-            Some(lent) => lent.has_agent(id).boxed(),
-            None => std::future::ready(Err(no_agent(id))).boxed(),
-        }
-    }
-
-    fn agent(&self, id: String, program: UnixStream) -> BoxFuture<'static, ()> {
-        match &self.lent {
-            Some(lent) => lent.clone().agent(id, program).boxed(),
-            None => std::future::ready(()).boxed(),
-        }
+        std::future::ready(Err(no_agent(id))).boxed()
     }
 
     fn login<'a>(&'a self, host: &'a str) -> BoxFuture<'a, Option<RegistryAuth>> {
@@ -239,6 +173,12 @@ impl Client for Classic {
         if self.is_quiet {
             return;
         }
+        let mut reached = self.reached.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(event, Event::Begun { .. })
+            && let Some(line) = reached.take()
+        {
+            let _ = self.lines.send(line);
+        }
         let line = match event {
             Event::Begun {
                 step,
@@ -246,6 +186,11 @@ impl Client for Classic {
                 source,
                 ..
             } => said(&format!("Step {step}/{} : {source}\n", total.max(step))),
+            Event::Progress { what, id, .. }
+                if id.is_empty() || what.starts_with("Pulling from ") =>
+            {
+                json!({"status": what, "id": id})
+            }
             Event::Progress {
                 what,
                 id,
@@ -267,11 +212,14 @@ impl Client for Classic {
             Event::Output { bytes, .. } => said(&String::from_utf8_lossy(bytes)),
             Event::Ended {
                 is_cached, image, ..
-            } => match image.strip_prefix("sha256:") {
-                Some(id) if is_cached => said(&format!(" ---> Using cache\n ---> {}\n", &id[..12])),
-                Some(id) => said(&format!(" ---> {}\n", &id[..12])),
-                None => return,
-            },
+            } => {
+                let id = image.strip_prefix("sha256:");
+                *reached = id.map(|id| said(&format!(" ---> {}\n", &id[..12])));
+                if id.is_none() || !is_cached {
+                    return;
+                }
+                said(" ---> Using cache\n")
+            }
             Event::Warning(warning) => said(&format!("[Warning] {warning}\n")),
         };
         // Nobody reads any more, and the build is about to be dropped.
@@ -290,6 +238,7 @@ fn tell_built(lines: &UnboundedSender<Value>, built: &Built, names: &[String], i
     if is_quiet {
         last.push(said(&format!("{id}\n")));
     } else {
+        last.insert(0, said(&format!(" ---> {}\n", built.id.short())));
         if !built.unused_args.is_empty() {
             let names = built.unused_args.join(" ");
             last.push(said(&format!(

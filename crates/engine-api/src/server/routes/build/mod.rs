@@ -23,7 +23,7 @@ use crate::{
     wire,
 };
 
-const PRUNE_FILTERS: &[&str] = &["id", "type", "until", "unused-for"];
+const PRUNE_FILTERS: &[&str] = &["id", "type", "type!", "until", "unused-for"];
 
 /// What containers and images of this node are made with.
 fn own(engine: &Engine) -> ApiResult<shoal_engine::Engine> {
@@ -47,6 +47,7 @@ pub(super) async fn usage(engine: &Engine) -> Vec<wire::BuildCacheUsage> {
         in_use: false,
         shared: kept.is_shared,
         created_at: kept.used.to_string(),
+        last_used_at: kept.used.to_string(),
         size: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
     };
     shoal_build::kept(&own)
@@ -75,6 +76,7 @@ pub(crate) async fn prune(
         all: query.flag("all"),
         ids: filters.get("id").to_vec(),
         kinds: filters.get("type").to_vec(),
+        other_than: filters.get("type!").to_vec(),
         before,
         room: shoal_build::Room {
             // The name of the same before version 1.48.

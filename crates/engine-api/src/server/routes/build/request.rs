@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, de::DeserializeOwned};
-use shoal_build::{Context, Contexts, NoCache, Request};
+use shoal_build::{NoCache, Request};
 use shoal_engine::{
     StepNetwork,
     blueprint::{HostLimits, HostOptions},
 };
 use shoal_types::spec::{Resources, Ulimit};
 
-use super::output::Output;
 use crate::server::{
     error::{ApiError, ApiResult},
     query::Query,
@@ -43,6 +42,10 @@ pub(super) fn refuse(query: &Query) -> ApiResult<()> {
 /// All but the files.
 pub(super) fn read(query: &Query) -> ApiResult<Request> {
     refuse(query)?;
+    if !json::<Vec<WireOutput>>(query, "outputs")?.is_empty() {
+        let text = "outputs need BuildKit's protocol: build with version=2";
+        return Err(ApiError::bad_request(text));
+    }
     let args: BTreeMap<String, Option<String>> = json(query, "buildargs")?;
     let labels: BTreeMap<String, String> = json(query, "labels")?;
     let ulimits: Vec<WireUlimit> = json(query, "ulimits")?;
@@ -63,11 +66,10 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
             .filter_map(|(name, value)| Some((name, value?)))
             .collect(),
         labels,
-        contexts: contexts(query)?,
-        no_cache: match query.text("nocachefilter") {
-            _ if query.flag("nocache") => NoCache::All,
-            "" => NoCache::Never,
-            stages => NoCache::Stages(stages.split(',').map(str::to_ascii_lowercase).collect()),
+        no_cache: if query.flag("nocache") {
+            NoCache::All
+        } else {
+            NoCache::Never
         },
         cache_from: json(query, "cachefrom")?,
         pull: query.flag("pull"),
@@ -96,44 +98,12 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
     })
 }
 
-/// `contexts` and `outputs` are of `shoal build`, which lends what they need by a session.
-fn contexts(query: &Query) -> ApiResult<Contexts> {
-    let named: BTreeMap<String, String> = json(query, "contexts")?;
-    let contexts = named.into_iter().map(|(name, value)| {
-        let context = match value.as_str() {
-            "session" => Context::Lent,
-            value => Context::parse(value)
-                .ok_or_else(|| ApiError::not_yet(&format!("the context {name}={value}")))?,
-        };
-        let name = Context::name(&name).map_err(ApiError::bad_request)?;
-        Ok((name, context))
-    });
-    contexts.collect()
-}
-
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct WireOutput {
     pub(super) r#type: String,
     #[serde(default)]
     pub(super) attrs: Option<HashMap<String, String>>,
-}
-
-/// `None`: an image of the node.
-pub(super) fn output(query: &Query) -> ApiResult<Option<Output>> {
-    let outputs: Vec<WireOutput> = json(query, "outputs")?;
-    match &outputs[..] {
-        [] => Ok(None),
-        [output] if output.r#type == "image" => Ok(None),
-        [output] => match Output::parse(&output.r#type) {
-            Some(output) => Ok(Some(output)),
-            None => Err(ApiError::not_yet(&format!(
-                "output of type {}",
-                output.r#type
-            ))),
-        },
-        _ => Err(ApiError::not_yet("more than one output")),
-    }
 }
 
 /// Each with its tag.
@@ -218,14 +188,9 @@ mod tests {
         assert_eq!(request.network, StepNetwork::None);
         assert_eq!(request.no_cache, NoCache::All);
         assert_eq!(request.ulimits[0].soft, 1);
-        let query =
-            "contexts=%7B%22a%22%3A%22session%22%7D&outputs=%5B%7B%22Type%22%3A%22tar%22%7D%5D";
-        let query = Query::parse(query);
-        assert!(matches!(read(&query).unwrap().contexts["a"], Context::Lent));
-        assert_eq!(output(&query).unwrap(), Some(Output::Tar));
         assert!(names(Query::parse("t=A").all("t")).is_err());
         for refused in [
-            "contexts=%7B%22a%22%3A%22b%22%7D",
+            "outputs=%5B%7B%22Type%22%3A%22tar%22%7D%5D",
             "memory=x",
             "extrahosts=x",
             "networkmode=container%3Ax",

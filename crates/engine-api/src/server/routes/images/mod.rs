@@ -185,18 +185,7 @@ pub(crate) async fn get(
     query: Query,
 ) -> ApiResult<Response> {
     let (name, action) = split(&path, &["json", "history", "get"])?;
-    if let Some(wanted) = transfer::platform(&query)? {
-        let image = engine.local.image(name).await?;
-        let variant = Some(image.variant).filter(|variant| !variant.is_empty());
-        let parts = [Some(image.os), Some(image.architecture), variant];
-        let has = parts.into_iter().flatten().collect::<Vec<_>>().join("/");
-        if !has.parse().is_ok_and(|has| wanted.fits(&has)) {
-            let message = format!(
-                "image with reference {name} was found but does not provide the specified platform ({wanted}): it is for {has}"
-            );
-            return Err(ApiError::new(StatusCode::NOT_FOUND, message));
-        }
-    }
+    check_platform(&engine, name, &query).await?;
     match action {
         "json" => {
             let mut image = inspect(engine.local.image(name).await?);
@@ -208,6 +197,24 @@ pub(crate) async fn get(
         "history" => Ok(Json(history(engine.local.image(name).await?)).into_response()),
         _ => save(&engine, &[name.to_owned()]).await,
     }
+}
+
+/// Refuses a request for another platform than the image is for.
+async fn check_platform(engine: &Engine, name: &str, query: &Query) -> ApiResult<()> {
+    let Some(wanted) = transfer::platform(query)? else {
+        return Ok(());
+    };
+    let image = engine.local.image(name).await?;
+    let variant = Some(image.variant).filter(|variant| !variant.is_empty());
+    let parts = [Some(image.os), Some(image.architecture), variant];
+    let has = parts.into_iter().flatten().collect::<Vec<_>>().join("/");
+    if has.parse().is_ok_and(|has| wanted.fits(&has)) {
+        return Ok(());
+    }
+    let message = format!(
+        "image with reference {name} was found but does not provide the specified platform ({wanted}): it is for {has}"
+    );
+    Err(ApiError::new(StatusCode::NOT_FOUND, message))
 }
 
 fn inspect(image: ImageDetails) -> wire::ImageInspect {

@@ -6,10 +6,12 @@ use axum::{
     response::Response,
 };
 use http::HeaderMap;
-use shoal_engine::image::{self, ImageStore, Platform, PushError, RegistryAuth, RegistryError};
+use shoal_engine::image::{
+    self, Extent, ImageStore, Platform, PushError, RegistryAuth, RegistryError,
+};
 use tokio_util::io::ReaderStream;
 
-use super::{familiar, repository as name_of, split};
+use super::{check_platform, familiar, repository as name_of, split};
 use crate::{
     convert,
     engine::{EngineError, ImportRequest, Progress, ProgressSink, progress},
@@ -203,6 +205,9 @@ pub(crate) async fn save_many(State(engine): State<Engine>, query: Query) -> Api
     if names.is_empty() {
         return Err(ApiError::bad_request("no image was named (names)"));
     }
+    for name in names.iter().flat_map(|name| all_tags(&engine, name)) {
+        check_platform(&engine, &name, &query).await?;
+    }
     save(&engine, &names).await
 }
 
@@ -345,12 +350,21 @@ pub(super) async fn push(
     } else {
         vec![with_tag(name, tag)]
     };
+    for reference in &references {
+        check_platform(&engine, reference, query).await?;
+    }
+    let extent = match platform(query)? {
+        Some(_) => Extent::OnePlatform,
+        None => Extent::Whole,
+    };
     let (lines_in, lines) = progress();
     let work = async move {
         let mut last = Vec::new();
         for reference in references {
             let progress = sink(lines_in.clone());
-            let pushed = images.push(&reference, auth.clone(), progress).await;
+            let pushed = images
+                .push_of(&reference, extent, auth.clone(), progress)
+                .await;
             let pushed = pushed.map_err(push_error)?;
             let familiar = familiar(&reference);
             let name = [("name", name_of(familiar))];

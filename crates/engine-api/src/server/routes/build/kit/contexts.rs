@@ -1,8 +1,9 @@
 //! Directories of clients as their latest builds have had them: what has not changed since is not sent again.
 
 use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    collections::HashSet,
+    hash::{BuildHasher as _, RandomState},
+    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -15,7 +16,7 @@ use super::messages::Stat;
 const KEPT: Duration = Duration::from_mins(10);
 /// How many are.
 const MOST: usize = 16;
-/// And how many files, each of some 700 bytes of memory. The latest directory may have more.
+/// And how many files, each of some 500 bytes of memory. The latest directory may have more.
 const FILES: usize = 50_000;
 /// Each build that was sent something adds a file with it. After so many, the client sends everything again, and the old files go.
 const GENERATIONS: u32 = 16;
@@ -26,45 +27,59 @@ const SECOND: i64 = 1_000_000_000;
 /// One directory.
 pub(super) struct Known {
     pub(super) tree: Arc<Tree>,
-    /// Files that are certainly the same as long as this is said of them.
-    files: HashMap<String, Stat>,
+    /// Of the files that are certainly the same as long as the same is said of them.
+    stamps: HashSet<Stamp>,
     /// Of all its files.
     count: usize,
     generation: u32,
 }
 
+/// A hash of all that a client says of a file, its path included, by a key that no client knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Stamp(u64);
+
+impl Stamp {
+    /// `None`: what is said would not tell a later version of the file from this one.
+    pub(super) fn of(stat: &Stat, now: SystemTime) -> Option<Self> {
+        static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        let now = now
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_nanos();
+        let age = now.saturating_sub(u128::try_from(stat.modified).unwrap_or(u128::MAX));
+        // Archives and tools set times of whole seconds, the same for every version of a file.
+        let is_certain = stat.modified % SECOND != 0 && age > SETTLED;
+        let said = (&stat.path, stat.mode, stat.size, stat.modified);
+        is_certain.then(|| Self(KEY.hash_one(said)))
+    }
+}
+
+/// The regular files that a client has listed.
+#[derive(Default)]
+pub(super) struct Listed {
+    /// Of those that are here whole.
+    pub(super) stamps: HashSet<Stamp>,
+    pub(super) count: usize,
+    /// How many of them were sent.
+    pub(super) sent: usize,
+}
+
 impl Known {
-    pub(super) fn new(tree: Arc<Tree>, listed: Vec<Stat>, earlier: Option<&Self>) -> Self {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now = now.unwrap_or_default().as_nanos();
-        let is_certain = |stat: &Stat| {
-            // Archives and tools set times of whole seconds, the same for every version of a file.
-            let age = now.saturating_sub(u128::try_from(stat.modified).unwrap_or(u128::MAX));
-            stat.modified % SECOND != 0 && age > SETTLED
-        };
-        // A file that the client could not read comes as an empty one.
-        let is_whole = |stat: &Stat| {
-            let status = tree.status(stat.path.as_bytes()).ok().flatten();
-            status.is_some_and(|status| i64::try_from(status.size) == Ok(stat.size))
-        };
-        let count = listed.len();
+    pub(super) fn new(tree: Arc<Tree>, listed: Listed, earlier: Option<&Self>) -> Self {
         let generation = earlier.map_or(0, |earlier| {
-            let is_same = count > 0 && listed.iter().all(|stat| earlier.has(stat));
+            let is_same = listed.count > 0 && listed.sent == 0;
             earlier.generation + u32::from(!is_same)
         });
-        let certain = listed.into_iter();
-        let certain = certain.filter(|stat| is_certain(stat) && is_whole(stat));
-        let files = certain.map(|stat| (stat.path.clone(), stat)).collect();
         Self {
             tree,
-            files,
-            count,
+            stamps: listed.stamps,
+            count: listed.count,
             generation,
         }
     }
 
-    pub(super) fn has(&self, stat: &Stat) -> bool {
-        self.files.get(&stat.path) == Some(stat)
+    pub(super) fn has(&self, stamp: Stamp) -> bool {
+        self.stamps.contains(&stamp)
     }
 }
 
@@ -89,7 +104,11 @@ impl Contexts {
 
     pub(super) fn keep(&self, name: String, known: Arc<Known>) {
         let mut all = self.all();
-        all.retain(|(other, _)| *other != name);
+        let earlier = all.iter().position(|(other, _)| *other == name);
+        if let Some(earlier) = earlier.map(|at| all.remove(at)) {
+            // The build need not wait until its many files are freed.
+            tokio::task::spawn_blocking(move || drop(earlier));
+        }
         all.push((name, known.clone()));
         let files = |all: &All| all.iter().map(|(_, known)| known.count).sum::<usize>();
         while all.len() > MOST || all.len() > 1 && files(&all) > FILES {
@@ -107,56 +126,26 @@ impl Contexts {
 
 #[cfg(test)]
 mod tests {
-    use shoal_engine::{Bundle, NewFile};
-
     use super::*;
 
-    fn stat(path: &str, modified: i64) -> Stat {
-        Stat {
-            path: path.to_owned(),
-            size: 3,
-            modified,
-            ..Stat::default()
-        }
-    }
-
     #[test]
-    fn only_what_is_certainly_the_same_counts() {
-        let now = i64::try_from(
-            SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .unwrap()
-                .as_nanos(),
-        )
-        .unwrap();
-        let old = now - 10 * SECOND - now % SECOND;
-        let listed = vec![
-            stat("a", old + 7),
-            stat("whole", old),
-            stat("new", now + 1),
-            stat("short", old + 7),
-        ];
-        let mut sent = Bundle::new(tempfile::tempfile().unwrap());
-        for path in ["a", "whole", "new", "short"] {
-            let content = sent.add_file(path.as_bytes(), NewFile::default());
-            sent.append(content.unwrap(), &b"xyz"[usize::from(path == "short")..])
-                .unwrap();
-        }
-        let known = Known::new(Arc::new(Tree::bundle(sent)), listed, None);
-        assert!(known.has(&stat("a", old + 7)));
-        for other in [
-            stat("a", old + 8),
-            stat("whole", old),
-            stat("new", now + 1),
-            stat("short", old + 7),
-        ] {
-            assert!(!known.has(&other), "{other:?}");
-        }
-        let larger = Stat {
-            size: 4,
-            ..stat("a", old + 7)
+    fn only_what_is_certainly_the_same_has_the_same_stamp() {
+        let stamp = |path: &str, size: i64, modified: i64| {
+            let stat = Stat {
+                path: path.into(),
+                size,
+                modified,
+                ..Stat::default()
+            };
+            Stamp::of(&stat, UNIX_EPOCH + Duration::from_secs(10))
         };
-        assert!(!known.has(&larger));
+        let known = stamp("a", 3, 7).unwrap();
+        assert_eq!(stamp("a", 3, 7), Some(known));
+        for other in [stamp("b", 3, 7), stamp("a", 4, 7), stamp("a", 3, 8)] {
+            assert_ne!(other.unwrap(), known);
+        }
+        assert_eq!(stamp("whole second", 3, SECOND), None);
+        assert_eq!(stamp("just changed", 3, 9 * SECOND + 1), None);
     }
 
     #[tokio::test]
@@ -164,13 +153,13 @@ mod tests {
         let contexts = Contexts::default();
         let tree = Arc::new(Tree::nothing());
         for number in 0..MOST + 2 {
-            let known = Known::new(tree.clone(), Vec::new(), None);
+            let known = Known::new(tree.clone(), Listed::default(), None);
             contexts.keep(number.to_string(), Arc::new(known));
         }
         assert!(contexts.get("1").is_none() && contexts.get("2").is_some());
         let mut last = contexts.get("5").unwrap();
         for _ in 0..GENERATIONS {
-            last = Arc::new(Known::new(tree.clone(), Vec::new(), Some(&last)));
+            last = Arc::new(Known::new(tree.clone(), Listed::default(), Some(&last)));
         }
         contexts.keep("5".to_owned(), last);
         assert!(

@@ -1,10 +1,10 @@
 //! `moby.buildkit.v1.Control`: builds as a whole.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc};
 
 use futures_util::stream;
 use http::Response;
-use shoal_build::{Built, Kept};
+use shoal_build::Built;
 use shoal_engine::image::host_platform;
 
 use super::{
@@ -12,9 +12,8 @@ use super::{
     frontend,
     grpc::{Body, Messages, Status, answer, answer_one, encode},
     messages::{
-        BuildResult, DiskUsageResponse, Empty, FrontendRequest, InfoResponse, ListWorkersResponse,
-        Platform, PruneRequest, SolveRequest, SolveResponse, StatusRequest, Timestamp, UsageRecord,
-        Version, Worker,
+        BuildResult, Empty, FrontendRequest, InfoResponse, ListWorkersResponse, Platform,
+        SolveRequest, SolveResponse, StatusRequest, Version, Worker,
     },
     options::refused,
 };
@@ -79,16 +78,15 @@ impl Drop for Shown {
 pub(super) async fn solve(engine: &Engine, request: SolveRequest) -> Result<SolveResponse, Status> {
     let running = engine.kit.builds.get(&request.reference);
     let shown = Shown(running.clone());
-    check(&request)?;
     let request = Arc::new(request);
+    // Before a refusal, too: the call for its progress waits for this.
     running.begin(request.clone());
+    check(&request)?;
     let options = request
         .exporters
         .iter()
         .flat_map(|exporter| exporter.attributes.keys());
-    for name in
-        options.filter(|name| name.starts_with("annotation") || *name == "rewrite-timestamp")
-    {
+    for name in options.filter(|name| name.starts_with("annotation")) {
         running
             .progress
             .warn(&format!("the output option {name} has no effect"));
@@ -151,6 +149,13 @@ async fn export(
 ) -> Result<SolveResponse, Status> {
     let id = result.reference.unwrap_or_default().id;
     let mut answer = SolveResponse::default();
+    // The answer to a question, for clients that do not call the front end themselves.
+    for (key, value) in result.metadata {
+        if matches!(key.as_str(), "result.txt" | "result.statuscode") {
+            let value = String::from_utf8_lossy(&value).into_owned();
+            answer.exporter.insert(key, value);
+        }
+    }
     let caches = request.cache.iter().flat_map(|cache| &cache.exports);
     for cache in caches.filter(|cache| cache.kind != "inline") {
         let warning = format!(
@@ -172,8 +177,16 @@ async fn export(
         let names = names.map_err(|error| Status::new(Status::INVALID, error.message))?;
         let Some(output) = Output::parse(&exporter.kind) else {
             let step = running.progress.internal("exporting to image");
-            answer.exporter.extend(keep(engine, &built, &names).await?);
-            step.end(None);
+            let kept = keep(engine, &built, &names).await;
+            if let Ok(told) = &kept {
+                // Scripts and tools look for these two lines.
+                step.did(&format!("writing image {}", built.id));
+                for name in told.get("image.name").iter().flat_map(|all| all.split(',')) {
+                    step.did(&format!("naming to {name}"));
+                }
+            }
+            step.end(kept.as_ref().err().map(|status| status.message.as_str()));
+            answer.exporter.extend(kept?);
             continue;
         };
         let step = running.progress.internal(match output {
@@ -236,68 +249,4 @@ pub(super) async fn status(engine: &Engine, messages: Messages) -> Response<Body
         let message = running.progress.next().await?;
         Some((Ok(encode(&message)), running))
     }))
-}
-
-pub(super) async fn disk_usage(engine: &Engine) -> Result<DiskUsageResponse, Status> {
-    let own = own(engine).map_err(|error| Status::new(Status::UNAVAILABLE, error.message))?;
-    let record = |kept: Kept| UsageRecord {
-        id: kept.id,
-        size: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
-        created: Some(Timestamp {
-            seconds: kept.used.as_second(),
-            nanos: kept.used.subsec_nanosecond(),
-        }),
-        description: String::new(),
-        kind: kept.kind.to_owned(),
-        shared: kept.is_shared,
-    };
-    let records = shoal_build::kept(&own)
-        .await
-        .into_iter()
-        .map(record)
-        .collect();
-    Ok(DiskUsageResponse { records })
-}
-
-/// One record stands for all that went.
-pub(super) async fn prune(engine: &Engine, request: PruneRequest) -> Result<UsageRecord, Status> {
-    let own = own(engine).map_err(|error| Status::new(Status::UNAVAILABLE, error.message))?;
-    let bytes = |bytes: i64| u64::try_from(bytes).unwrap_or_default();
-    let age = Some(bytes(request.keep_duration)).filter(|nanos| *nanos > 0);
-    let (mut ids, mut kinds) = (Vec::new(), Vec::new());
-    for condition in request
-        .filters
-        .iter()
-        .flat_map(|filter| filter.split_terminator(','))
-    {
-        match condition
-            .split_once("==")
-            .or_else(|| condition.split_once("~="))
-        {
-            Some(("id", id)) => ids.push(id.to_owned()),
-            Some(("type", kind)) => kinds.push(kind.to_owned()),
-            Some(("until" | "unused-for", _)) => {}
-            _ => return Err(refused(&format!("the filter {condition}"))),
-        }
-    }
-    let choice = shoal_build::Choice {
-        ids,
-        kinds,
-        all: request.all,
-        before: age.map(|nanos| jiff::Timestamp::now() - Duration::from_nanos(nanos)),
-        room: shoal_build::Room {
-            reserved: bytes(request.reserved_space),
-            most: bytes(request.max_used_space),
-            free: bytes(request.min_free_space),
-        },
-    };
-    let pruned = shoal_build::prune(&own, choice).await;
-    let pruned = pruned.map_err(|error| Status::new(Status::UNKNOWN, error.to_string()))?;
-    engine.journal.note_pruned("builder", pruned.bytes);
-    Ok(UsageRecord {
-        id: format!("{} steps", pruned.steps.len()),
-        size: i64::try_from(pruned.bytes).unwrap_or(i64::MAX),
-        kind: "regular".to_owned(),
-        ..UsageRecord::default()
-    })
 }

@@ -5,30 +5,19 @@ use std::{
     fs::File,
     io,
     sync::Arc,
+    time::SystemTime,
 };
 
-use bytes::Bytes;
-use rustix::fs::FileType;
-use shoal_engine::{Bundle, ContentId, FileStatus, NewFile, Tree};
+use bytes::{Bytes, BytesMut};
+use shoal_engine::{Bundle, ContentId, NewFile, Tree};
 use tokio::sync::mpsc;
 
 use super::{
-    contexts::Known,
-    grpc::{Call, Status, encode},
+    contexts::{Known, Listed, Stamp},
+    grpc::{Call, Status, append, encode},
     messages::{Packet, Stat},
 };
 
-/// Go's bits for what is no regular file.
-const DIRECTORY: u32 = 1 << 31;
-const SYMLINK: u32 = 1 << 27;
-const DEVICE: u32 = 1 << 26;
-const PIPE: u32 = 1 << 25;
-const CHARACTER: u32 = 1 << 21;
-const OTHERS: u32 = DEVICE | PIPE | 1 << 24 | CHARACTER | 1 << 19;
-/// And for those above the permissions.
-const SETUID: u32 = 1 << 23;
-const SETGID: u32 = 1 << 22;
-const STICKY: u32 = 1 << 20;
 /// Files that are asked for at once.
 const OPEN_MAX: usize = 256;
 /// Orders go to the writer together, once they stand for this many bytes: waking it costs more than most of them do.
@@ -56,7 +45,7 @@ pub(super) async fn receive_changes(
     call: Call,
     spool: File,
     earlier: Option<Arc<Known>>,
-) -> Result<(Bundle, Vec<Stat>), Status> {
+) -> Result<(Bundle, Listed), Status> {
     let (orders, mut receiver) = mpsc::channel::<Vec<Order>>(WAITING);
     let before = earlier.clone();
     let writing = tokio::task::spawn_blocking(move || {
@@ -95,24 +84,30 @@ async fn take(
     call: Call,
     orders: &mpsc::Sender<Vec<Order>>,
     earlier: Option<&Known>,
-) -> Result<Vec<Stat>, Status> {
+) -> Result<Listed, Status> {
     let Call {
         sender,
         mut messages,
     } = call;
     let gone = || Status::new(Status::UNAVAILABLE, "the client has stopped sending files");
     let mut next_id = 0;
-    let mut listed = Vec::new();
+    // The time from before any file is read.
+    let (mut listed, now) = (Listed::default(), SystemTime::now());
+    // Files that are on their way, each with the bytes that it still lacks.
+    let mut coming: HashMap<u32, (Stamp, i64)> = HashMap::new();
     let (mut wanted, mut open) = (VecDeque::new(), 0);
     let mut is_listed = false;
     let (mut batch, mut bytes) = (Vec::new(), 0);
     loop {
-        while open < OPEN_MAX
-            && let Some(id) = wanted.pop_front()
+        // Many at once: each frame wakes the client.
+        if !wanted.is_empty() && open <= OPEN_MAX / 2 && (is_listed || wanted.len() >= OPEN_MAX / 2)
         {
-            let request = encode(&Packet::of(Packet::REQUEST, id));
-            sender.send(request).await.map_err(|_| gone())?;
-            open += 1;
+            let mut requests = BytesMut::new();
+            for id in wanted.drain(..wanted.len().min(OPEN_MAX - open)) {
+                append(&Packet::of(Packet::REQUEST, id), &mut requests);
+                open += 1;
+            }
+            sender.send(requests.freeze()).await.map_err(|_| gone())?;
         }
         if is_listed && open == 0 {
             // A writer that has failed says why.
@@ -133,17 +128,22 @@ async fn take(
             (Packet::STAT, Some(stat)) => {
                 let id = next_id;
                 next_id += 1;
-                let is_file = stat.mode & (DIRECTORY | SYMLINK | OTHERS) == 0;
-                let is_known = earlier.is_some_and(|earlier| earlier.has(&stat));
+                let is_file = stat.is_file();
                 if !is_file || !stat.link.is_empty() {
                     Order::Entry(id, stat)
                 } else {
-                    listed.push(stat.clone());
-                    if is_known {
-                        Order::Known(stat)
-                    } else {
-                        wanted.push_back(id);
-                        Order::Entry(id, stat)
+                    listed.count += 1;
+                    match Stamp::of(&stat, now) {
+                        Some(stamp) if earlier.is_some_and(|earlier| earlier.has(stamp)) => {
+                            listed.stamps.insert(stamp);
+                            Order::Known(stat)
+                        }
+                        stamp => {
+                            listed.sent += 1;
+                            coming.extend(stamp.map(|stamp| (id, (stamp, stat.size))));
+                            wanted.push_back(id);
+                            Order::Entry(id, stat)
+                        }
                     }
                 }
             }
@@ -152,7 +152,14 @@ async fn take(
                 continue;
             }
             (Packet::DATA, _) => {
-                open -= usize::from(packet.data.is_empty() && open > 0);
+                if packet.data.is_empty() {
+                    open = open.saturating_sub(1);
+                    // A file that the client could not read comes as an empty one.
+                    let whole = coming.remove(&packet.id).filter(|(_, left)| *left == 0);
+                    listed.stamps.extend(whole.map(|(stamp, _)| stamp));
+                } else if let Some((_, left)) = coming.get_mut(&packet.id) {
+                    *left = left.saturating_sub_unsigned(packet.data.len() as u64);
+                }
                 Order::Data(packet.id, packet.data)
             }
             (Packet::ERROR, _) => {
@@ -182,13 +189,13 @@ struct Writer {
 
 impl Writer {
     fn entry(&mut self, id: u32, stat: &Stat) -> io::Result<()> {
-        let path = stat.path.as_bytes();
+        let path = &stat.path;
         let file = look(stat);
-        if stat.mode & DIRECTORY != 0 {
+        if stat.mode & Stat::DIRECTORY != 0 {
             self.bundle.add_directory(path, file)
-        } else if stat.mode & SYMLINK != 0 {
-            self.bundle.add_link(path, file, stat.link.as_bytes())
-        } else if stat.mode & OTHERS != 0 {
+        } else if stat.mode & Stat::SYMLINK != 0 {
+            self.bundle.add_link(path, file, &stat.link)
+        } else if !stat.is_file() {
             // Devices and sockets mean nothing elsewhere.
             Ok(())
         } else if stat.link.is_empty() {
@@ -196,14 +203,14 @@ impl Writer {
             self.files.insert(id, content);
             Ok(())
         } else {
-            self.bundle.add_name(path, stat.link.as_bytes())
+            self.bundle.add_name(path, &stat.link)
         }
     }
 
     /// Takes a file over from the directory as it was.
     fn keep(&mut self, stat: &Stat, earlier: Option<&Tree>) -> io::Result<()> {
         let earlier = earlier.ok_or(io::ErrorKind::NotFound)?;
-        self.bundle.keep(stat.path.as_bytes(), look(stat), earlier)
+        self.bundle.keep(&stat.path, look(stat), earlier)
     }
 
     fn data(&mut self, id: u32, data: &[u8]) -> io::Result<()> {
@@ -221,33 +228,12 @@ impl Writer {
 
 fn look(stat: &Stat) -> NewFile {
     NewFile {
-        mode: mode(stat.mode),
+        mode: stat.permissions(),
         uid: stat.uid,
         gid: stat.gid,
         modified: stat.modified.div_euclid(1_000_000_000),
         attributes: Vec::new(),
     }
-}
-
-const HIGH: [(u32, u32); 3] = [(SETUID, 0o4000), (SETGID, 0o2000), (STICKY, 0o1000)];
-
-fn mode(go: u32) -> u32 {
-    let high = HIGH.iter().filter(|(bit, _)| go & bit != 0);
-    go & 0o777 | high.map(|(_, mode)| mode).sum::<u32>()
-}
-
-/// The same the other way round, with what kind of file it is.
-pub(super) fn go_mode(status: &FileStatus) -> u32 {
-    let high = HIGH.iter().filter(|(_, mode)| status.mode & mode != 0);
-    let kind = match status.kind {
-        FileType::Directory => DIRECTORY,
-        FileType::Symlink => SYMLINK,
-        FileType::BlockDevice => DEVICE,
-        FileType::CharacterDevice => DEVICE | CHARACTER,
-        FileType::Fifo => PIPE,
-        _ => 0,
-    };
-    status.mode & 0o777 | kind | high.map(|(bit, _)| bit).sum::<u32>()
 }
 
 #[cfg(test)]
@@ -257,19 +243,23 @@ mod tests {
     #[test]
     fn files_come_as_they_are_sent() {
         let stat = |path: &str, mode: u32, link: &str| Stat {
-            path: path.to_owned(),
+            path: path.into(),
             mode,
-            link: link.to_owned(),
+            link: link.into(),
             ..Stat::default()
         };
         let mut writer = Writer {
             bundle: Bundle::new(tempfile::tempfile().unwrap()),
             files: HashMap::new(),
         };
-        writer.entry(0, &stat("a", DIRECTORY | 0o700, "")).unwrap();
-        writer.entry(1, &stat("a/b", SETUID | 0o755, "")).unwrap();
+        writer
+            .entry(0, &stat("a", Stat::DIRECTORY | 0o700, ""))
+            .unwrap();
+        writer.entry(1, &stat("a/b", 1 << 23 | 0o755, "")).unwrap();
         writer.entry(2, &stat("a/c", 0o755, "a/b")).unwrap();
-        writer.entry(3, &stat("d", SYMLINK | 0o777, "a/b")).unwrap();
+        writer
+            .entry(3, &stat("d", Stat::SYMLINK | 0o777, "a/b"))
+            .unwrap();
         writer.data(1, b"text").unwrap();
         writer.data(1, b"").unwrap();
         assert!(writer.data(1, b"more").is_err());

@@ -38,8 +38,9 @@ const CAPABILITIES: [&str; 6] = [
     "reference.output",
 ];
 
-/// Several outputs, and what clients put into the graph of a context that is elsewhere (see `remote`).
-const OF_SOLVER: [&str; 14] = [
+/// Pruning by free space, several outputs, and what clients put into the graph of a context that is elsewhere (see `remote`).
+const OF_SOLVER: [&str; 15] = [
+    "gc.freespacefilter",
     "exporter.multiple",
     "constraints",
     "platform",
@@ -114,6 +115,7 @@ pub(super) async fn solve(
     }
     let images = &own.tools().images;
     let uploads = format!("http://{UPLOADS}/");
+    let mut is_fetched = false;
     let remote = match options.remote.as_str() {
         "" => None,
         url if url.starts_with(&uploads) => {
@@ -133,6 +135,7 @@ pub(super) async fn solve(
             Some(files.map_err(|problem| Status::new(Status::UNKNOWN, problem))?)
         }
         url => {
+            is_fetched = true;
             let shown = shoal_build::without_login(url);
             let step = running
                 .progress
@@ -146,7 +149,7 @@ pub(super) async fn solve(
             Some(Arc::new(files?))
         }
     };
-    let lender = Arc::new(Lender {
+    let mut lender = Lender {
         remote,
         lends_dockerfile: options.lends_dockerfile,
         lent: sessions.get(&asked.session).await?,
@@ -155,12 +158,21 @@ pub(super) async fn solve(
         progress: running.progress.clone(),
         contexts: options.directories,
         known: engine.kit.contexts.clone(),
-    });
+    };
     let name = options.dockerfile;
     let (text, ignored) = read(&lender, &name).await?;
+    // The Dockerfile and the list itself were spared until they were read.
+    if is_fetched && let Some(files) = lender.remote.as_mut().and_then(Arc::get_mut) {
+        let left = shoal_build::leave_out(files, &ignored, &[]);
+        left.map_err(|error| Status::new(Status::UNKNOWN, error.to_string()))?;
+    }
     let request = Request {
         dockerfile: text.clone(),
         ignored,
+        rewrites_times: asked.exporters.iter().any(|exporter| {
+            let wish = exporter.attributes.get("rewrite-timestamp");
+            wish.is_some_and(|wish| matches!(wish.as_str(), "" | "1" | "true"))
+        }),
         ..options.request
     };
     if options.question == LINT {
@@ -168,7 +180,7 @@ pub(super) async fn solve(
         let checked = checked.map_err(|error| located(&error, &name, &text))?;
         return Ok(told(&checked, &name, &text));
     }
-    let built = shoal_build::build(&own, request, lender.clone()).await;
+    let built = shoal_build::build(&own, request, Arc::new(lender)).await;
     let built = built.map_err(|error| located(&error, &name, &text))?;
     if !built.unused_args.is_empty() {
         let names = built.unused_args.join(" ");

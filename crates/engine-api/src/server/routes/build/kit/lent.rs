@@ -60,7 +60,16 @@ impl Lent {
         let method = "/moby.filesync.v1.Auth/Credentials";
         let answer = Call::ask::<CredentialsResponse>(self.connection.clone(), method, &question);
         // A client without logins says so by an error.
-        let CredentialsResponse { username, secret } = answer.await.ok()?;
+        let CredentialsResponse {
+            username,
+            secret,
+            registry_token,
+        } = answer.await.ok()?;
+        if !registry_token.is_empty() {
+            let mut auth = RegistryAuth::basic(username, secret);
+            auth.registry_token = registry_token;
+            return Some(auth);
+        }
         if secret.is_empty() {
             return None;
         }

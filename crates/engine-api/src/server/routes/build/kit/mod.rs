@@ -2,6 +2,7 @@
 //! the front ends there is the one for Dockerfiles, which is ours.
 
 mod builds;
+mod cache;
 mod contexts;
 mod control;
 mod files;
@@ -24,7 +25,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use self::{builds::Builds, contexts::Contexts, older::Uploads, session::Sessions};
 pub(super) use self::{
-    lent::{Lent, git_access, no_agent},
+    lent::{git_access, no_agent},
     older::older,
 };
 use super::own;
@@ -127,10 +128,10 @@ async fn call(engine: Engine, request: Request<Incoming>) -> http::Response<Body
             answer_one(with_one(messages, |request| control::solve(&engine, request)).await)
         }
         "/moby.buildkit.v1.Control/Status" => control::status(&engine, messages).await,
-        "/moby.buildkit.v1.Control/DiskUsage" => answer_one(control::disk_usage(&engine).await),
-        "/moby.buildkit.v1.Control/Prune" => {
-            answer_one(with_one(messages, |request| control::prune(&engine, request)).await)
+        "/moby.buildkit.v1.Control/DiskUsage" => {
+            answer_one(with_one(messages, |request| cache::usage(&engine, request)).await)
         }
+        "/moby.buildkit.v1.Control/Prune" => cache::prune(&engine, messages).await,
         "/moby.buildkit.v1.Control/Session" => tunnel(
             &engine.kit.sessions,
             text(&parts.headers, SESSION_ID),

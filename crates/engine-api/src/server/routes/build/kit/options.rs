@@ -50,6 +50,7 @@ impl Options {
         };
         let (mut limits, mut host_limits) = (Resources::default(), HostLimits::default());
         let mut shm_bytes = 0;
+        let is_question = options.contains_key("requestid");
         let request = &mut read.request;
         let mut args = BTreeMap::new();
         for (key, value) in options {
@@ -79,6 +80,9 @@ impl Options {
                 } else if let Some(input) = value.strip_prefix("input:") {
                     read.inputs.insert(name, input.to_owned());
                     continue;
+                } else if is_question && value.starts_with("target:") {
+                    // Bake builds no target for a check, which needs the name alone.
+                    Context::Lent
                 } else {
                     let context = Context::parse(value);
                     context.ok_or_else(|| refused(&format!("the context {name}={value}")))?
@@ -237,6 +241,14 @@ mod tests {
         assert!(matches!(contexts["lib"], Context::Lent));
         assert!(matches!(&contexts["go"], Context::Image(image) if image == "golang:1"));
         assert_eq!(found.request.limits.memory_bytes, 32 << 20);
+    }
+
+    #[test]
+    fn another_target_is_a_context_for_checks_alone() {
+        let context = ("context:base", "target:base");
+        assert!(read(&[context]).is_err());
+        let found = read(&[context, ("requestid", LINT)]).unwrap();
+        assert!(found.request.contexts.contains_key("base"));
     }
 
     #[test]

@@ -266,6 +266,22 @@ pub(super) struct Internal {
 }
 
 impl Internal {
+    /// Adds a line below the step, of something that is done.
+    pub(super) fn did(&self, what: &str) {
+        let now = Some(Timestamp::now());
+        self.progress.send(StatusResponse {
+            statuses: vec![VertexStatus {
+                id: what.to_owned(),
+                vertex: self.digest.clone(),
+                timestamp: now,
+                started: now,
+                completed: now,
+                ..VertexStatus::default()
+            }],
+            ..StatusResponse::default()
+        });
+    }
+
     pub(super) fn end(self, error: Option<&str>) {
         let digest = self.digest;
         self.progress.end(digest, false, error);

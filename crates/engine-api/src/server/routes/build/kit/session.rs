@@ -138,6 +138,7 @@ impl Lender {
         let (bundle, listed) = files::receive_changes(call, spool, earlier.clone()).await?;
         let tree = Arc::new(Tree::bundle(bundle));
         let known = Known::new(tree.clone(), listed, earlier.as_deref());
+        drop(earlier);
         self.known.keep(name, Arc::new(known));
         Ok(tree)
     }

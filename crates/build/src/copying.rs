@@ -1,0 +1,184 @@
+//! The step of a `COPY` or `ADD`: its key, and its layer unless that is kept already.
+
+use std::{
+    io::{self, Write},
+    sync::Arc,
+};
+
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+use shoal_engine::Tree;
+
+use crate::{
+    BuildError,
+    builder::{Begun, Build},
+    chmod::chmod,
+    copy::{self, Changes, Item, Wish},
+    layer::LayerWriter,
+    parse::Copy,
+    pattern::Ignored,
+    state::State,
+    steps::{blocking, key, owner},
+};
+
+/// Files of one origin: their sources, and how they look unless the instruction says otherwise.
+pub(crate) type Part = (Arc<Tree>, Vec<String>, Changes);
+
+/// The same, file by file.
+type Listed = (Arc<Tree>, Vec<Item>, Changes);
+
+/// Where the files go and how they are to look.
+struct Placing {
+    into: Arc<Tree>,
+    target: String,
+    owner: Option<(u32, u32)>,
+    mode: Option<String>,
+    exclude: Ignored,
+    parents: bool,
+    has_several: bool,
+    /// The layer is to fit other images than `into`, too.
+    is_linked: bool,
+    /// No file is to be newer.
+    latest: Option<i64>,
+}
+
+impl Build {
+    /// Does the instruction; whether nothing had to be done for it.
+    pub(crate) async fn copy(
+        &self,
+        state: &mut State,
+        stage: usize,
+        copy: &Copy,
+        what: &str,
+        begun: &Begun,
+    ) -> Result<bool, BuildError> {
+        let placing = self.placing(state, copy, begun)?;
+        let below = if copy.link {
+            Vec::new()
+        } else {
+            state.layers.clone()
+        };
+        let (over, implied) = (placing.into.clone(), placing.owner.unwrap_or((0, 0)));
+        let times = (self.epoch, placing.latest);
+        let step = key(&json!([
+            "copy",
+            below,
+            copy.link,
+            copy.sources,
+            implied,
+            times
+        ]));
+        // A checksum says what a download is, so that a kept step needs none.
+        let by_checksum = checksum(copy).map(|sum| {
+            let how = json!([sum, placing.target, placing.mode, copy.unpack, copy.exclude]);
+            format!("{step}/{}", key(&how))
+        });
+        if let Some(key) = by_checksum.clone()
+            && let Some(image) = self.done_before(stage, &key, &below, begun).await
+        {
+            state.adopt(key, &image, what);
+            return Ok(true);
+        }
+        let lent = self.sources(copy, stage, begun).await?;
+        let listed = blocking(move || placing.list(lent)).await;
+        let (parts, digest) = listed.map_err(|error| failed(copy, &error.to_string(), begun))?;
+        let key = by_checksum.unwrap_or_else(|| format!("{step}/{digest}"));
+        let now = self.now();
+        let kept = self.kept(stage, &key, below, begun, move |out| {
+            let mut layer = LayerWriter::new(out, &over, implied, now);
+            for (files, items, changes) in parts {
+                copy::write(&files, &items, changes, &mut layer)?;
+            }
+            layer.finish()?.flush()
+        });
+        let (image, is_cached) = kept.await?;
+        if copy.link {
+            state.lay(key, &image, what);
+        } else {
+            state.adopt(key, &image, what);
+        }
+        Ok(is_cached)
+    }
+
+    fn placing(&self, state: &State, copy: &Copy, begun: &Begun) -> Result<Placing, BuildError> {
+        let into = self.files(state, begun)?;
+        let user = copy.chown.as_ref().filter(|user| !user.is_empty());
+        let owner = user.map(|user| owner(&into, user, begun)).transpose()?;
+        let mode = copy.chmod.clone().filter(|mode| !mode.is_empty());
+        if mode
+            .as_ref()
+            .is_some_and(|mode| chmod(mode, 0, false).is_none())
+        {
+            let text = "--chmod takes octal digits or symbols, such as 755 or u=rwX,go=rX";
+            return Err(failed(copy, text, begun));
+        }
+        let directory = state.settings.text("WorkingDir");
+        let target = match copy.target.as_str() {
+            "." => format!("{directory}/./"),
+            target if target.starts_with('/') => target.to_owned(),
+            target => format!("{directory}/{target}"),
+        };
+        let exclude = Ignored::of(copy.exclude.iter().map(String::as_str));
+        Ok(Placing {
+            into: Arc::new(into),
+            target,
+            owner,
+            mode,
+            exclude: exclude.map_err(|error| failed(copy, &error.to_string(), begun))?,
+            parents: copy.parents,
+            has_several: copy.sources.len() > 1,
+            is_linked: copy.link,
+            latest: self.latest(),
+        })
+    }
+}
+
+impl Placing {
+    /// The files, and a digest of what they are. Blocks.
+    fn list(&self, lent: Vec<Part>) -> io::Result<(Vec<Listed>, String)> {
+        let (mut parts, mut all) = (Vec::new(), Sha256::new());
+        for (files, sources, changes) in lent {
+            let owner = self.owner.or(changes.owner);
+            let changes = Changes { owner, ..changes };
+            let wish = Wish {
+                sources: &sources,
+                target: &self.target,
+                parents: self.parents,
+                has_several: self.has_several,
+                exclude: &self.exclude,
+            };
+            let mut items = copy::select(&files, &self.into, &wish)?;
+            if let Some(mode) = self.mode.as_ref().filter(|_| !changes.keeps_modes) {
+                copy::set_modes(&mut items, mode, &self.into)?;
+            }
+            if let Some(latest) = self.latest {
+                for Item { status, .. } in &mut items {
+                    status.modified = status.modified.min(latest);
+                }
+            }
+            all.update(copy::digest(&files, &items, changes)?);
+            if self.is_linked {
+                all.update(copy::ground(&self.into, &items)?);
+            }
+            parts.push((files, items, changes));
+        }
+        Ok((parts, hex::encode(all.finalize())))
+    }
+}
+
+/// That of the one file which the instruction downloads.
+fn checksum(copy: &Copy) -> Option<&str> {
+    let is_download = matches!(&copy.sources[..], [source] if crate::is_remote(source));
+    let sum = copy.checksum.as_deref();
+    sum.filter(|sum| is_download && sum.starts_with("sha256:") && !copy.link)
+}
+
+fn failed(copy: &Copy, problem: &str, begun: &Begun) -> BuildError {
+    let name = if copy.add { "ADD" } else { "COPY" };
+    let in_context = "file not found in build context or excluded by .dockerignore";
+    let problem = match &copy.from {
+        Some(from) => problem.replace(in_context, &format!("file not found in {from}")),
+        None => problem.to_owned(),
+    };
+    begun.error(format!("{name} failed: {problem}"))
+}

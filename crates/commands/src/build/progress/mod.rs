@@ -1,0 +1,90 @@
+//! Shows a build on standard error while it goes on, in the two forms that `docker build` has.
+
+mod plain;
+mod screen;
+mod steps;
+
+use std::{
+    io::{self, IsTerminal as _},
+    pin::pin,
+    time::{Duration, Instant},
+};
+
+use shoal_docker::buildkit::{grpc::Messages, messages::StatusResponse};
+use tokio::time::{self, MissedTickBehavior};
+
+use self::{plain::Plain, screen::Screen, steps::Steps};
+use super::args::Progress;
+use crate::output::write_error;
+
+/// How often a terminal is drawn again.
+const FRAME: Duration = Duration::from_millis(100);
+
+enum Form {
+    Plain(Plain),
+    Screen(Screen),
+    Quiet,
+}
+
+/// Shows `messages` until they and the build have ended; returns what the build has come to.
+pub(super) async fn show<T, E>(
+    wanted: Progress,
+    mut messages: Messages,
+    build: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let is_dumb = std::env::var_os("TERM").is_some_and(|name| name == "dumb");
+    let mut form = match wanted {
+        Progress::Quiet => Form::Quiet,
+        Progress::Tty => Form::Screen(Screen::default()),
+        Progress::Auto if io::stderr().is_terminal() && !is_dumb => Form::Screen(Screen::default()),
+        Progress::Auto | Progress::Plain => Form::Plain(Plain::default()),
+    };
+    let (began, mut steps) = (Instant::now(), Steps::default());
+    let mut frames = time::interval(FRAME);
+    frames.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let (mut build, mut result, mut is_told) = (pin!(build), None, false);
+    let result = loop {
+        if is_told && let Some(result) = result {
+            break result;
+        }
+        // Cancel-safe: messages stay in their buffer, and the build is polled again.
+        tokio::select! {
+            message = messages.next::<StatusResponse>(), if !is_told => match message {
+                Ok(Some(message)) => {
+                    let changes = steps.take(message, began.elapsed());
+                    if let Form::Plain(plain) = &mut form {
+                        write_error(plain.text(&steps, &changes));
+                    }
+                }
+                // The build ends with the same error.
+                Ok(None) | Err(_) => is_told = true,
+            },
+            ended = &mut build, if result.is_none() => result = Some(ended),
+            _ = frames.tick(), if matches!(form, Form::Screen(_)) => {
+                if let Form::Screen(screen) = &mut form {
+                    write_error(screen.draw(&steps, began.elapsed(), size(), None));
+                }
+            }
+        }
+    };
+    match &mut form {
+        Form::Screen(screen) => {
+            let end = if result.is_ok() { "FINISHED" } else { "FAILED" };
+            write_error(screen.draw(&steps, began.elapsed(), size(), Some(end)));
+        }
+        Form::Quiet if result.is_ok() => return result,
+        Form::Plain(_) | Form::Quiet => {}
+    }
+    write_error(steps.summary());
+    result
+}
+
+/// Columns and rows of the terminal.
+fn size() -> (usize, usize) {
+    let size = rustix::termios::tcgetwinsize(io::stderr()).ok();
+    let size = size.filter(|size| size.ws_col > 0 && size.ws_row > 0);
+    size.map_or((80, 24), |size| (size.ws_col.into(), size.ws_row.into()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! Progress on a terminal: a line for each step, drawn again in place, with the latest output below those that run.
+
+use std::time::Duration;
+
+use super::steps::{End, Step, Steps};
+use crate::output::{human::ellipsis, tabs};
+
+/// Lines of output below a step that runs.
+const OUTPUT: usize = 6;
+
+#[derive(Default)]
+pub(super) struct Screen {
+    /// Lines of the last picture, which the cursor is below.
+    drawn: usize,
+}
+
+impl Screen {
+    /// What replaces the last picture. With `end`, this is the last one, which may be taller than the terminal.
+    pub(super) fn draw(
+        &mut self,
+        steps: &Steps,
+        now: Duration,
+        (columns, rows): (usize, usize),
+        end: Option<&str>,
+    ) -> String {
+        let rows = if end.is_some() { usize::MAX } else { rows };
+        let lines = picture(steps, now, (columns, rows), end);
+        let mut out = match self.drawn {
+            0 => String::new(),
+            up => format!("\r\x1b[{up}A"),
+        };
+        out.extend(lines.iter().flat_map(|line| [line, "\x1b[K\n"]));
+        self.drawn = lines.len();
+        out + "\x1b[J"
+    }
+}
+
+/// Fewer lines than there are rows, each narrower than the terminal: the cursor cannot go back to what has scrolled or wrapped.
+pub(super) fn picture(
+    steps: &Steps,
+    now: Duration,
+    (columns, rows): (usize, usize),
+    end: Option<&str>,
+) -> Vec<String> {
+    let width = columns.saturating_sub(1);
+    let done = steps.all.iter().filter(|step| step.end.is_some()).count();
+    let (seconds, count) = (now.as_secs_f64(), steps.all.len());
+    let title = format!(
+        "[+] Building {seconds:.1}s ({done}/{count}) {}",
+        end.unwrap_or("")
+    );
+    let mut blocks: Vec<(bool, Vec<String>)> = steps
+        .all
+        .iter()
+        .map(|step| (step.end.is_some(), block(step, now, width)))
+        .collect();
+    // Steps that have ended give way first, then the details of the others.
+    let room = rows.saturating_sub(2);
+    let mut height: usize = blocks.iter().map(|(_, lines)| lines.len()).sum();
+    for (_, lines) in blocks.iter_mut().filter(|(has_ended, _)| *has_ended) {
+        if height > room {
+            height -= std::mem::take(lines).len();
+        }
+    }
+    for (_, lines) in &mut blocks {
+        let less = height
+            .saturating_sub(room)
+            .min(lines.len().saturating_sub(1));
+        if less > 0 {
+            height -= lines.drain(1..=less).len();
+        }
+    }
+    let lines = blocks.into_iter().flat_map(|(_, lines)| lines).take(room);
+    let title = ellipsis(title.trim_end(), width);
+    std::iter::once(title).chain(lines).collect()
+}
+
+fn block(step: &Step, now: Duration, width: usize) -> Vec<String> {
+    let mark = match step.end.as_ref().map(|(_, end)| end) {
+        None | Some(End::Done) => "",
+        Some(End::Cached) => "CACHED ",
+        Some(End::Canceled) => "CANCELED ",
+        Some(End::Failed(_)) => "ERROR ",
+    };
+    let time = format!(" {:.1}s", step.seconds(now));
+    let room = width.saturating_sub(time.len());
+    let name = ellipsis(&format!(" => {mark}{}", step.name), room);
+    let gap = " ".repeat(room.saturating_sub(tabs::width(&name)));
+    let mut lines = vec![format!("{name}{gap}{time}")];
+    lines.extend(
+        step.parts
+            .iter()
+            .map(|part| format!(" => => {}", part.text)),
+    );
+    if step.end.is_none() {
+        let latest = step
+            .lines
+            .iter()
+            .skip(step.lines.len().saturating_sub(OUTPUT));
+        lines.extend(latest.map(|line| format!(" => => # {}", line.replace('\t', " "))));
+    }
+    lines.iter().map(|line| ellipsis(line, width)).collect()
+}

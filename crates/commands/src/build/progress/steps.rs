@@ -1,0 +1,210 @@
+//! What is known of the steps of a build. Times count from its beginning, by this machine's clock.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    time::Duration,
+};
+
+use shoal_docker::buildkit::messages::{StatusResponse, Vertex, VertexStatus};
+
+use crate::output::{human, printable};
+
+/// Lines of output that are kept for the report of a failure.
+const KEPT: usize = 20;
+/// Output without a line break counts as a line at this length.
+const LINE_MAX: usize = 64 << 10;
+/// The error of steps that were cut off because another one failed.
+const CANCELED: &str = "context canceled";
+
+#[derive(Default)]
+pub(super) struct Steps {
+    /// In the order in which they began.
+    pub(super) all: Vec<Step>,
+    places: HashMap<String, usize>,
+    warnings: Vec<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Step {
+    pub(super) name: String,
+    pub(super) began: Duration,
+    pub(super) end: Option<(Duration, End)>,
+    /// Such as layers that are pulled.
+    pub(super) parts: Vec<Part>,
+    /// The last lines of output.
+    pub(super) lines: VecDeque<String>,
+    /// Output since the last line break.
+    begun: Vec<u8>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum End {
+    Done,
+    Cached,
+    Canceled,
+    Failed(String),
+}
+
+pub(super) struct Part {
+    /// A layer, or all of `text`.
+    subject: String,
+    pub(super) text: String,
+}
+
+/// What a message has told of a step.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Began,
+    Said(String),
+    Did(String),
+    Ended,
+}
+
+impl Steps {
+    /// Takes in a message; returns the changes, each with the place of its step.
+    pub(super) fn take(&mut self, message: StatusResponse, now: Duration) -> Vec<(usize, Change)> {
+        let mut changes = Vec::new();
+        for vertex in &message.vertexes {
+            if vertex.started.is_some() && !self.places.contains_key(&vertex.digest) {
+                changes.push((self.all.len(), Change::Began));
+                self.places.insert(vertex.digest.clone(), self.all.len());
+                self.all.push(Step {
+                    name: printable::one_line(&vertex.name).into_owned(),
+                    began: now,
+                    ..Step::default()
+                });
+            }
+        }
+        for status in &message.statuses {
+            if let Some(&at) = self.places.get(&status.vertex) {
+                changes.extend(self.all[at].advance(status).map(|did| (at, did)));
+            }
+        }
+        for log in &message.logs {
+            if let Some(&at) = self.places.get(&log.vertex) {
+                let lines = self.all[at].hear(&log.text);
+                changes.extend(lines.into_iter().map(|line| (at, Change::Said(line))));
+            }
+        }
+        for vertex in message.vertexes.iter().filter(|v| v.completed.is_some()) {
+            if let Some(&at) = self.places.get(&vertex.digest) {
+                let step = &mut self.all[at];
+                if !step.begun.is_empty() {
+                    changes.push((at, Change::Said(step.end_line())));
+                }
+                if step.end.replace((now, End::of(vertex))).is_none() {
+                    changes.push((at, Change::Ended));
+                }
+            }
+        }
+        let warnings = message.warnings.iter();
+        let warnings = warnings.map(|warning| String::from_utf8_lossy(&warning.short));
+        self.warnings
+            .extend(warnings.map(|text| printable::one_line(&text).into_owned()));
+        changes
+    }
+
+    /// The warnings, and the last output of steps that have failed.
+    pub(super) fn summary(&self) -> String {
+        let mut out = match self.warnings.len() {
+            0 => String::new(),
+            1 => "\n 1 warning found:\n".to_owned(),
+            count => format!("\n {count} warnings found:\n"),
+        };
+        for warning in &self.warnings {
+            out.push_str(&format!(" - {warning}\n"));
+        }
+        for step in &self.all {
+            if matches!(step.end, Some((_, End::Failed(_)))) && !step.lines.is_empty() {
+                out.push_str(&format!("------\n > {}:\n", step.name));
+                out.extend(step.lines.iter().flat_map(|line| [line, "\n"]));
+                out.push_str("------\n");
+            }
+        }
+        out
+    }
+}
+
+impl End {
+    fn of(vertex: &Vertex) -> Self {
+        match vertex.error.as_str() {
+            "" if vertex.cached => Self::Cached,
+            "" => Self::Done,
+            error if error.ends_with(CANCELED) => Self::Canceled,
+            error => Self::Failed(printable::one_line(error).into_owned()),
+        }
+    }
+}
+
+impl Step {
+    /// How long it has taken.
+    pub(super) fn seconds(&self, now: Duration) -> f64 {
+        let until = self.end.as_ref().map_or(now, |(ended, _)| *ended);
+        until.saturating_sub(self.began).as_secs_f64()
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "three digits are shown")]
+    fn advance(&mut self, status: &VertexStatus) -> Option<Change> {
+        let size = |bytes: i64| human::size(bytes as f64, 3);
+        let mut text = printable::one_line(status.id.trim()).into_owned();
+        if status.total > 0 {
+            text.push_str(&format!(
+                " {} / {}",
+                size(status.current),
+                size(status.total)
+            ));
+        }
+        // The stages of one layer take each other's place.
+        let subject = status.id.strip_suffix(&status.name).map(str::trim);
+        let subject = subject.filter(|subject| !subject.is_empty());
+        let part = Part {
+            subject: subject.unwrap_or(&status.id).to_owned(),
+            text: text.clone(),
+        };
+        match self
+            .parts
+            .iter_mut()
+            .find(|old| old.subject == part.subject)
+        {
+            Some(old) => *old = part,
+            None => self.parts.push(part),
+        }
+        status.completed.map(|_| Change::Did(text))
+    }
+
+    fn hear(&mut self, output: &[u8]) -> Vec<String> {
+        let mut lines = Vec::new();
+        for piece in output.split_inclusive(|byte| *byte == b'\n') {
+            self.begun.extend_from_slice(piece);
+            if piece.ends_with(b"\n") || self.begun.len() >= LINE_MAX {
+                lines.push(self.end_line());
+            }
+        }
+        lines
+    }
+
+    fn end_line(&mut self) -> String {
+        let line = readable(&String::from_utf8_lossy(&self.begun));
+        self.begun.clear();
+        if self.lines.len() == KEPT {
+            self.lines.pop_front();
+        }
+        self.lines.push_back(line.clone());
+        line
+    }
+}
+
+/// A line as it would stand on a terminal in the end, without its colours and movements.
+fn readable(line: &str) -> String {
+    let line = line.trim_end_matches(['\r', '\n']);
+    let mut rest = line.rsplit('\r').next().unwrap_or_default();
+    let mut plain = String::new();
+    // Control sequences of ECMA-48: parameters, then one letter.
+    while let Some((before, after)) = rest.split_once("\x1b[") {
+        plain.push_str(before);
+        let mut after = after.trim_start_matches(|c| matches!(c, ' '..='?')).chars();
+        after.next();
+        rest = after.as_str();
+    }
+    printable::lines(&(plain + rest)).into_owned()
+}

@@ -1,0 +1,150 @@
+//! `shoal build` as a client: what it sends, what it shows, and how it ends.
+
+use std::{
+    ffi::OsStr,
+    fs::{self, File},
+    os::unix::ffi::OsStrExt as _,
+    process::{Command, Stdio},
+    time::{Duration, SystemTime},
+};
+
+use cluster_tests::{
+    Host, Output, binary,
+    line::{contains_all, docker, refused},
+    wait_for,
+};
+
+use crate::build::{Child, directory, host, run};
+
+/// A shell in `place` whose `shoal` talks to the host.
+fn shell(host: &Host, place: &str, script: &str) -> Command {
+    let mut command = host.in_network("sh");
+    let script = format!(
+        "shoal() {{ exec '{}' \"$@\"; }}; {script}",
+        binary().display()
+    );
+    command
+        .args(["-c", &script])
+        .current_dir(place)
+        .env("SHOAL_HOST", host.socket());
+    command
+}
+
+fn sh(host: &Host, place: &str, script: &str) -> Output {
+    run(&mut shell(host, place, script))
+}
+
+#[test]
+fn stages_run_side_by_side_and_a_failure_shows_its_output_and_its_lines() {
+    let host = host();
+    // Each stage waits for a sign of the other.
+    let file = "FROM busybox:1 AS other
+RUN --mount=type=cache,target=/c until [ -e /c/1 ]; do sleep 0.1; done; echo why; exit 3
+FROM busybox:1
+RUN --mount=type=cache,target=/c touch /c/1; sleep 100
+COPY --from=other /bin /x
+";
+    let place = directory(&host, "app", &[("Dockerfile", file)]);
+    for flag in ["--progress=plain", "--progress=tty", "--quiet"] {
+        let failed = sh(&host, &place, &format!("shoal build {flag} ."));
+        assert_eq!((failed.status.code(), &*failed.stdout), (Some(1), ""));
+        let told = [
+            "exit 3:\nwhy\n------\nDockerfile:2\n",
+            "   2 | >>> RUN",
+            "exit code: 3\n",
+        ];
+        contains_all(&failed.stderr, &told);
+        assert_eq!(
+            failed.stderr.contains("CANCELED"),
+            flag != "--quiet",
+            "{failed:?}"
+        );
+    }
+}
+
+#[test]
+fn a_second_build_sends_what_has_changed_and_no_more() {
+    let host = host();
+    let file = "FROM busybox:1\nCOPY . /app\n";
+    let place = directory(
+        &host,
+        "app",
+        &[("dockerfile", file), ("small", "1"), ("gone", "")],
+    );
+    let large = File::create(format!("{place}/large")).unwrap();
+    large.set_len(20 << 20).unwrap();
+    let earlier = SystemTime::UNIX_EPOCH + Duration::new(1_700_000_000, 5);
+    large.set_modified(earlier).unwrap();
+    let latin = host.dir().join("app").join(OsStr::from_bytes(b"gr\xfcn"));
+    fs::write(latin, "3").unwrap();
+    let read_by_client = || -> u64 {
+        let said = sh(
+            &host,
+            &place,
+            "(shoal build -q -t app . >&2) && grep rchar /proc/$$/io",
+        );
+        said.success("build")[6..].trim().parse().unwrap()
+    };
+    assert!(read_by_client() > 20 << 20);
+    fs::write(format!("{place}/small"), "2").unwrap();
+    fs::remove_file(format!("{place}/gone")).unwrap();
+    assert!(read_by_client() < 5 << 20);
+    let script = "cat /app/small /app/gr?n; wc -c </app/large; ls /app | wc -l";
+    let seen = host.docker(&["run", "--rm", "app", "sh", "-c", script]);
+    assert_eq!(seen, "2320971520\n4\n");
+}
+
+#[test]
+fn a_dockerfile_or_a_context_may_come_from_standard_input() {
+    let host = host();
+    let files = [
+        ("Dockerfile", "FROM busybox:1\nCOPY a /said\n"),
+        ("a", "a\n"),
+        ("b", "b\n"),
+    ];
+    let place = directory(&host, "app", &files);
+    for (script, expected) in [
+        ("tar cz . | shoal build -t app -", "a\n"),
+        (
+            "sed s/' a '/' b '/ Dockerfile | shoal build -t app -f - .",
+            "b\n",
+        ),
+        (
+            "printf 'FROM busybox:1\\nRUN echo c >/said' | shoal build -t app -",
+            "c\n",
+        ),
+    ] {
+        sh(&host, &place, script).success(script);
+        assert_eq!(
+            docker(&host, "run --rm app cat /said"),
+            expected,
+            "{script}"
+        );
+    }
+    refused(
+        &sh(&host, &place, "shoal build - <Dockerfile"),
+        "file not found",
+    );
+    refused(
+        &sh(&host, &place, "shoal build -f none ."),
+        "open none: no such file",
+    );
+    refused(&sh(&host, &place, "shoal build -f - - </dev/null"), "both");
+}
+
+#[test]
+fn a_step_ends_when_its_client_is_killed() {
+    let host = host();
+    let file = "FROM busybox:1\nRUN exec sleep 86399\n";
+    let place = directory(&host, "app", &[("Dockerfile", file)]);
+    let is_running = || {
+        let processes = fs::read_dir("/proc").unwrap().flatten();
+        let mut lines = processes.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
+        lines.any(|line| line == b"sleep\x0086399\x00")
+    };
+    let mut client = shell(&host, &place, "shoal build .");
+    let client = Child(client.stderr(Stdio::null()).spawn().unwrap());
+    wait_for("the step", is_running, |runs| *runs);
+    drop(client);
+    wait_for("the end of the step", is_running, |runs| !runs);
+}

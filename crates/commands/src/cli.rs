@@ -1,5 +1,6 @@
 //! The command line: its words, and Docker's way of saying what is wrong with them.
 
+mod hints;
 mod parse;
 mod refusal;
 mod shape;

@@ -79,6 +79,12 @@ const BROKEN_PIPE: u8 = 128 + 13;
 pub(crate) const USAGE: u8 = 125;
 
 impl CliError {
+    /// Ctrl-C, with the status that a shell shows for it.
+    pub(crate) const INTERRUPTED: Self = Self::Ended {
+        code: 128 + 2,
+        message: String::new(),
+    };
+
     pub(crate) fn message(text: impl Into<String>) -> Self {
         Self::Message(text.into())
     }

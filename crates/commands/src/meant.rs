@@ -13,12 +13,31 @@ pub(crate) async fn with_names(api: &Api, error: CliError) -> CliError {
     let Some((kind, name)) = text.lines().find_map(missing) else {
         return error;
     };
-    let known = tokio::time::timeout(PATIENCE, list_names(api, kind)).await;
-    let known = known.unwrap_or_default();
-    match nearest(name, known.iter().map(String::as_str)) {
+    let names = async |kind| {
+        let known = tokio::time::timeout(PATIENCE, list_names(api, kind)).await;
+        known.unwrap_or_default()
+    };
+    if kind == Kind::Container && names(Kind::Service).await.iter().any(|known| known == name) {
+        let hint = format!("\n{name} is a service: see shoal service --help");
+        return with_hint(error, &hint);
+    }
+    match meant(kind, name, &names(kind).await) {
         Some(near) => with_hint(error, &format!("\nDid you mean {near}?")),
         None => error,
     }
+}
+
+/// The one that has its stack's name before `name`, else the most alike.
+fn meant<'a>(kind: Kind, name: &str, known: &'a [String]) -> Option<&'a str> {
+    let mut known = known.iter().map(String::as_str);
+    let in_stack = format!("_{name}");
+    if kind == Kind::Image {
+        let plain = |name| str::strip_suffix(name, ":latest");
+        let known = known.map(|known| plain(known).unwrap_or(known));
+        return nearest(name.strip_suffix(":latest").unwrap_or(name), known);
+    }
+    let near = nearest(name, known.clone());
+    known.find(|known| known.ends_with(&in_stack)).or(near)
 }
 
 fn with_hint(error: CliError, hint: &str) -> CliError {
@@ -27,10 +46,11 @@ fn with_hint(error: CliError, hint: &str) -> CliError {
             status,
             message: message + hint,
         },
-        CliError::Ended { code, message } => CliError::Ended {
-            code,
-            message: message + hint,
-        },
+        // Before the line that points to the help.
+        CliError::Ended { code, mut message } => {
+            message.insert_str(message.find("\n\n").unwrap_or(message.len()), hint);
+            CliError::Ended { code, message }
+        }
         CliError::Message(message) => CliError::Message(message + hint),
         CliError::Several(mut errors) => {
             errors.push(CliError::message(hint.trim_start()));
@@ -43,7 +63,11 @@ fn with_hint(error: CliError, hint: &str) -> CliError {
 /// What a line says is not there: `service web not found`, `No such container: web`.
 fn missing(line: &str) -> Option<(Kind, &str)> {
     let last = |words: &str| words.rfind(' ').map_or(0, |at| at + 1);
-    let (kind, name) = if let Some((kind, name)) = line.split_once(" not found: ") {
+    let (kind, name) = if let Some((_, name)) = line.split_once("othing found in stack: ") {
+        ("stack", name)
+    } else if let Some(front) = line.strip_suffix(": no such volume") {
+        ("volume", &front[last(front)..])
+    } else if let Some((kind, name)) = line.split_once(" not found: ") {
         (&kind[last(kind)..], name.split_whitespace().next()?)
     } else if let Some((front, _)) = line.split_once(" not found") {
         let (front, name) = front.rsplit_once(' ')?;
@@ -56,6 +80,9 @@ fn missing(line: &str) -> Option<(Kind, &str)> {
     let kind = match kind {
         "config" => Kind::Config,
         "container" => Kind::Container,
+        "image" => Kind::Image,
+        "stack" => Kind::Stack,
+        "volume" => Kind::Volume,
         "network" => Kind::Network,
         "node" => Kind::Node,
         "object" => Kind::Any,
@@ -84,11 +111,19 @@ mod tests {
             ("no such service: x", Some((Kind::Service, "x"))),
             ("secret not found: x", Some((Kind::Secret, "x"))),
             ("error: no such object: x", Some((Kind::Any, "x"))),
+            ("get dta: no such volume", Some((Kind::Volume, "dta"))),
+            ("Nothing found in stack: s", Some((Kind::Stack, "s"))),
             ("executable file not found in $PATH", None),
             ("open /a: no such file or directory", None),
         ] {
             assert_eq!(missing(line), expected, "{line}");
         }
+        let known = ["shop_api", "apis", "shoal/hello:latest"].map(str::to_owned);
+        assert_eq!(meant(Kind::Service, "api", &known), Some("shop_api"));
+        assert_eq!(
+            meant(Kind::Image, "shoal/helo:latest", &known),
+            Some("shoal/hello")
+        );
         let error = with_hint(CliError::message("a"), "\nDid you mean b?");
         assert_eq!(error.to_string(), "a\nDid you mean b?");
     }

@@ -164,6 +164,9 @@ pub(crate) fn read(file: &str) -> Result<Vec<u8>> {
     let read =
         |source: &mut dyn Read, data: &mut Vec<u8>| source.take(READ_LIMIT).read_to_end(data);
     let result = if file == "-" {
+        if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+            output::note("Reading the content from the terminal; end it with Ctrl-D.");
+        }
         read(&mut std::io::stdin().lock(), &mut data)
     } else {
         std::fs::File::open(Path::new(file)).and_then(|mut file| read(&mut file, &mut data))

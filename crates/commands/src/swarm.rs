@@ -329,7 +329,7 @@ fn token<'a>(swarm: &'a Value, role: &str) -> Result<&'a str> {
         "worker" => text(swarm, "/JoinTokens/Worker"),
         _ => text(swarm, "/JoinTokens/Manager"),
     };
-    if token.is_empty() {
+    if matches!(token, "" | shoal_docker::wire::NO_JOIN_TOKEN) {
         return Err(CliError::message(
             "no node can join this swarm: its daemon was started with --local. For a swarm of several, \
              leave it (shoal swarm leave --force), start the daemon without --local, and run shoal swarm init",
@@ -371,7 +371,11 @@ async fn join_token(session: &Session, args: &JoinTokenArgs) -> Result {
     let rotate = match role {
         "worker" => "rotateWorkerToken",
         "manager" => "rotateManagerToken",
-        _ => return Err(CliError::message(format!("unknown role {role}"))),
+        _ => {
+            return Err(CliError::message(format!(
+                "unknown role {role}\nUse worker or manager"
+            )));
+        }
     };
     if args.rotate {
         let rotation = |swarm: &Value| update_request(swarm, &swarm["Spec"]).query(rotate, "true");

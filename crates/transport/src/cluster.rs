@@ -123,7 +123,6 @@ async fn open<T>(
         if connection.alpn_protocol() != Some(tls::ALPN) {
             return Err(ConnectError::NotShoal {
                 addr: addr.to_owned(),
-                source: None,
             });
         }
         let checked = check(connection.peer_certificates().unwrap_or_default())?;

@@ -2,7 +2,9 @@
 
 use std::{fs, process::Command, time::Instant};
 
-use cluster_tests::{Host, Output, binary, docker_archive};
+use cluster_tests::{Host, Output, binary, docker_archive, line::contains_all, wait_for};
+
+use crate::build::Child;
 
 /// Runs `shoal` with words as a shell splits them, and notes how long that took.
 #[track_caller]
@@ -145,4 +147,80 @@ fn a_stack_is_waited_for_in_the_same_way() {
         0,
         "Update service once_migrate\n  TaskTemplate.ContainerSpec.Args: [\"sh\",\"-c\",\"exit 7\"] -> [\"sleep\",\"5\"]\n",
     );
+}
+
+#[test]
+fn a_wait_for_a_health_check_says_so_and_ctrl_c_is_no_success() {
+    let host = with_busybox();
+    let line = "service create --no-resolve-image --name slow --stop-signal KILL --health-interval 200ms --health-retries 1000";
+    let mut command = host.in_network("timeout");
+    command
+        .args(["--preserve-status", "--signal", "INT", "6"])
+        .arg(binary())
+        .args(["--host", &host.socket()])
+        .args(line.split(' '))
+        .args([
+            "--health-cmd",
+            "echo no database; false",
+            "busybox:1",
+            "sleep",
+            "1000",
+        ]);
+    let ended = crate::build::run(&mut command);
+    assert_eq!(ended.status.code(), Some(130), "{ended:?}");
+    let told = [
+        "1/1: the health check has not passed yet: no database",
+        "until a health check passes",
+        "continuing in background",
+    ];
+    contains_all(&ended.stdout, &told);
+}
+
+#[test]
+fn a_task_says_that_its_registry_has_it_wait() {
+    let host = Host::local();
+    let answer = "while read -r line && [ ${#line} -gt 1 ]; do :; done; \
+        printf 'HTTP/1.1 429 Busy\\r\\nRetry-After: 50\\r\\nContent-Length: 0\\r\\n\\r\\n'";
+    // A greeting of TLS is refused at once, so that the client goes on without.
+    let script = format!(
+        "[ \"$(dd bs=1 count=1 2>/dev/null | tr -dc A-Z)\" ] || {{ echo HTTP/1.1 400 No; exit; }}; {answer}"
+    );
+    let serve = ["nc", "-ll", "-p", "5999", "-e", "sh", "-c", &script];
+    let _registry = Child(host.in_network("busybox").args(serve).spawn().unwrap());
+    let line = "service create -d --no-resolve-image --name busy 127.0.0.1:5999/a:1";
+    ends(&host, line, 0, "");
+    let errors = || {
+        let tasks = host.tasks("busy");
+        tasks
+            .iter()
+            .map(|task| task["Status"]["Err"].to_string())
+            .collect::<String>()
+    };
+    wait_for("the reason", errors, |said| {
+        said.contains("asks to wait for 50s")
+    });
+}
+
+#[test]
+fn stack_config_warns_of_what_deploy_would_refuse() {
+    let host = Host::local();
+    let file = "services:\n  a:\n    image: a\n    networks: [frnt]\n  b:\n    image: b\n    deploy:\n      \
+        restart_policy: {condition: always}\nnetworks: {front: {}}\n";
+    fs::write(host.path("s.yml"), file).unwrap();
+    for (line, status) in [("stack config -c s.yml", 0), ("stack deploy -c s.yml s", 1)] {
+        ends(
+            &host,
+            line,
+            status,
+            "undefined network \"frnt\"; did you mean front?",
+        );
+        ends(
+            &host,
+            line,
+            status,
+            "s.yml:8: services.b.deploy.restart_policy: ",
+        );
+    }
+    fs::write(host.path("s.yml"), "services: {a: {image: a, replicas: 2}}").unwrap();
+    ends(&host, "stack config -c s.yml", 1, "it belongs under deploy");
 }

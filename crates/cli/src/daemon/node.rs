@@ -483,8 +483,8 @@ fn consequence(manager: &Manager) -> String {
         0 | 1 => {
             "Removing the last manager erases all current state of the swarm.".to_owned()
         }
-        2 => "Leaving the swarm will leave you with 1 managers out of 1 reachable managers; a swarm of one \
-              manager does not survive its loss."
+        2 => "Leaving the swarm will leave the other manager without a quorum. Demote this node first \
+              (`docker node demote`)."
             .to_owned(),
         more => format!(
             "Leaving the swarm will leave you with {} managers, of which {} are needed for a quorum. The only \

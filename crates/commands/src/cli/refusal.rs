@@ -7,7 +7,7 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-use super::{below, parse::leaf};
+use super::{hints, parse::leaf};
 use crate::error::CliError;
 
 /// Why words were not taken.
@@ -65,7 +65,7 @@ impl Refusal {
             ErrorKind::UnknownArgument => {
                 let word = context(ContextKind::InvalidArg);
                 if word.starts_with('-') {
-                    let meant = adding_flag(&command, &word).map_or_else(
+                    let meant = hints::flag(&command, &word, words).map_or_else(
                         || meant(ContextKind::SuggestedArg),
                         |flag| format!("\nDid you mean {flag}?"),
                     );
@@ -87,9 +87,9 @@ impl Refusal {
                 let usage = if path == "shoal" {
                     String::new()
                 } else {
-                    format!("\n\nUsage:  {path}")
+                    format!("\n\nUsage:  {path} COMMAND")
                 };
-                let hint = meant_command(&command, &path, &word);
+                let hint = hints::command(&command, &path, &word);
                 Self::Error(CliError::message(format!(
                     "shoal: unknown command: {path} {word}{hint}{usage}\n\nRun '{path} --help' for more information"
                 )))
@@ -117,42 +117,6 @@ impl Refusal {
             }
         }
     }
-}
-
-/// The flag of an update that adds what `word` sets at creation: `--env-add` for `--env` and `-e`.
-fn adding_flag(command: &Command, word: &str) -> Option<String> {
-    let name = match word.split('=').next().unwrap_or(word) {
-        "-e" => "env",
-        "-l" => "label",
-        "-p" => "publish",
-        long => long.strip_prefix("--")?,
-    };
-    let adds = format!("{name}-add");
-    let mut longs = command.get_arguments().filter_map(Arg::get_long);
-    longs.any(|long| long == adds).then(|| format!("--{adds}"))
-}
-
-/// A hint for a user who wrote `word` as a command below `command`; begins a line, or is empty.
-fn meant_command(command: &Command, path: &str, word: &str) -> String {
-    let known = match word {
-        "ls" | "list" => "ps",
-        "buildx" => "build",
-        "compose" => {
-            return "\nDocker's own works with Shoal: set DOCKER_HOST to Shoal's socket and run docker compose. Or deploy the file with: shoal stack deploy".to_owned();
-        }
-        "context" if path == "shoal" => {
-            return "\nThere are no contexts: name the daemon with --host or in SHOAL_HOST"
-                .to_owned();
-        }
-        "plugin" if path == "shoal" => return "\nThere are no plugins".to_owned(),
-        _ => "",
-    };
-    if path == "shoal" && !known.is_empty() {
-        return format!("\nDid you mean {known}?");
-    }
-    let below = below(command);
-    let names = below.iter().map(|sub| sub.get_name());
-    nearest(word, names).map_or_else(String::new, |name| format!("\nDid you mean {name}?"))
 }
 
 /// The name that differs from `word` by a slip or two; in a short word two slips leave nothing of it.

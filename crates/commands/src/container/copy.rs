@@ -102,7 +102,9 @@ impl Place {
                 });
             }
             (Some(Kind::Other), Kind::Directory) => "cannot copy directory",
-            (_, Kind::Other) if is_directory => "no such directory",
+            (_, Kind::Other) if is_directory => {
+                "no such directory: make it first, or name the file that is to be written"
+            }
             _ => {
                 let (directory, name) = parent(destination);
                 return Ok(Self {

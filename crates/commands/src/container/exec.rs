@@ -56,6 +56,12 @@ pub(crate) struct ExecArgs {
 }
 
 pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
+    if let Some(flag) = args.command.first().filter(|word| word.starts_with('-')) {
+        let container = &args.container;
+        return Err(CliError::Usage(format!(
+            "{flag} is no program: flags go before the container, as in shoal exec {flag} {container} COMMAND"
+        )));
+    }
     let api = &session.api;
     let keys = session.config.detach_keys(&args.detach_keys);
     let window = terminal::window().filter(|_| args.tty);

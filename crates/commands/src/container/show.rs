@@ -100,7 +100,10 @@ pub(super) async fn top(session: &Session, args: &TopArgs) -> Result {
         page.push_str(&cells.join("\t"));
         page.push('\n');
     }
-    output::write(tabs::align_with(&page, 20, 3))
+    match output::columns() {
+        Some(most) => output::write(&*output::printable::lines(&output::fit::fit(&page, most))),
+        None => output::write(tabs::align_with(&page, 20, 3)),
+    }
 }
 
 /// A line for each path that differs from the image: changed, added or deleted.

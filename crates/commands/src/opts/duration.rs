@@ -1,4 +1,4 @@
-//! Durations in Go's notation (`time.ParseDuration`): `1h30m`, `300ms`, `-1.5h`.
+//! Durations in Go's notation (`time.ParseDuration`): `1h30m`, `300ms`, `-1.5h`; with days and weeks, as Compose has them.
 
 use std::{fmt, str::FromStr};
 
@@ -12,7 +12,7 @@ pub(crate) struct GoDuration(pub(crate) i64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PositiveDuration(pub(crate) GoDuration);
 
-const UNITS: [(&str, i64); 8] = [
+const UNITS: [(&str, i64); 10] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),
@@ -21,6 +21,8 @@ const UNITS: [(&str, i64); 8] = [
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
+    ("d", 24 * 3_600_000_000_000),
+    ("w", 7 * 24 * 3_600_000_000_000),
 ];
 
 impl FromStr for GoDuration {
@@ -59,7 +61,7 @@ impl FromStr for GoDuration {
             }
             let Some((_, scale)) = UNITS.iter().find(|(name, _)| *name == unit) else {
                 return Err(BadValue::new(format!(
-                    "time: unknown unit {unit:?} in duration {text:?}"
+                    "time: unknown unit {unit:?} in duration {text:?}: the units are ms, s, m, h, d and w"
                 )));
             };
             if whole.len() > 19 {
@@ -144,6 +146,7 @@ mod tests {
             ("300ms", 300_000_000, "300ms"),
             ("-2s", -2_000_000_000, "-2s"),
             ("2160h", 7_776_000_000_000_000, "2160h0m0s"),
+            ("1w1d", 691_200_000_000_000, "192h0m0s"),
             (".5m", 30_000_000_000, "30s"),
             ("15us", 15_000, "15µs"),
             ("7ns", 7, "7ns"),
@@ -164,7 +167,10 @@ mod tests {
                 "5",
                 "time: missing unit in duration \"5\": give a unit, such as 5s",
             ),
-            ("5y", "time: unknown unit \"y\" in duration \"5y\""),
+            (
+                "5y",
+                "time: unknown unit \"y\" in duration \"5y\": the units are ms, s, m, h, d and w",
+            ),
             ("99999999h", "time: invalid duration \"99999999h\""),
         ];
         for (text, message) in cases {

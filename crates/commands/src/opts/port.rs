@@ -44,7 +44,7 @@ impl FromStr for Ports {
         } else {
             match on_address(text)? {
                 ("", ports) => Ok(ports),
-                _ => Err(BadValue::new("hostip is not supported")),
+                _ => Err(BadValue::new("hostip is not supported: a service's port is published on all addresses; leave the address out")),
             }
         }
         .map(Self)
@@ -356,7 +356,10 @@ mod tests {
             ("x:80", "invalid hostPort: x"),
             ("", "no port specified: <empty>"),
             ("80/http", "invalid proto: http"),
-            ("127.0.0.1:80:80", "hostip is not supported"),
+            (
+                "127.0.0.1:80:80",
+                "hostip is not supported: a service's port is published on all addresses; leave the address out",
+            ),
             ("a:80:80", "invalid IP address: a"),
             (
                 "8080-8082:80-81",

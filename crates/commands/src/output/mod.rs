@@ -1,5 +1,6 @@
 //! What commands print: data to standard output, everything else to standard error.
 
+pub(crate) mod fit;
 pub(crate) mod human;
 pub(crate) mod indent;
 pub(crate) mod printable;

@@ -96,15 +96,29 @@ impl Board {
         Ok(())
     }
 
-    /// A line of its own.
+    /// Takes the line of `name` off a terminal.
+    pub(crate) fn remove(&mut self, name: &str) {
+        if let (Some(terminal), Some(bar)) = (&self.terminal, self.bars.remove(name)) {
+            bar.finish_and_clear();
+            terminal.remove(&bar);
+        }
+    }
+
+    /// A line of its own, below those that there are. They stay as they stand.
     pub(crate) fn message(&mut self, text: &str) -> Result {
         if self.quiet {
             return Ok(());
         }
-        match &self.terminal {
-            Some(terminal) => terminal.println(text).map_err(CliError::Output),
-            None => self.line(text),
+        if !self.bars.is_empty() {
+            self.finish();
+            let target = if self.on_stderr {
+                ProgressDrawTarget::stderr()
+            } else {
+                ProgressDrawTarget::stdout()
+            };
+            self.terminal = Some(MultiProgress::with_draw_target(target));
         }
+        self.line(text)
     }
 
     /// Leaves the lines as they stand, without drawing them again: the terminal has shown the key that ended this, and they

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::{printable, tabs};
+use super::{fit, printable, tabs};
 use crate::{
     error::Result,
     template::{Scope, Template, TemplateError},
@@ -44,10 +44,10 @@ impl Row {
     }
 }
 
-/// The text of a list. `format` is what the user wrote after `--format`, empty when nothing.
+/// The text of a list where no terminal limits it.
+#[cfg(test)]
 pub(crate) fn render(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result<String> {
-    let (text, is_table) = cells(format, quiet, columns, rows)?;
-    Ok(if is_table { tabs::align(&text) } else { text })
+    fitted(format, quiet, columns, rows, None)
 }
 
 /// The format of a list that is not to be cut, not even to fit a terminal.
@@ -58,7 +58,8 @@ pub(crate) fn uncut(format: String, no_trunc: bool) -> String {
     format
 }
 
-/// As [`render`]; a table without a format of the user's own fits a terminal of `most` columns.
+/// The text of a list. `format` is what the user wrote after `--format`, empty when nothing; a table without a format of the
+/// user's own fits a terminal of `most` columns.
 pub(crate) fn fitted(
     format: &str,
     quiet: bool,
@@ -69,7 +70,7 @@ pub(crate) fn fitted(
     let (text, is_table) = cells(format, quiet, columns, rows)?;
     Ok(match most.filter(|_| format.is_empty()) {
         _ if !is_table => text,
-        Some(most) => tabs::fit(&text, most),
+        Some(most) => fit::fit(&text, most),
         None => tabs::align(&text),
     })
 }
@@ -101,6 +102,8 @@ fn with_columns(error: TemplateError, columns: &Columns) -> TemplateError {
         TemplateError::Execute { at, message } if message.ends_with(columns.kind) => {
             let names = columns.titles.iter().map(|(name, _)| format!(".{name}"));
             let names: Vec<String> = names.collect();
+            let message = message.trim_end_matches(columns.kind);
+            let message = message.trim_end_matches(" in type ");
             let message = format!("{message}. There are: {}", names.join(", "));
             TemplateError::Execute { at, message }
         }

@@ -270,8 +270,10 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
     }
     if !args.detach {
         for service in scaled {
-            if let Err(error) = wait(&session.api, service, false, Asked::Rollout).await {
-                errors.push(failed(service, &error));
+            match wait(&session.api, service, false, Asked::Rollout).await {
+                Ok(()) => {}
+                Err(error) if error.is_silent() => return Err(error),
+                Err(error) => errors.push(failed(service, &error)),
             }
         }
     }

@@ -1,7 +1,11 @@
 //! Waits for a service, and shows how it gets to what was asked.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
@@ -16,12 +20,17 @@ use crate::{
     output::progress::{Board, POLL},
 };
 
+/// A task that starts for longer waits for its health check, which may be its image's.
+const SLOW_START: Duration = Duration::from_secs(3);
+
 /// Ends when the rollout is over; with an error unless all is as it was asked.
 pub(crate) async fn wait(api: &Api, service: &str, quiet: bool, asked: Asked) -> Result {
     let mut board = Board::new(quiet);
     let mut interrupt = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt())
         .map_err(CliError::file("SIGINT"))?;
     let mut rollout = Rollout::new(asked, now());
+    // Since when each task is starting.
+    let mut starting: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
         let inspected = api.json(Request::get(&["services", service])).await?;
         let status = &inspected["UpdateStatus"];
@@ -38,7 +47,30 @@ pub(crate) async fn wait(api: &Api, service: &str, quiet: bool, asked: Asked) ->
         for line in &view.lines {
             board.show(&line.name, &line.text, line.fraction)?;
         }
-        match rollout.look(&inspected, &view, now()) {
+        let verdict = rollout.look(&inspected, &view, now());
+        let is_starting = |task: &&Value| text(task, "/Status/State") == "starting";
+        let ids = tasks
+            .iter()
+            .filter(is_starting)
+            .map(|task| text(task, "/ID"));
+        let since = |id: &str| (id.to_owned(), starting.get(id).copied().unwrap_or_else(now));
+        starting = ids.map(since).collect();
+        if starting.values().any(|since| now() - *since > SLOW_START) {
+            board.show(
+                "health",
+                "tasks are starting until a health check passes",
+                None,
+            )?;
+        } else {
+            board.remove("health");
+        }
+        if matches!(
+            verdict,
+            Verdict::Done(_) | Verdict::Failed(_) | Verdict::Undone(_)
+        ) {
+            board.remove("verify");
+        }
+        match verdict {
             Verdict::Going => {}
             Verdict::Verifying(left) => {
                 let left = left.saturating_sub(Duration::from_nanos(1)).as_secs() + 1;
@@ -65,7 +97,7 @@ pub(crate) async fn wait(api: &Api, service: &str, quiet: bool, asked: Asked) ->
                     board.message("Operation continuing in background.")?;
                     board.message(&format!("Use `shoal service ps {service}` to check progress."))?;
                 }
-                return Ok(());
+                return Err(CliError::INTERRUPTED);
             }
         }
     }

@@ -58,7 +58,7 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     }
     if !matches!(args.resolve_image.as_str(), "always" | "changed" | "never") {
         return Err(CliError::message(format!(
-            "Invalid option {} for flag --resolve-image",
+            "Invalid option {} for flag --resolve-image: use always, changed or never",
             args.resolve_image
         )));
     }
@@ -112,8 +112,10 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     }
     let mut errors = Vec::new();
     for name in services {
-        if let Err(error) = service::wait(&session.api, &name, args.quiet, Asked::Rollout).await {
-            errors.push(CliError::message(format!("{name}: {error}")));
+        match service::wait(&session.api, &name, args.quiet, Asked::Rollout).await {
+            Ok(()) => {}
+            Err(error) if error.is_silent() => return Err(error),
+            Err(error) => errors.push(CliError::message(format!("{name}: {error}"))),
         }
     }
     CliError::all(errors)

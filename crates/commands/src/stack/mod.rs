@@ -11,7 +11,11 @@ mod fixed;
 mod plan;
 mod wanted;
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    pin::pin,
+    time::Duration,
+};
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -22,6 +26,7 @@ use crate::{
     api::Request,
     error::{CliError, Result},
     json::text,
+    meant,
     opts::{Filter, Filters, ListArgs, TableFormat},
     output::{self, Columns, Row, human, progress, table},
     service::{self, TaskListArgs},
@@ -93,7 +98,16 @@ pub(crate) async fn run(session: &Session, command: StackCommand) -> Result {
             let mut loaded = compose::load(&sources, "", !skip_interpolation)?;
             loaded.report.check()?;
             loaded.warn();
-            output::write(loaded.to_yaml())
+            let text = loaded.to_yaml();
+            // No error: a file may be meant to be laid over others, or for another machine.
+            if !skip_interpolation
+                && let Err(problems) = wanted::Wanted::of(&mut loaded, &convert::Stack("stack"))
+            {
+                output::note(format!(
+                    "WARNING: stack deploy would refuse this:\n{problems}"
+                ));
+            }
+            output::write(text)
         }
         StackCommand::Deploy(args) => deploy::run(session, &args).await,
         StackCommand::Ls { format } => ls(session, &format).await,
@@ -165,7 +179,7 @@ async fn services(session: &Session, stack: &str, args: &ListArgs) -> Result {
     let label: Filter = label.parse().map_err(CliError::Value)?;
     let services = service::list(session, args, &[label]).await?;
     if services.is_empty() {
-        output::note(format!("Nothing found in stack: {stack}"));
+        say_nothing_found(session, stack).await;
         return Ok(());
     }
     service::print_list(session, args, &services)
@@ -197,31 +211,49 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     for stack in &args.stacks {
         check_name(stack)?;
     }
-    let mut errors = Vec::new();
+    let mut found = Vec::new();
     for stack in &args.stacks {
-        let mut found = Vec::new();
+        let mut own = Vec::new();
         for kind in Kind::ALL {
             let request = Request::get(&[kind.words().1]).filters(&stack_filter(stack));
-            found.push((kind, session.api.list(request).await?));
+            own.push((kind, stack, session.api.list(request).await?));
         }
-        if found.iter().all(|(_, objects)| objects.is_empty()) {
-            output::note(format!("Nothing found in stack: {stack}"));
-            continue;
+        if own.iter().all(|(.., objects)| objects.is_empty()) {
+            say_nothing_found(session, stack).await;
         }
-        let mut removed = true;
-        for (kind, objects) in found {
-            removed &= remove(session, kind, objects).await?;
+        found.extend(own);
+    }
+    // A network waits for its tasks, so those of all stacks are told to end before the first one is waited for.
+    found.sort_by_key(|(kind, ..)| matches!(kind, Kind::Network));
+    let mut failed = BTreeSet::new();
+    for (kind, stack, objects) in found {
+        if !remove(session, kind, objects).await? {
+            failed.insert(stack);
         }
-        if !removed {
-            errors.push(CliError::message(format!(
-                "failed to remove some resources from stack: {stack}"
-            )));
-        } else if !args.detach.unwrap_or(true) {
+    }
+    if args.detach == Some(false) {
+        for stack in args.stacks.iter().filter(|stack| !failed.contains(stack)) {
             wait_until_ended(session, stack).await?;
         }
     }
-    CliError::all(errors)
+    let error = |stack| format!("failed to remove some resources from stack: {stack}");
+    CliError::all(
+        failed
+            .into_iter()
+            .map(error)
+            .map(CliError::Message)
+            .collect(),
+    )
 }
+
+/// No error, as in Docker.
+async fn say_nothing_found(session: &Session, stack: &str) {
+    let said = CliError::message(format!("Nothing found in stack: {stack}"));
+    output::note(meant::with_names(&session.api, said).await.to_string());
+}
+
+/// A removal that takes longer says what it waits for.
+const SLOW: Duration = Duration::from_secs(2);
 
 /// Removes objects by name and says so; whether all could be removed.
 async fn remove(session: &Session, kind: Kind, mut objects: Vec<Value>) -> Result<bool> {
@@ -239,7 +271,18 @@ async fn remove(session: &Session, kind: Kind, mut objects: Vec<Value>) -> Resul
     for object in &objects {
         output::line(format!("Removing {word} {}", name(object)))?;
         let id = id(object);
-        match session.api.done(Request::delete(&[path, &id])).await {
+        let mut removal = pin!(session.api.done(Request::delete(&[path, &id])));
+        let removed = if let Ok(removed) = tokio::time::timeout(SLOW, &mut removal).await {
+            removed
+        } else {
+            if matches!(kind, Kind::Network) {
+                output::note(
+                    "Waiting for the tasks in it to end, for their stop grace period at most",
+                );
+            }
+            removal.await
+        };
+        match removed {
             Ok(()) => {}
             Err(error @ CliError::Refused { .. }) => {
                 all = false;

@@ -57,7 +57,7 @@ impl Wanted {
                     if wrong.0.is_empty()
                         && let Err(why) = shoal_docker::convert::kept_spec(&spec)
                     {
-                        wrong.0.push((String::new(), why));
+                        wrong.0.push((key_of(&why).to_owned(), why));
                     }
                     wanted.services.push(WantedService {
                         spec,
@@ -94,6 +94,25 @@ impl Wanted {
             .filter(|name| !is_made(name))
             .collect()
     }
+}
+
+/// The key below a service that an error of the API is about, by the field at its end.
+fn key_of(error: &str) -> &'static str {
+    const KEYS: [(&str, &str); 10] = [
+        ("TaskTemplate.RestartPolicy", "deploy.restart_policy"),
+        ("TaskTemplate.Placement", "deploy.placement"),
+        ("TaskTemplate.Resources", "deploy.resources"),
+        ("TaskTemplate.LogDriver", "logging"),
+        ("TaskTemplate.ContainerSpec.Healthcheck", "healthcheck"),
+        ("TaskTemplate.ContainerSpec.Mounts", "volumes"),
+        ("UpdateConfig", "deploy.update_config"),
+        ("RollbackConfig", "deploy.rollback_config"),
+        ("EndpointSpec.Ports", "ports"),
+        ("EndpointSpec.Mode", "deploy.endpoint_mode"),
+    ];
+    let field = error.rsplit_once(" (").map_or("", |(_, field)| field);
+    let found = KEYS.iter().find(|(start, _)| field.starts_with(start));
+    found.map_or("", |(_, key)| key)
 }
 
 fn image_fault(service: &Service) -> Option<String> {

@@ -52,7 +52,6 @@ const VOLUMES: Columns = Columns {
     ..volume::COLUMNS
 };
 
-/// There is none: a heading stands alone.
 const BUILD_CACHE: Columns = Columns {
     kind: "*formatter.buildCacheContext",
     titles: &[
@@ -169,14 +168,31 @@ fn details(usage: &Value, now: Timestamp) -> Result<String> {
         container::row(&container, true, now)
     });
     let volumes = all("Volumes").map(volume::row);
-    let table = |columns, rows: Vec<Row>| table::render("", false, columns, &rows);
+    let cache = all("BuildCache").map(|kept| {
+        Row::new([
+            ("ID", text(kept, "/ID").into()),
+            ("CacheType", text(kept, "/Type").into()),
+            ("Size", size(count(&kept["Size"])).into()),
+            ("CreatedSince", human::ago(&kept["CreatedAt"], now).into()),
+            ("LastUsedSince", human::ago(&kept["LastUsedAt"], now).into()),
+            ("UsageCount", count(&kept["UsageCount"]).max(0).into()),
+            ("Shared", (kept["Shared"] == true).into()),
+        ])
+    });
+    let cached = size(
+        all("BuildCache")
+            .map(|kept| count(&kept["Size"]).max(0))
+            .sum(),
+    );
+    let table =
+        |columns, rows: Vec<Row>| table::fitted("", false, columns, &rows, output::columns());
     Ok(format!(
         "Images space usage:\n\n{}\nContainers space usage:\n\n{}\nLocal Volumes space usage:\n\n{}\n\
-         Build cache usage: 0B\n\n{}",
+         Build cache usage: {cached}\n\n{}",
         table(&IMAGES, images.collect())?,
         table(&CONTAINERS, containers.collect())?,
         table(&VOLUMES, volumes.collect())?,
-        table(&BUILD_CACHE, Vec::new())?,
+        table(&BUILD_CACHE, cache.collect())?,
     ))
 }
 

@@ -62,7 +62,7 @@ pub fn mount(base: &str, mut mount: wire::Mount) -> Result<Mount> {
             return Err(SpecError::unsupported(field("Type"), message));
         }
         other => {
-            let message = format!("invalid MountType: {other:?}");
+            let message = format!("invalid MountType: {other:?}: use bind, volume, tmpfs or image");
             return Err(SpecError::invalid(field("Type"), message));
         }
     };
@@ -83,7 +83,11 @@ fn bind(source: String, options: wire::BindOptions, base: &str) -> Result<MountK
         "", "private", "rprivate", "shared", "rshared", "slave", "rslave",
     ];
     if !known.contains(&options.propagation.as_str()) {
-        let message = format!("invalid MountPropagation: {:?}", options.propagation);
+        let message = format!(
+            "invalid MountPropagation: {:?}: use one of {}",
+            options.propagation,
+            known[1..].join(", ")
+        );
         return Err(SpecError::invalid(
             field("BindOptions.Propagation"),
             message,

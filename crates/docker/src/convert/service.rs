@@ -266,7 +266,8 @@ fn restart_policy(policy: wire::RestartPolicy, job: bool) -> Result<RestartPolic
         "on-failure" => RestartCondition::OnFailure,
         "any" => RestartCondition::Any,
         other => {
-            let message = format!("invalid RestartCondition: {other:?}");
+            let message =
+                format!("invalid RestartCondition: {other:?}: use none, on-failure or any");
             return Err(SpecError::invalid(format!("{FIELD}.Condition"), message));
         }
     };
@@ -322,7 +323,9 @@ fn update_config(config: Option<wire::UpdateConfig>, field: &str) -> Result<Upda
         // There is nothing to go back to from a rollback: it stops, as in Docker.
         "" | "pause" | "rollback" => FailureAction::Pause,
         other => {
-            let message = format!("unrecognized update failure action {other}");
+            let message = format!(
+                "unrecognized update failure action {other}: use pause, continue or rollback"
+            );
             return Err(SpecError::invalid(
                 format!("{field}.FailureAction"),
                 message,
@@ -333,7 +336,8 @@ fn update_config(config: Option<wire::UpdateConfig>, field: &str) -> Result<Upda
         "" | "stop-first" => UpdateOrder::StopFirst,
         "start-first" => UpdateOrder::StartFirst,
         other => {
-            let message = format!("unrecognized updateconfig order: {other}");
+            let message =
+                format!("unrecognized updateconfig order: {other}: use stop-first or start-first");
             return Err(SpecError::invalid(format!("{field}.Order"), message));
         }
     };

@@ -125,7 +125,7 @@ fn bad_services_are_refused_in_dockers_words_with_the_field() {
         (
             "TaskTemplate.RestartPolicy.Condition".into(),
             "always".into(),
-            "invalid RestartCondition: \"always\" (TaskTemplate.RestartPolicy.Condition)",
+            "invalid RestartCondition: \"always\": use none, on-failure or any (TaskTemplate.RestartPolicy.Condition)",
         ),
         (
             "UpdateConfig.MaxFailureRatio".into(),

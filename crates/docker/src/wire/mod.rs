@@ -72,8 +72,8 @@ pub use self::{
     },
     swarm::{
         CaConfig, ClusterInfo, Dispatcher, Encryption, ExternalCa, InitRequest, JoinRequest,
-        JoinTokens, Orchestration, Peer, Raft, Swarm, SwarmInfo, SwarmSpec, TaskDefaults,
-        UnlockKey,
+        JoinTokens, NO_JOIN_TOKEN, Orchestration, Peer, Raft, Swarm, SwarmInfo, SwarmSpec,
+        TaskDefaults, UnlockKey,
     },
     system::{
         AddressPool, BuildCacheUsage, Commit, Component, Diagnosis, DiskUsage, IndexInfo, Info,

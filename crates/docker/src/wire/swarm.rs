@@ -2,6 +2,11 @@
 
 use super::{DriverConfig, Map, Time, TlsInfo, Version, object};
 
+/// In the place of the tokens of a swarm that takes no other node. Docker's client prints them whatever they are, and cannot be
+/// told an error.
+pub const NO_JOIN_TOKEN: &str =
+    "<none: start the daemon without --local to let nodes join, see shoal swarm join-token worker>";
+
 object! {
     /// `GET /swarm`.
     Swarm {

@@ -16,7 +16,7 @@ pub(crate) fn node_spec(spec: wire::NodeSpec) -> Result<NodeSpec> {
             "worker" => Role::Worker,
             "manager" => Role::Manager,
             other => {
-                let message = format!("invalid Role: {other:?}");
+                let message = format!("invalid Role: {other:?}: use worker or manager");
                 return Err(SpecError::invalid("Role", message));
             }
         },

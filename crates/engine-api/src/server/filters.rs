@@ -144,7 +144,8 @@ impl Filters {
         {
             None => Ok(()),
             Some(value) => Err(ApiError::bad_request(format!(
-                "invalid filter '{key}={value}'"
+                "invalid filter '{key}={value}': use one of {}",
+                allowed.join(", ")
             ))),
         }
     }

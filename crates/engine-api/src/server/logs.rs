@@ -60,6 +60,8 @@ struct Format {
 struct Line {
     record: LogRecord,
     origin: Arc<str>,
+    /// It goes on with a line that was cut at [`LONGEST_LINE`].
+    is_rest: bool,
 }
 
 type Lines = Pin<Box<dyn Stream<Item = Result<Line>> + Send>>;
@@ -246,12 +248,22 @@ fn lines(
     records: BoxStream<'static, Result<LogRecord>>,
     origin: Arc<str>,
 ) -> impl Stream<Item = Result<Line>> + Send + Unpin {
+    let mut cut = Vec::new();
     whole(records).map(move |record| {
+        let record = record?;
+        let is_rest = cut.contains(&record.stream);
+        cut.retain(|stream| *stream != record.stream);
+        cut.extend(is_cut(&record).then_some(record.stream));
         Ok(Line {
-            record: record?,
+            record,
             origin: origin.clone(),
+            is_rest,
         })
     })
+}
+
+fn is_cut(record: &LogRecord) -> bool {
+    record.bytes.len() >= LONGEST_LINE && !record.bytes.ends_with(b"\n")
 }
 
 /// Puts lines together that are kept in pieces, so that each has one time stamp and one origin.
@@ -296,17 +308,30 @@ fn answer(lines: impl Stream<Item = Result<Line>> + Send + 'static, format: Form
 
 fn encode(line: Result<Line>, format: Format) -> Bytes {
     let (stream, payload) = match line {
-        Ok(Line { record, origin }) => {
+        Ok(Line {
+            record,
+            origin,
+            is_rest,
+        }) => {
             let stream = match record.stream {
                 OutputStream::Stdout => LogStream::Stdout,
                 OutputStream::Stderr => LogStream::Stderr,
             };
             let mut payload = String::new();
-            if format.timestamps {
+            // Clients read the origin from every frame of a task, so each piece of a long line becomes a line. Elsewhere the
+            // pieces join up.
+            let stands_alone = format.details && !origin.is_empty();
+            let begins = stands_alone || !is_rest;
+            let end: &[u8] = if stands_alone && is_cut(&record) {
+                b"\n"
+            } else {
+                b""
+            };
+            if format.timestamps && begins {
                 payload.push_str(&fixed_time(record.at));
                 payload.push(' ');
             }
-            if format.details {
+            if format.details && begins {
                 payload.push_str(&origin);
                 payload.push(' ');
             }
@@ -315,7 +340,7 @@ fn encode(line: Result<Line>, format: Format) -> Bytes {
             } else {
                 (
                     stream,
-                    Bytes::from([payload.as_bytes(), &record.bytes].concat()),
+                    Bytes::from([payload.as_bytes(), &record.bytes, end].concat()),
                 )
             }
         }
@@ -380,6 +405,7 @@ fn told(error: &EngineError, origin: Arc<str>) -> Line {
             bytes: grabbing_failed(error),
         },
         origin,
+        is_rest: false,
     }
 }
 
@@ -511,6 +537,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn no_time_stamp_lands_inside_a_line_however_long() {
+        let stamp = "1970-01-01T00:00:00.000000001Z";
+        for (details, expected) in [
+            (false, format!("{stamp} end\n{stamp} next\n")),
+            (true, format!("{stamp} a \n{stamp} a end\n{stamp} a next\n")),
+        ] {
+            let texts = ["#".repeat(LONGEST_LINE), "end\n".into(), "next\n".into()];
+            let records = texts.iter().map(|text| Ok(record(1, text))).collect();
+            let format = Format {
+                timestamps: true,
+                details,
+                tty: true,
+            };
+            let frames: Vec<Bytes> = of("a", records)
+                .map(|line| encode(line, format))
+                .collect()
+                .await;
+            let text = String::from_utf8(frames.concat()).unwrap();
+            assert_eq!(text.replace('#', ""), expected);
+        }
+    }
+
+    #[tokio::test]
     async fn lines_of_several_tasks_come_in_order_of_time_and_errors_last() {
         let broken = EngineError::Unavailable("node is down".into());
         let a = of(
@@ -533,6 +582,7 @@ mod tests {
         let line = Line {
             record: record(1_500_000_000, "hi\n"),
             origin: "k=v".into(),
+            is_rest: false,
         };
         let format = Format {
             timestamps: true,

@@ -108,16 +108,21 @@ impl Container {
     }
 
     /// The image of this name: the node's own when it has one, else the registry's.
-    pub async fn image(&self, name: &str, auth: Option<&str>) -> Result<Arc<Image>, StepError> {
+    pub async fn image(
+        &self,
+        name: &str,
+        auth: Option<&str>,
+        progress: ProgressSink,
+    ) -> Result<Arc<Image>, StepError> {
         if let Ok(image) = self.tools.images.get(name) {
             return Ok(image);
         }
         let auth = auth.map(RegistryAuth::from_header).transpose();
         let auth = auth.map_err(StepError::lasting)?.flatten();
         let began = Instant::now();
-        let pulled = self.tools.images.pull(name, auth, ProgressSink::none());
+        let pulled = self.tools.images.pull(name, auth, progress);
         let pulled = pulled.await.map_err(|error| {
-            let error = error_chain(&error);
+            let error = shoal_types::text::without_error_numbers(&error_chain(&error));
             StepError::Final(format!("No such image: {name}: {error}"))
         })?;
         if self.tools.events.is_new_pull(name, began) {
@@ -229,8 +234,12 @@ impl Container {
         for mount in &mut found.mounts {
             if let MountSource::Image(used) = &mut mount.source {
                 let auth = blueprint.spec.registry_auth.as_deref();
-                used.lower
-                    .clone_from(&self.image(&used.image, auth).await?.lower);
+                used.lower.clone_from(
+                    &self
+                        .image(&used.image, auth, ProgressSink::none())
+                        .await?
+                        .lower,
+                );
             }
         }
         Ok(Some(found))

@@ -127,6 +127,13 @@ impl Shown {
         }
     }
 
+    /// Why a task whose program runs is still starting, once a health check has counted against it.
+    fn unproven(&self) -> Option<String> {
+        let health = self.health.as_ref()?;
+        let is_waiting = self.status.state == TaskState::Starting && health.failing_streak > 0;
+        is_waiting.then(|| format!("the health check has not passed yet{}", self.check_output()))
+    }
+
     fn health_status(&self) -> Option<HealthStatus> {
         self.health.as_ref().map(|health| health.status)
     }
@@ -296,7 +303,12 @@ impl Worker {
             let (set, _) = self.tools.newest();
             network::unpublished(task, &set, &taken.borrow_and_update())
         };
-        self.set_trouble(unpublished);
+        let unproven = self.shown().unproven();
+        self.set_trouble(
+            unproven
+                .filter(|_| unpublished.is_empty())
+                .unwrap_or(unpublished),
+        );
         let (runtime, id) = (self.tools.engine.runtime.clone(), self.container.id());
         let exit = runtime.wait(id.as_str());
         let again = self.attach_again.take();

@@ -113,9 +113,9 @@ fn clone_within(
 ) -> Result<Source, ChildFailure> {
     let what = || {
         format!(
-            "find {path} in {} for {}",
-            directory.display(),
-            mount.target
+            "the subpath of the mount at {} must be there before it is mounted: find {path} in {}",
+            mount.target,
+            directory.display()
         )
     };
     let top = open_directory(directory).doing(what)?;

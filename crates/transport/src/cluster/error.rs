@@ -27,11 +27,7 @@ pub enum ConnectError {
         limit: Duration,
     },
     #[error("{addr} is not the cluster port of a manager: it does not speak the protocol")]
-    NotShoal {
-        addr: String,
-        #[source]
-        source: Option<io::Error>,
-    },
+    NotShoal { addr: String },
     /// Docker's words.
     #[error(
         "{addr}: remote CA does not match fingerprint. Expected: {}",
@@ -170,10 +166,7 @@ impl ConnectError {
                 | AlertDescription::ProtocolVersion
                 | AlertDescription::HandshakeFailure
                 | AlertDescription::UnrecognisedName,
-            ) => Self::NotShoal {
-                addr,
-                source: Some(error),
-            },
+            ) => Self::NotShoal { addr },
             other => Self::Tls {
                 addr,
                 source: other.clone(),

@@ -123,8 +123,17 @@ fn visit(
             remarks.add(&entry.key, "is not known", entry.line);
             return false;
         }
-        let meant = nearest(&entry.key, known)
-            .map_or_else(String::new, |key| format!("; did you mean {key}?"));
+        let deployed = format!("services.*.deploy.{}", entry.key);
+        let is_deploys = |(key, _): &(&str, _)| {
+            let below = key.strip_prefix(&deployed);
+            below.is_some_and(|below| below.is_empty() || below.starts_with('.'))
+        };
+        let meant = if path == format!("services.*.{}", entry.key) && KEYS.iter().any(is_deploys) {
+            "; it belongs under deploy".to_owned()
+        } else {
+            let meant = nearest(&entry.key, known);
+            meant.map_or_else(String::new, |key| format!("; did you mean {key}?"))
+        };
         let message = format!("Additional property {} is not allowed{meant}", entry.key);
         faults.add(entry.fault(message));
         return false;

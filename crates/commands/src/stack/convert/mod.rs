@@ -167,7 +167,7 @@ impl Stack<'_> {
     ) -> Result<String> {
         let object = objects
             .get(name)
-            .ok_or_else(|| format!("undefined {kind} {name:?}"))?;
+            .ok_or_else(|| undefined(kind, name, objects))?;
         Ok(self.name(&object.name, name))
     }
 
@@ -232,7 +232,7 @@ impl Stack<'_> {
         for name in networks_of(service) {
             let network = project.networks.0.get(name);
             if network.is_none() && name != DEFAULT_NETWORK {
-                let why = format!("undefined network {name:?}");
+                let why = undefined("network", name, &project.networks.0);
                 wrong.0.push((format!("networks.{name}"), why));
                 continue;
             }
@@ -255,6 +255,12 @@ impl Stack<'_> {
             .map(|(_, network)| network)
             .collect()
     }
+}
+
+fn undefined<T>(kind: &str, name: &str, defined: &BTreeMap<String, T>) -> String {
+    let meant = crate::cli::nearest(name, defined.keys().map(String::as_str));
+    let hint = meant.map_or_else(String::new, |meant| format!("; did you mean {meant}?"));
+    format!("undefined {kind} {name:?}{hint}")
 }
 
 fn networks_of(service: &Service) -> Vec<&str> {

@@ -174,7 +174,7 @@ fn tmpfs(target: &str, options: &str) -> Result<Value> {
 fn defined<'a>(volumes: &'a BTreeMap<String, Volume>, name: &str) -> Result<&'a Volume> {
     volumes
         .get(name)
-        .ok_or_else(|| format!("undefined volume {name:?}"))
+        .ok_or_else(|| super::undefined("volume", name, volumes))
 }
 
 #[cfg(test)]

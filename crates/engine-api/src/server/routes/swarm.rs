@@ -20,9 +20,16 @@ pub(crate) async fn inspect(State(engine): State<Engine>) -> ApiResult<Json<wire
     let state = manager.control.state().await?;
     let cluster = state.cluster().ok_or_else(ApiError::no_swarm)?;
     let swarm = engine.managed_swarm()?;
+    let shown = |token: String| {
+        if token.is_empty() {
+            wire::NO_JOIN_TOKEN.to_owned()
+        } else {
+            token
+        }
+    };
     let tokens = wire::JoinTokens {
-        worker: swarm.tokens.worker,
-        manager: swarm.tokens.manager,
+        worker: shown(swarm.tokens.worker),
+        manager: shown(swarm.tokens.manager),
     };
     Ok(Json(convert::swarm(cluster, &swarm.trust_root, tokens)))
 }

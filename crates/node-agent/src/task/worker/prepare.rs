@@ -1,6 +1,6 @@
 //! Everything a task's container needs before it can be started.
 
-use std::{net::Ipv4Addr, sync::Arc};
+use std::{net::Ipv4Addr, pin::pin, sync::Arc};
 
 use shoal_engine::{
     container::{
@@ -8,7 +8,7 @@ use shoal_engine::{
         make::{Joins, Place},
     },
     error_chain,
-    image::Image,
+    image::{Image, ProgressSink},
     runtime::ContainerFile,
 };
 use shoal_types::{TaskState, object::Task};
@@ -51,9 +51,7 @@ impl Worker {
     }
 
     async fn make(&mut self, task: &Task) -> Result<Arc<Image>, StepError> {
-        let spec = &task.spec.container;
-        let auth = spec.registry_auth.as_deref();
-        let image = self.container.image(&spec.image, auth).await?;
+        let image = self.image(task).await?;
         let Some(files) = self.files(task).await? else {
             return Ok(image);
         };
@@ -72,6 +70,32 @@ impl Worker {
             .make(&blueprint, &image, place, files, group)
             .await?;
         Ok(image)
+    }
+
+    /// The task's image. While its registry has it wait, the task's status says so.
+    async fn image(&self, task: &Task) -> Result<Arc<Image>, StepError> {
+        let (reason, mut reasons) = watch::channel(String::new());
+        let progress = ProgressSink::new(move |line| {
+            let now = if line.is_delay() {
+                line.status
+            } else {
+                String::new()
+            };
+            reason.send_if_modified(|last| std::mem::replace(last, now) != *last);
+        });
+        let spec = &task.spec.container;
+        let auth = spec.registry_auth.as_deref();
+        let mut pull = pin!(self.container.image(&spec.image, auth, progress));
+        loop {
+            // Cancel-safe: the pull is polled again, and the reason stays in its channel.
+            tokio::select! {
+                image = &mut pull => return image,
+                Ok(()) = reasons.changed() => {
+                    let reason = reasons.borrow_and_update().clone();
+                    self.complain(reason);
+                }
+            }
+        }
     }
 
     /// What `host-gateway` stands for in the task's hosts: the first of its networks that leads to the node.

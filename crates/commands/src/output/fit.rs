@@ -1,0 +1,297 @@
+//! Makes a table fit a narrow terminal, by giving up what matters least first.
+
+use super::{
+    human::ellipsis,
+    tabs::{align, align_with, width},
+};
+
+/// A cell is cut down to so many characters, and no further.
+const NARROWEST: usize = 7;
+
+/// Titles of columns that are left out first.
+const EXPENDABLE: [&str; 3] = ["COMMAND", "CREATED", "DESIRED STATE"];
+/// And of those that are left out before anything is cut. Errors of tasks are printed below their table then.
+const DETAILS: [&str; 5] = [
+    "ERROR",
+    "MEM %",
+    "BLOCK I/O",
+    "LOCAL VOLUMES",
+    "SHARED SIZE",
+];
+/// Titles of columns that are never cut: half a name is of no use in the next command.
+const NAMES: [&str; 3] = ["NAME", "NAMES", "STATUS"];
+/// And of those that are cut last: half a number misleads.
+const FIGURES: [&str; 5] = [
+    "CURRENT STATE",
+    "PORTS",
+    "MEM USAGE / LIMIT",
+    "NET I/O",
+    "REPLICAS",
+];
+
+/// Shorter ways to say what is in the columns of a title; the empty title is that of the first column.
+type Shortening = (&'static str, fn(&str) -> String);
+const SHORTER: [Shortening; 2] = [("", short_id), ("PORTS", without_any_address)];
+const SHORTEST: [Shortening; 5] = [
+    ("NAMES", without_task_id),
+    ("NAME", without_task_id),
+    ("CURRENT STATE", short_age),
+    ("IMAGE", without_registry),
+    ("STATUS", short_age),
+];
+
+#[derive(Clone)]
+struct Table {
+    /// The first has the titles.
+    rows: Vec<Vec<String>>,
+    most: usize,
+}
+
+/// As [`align`], but on a terminal of `most` columns as far as that can be: without columns that say nothing, closer together,
+/// with shorter words, without what matters least, with the longest cells cut, and at last without the ids.
+pub(crate) fn fit(text: &str, most: usize) -> String {
+    let aligned = align(text);
+    let cells = |line: &str| line.split('\t').map(str::to_owned).collect();
+    let rows: Vec<Vec<String>> = text.lines().map(cells).collect();
+    let columns = rows.first().map_or(0, Vec::len);
+    let fits = aligned.lines().all(|line| width(line.trim_end()) <= most);
+    if fits || columns < 2 || rows.iter().any(|row| row.len() != columns) {
+        return aligned;
+    }
+    let mut table = Table { rows, most };
+    for column in (0..columns).rev() {
+        let cells = &table.rows[1..];
+        if !cells.is_empty() && cells.iter().all(|row| row[column].is_empty()) {
+            table.remove(column);
+        }
+    }
+    table.shorten(&SHORTER);
+    table.leave_out(&EXPENDABLE);
+    table.shorten(&SHORTEST);
+    table.leave_out(&DETAILS);
+    let has_ids = table.rows[0]
+        .first()
+        .is_some_and(|title| title.ends_with("ID"));
+    let whole = table.clone();
+    table.cut(usize::from(has_ids), &FIGURES);
+    if table.is_wide() && has_ids && whole.rows[0].len() > 2 {
+        table = whole;
+        table.remove(0);
+        table.cut(0, &FIGURES);
+    }
+    table.cut(0, &[]);
+    let lines: Vec<String> = table.rows.iter().map(|row| row.join("\t")).collect();
+    align_with(&(lines.join("\n") + "\n"), 0, GAP)
+}
+
+/// Between the columns of a table that had to be fitted.
+const GAP: usize = 2;
+
+impl Table {
+    fn widths(&self) -> Vec<usize> {
+        let widest = |column: usize| self.rows.iter().map(|row| width(&row[column])).max();
+        (0..self.rows[0].len()).filter_map(widest).collect()
+    }
+
+    fn is_wide(&self) -> bool {
+        self.is_wide_with(&self.widths())
+    }
+
+    fn is_wide_with(&self, widths: &[usize]) -> bool {
+        widths.iter().map(|width| width + GAP).sum::<usize>() > self.most + GAP
+    }
+
+    /// The column of a title, while the table is too wide.
+    fn to_narrow(&self, title: &str) -> Option<usize> {
+        let found = self.rows[0]
+            .iter()
+            .position(|known| title.is_empty() || known == title);
+        found.filter(|_| self.is_wide())
+    }
+
+    fn remove(&mut self, column: usize) {
+        for row in &mut self.rows {
+            row.remove(column);
+        }
+    }
+
+    fn shorten(&mut self, ways: &[Shortening]) {
+        for (title, shorter) in ways {
+            if let Some(column) = self.to_narrow(title) {
+                for row in &mut self.rows[1..] {
+                    row[column] = shorter(&row[column]);
+                }
+            }
+        }
+    }
+
+    fn leave_out(&mut self, titles: &[&str]) {
+        for title in titles {
+            if let Some(column) = self.to_narrow(title) {
+                self.remove(column);
+            }
+        }
+    }
+
+    /// Cuts the longest cells from column `first` on while the table is too wide, but for names and the columns `spared`.
+    fn cut(&mut self, first: usize, spared: &[&str]) {
+        let mut widths = self.widths();
+        let titles = &self.rows[0];
+        let may_go = |column: &usize| {
+            let title = titles[*column].as_str();
+            !NAMES.contains(&title) && !spared.contains(&title)
+        };
+        let columns: Vec<usize> = (first..widths.len()).filter(may_go).collect();
+        while self.is_wide_with(&widths) {
+            match columns.iter().max_by_key(|column| widths[**column]) {
+                Some(&widest) if widths[widest] > NARROWEST => widths[widest] -= 1,
+                _ => break,
+            }
+        }
+        for row in &mut self.rows {
+            for (cell, most) in row.iter_mut().zip(&widths) {
+                *cell = ellipsis(cell, *most);
+            }
+        }
+    }
+}
+
+/// `0.0.0.0:80->80/tcp, [::]:80->80/tcp` as `80->80/tcp`.
+fn without_any_address(ports: &str) -> String {
+    let mut short: Vec<&str> = Vec::new();
+    for port in ports.split(", ") {
+        let any = ["0.0.0.0:", "[::]:"];
+        let port = any
+            .iter()
+            .find_map(|any| port.strip_prefix(any))
+            .unwrap_or(port);
+        if !short.contains(&port) {
+            short.push(port);
+        }
+    }
+    short.join(", ")
+}
+
+fn is_id(text: &str) -> bool {
+    let is_digit = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    text.len() == 25 && text.bytes().all(is_digit)
+}
+
+/// The first 12 characters of an id of the cluster, and what stands behind it.
+fn short_id(cell: &str) -> String {
+    match cell.split_at(cell.find(' ').unwrap_or(cell.len())) {
+        (id, mark) if is_id(id) => format!("{}{mark}", &id[..12]),
+        _ => cell.to_owned(),
+    }
+}
+
+/// `web.1.ID` as `web.1`, by which commands find the container, too.
+fn without_task_id(name: &str) -> String {
+    match name.rsplit_once('.') {
+        Some((task, id)) if is_id(id) && task.contains('.') => task.to_owned(),
+        _ => name.to_owned(),
+    }
+}
+
+/// `example.com/shop/web:1` as `…/web:1`.
+fn without_registry(image: &str) -> String {
+    match image.rsplit_once('/') {
+        Some((_, name)) => format!("…/{name}"),
+        None => image.to_owned(),
+    }
+}
+
+/// `Running 19 seconds ago` as `Running 19s ago`.
+fn short_age(text: &str) -> String {
+    let mut text = text.to_owned();
+    for (long, short) in [
+        ("less than a second", "0s"),
+        ("about a minute", "1m"),
+        ("about an hour", "1h"),
+        (" seconds", "s"),
+        (" second", "s"),
+        (" minutes", "m"),
+        (" hours", "h"),
+        (" days", "d"),
+        (" weeks", "w"),
+    ] {
+        if let Some(at) = text.to_ascii_lowercase().find(long) {
+            text.replace_range(at..at + long.len(), short);
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures_and_the_names_of_images_stay_whole() {
+        for (text, kept) in [
+            (
+                "CONTAINER ID\tNAME\tCPU %\tMEM USAGE / LIMIT\tMEM %\tNET I/O\tBLOCK I/O\tPIDS\n\
+                 0123456789ab\tshop_web.2.swzcg88fj6wjwgoj5jq23zc6x\t0.00%\t220KiB / 23.52GiB\t0.00%\t180B / 42B\t0B / 0B\t1\n",
+                "shop_web.2  0.00%  220KiB / 23.52GiB  180B / 42B",
+            ),
+            (
+                "ID\tNAME\tIMAGE\tNODE\tDESIRED STATE\tCURRENT STATE\tERROR\tPORTS\n\
+                 abcdefghijkl\tshop_frontend.1\tlocalhost:5000/team/app:1\tmachine-1\tShutdown\tFailed about a minute ago\t\"task: non-zero exit (1)\"\t\n",
+                "…/app:1  machine-1  Failed 1m ago",
+            ),
+        ] {
+            let fitted = fit(text, 80);
+            assert!(fitted.contains(kept), "{fitted}");
+            assert!(fitted.lines().all(|line| width(line) <= 80), "{fitted}");
+        }
+    }
+
+    #[test]
+    fn a_narrow_terminal_gets_what_matters() {
+        let text = "ID\tNAME\tERROR\tPORTS\nswzcg88fj6wjwgoj5jq23zc6x *\tweb.1\t\t80\n";
+        assert_eq!(fit(text, 80), align(text));
+        assert_eq!(
+            fit(text, 45),
+            "ID                           NAME   PORTS\nswzcg88fj6wjwgoj5jq23zc6x *  web.1  80\n"
+        );
+        assert_eq!(
+            fit(text, 30),
+            "ID              NAME   PORTS\nswzcg88fj6wj *  web.1  80\n"
+        );
+        let long = format!("A\tB\nx\t{}\n", "y".repeat(50));
+        assert!(fit(&long, 30).ends_with("yy…\n"), "{}", fit(&long, 30));
+    }
+
+    #[test]
+    fn of_containers_what_is_typed_next_stays() {
+        let text = "CONTAINER ID\tIMAGE\tCOMMAND\tCREATED\tSTATUS\tPORTS\tNAMES\n\
+            abcdefghijkl\tregistry.example.com/shop/web:1.2.3\t\"/bin/server --all\"\t19 seconds ago\tUp 19 seconds (healthy)\t\
+            0.0.0.0:8080->80/tcp, [::]:8080->80/tcp\tshop-web-1\n";
+        let fitted = fit(text, 80);
+        for word in [
+            "shop-web-1",
+            "Up 19 seconds (healthy)",
+            "8080->80/tcp",
+            "abcdefghijkl",
+        ] {
+            assert!(fitted.contains(word), "{fitted}");
+        }
+        assert!(
+            !fitted.contains("COMMAND") && fitted.lines().all(|line| width(line) <= 80),
+            "{fitted}"
+        );
+    }
+
+    #[test]
+    fn a_table_of_tasks_has_room_on_a_usual_terminal() {
+        let text = "ID\tNAME\tIMAGE\tNODE\tDESIRED STATE\tCURRENT STATE\tERROR\tPORTS\n\
+            abcdefghijkl\tshop_frontend.1\tregistry.example.com/a/b:1\tmachine-number-1\tRunning\tPreparing 9 seconds ago\t\"No such image: registry.exampl…\"\t*:80->80/tcp\n";
+        let widest = |text: &str| text.lines().map(|line| width(line.trim_end())).max();
+        let fitted = fit(text, 80);
+        assert!(widest(&fitted) <= Some(80), "{fitted}");
+        assert!(fitted.contains("shop_frontend.1  "), "{fitted}");
+        let fitted = fit(text, 60);
+        assert!(widest(&fitted) <= Some(60), "{fitted}");
+        assert!(fitted.starts_with("NAME"), "{fitted}");
+    }
+}

@@ -258,8 +258,14 @@ fn add(
 /// Gives the files the mode of `--chmod`, and if it is a number, also a target directory that the image lacks.
 pub(crate) fn set_modes(items: &mut [Item], mode: &str, into: &Tree) -> io::Result<()> {
     let is_number = mode.bytes().all(|byte| byte.is_ascii_digit());
+    let mut last = None;
     for item in items {
-        if item.is_top && is_number && into.status(&into.resolve(&item.to)?)?.is_none() {
+        // With `--parents` it has come before, with the owner that it has.
+        let is_again = last
+            .replace(item.to.clone())
+            .is_some_and(|last| last == item.to);
+        if item.is_top && is_number && !is_again && into.status(&into.resolve(&item.to)?)?.is_none()
+        {
             item.is_top = false;
             (item.status.uid, item.status.gid) = (0, 0);
         }
@@ -285,6 +291,7 @@ pub(crate) fn digest(from: &Tree, items: &[Item], changes: Changes) -> io::Resul
             look.mode,
             look.uid,
             look.gid,
+            item.is_top.into(),
         ];
         put(numbers.map(u32::to_le_bytes).as_flattened());
         match item.status.kind {

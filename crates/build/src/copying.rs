@@ -73,11 +73,12 @@ impl Build {
             let how = json!([sum, placing.target, placing.mode, copy.unpack, copy.exclude]);
             format!("{step}/{}", key(&how))
         });
-        if let Some(key) = by_checksum.clone()
-            && let Some(image) = self.done_before(stage, &key, &below, begun).await
-        {
-            state.adopt(key, &image, what);
-            return Ok(true);
+        if let Some(key) = &by_checksum {
+            let _alone = self.workshop.claim(key).await;
+            if let Some(image) = self.done_before(stage, key, &below, begun).await {
+                state.adopt(key.clone(), &image, what);
+                return Ok(true);
+            }
         }
         let lent = self.sources(copy, stage, begun).await?;
         let listed = blocking(move || placing.list(lent)).await;

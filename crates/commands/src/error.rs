@@ -117,6 +117,14 @@ impl CliError {
         }
     }
 
+    /// Ends a command early, after the errors that it has put off are told.
+    pub(crate) fn after(self, errors: Vec<Self>) -> Self {
+        for error in errors {
+            crate::output::note(error.to_string());
+        }
+        self
+    }
+
     /// Ends a command that went through all its arguments.
     pub(crate) fn all(errors: Vec<Self>) -> Result {
         if errors.is_empty() {

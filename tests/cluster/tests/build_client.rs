@@ -5,7 +5,7 @@ use std::{
     fs::{self, File},
     os::unix::ffi::OsStrExt as _,
     process::{Command, Stdio},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use cluster_tests::{
@@ -73,8 +73,6 @@ fn a_second_build_sends_what_has_changed_and_no_more() {
     );
     let large = File::create(format!("{place}/large")).unwrap();
     large.set_len(20 << 20).unwrap();
-    let earlier = SystemTime::UNIX_EPOCH + Duration::new(1_700_000_000, 5);
-    large.set_modified(earlier).unwrap();
     let latin = host.dir().join("app").join(OsStr::from_bytes(b"gr\xfcn"));
     fs::write(latin, "3").unwrap();
     let read_by_client = || -> u64 {
@@ -85,8 +83,11 @@ fn a_second_build_sends_what_has_changed_and_no_more() {
         );
         said.success("build")[6..].trim().parse().unwrap()
     };
+    // Files that have just been written are sent each time.
+    std::thread::sleep(Duration::from_secs(3));
     assert!(read_by_client() > 20 << 20);
-    fs::write(format!("{place}/small"), "2").unwrap();
+    let same_look = "cp -p small ../was && printf 2 >small && touch -r ../was small";
+    sh(&host, &place, same_look).success(same_look);
     fs::remove_file(format!("{place}/gone")).unwrap();
     assert!(read_by_client() < 5 << 20);
     let script = "cat /app/small /app/gr?n; wc -c </app/large; ls /app | wc -l";
@@ -130,6 +131,28 @@ fn a_dockerfile_or_a_context_may_come_from_standard_input() {
         "open none: no such file",
     );
     refused(&sh(&host, &place, "shoal build -f - - </dev/null"), "both");
+}
+
+#[test]
+fn what_is_ignored_stays_out_wherever_the_list_is() {
+    let host = host();
+    let files = [
+        ("app/Dockerfile", "FROM busybox:1\nCOPY . /app\n"),
+        ("app/.env", "secret"),
+        ("shared", ".*\n"),
+    ];
+    let place = directory(&host, "project", &files);
+    for script in [
+        "ln -s ../shared app/.dockerignore && shoal build -t app app",
+        "tar -C app -ch . | shoal build -t app -",
+    ] {
+        sh(&host, &place, script).success(script);
+        assert_eq!(
+            docker(&host, "run --rm app ls -A /app"),
+            "Dockerfile\n",
+            "{script}"
+        );
+    }
 }
 
 #[test]

@@ -221,6 +221,14 @@ fn stack_config_warns_of_what_deploy_would_refuse() {
             "s.yml:8: services.b.deploy.restart_policy: ",
         );
     }
+    let file = "services: {a: {image: a, deploy: {placement: {constraints: [node.rol==worker]}}}}";
+    fs::write(host.path("s.yml"), file).unwrap();
+    ends(
+        &host,
+        "stack deploy --plan -c s.yml s",
+        1,
+        "no node can match",
+    );
     fs::write(host.path("s.yml"), "services: {a: {image: a, replicas: 2}}").unwrap();
     ends(&host, "stack config -c s.yml", 1, "it belongs under deploy");
 }

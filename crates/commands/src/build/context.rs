@@ -1,7 +1,6 @@
 //! Where the Dockerfile and the files of a build come from.
 
 use std::{
-    fs::File,
     io::{self, Read, Write as _},
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
@@ -104,12 +103,7 @@ fn read_dockerfile(place: &Path) -> Result<(String, Texts)> {
     let name = name.unwrap_or(DOCKERFILE).to_owned();
     let mut own = Texts([(name.clone(), text)].into());
     let list = format!("{name}.dockerignore");
-    let beside = place.with_file_name(&list);
-    match File::open(&beside).and_then(brought::bounded) {
-        Ok(text) => drop(own.0.insert(list, text)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(CliError::file(beside.display().to_string())(error)),
-    }
+    own.read(&list, &place.with_file_name(&list))?;
     Ok((name, own))
 }
 

@@ -4,12 +4,13 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
     ffi::OsStr,
     fs::{self, File, Metadata},
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     io::{self, Read},
     os::unix::{
         ffi::{OsStrExt, OsStringExt},
-        fs::MetadataExt,
+        fs::{MetadataExt, OpenOptionsExt},
     },
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use shoal_build::pattern::{Ignored, Pattern};
@@ -18,14 +19,28 @@ use shoal_docker::{
     client::Selection,
 };
 
-use crate::opts::list::lower_os;
+use crate::{brought, error::CliError, opts::list::lower_os};
 
 /// Links that are followed for one path, as in path_resolution(7).
 const LINKS_MAX: usize = 40;
+/// Seconds of the coarsest clock that a filesystem has, that of FAT.
+const SETTLED: i64 = 2;
 
 /// Files in memory, by their names.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Texts(pub(super) BTreeMap<String, Vec<u8>>);
+
+impl Texts {
+    /// Adds the file at `place`, if there is one.
+    pub(super) fn read(&mut self, name: &str, place: &Path) -> Result<(), CliError> {
+        match File::open(place).and_then(brought::bounded) {
+            Ok(text) => drop(self.0.insert(name.to_owned(), text)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(CliError::file(place.display().to_string())(error)),
+        }
+        Ok(())
+    }
+}
 
 impl Directory for Texts {
     fn list(&self, each: &mut dyn FnMut(Stat) -> io::Result<()>) -> io::Result<()> {
@@ -96,8 +111,8 @@ impl Part {
         }
     }
 
-    /// Adds a path and what its links lead to. As in a container, no link leads out of the root.
-    fn choose(&self, path: &[u8], chosen: &mut Chosen) {
+    /// Where a path leads; the links on the way are added. As in a container, none leads out of the root.
+    fn follow(&self, path: &[u8], chosen: &mut Chosen) -> Option<Vec<u8>> {
         let names = |path: &[u8]| -> Vec<Vec<u8>> {
             let names = path.rsplit(|byte| *byte == b'/');
             names.map(<[u8]>::to_vec).collect()
@@ -118,7 +133,7 @@ impl Part {
                     chosen.whole.insert(next);
                     links += 1;
                     if links > LINKS_MAX {
-                        return;
+                        return None;
                     }
                     if target.is_absolute() {
                         real.clear();
@@ -127,7 +142,12 @@ impl Part {
                 }
             }
         }
-        chosen.whole.insert(real);
+        Some(real)
+    }
+
+    fn choose(&self, path: &[u8], chosen: &mut Chosen) {
+        let real = self.follow(path, chosen);
+        chosen.whole.extend(real);
     }
 
     fn chosen(&self) -> Chosen {
@@ -141,11 +161,14 @@ impl Part {
                 self.choose(path.as_bytes(), &mut chosen);
                 continue;
             };
-            let entries = fs::read_dir(self.place(directory.as_bytes()));
+            let Some(directory) = self.follow(directory.as_bytes(), &mut chosen) else {
+                continue;
+            };
+            let entries = fs::read_dir(self.place(&directory));
             for entry in entries.into_iter().flatten().flatten() {
                 let name = entry.file_name();
                 if pattern.matches(name.as_bytes()) {
-                    self.choose(&join(directory.as_bytes(), name.as_bytes()), &mut chosen);
+                    self.choose(&join(&directory, name.as_bytes()), &mut chosen);
                 }
             }
         }
@@ -168,7 +191,12 @@ impl Directory for Part {
     }
 
     fn open(&self, path: &[u8]) -> io::Result<Box<dyn Read + '_>> {
-        let file = File::open(self.place(path)).map_err(self.failed(path))?;
+        // It may have become a link or a pipe since it was listed.
+        let mut options = File::options();
+        options
+            .read(true)
+            .custom_flags(nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK);
+        let file = options.open(self.place(path)).map_err(self.failed(path))?;
         Ok(Box::new(file))
     }
 }
@@ -243,8 +271,20 @@ fn stat(path: Vec<u8>, metadata: &Metadata) -> Stat {
         mode: Stat::mode_of(metadata.mode()),
         size: i64::try_from(metadata.len()).unwrap_or(i64::MAX),
         modified: seconds.saturating_add(metadata.mtime_nsec()),
+        version: version(metadata, jiff::Timestamp::now().as_second()),
         ..Stat::default()
     }
+}
+
+/// Differs after every change, also one that keeps the size and the time of modification, as `cp -p` may. A file that has just
+/// been changed may be changed again within the same tick of its filesystem's clock, and has a version that never comes again.
+fn version(metadata: &Metadata, now: i64) -> u64 {
+    if metadata.ctime() + SETTLED >= now {
+        return rand::random::<u64>() | 1;
+    }
+    let mut hasher = DefaultHasher::new();
+    (metadata.ino(), metadata.ctime(), metadata.ctime_nsec()).hash(&mut hasher);
+    hasher.finish() | 1
 }
 
 fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
@@ -285,7 +325,7 @@ mod tests {
             ("l.json", "/second"),
             ("second", "../../far/away"),
             ("round", "round"),
-            ("way", "far"),
+            ("way", "/far"),
         ] {
             symlink(target, at(link)).unwrap();
         }
@@ -312,7 +352,8 @@ mod tests {
             listed(&["*.json"], &[]),
             "a.json far far/away l.json>/second second>../../far/away"
         );
-        assert_eq!(listed(&["way/other"], &[]), "far far/other way>far");
+        assert_eq!(listed(&["way/other"], &[]), "far far/other way>/far");
+        assert_eq!(listed(&["way/o*"], &[]), "far far/other way>/far");
         assert_eq!(listed(&["round", "none"], &[]), "round>round");
         assert_eq!(listed(&["b", "b.c", "same"], &[]), "b b/c b.c same>b.c");
     }

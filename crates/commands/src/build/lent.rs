@@ -21,6 +21,8 @@ use crate::{
     output,
 };
 
+const IGNORE_FILE: &str = ".dockerignore";
+
 /// The directories that a build may ask for, by their names.
 #[derive(Default)]
 pub(super) struct Offered {
@@ -44,6 +46,13 @@ impl Offered {
             }
             let root = self.on_disk.get(name);
             let root = root.ok_or_else(|| format!("no directory {name} is lent"))?;
+            // The list may be a link that leads out of the directory, as no file of a context may.
+            if selection.paths == [IGNORE_FILE] && selection.ignored.is_empty() {
+                let mut list = Texts::default();
+                list.read(IGNORE_FILE, &root.join(IGNORE_FILE))
+                    .map_err(|error| error.to_string())?;
+                return Ok(Box::new(list));
+            }
             Ok(Box::new(Part::new(root.clone(), selection)?))
         })
     }

@@ -140,6 +140,7 @@ fn prepare(
         Context::Remote(url) => set(&name, url),
         Context::Archive(begun) => {
             archives.insert(PIPED.to_owned(), context::whole_stdin(begun)?);
+            set("shoal.filter-archive", "true".to_owned());
             set(&name, format!("http://buildkit-session/{PIPED}"));
         }
     }

@@ -100,10 +100,10 @@ pub(super) async fn top(session: &Session, args: &TopArgs) -> Result {
         page.push_str(&cells.join("\t"));
         page.push('\n');
     }
-    match output::columns() {
-        Some(most) => output::write(&*output::printable::lines(&output::fit::fit(&page, most))),
-        None => output::write(tabs::align_with(&page, 20, 3)),
+    if output::is_terminal() {
+        return output::write(&*output::printable::lines(&tabs::align_with(&page, 0, 2)));
     }
+    output::write(tabs::align_with(&page, 20, 3))
 }
 
 /// A line for each path that differs from the image: changed, added or deleted.

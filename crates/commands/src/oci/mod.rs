@@ -54,6 +54,13 @@ pub(crate) fn by_name(words: &mut Vec<OsString>) {
 ///
 /// All other commands of the program are left out: to look through them takes longer than a container.
 pub(crate) fn answer(words: &[OsString]) -> Option<ExitCode> {
+    // Before the words are parsed, which would be done twice. A failure is told when the command asks for the same.
+    if words
+        .iter()
+        .any(|word| ["create", "run", "exec"].iter().any(|known| word == known))
+    {
+        let _ = shoal_runtime::oci::protect_program();
+    }
     let command = clap::Command::new("shoal oci")
         .version(VERSION)
         .disable_version_flag(true)

@@ -32,13 +32,12 @@ const FIGURES: [&str; 5] = [
 /// Shorter ways to say what is in the columns of a title; the empty title is that of the first column.
 type Shortening = (&'static str, fn(&str) -> String);
 const SHORTER: [Shortening; 2] = [("", short_id), ("PORTS", without_any_address)];
-const SHORTEST: [Shortening; 5] = [
-    ("NAMES", without_task_id),
-    ("NAME", without_task_id),
+const SHORTEST: [Shortening; 3] = [
     ("CURRENT STATE", short_age),
     ("IMAGE", without_registry),
     ("STATUS", short_age),
 ];
+const OF_CONTAINERS: [Shortening; 2] = [("NAMES", without_task_id), ("NAME", without_task_id)];
 
 #[derive(Clone)]
 struct Table {
@@ -67,6 +66,9 @@ pub(crate) fn fit(text: &str, most: usize) -> String {
     }
     table.shorten(&SHORTER);
     table.leave_out(&EXPENDABLE);
+    if text.starts_with("CONTAINER ID") {
+        table.shorten(&OF_CONTAINERS);
+    }
     table.shorten(&SHORTEST);
     table.leave_out(&DETAILS);
     let has_ids = table.rows[0]

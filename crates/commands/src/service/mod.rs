@@ -272,7 +272,7 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
         for service in scaled {
             match wait(&session.api, service, false, Asked::Rollout).await {
                 Ok(()) => {}
-                Err(error) if error.is_silent() => return Err(error),
+                Err(error) if error.is_silent() => return Err(error.after(errors)),
                 Err(error) => errors.push(failed(service, &error)),
             }
         }

@@ -114,7 +114,7 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     for name in services {
         match service::wait(&session.api, &name, args.quiet, Asked::Rollout).await {
             Ok(()) => {}
-            Err(error) if error.is_silent() => return Err(error),
+            Err(error) if error.is_silent() => return Err(error.after(errors)),
             Err(error) => errors.push(CliError::message(format!("{name}: {error}"))),
         }
     }

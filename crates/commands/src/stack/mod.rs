@@ -212,7 +212,8 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
         check_name(stack)?;
     }
     let mut found = Vec::new();
-    for stack in &args.stacks {
+    let mut named = BTreeSet::new();
+    for stack in args.stacks.iter().filter(|stack| named.insert(*stack)) {
         let mut own = Vec::new();
         for kind in Kind::ALL {
             let request = Request::get(&[kind.words().1]).filters(&stack_filter(stack));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use shoal_types::spec::Constraint;
 
 use super::{
     compose::{FileObject, Idle, Loaded, Service},
@@ -45,6 +46,10 @@ impl Wanted {
         for (name, service) in &project.services.0 {
             let mut wrong = Wrong::default();
             wrong.take("image", image_fault(service).map_or(Ok(()), Err));
+            for text in &service.deploy.placement.constraints {
+                let checked = Constraint::check(text).map_err(|error| error.to_string());
+                wrong.take("deploy.placement.constraints", checked);
+            }
             let secrets = stack.file_references("secret", &service.secrets.0, &project.secrets.0);
             let configs = stack.file_references("config", &service.configs.0, &project.configs.0);
             let (secrets, configs) = (

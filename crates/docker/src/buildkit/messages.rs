@@ -464,6 +464,9 @@ pub struct Stat {
     pub device_major: i64,
     #[prost(int64, tag = "9")]
     pub device_minor: i64,
+    /// Shoal's own field: the same only as long as the file is. 0: the sender cannot tell.
+    #[prost(fixed64, tag = "100")]
+    pub version: u64,
 }
 
 /// The name of an SSH agent.

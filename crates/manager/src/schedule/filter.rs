@@ -247,3 +247,55 @@ impl Filter {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use shoal_types::object::Node;
+
+    use super::*;
+    use crate::testing;
+
+    fn matches(node: &Node, text: &str) -> bool {
+        Constraint::parse(text).expect("a constraint").matches(node)
+    }
+
+    #[test]
+    fn every_key_of_dockers_grammar_is_known() {
+        let mut node = testing::node(1);
+        node.description.hostname = "Web-1".to_owned();
+        node.spec.labels.insert("Zone".to_owned(), "EU".to_owned());
+        node.description
+            .engine_labels
+            .insert("disk".to_owned(), "ssd".to_owned());
+        node.status.addr = "10.1.2.3".to_owned();
+        for text in [
+            "node.hostname==web-1",
+            "node.hostname == WEB-1",
+            "node.role==manager",
+            "NODE.ROLE != worker",
+            "node.labels.Zone == eu",
+            "node.labels.zone != eu",
+            "engine.labels.disk==ssd",
+            "node.platform.os == linux",
+            "node.platform.arch == x86_64",
+            "node.ip == 10.1.2.3",
+            "node.ip == 10.1.0.0/16",
+            "node.ip != 10.2.0.0/16",
+            "node.ip == 0.0.0.0/0",
+        ] {
+            assert!(matches(&node, text), "{text}");
+        }
+        let id = format!("node.id=={}", node.id);
+        assert!(matches(&node, &id));
+        for text in [
+            "node.hostname==web",
+            "node.labels.Zone != EU",
+            "node.ip == 10.2.0.0/16",
+            "node.ip == here",
+            "node.color == red",
+            "node.color != red",
+        ] {
+            assert!(!matches(&node, text), "{text}");
+        }
+    }
+}

@@ -1,7 +1,9 @@
 //! Groups wherever a caller of the runtime wants them: `path` is one below the root of every tree.
 
+use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use super::{Cgroup, CgroupError, CgroupHost, failed, is_for_limits, make_dir, needed, write};
 use crate::plan::{DeviceRule, Limits};
@@ -9,9 +11,23 @@ use crate::plan::{DeviceRule, Limits};
 impl CgroupHost {
     /// The trees, and the name of the group at `path` below the parent that they have with it.
     pub(crate) fn of_path(path: &str) -> Result<(Self, String), CgroupError> {
+        // One command asks several times, and the kernel is slow to list its mounts.
+        static TREES: OnceLock<CgroupHost> = OnceLock::new();
         let path = path.trim_matches('/');
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-        Ok((Self::find(parent)?, name.to_owned()))
+        let trees = if let Some(trees) = TREES.get() {
+            trees
+        } else {
+            let found = Self::find("")?;
+            TREES.get_or_init(|| found)
+        };
+        let host = Self {
+            parent: parent.to_owned(),
+            v2: trees.v2.clone(),
+            v1: trees.v1.clone(),
+            programs: HashMap::new(),
+        };
+        Ok((host, name.to_owned()))
     }
 
     /// Makes all groups above the container's in the v2 tree, and hands controllers down to it as far as their owner allows:

@@ -1,5 +1,6 @@
 //! What users ask for. Only a user changes a spec; everything else is derived from it.
 
+mod constraint;
 mod container;
 mod log;
 mod name;
@@ -7,6 +8,7 @@ mod network;
 mod service;
 mod volume;
 
+pub use constraint::{Constraint, ConstraintError};
 pub use container::{
     Bind, ContainerSpec, DnsConfig, FileReference, HealthCheck, Isolation, Mount, MountKind,
     Privileges, SeccompMode, Tmpfs, Ulimit,

@@ -48,8 +48,14 @@ impl Stamp {
             .as_nanos();
         let age = now.saturating_sub(u128::try_from(stat.modified).unwrap_or(u128::MAX));
         // Archives and tools set times of whole seconds, the same for every version of a file.
-        let is_certain = stat.modified % SECOND != 0 && age > SETTLED;
-        let said = (&stat.path, stat.mode, stat.size, stat.modified);
+        let is_certain = stat.version != 0 || stat.modified % SECOND != 0 && age > SETTLED;
+        let said = (
+            &stat.path,
+            stat.mode,
+            stat.size,
+            stat.modified,
+            stat.version,
+        );
         is_certain.then(|| Self(KEY.hash_one(said)))
     }
 }

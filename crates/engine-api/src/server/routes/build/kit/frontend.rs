@@ -115,7 +115,7 @@ pub(super) async fn solve(
     }
     let images = &own.tools().images;
     let uploads = format!("http://{UPLOADS}/");
-    let mut is_fetched = false;
+    let mut is_filtered = options.filters_archive;
     let remote = match options.remote.as_str() {
         "" => None,
         url if url.starts_with(&uploads) => {
@@ -135,7 +135,7 @@ pub(super) async fn solve(
             Some(files.map_err(|problem| Status::new(Status::UNKNOWN, problem))?)
         }
         url => {
-            is_fetched = true;
+            is_filtered = true;
             let shown = shoal_build::without_login(url);
             let step = running
                 .progress
@@ -162,7 +162,7 @@ pub(super) async fn solve(
     let name = options.dockerfile;
     let (text, ignored) = read(&lender, &name).await?;
     // The Dockerfile and the list itself were spared until they were read.
-    if is_fetched && let Some(files) = lender.remote.as_mut().and_then(Arc::get_mut) {
+    if is_filtered && let Some(files) = lender.remote.as_mut().and_then(Arc::get_mut) {
         let left = shoal_build::leave_out(files, &ignored, &[]);
         left.map_err(|error| Status::new(Status::UNKNOWN, error.to_string()))?;
     }

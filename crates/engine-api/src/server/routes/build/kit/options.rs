@@ -37,6 +37,8 @@ pub(super) struct Options {
     pub(super) remote: String,
     /// The client lends the Dockerfile all the same.
     pub(super) lends_dockerfile: bool,
+    /// An archive that it sends is to be without what its `.dockerignore` names, as only `shoal build` has it.
+    pub(super) filters_archive: bool,
     /// Names of options that have no effect.
     pub(super) unknown: Vec<String>,
 }
@@ -141,6 +143,7 @@ impl Options {
                 "cache-imports" => request.cache_from.extend(cache_images(value)),
                 // They say what is so in any case.
                 "dockerfilekey" | "contextkey" | "multi-platform" | "source" | "cmdline" => {}
+                "shoal.filter-archive" => read.filters_archive = true,
                 "context" => read.remote.clone_from(value),
                 "requestid" if value == LINT => read.question.clone_from(value),
                 "requestid" => return Err(refused(&format!("{value} (--call)"))),

@@ -83,6 +83,7 @@ pub(super) fn stat(path: &[u8], status: &FileStatus) -> Stat {
         link: Vec::new(),
         device_major: status.device.0.into(),
         device_minor: status.device.1.into(),
+        version: 0,
     }
 }
 

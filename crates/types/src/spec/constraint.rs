@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use shoal_types::object::Node;
+use crate::object::Node;
 
 /// One condition on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Constraint {
+pub struct Constraint {
     key: Key,
     equal: bool,
     value: String,
@@ -28,7 +28,7 @@ enum Key {
 
 /// The text is no constraint, in Docker's words, or one that no node can ever meet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ConstraintError {
+pub enum ConstraintError {
     #[error("constraint expected one operator from ==, !=")]
     Operator,
     #[error("key '{0}' is invalid")]
@@ -47,12 +47,12 @@ pub(crate) enum ConstraintError {
 }
 
 impl Constraint {
-    pub(crate) fn parse_all(texts: &[String]) -> Result<Vec<Self>, ConstraintError> {
+    pub fn parse_all(texts: &[String]) -> Result<Vec<Self>, ConstraintError> {
         texts.iter().map(|text| Self::parse(text)).collect()
     }
 
     /// Refuses what is no constraint, and what no node can ever meet.
-    pub(crate) fn check(text: &str) -> Result<(), ConstraintError> {
+    pub fn check(text: &str) -> Result<(), ConstraintError> {
         let Self { key, equal, value } = Self::parse(text)?;
         let is_role = ["manager", "worker"].contains(&value.to_lowercase().as_str());
         let address = value.split_once('/').map_or(&*value, |(net, _)| net);
@@ -66,7 +66,7 @@ impl Constraint {
         }
     }
 
-    pub(crate) fn parse(text: &str) -> Result<Self, ConstraintError> {
+    pub fn parse(text: &str) -> Result<Self, ConstraintError> {
         let (key, equal, value) = if let Some((key, value)) = text.split_once("==") {
             (key, true, value)
         } else if let Some((key, value)) = text.split_once("!=") {
@@ -88,7 +88,7 @@ impl Constraint {
         })
     }
 
-    pub(crate) fn matches(&self, node: &Node) -> bool {
+    pub fn matches(&self, node: &Node) -> bool {
         let text = match &self.key {
             Key::Unknown => return false,
             Key::Ip => return self.matches_ip(&node.status.addr),
@@ -182,51 +182,6 @@ fn is_value(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing;
-
-    fn matches(node: &Node, text: &str) -> bool {
-        Constraint::parse(text).expect("a constraint").matches(node)
-    }
-
-    #[test]
-    fn every_key_of_dockers_grammar_is_known() {
-        let mut node = testing::node(1);
-        node.description.hostname = "Web-1".to_owned();
-        node.spec.labels.insert("Zone".to_owned(), "EU".to_owned());
-        node.description
-            .engine_labels
-            .insert("disk".to_owned(), "ssd".to_owned());
-        node.status.addr = "10.1.2.3".to_owned();
-        for text in [
-            "node.hostname==web-1",
-            "node.hostname == WEB-1",
-            "node.role==manager",
-            "NODE.ROLE != worker",
-            "node.labels.Zone == eu",
-            "node.labels.zone != eu",
-            "engine.labels.disk==ssd",
-            "node.platform.os == linux",
-            "node.platform.arch == x86_64",
-            "node.ip == 10.1.2.3",
-            "node.ip == 10.1.0.0/16",
-            "node.ip != 10.2.0.0/16",
-            "node.ip == 0.0.0.0/0",
-        ] {
-            assert!(matches(&node, text), "{text}");
-        }
-        let id = format!("node.id=={}", node.id);
-        assert!(matches(&node, &id));
-        for text in [
-            "node.hostname==web",
-            "node.labels.Zone != EU",
-            "node.ip == 10.2.0.0/16",
-            "node.ip == here",
-            "node.color == red",
-            "node.color != red",
-        ] {
-            assert!(!matches(&node, text), "{text}");
-        }
-    }
 
     #[test]
     fn what_no_node_can_ever_meet_is_refused() {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use cluster_tests::{
-    Host, Output, binary,
+    Host, Output, REGISTRY, Registry, binary,
     line::{contains_all, docker, refused},
     wait_for,
 };
@@ -153,6 +153,28 @@ fn what_is_ignored_stays_out_wherever_the_list_is() {
             "{script}"
         );
     }
+}
+
+#[test]
+fn a_build_is_given_the_login_of_a_registry_that_only_an_argument_names() {
+    let host = host();
+    let _registry = Registry::start(&host, true);
+    let base = format!("{REGISTRY}/base:1");
+    let file = "ARG BASE=busybox:1\nFROM $BASE\nRUN echo again >>/said\n";
+    let place = directory(&host, "app", &[("Dockerfile", file)]);
+    let with =
+        |config: &str, words: &str| sh(&host, &place, &format!("shoal --config {config} {words}"));
+    with(
+        "mine",
+        &format!("login -u diver -p 'open sesame' {REGISTRY}"),
+    )
+    .success("login");
+    with("mine", &format!("build --push -t {base} .")).success("push");
+    docker(&host, &format!("rmi {base}"));
+    let words = format!("build -t app --build-arg BASE={base} .");
+    refused(&with("other", &words), "login");
+    with("mine", &words).success("build");
+    assert_eq!(docker(&host, "run --rm app cat /said"), "again\nagain\n");
 }
 
 #[test]

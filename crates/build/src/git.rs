@@ -107,6 +107,9 @@ impl<'a> Repository<'a> {
         if self.reference.starts_with('-') {
             return Err(format!("invalid reference {:?}", self.reference));
         }
+        if self.url.contains('?') {
+            return Err("a query in a git URL (?ref=) is not supported by shoal yet: write URL#REFERENCE:DIRECTORY".to_owned());
+        }
         let place = tempfile::tempdir().map_err(|error| error.to_string())?;
         let at = place.path();
         let wanted = if self.reference.is_empty() {

@@ -142,7 +142,7 @@ pub(crate) enum TopCommand {
     #[command(subcommand)]
     Volume(crate::volume::VolumeCommand),
     /// Build an image from a Dockerfile
-    #[command(override_usage = "shoal build [OPTIONS] PATH | -")]
+    #[command(override_usage = "shoal build [OPTIONS] PATH | URL | -")]
     Build(Box<crate::build::BuildArgs>),
     /// Generate the completion script for a shell
     #[command(override_usage = "shoal completion SHELL")]

@@ -35,7 +35,7 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
     /// Build an image from a Dockerfile
-    #[command(override_usage = "shoal image build [OPTIONS] PATH | -")]
+    #[command(override_usage = "shoal image build [OPTIONS] PATH | URL | -")]
     Build(Box<crate::build::BuildArgs>),
     /// Show the history of an image
     #[command(override_usage = "shoal image history [OPTIONS] IMAGE")]
@@ -259,7 +259,9 @@ pub(crate) async fn pull_for(
     let auth = session.config.registry_auth(reference.registry())?;
     let request = pull_request(reference, platform, &auth);
     let mut lines = session.api.lines(request).await?;
-    progress::stream_to(&mut lines, Board::on_stderr(quiet), quiet).await
+    progress::stream_to(&mut lines, Board::on_stderr(quiet), quiet)
+        .await
+        .map(drop)
 }
 
 fn pull_request(reference: &Reference, platform: &str, auth: &str) -> Request {

@@ -20,7 +20,11 @@ use crate::{
     reference::{ParseReferenceError, Reference},
     registry::host_architecture,
     store::{ImageStore, Inner, Operation},
+    unpack::begins_an_archive,
 };
+
+/// So much is received of what may be a disk or have no end. An empty archive, which is all zeros, is shorter.
+const LOOKED_AT: usize = 4 << 20;
 
 /// Nothing was imported.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +43,8 @@ pub enum ImportError {
     },
     #[error("import image: archive is larger than {limit} bytes")]
     TooLarge { limit: u64 },
+    #[error("import image: this is not a tar archive, plain or packed by gzip, zstd, bzip2 or xz")]
+    NoArchive,
     #[error("import image")]
     Layer(#[from] LayerError),
     #[error("import image")]
@@ -144,7 +150,13 @@ fn spool(inner: &Inner, input: &mut impl Read) -> Result<TemporaryPath, ImportEr
         source,
     };
     let mut file = File::create_new(spooled.path()).map_err(io_error)?;
-    let copied = io::copy(&mut input.take(limit + 1), &mut file).map_err(io_error)?;
+    let mut start = Vec::new();
+    let looked = input.take(LOOKED_AT as u64).read_to_end(&mut start);
+    if looked.map_err(io_error)? == LOOKED_AT && !begins_an_archive(&start) {
+        return Err(ImportError::NoArchive);
+    }
+    let mut whole = start.as_slice().chain(input).take(limit + 1);
+    let copied = io::copy(&mut whole, &mut file).map_err(io_error)?;
     if copied > limit {
         return Err(ImportError::TooLarge { limit });
     }

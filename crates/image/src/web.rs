@@ -23,9 +23,9 @@ pub enum DownloadError {
     Refused(StatusCode),
     #[error(transparent)]
     Client(#[from] RegistryConfigError),
-    #[error("fetch it")]
+    #[error("download")]
     Request(#[from] reqwest::Error),
-    #[error("keep it")]
+    #[error("store the download")]
     Io(#[from] io::Error),
 }
 

@@ -23,6 +23,20 @@ fn text(list: &[&str]) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn what_has_no_end_and_is_no_archive_is_not_imported() {
+    let t = TestStore::new().await;
+    for byte in [0, b'y'] {
+        let imported = t.store.import(tokio::io::repeat(byte), None, "", &[]);
+        let error = imported.await.unwrap_err().to_string();
+        assert!(error.contains("not a tar archive"), "{error}");
+    }
+    t.assert_clean();
+    let empty = Cursor::new(vec![0; 10240]);
+    let image = t.store.import(empty, None, "", &[]).await.unwrap();
+    assert_eq!(image.size, 0);
+}
+
+#[tokio::test]
 async fn a_root_filesystem_is_imported_with_changes() {
     let busybox = std::fs::read("/bin/busybox").expect("busybox-static is installed");
     let mut program = Tar::header(b'0', "bin/busybox", busybox.len() as u64);

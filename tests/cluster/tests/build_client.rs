@@ -63,6 +63,53 @@ COPY --from=other /bin /x
 }
 
 #[test]
+fn an_archive_and_the_progress_may_share_a_pipe() {
+    let host = host();
+    let file = "FROM busybox:1\nRUN sleep 0.3; echo said\n";
+    let place = directory(&host, "app", &[("Dockerfile", file)]);
+    let counted = sh(&host, &place, "shoal build -o - . 2>&1 | wc -c");
+    assert!(counted.stdout.trim().parse::<u64>().unwrap() > 1 << 20);
+}
+
+#[test]
+fn what_cannot_be_is_refused_before_any_step() {
+    let host = host();
+    let place = directory(
+        &host,
+        "app",
+        &[("Dockerfile", "FROM busybox:1\nRUN true\n")],
+    );
+    for (words, code, told) in [
+        ("build --push .", 125, "--tag"),
+        ("build -m x .", 125, "--memory"),
+        ("build -m 1 .", 1, "6MB"),
+        ("build --cpu-period 1 .", 1, "CpuPeriod"),
+        ("build --cpuset-cpus 99999 .", 1, "not available"),
+        ("run --cpuset-cpus 99999 busybox:1", 125, "not available"),
+        ("build -o type=tar,dest=no/a .", 1, "--output no/a"),
+        ("build 'http://127.0.0.1:1/a.git?ref=b'", 1, "URL#REFERENCE"),
+    ] {
+        let failed = sh(&host, &place, &format!("shoal {words}"));
+        assert_eq!(failed.status.code(), Some(code), "{words}: {failed:?}");
+        contains_all(&failed.stderr, &[told]);
+    }
+    assert_eq!(docker(&host, "ps -aq"), "");
+}
+
+#[test]
+fn pruned_images_count_each_layer_once_and_none_that_stays() {
+    let host = host();
+    let file = "FROM busybox:1\nCOPY a /\nARG N\nLABEL n=$N\n";
+    let files = [("Dockerfile", file), ("a", "12345")];
+    let place = directory(&host, "app", &files);
+    for number in [1, 2] {
+        let words = format!("shoal build --build-arg N={number} .");
+        sh(&host, &place, &words).success("build");
+    }
+    contains_all(&docker(&host, "image prune -f"), &["space: 5B\n"]);
+}
+
+#[test]
 fn a_second_build_sends_what_has_changed_and_no_more() {
     let host = host();
     let file = "FROM busybox:1\nCOPY . /app\n";
@@ -169,7 +216,17 @@ fn a_build_is_given_the_login_of_a_registry_that_only_an_argument_names() {
         &format!("login -u diver -p 'open sesame' {REGISTRY}"),
     )
     .success("login");
-    with("mine", &format!("build --push -t {base} .")).success("push");
+    let words = format!("build --push --metadata-file told -t {base} .");
+    with("mine", &words).success("push");
+    let told = fs::read_to_string(format!("{place}/told")).unwrap();
+    let pushed = docker(&host, &format!("inspect -f {{{{.RepoDigests}}}} {base}"));
+    let digest = pushed
+        .trim()
+        .trim_end_matches(']')
+        .split_once('@')
+        .unwrap()
+        .1;
+    contains_all(&told, &[&format!(r#""containerimage.digest": "{digest}""#)]);
     docker(&host, &format!("rmi {base}"));
     let words = format!("build -t app --build-arg BASE={base} .");
     refused(&with("other", &words), "login");

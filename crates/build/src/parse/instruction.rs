@@ -374,7 +374,9 @@ fn healthcheck(options: &mut Options, rest: &str) -> Result<Kind, String> {
         None => Ok(Duration::ZERO),
         Some(text) => {
             let found = crate::settings::duration(&text);
-            let found = found.ok_or_else(|| format!("time: invalid duration {text:?}"))?;
+            let found = found.ok_or_else(|| {
+                format!("time: invalid duration {text:?} for --{name}: it takes a unit, as in 30s")
+            })?;
             if found < Duration::from_millis(1) && !found.is_zero() {
                 return Err(format!("interval {name:?} cannot be less than 1ms"));
             }

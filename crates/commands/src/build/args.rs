@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use crate::opts::Ulimit;
+use crate::opts::{Bytes, Ulimit};
 
 #[derive(Debug, Args)]
 pub(crate) struct BuildArgs {
@@ -57,23 +57,11 @@ pub(crate) struct BuildArgs {
     #[arg(long)]
     pub(super) load: bool,
     /// Memory limit of each step
-    #[arg(
-        short,
-        long,
-        value_name = "bytes",
-        default_value = "",
-        hide_default_value = true
-    )]
-    pub(super) memory: String,
+    #[arg(short, long, value_name = "bytes")]
+    pub(super) memory: Option<Bytes>,
     /// Swap limit equal to memory plus swap: -1 to enable unlimited swap
-    #[arg(
-        long,
-        value_name = "bytes",
-        default_value = "",
-        hide_default_value = true,
-        allow_hyphen_values = true
-    )]
-    pub(super) memory_swap: String,
+    #[arg(long, value_name = "bytes", allow_hyphen_values = true)]
+    pub(super) memory_swap: Option<Bytes>,
     /// Write build result metadata to a file
     #[arg(long, value_name = "string")]
     pub(super) metadata_file: Option<PathBuf>,
@@ -107,7 +95,7 @@ pub(crate) struct BuildArgs {
     #[arg(long)]
     pub(super) pull: bool,
     /// Push the image under each of its names
-    #[arg(long, requires = "tag")]
+    #[arg(long)]
     pub(super) push: bool,
     /// Suppress the build output and print image ID on success
     #[arg(short, long)]
@@ -122,13 +110,8 @@ pub(crate) struct BuildArgs {
     #[arg(long, value_name = "list")]
     pub(super) secret: Vec<String>,
     /// Size of "/dev/shm"
-    #[arg(
-        long,
-        value_name = "bytes",
-        default_value = "",
-        hide_default_value = true
-    )]
-    pub(super) shm_size: String,
+    #[arg(long, value_name = "bytes")]
+    pub(super) shm_size: Option<Bytes>,
     /// SSH agent to expose to the build (format: "default|name=socket")
     #[arg(long, value_name = "list")]
     pub(super) ssh: Vec<String>,

@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum BuilderCommand {
     /// Build an image from a Dockerfile
-    #[command(override_usage = "shoal builder build [OPTIONS] PATH | -")]
+    #[command(override_usage = "shoal builder build [OPTIONS] PATH | URL | -")]
     Build(Box<BuildArgs>),
     /// Remove build cache
     #[command(override_usage = "shoal builder prune [OPTIONS]")]

@@ -81,7 +81,7 @@ pub(super) fn logins(config: Config) -> Logins {
 
 /// `--secret id=NAME[,src=FILE|,env=VARIABLE]`.
 pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
-    let wrong = |problem: &str| CliError::message(format!("invalid secret {text:?}: {problem}"));
+    let wrong = |problem: &str| CliError::Usage(format!("invalid secret {text:?}: {problem}"));
     let (mut id, mut file, mut variable, mut kind) = ("", "", "", "");
     for field in text.split(',') {
         let (key, value) = field.split_once('=').unwrap_or((field, ""));
@@ -142,7 +142,7 @@ pub(super) fn agent(text: &str) -> Result<(String, PathBuf)> {
 /// `--build-context NAME=VALUE`: what the daemon is told, and the directory that it will ask for.
 pub(super) fn context(text: &str) -> Result<(String, String, Option<PathBuf>)> {
     let wrong = |problem: &str| {
-        CliError::message(format!(
+        CliError::Usage(format!(
             "invalid value {text:?} for --build-context: {problem}"
         ))
     };

@@ -50,7 +50,11 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     let output = output.transpose()?.unwrap_or(Output::Image);
     if args.push && output != Output::Image {
         let text = "--push is for images of the node: leave --output out";
-        return Err(CliError::message(text));
+        return Err(CliError::Usage(text.to_owned()));
+    }
+    if args.push && args.tag.is_empty() {
+        let text = "--push needs a name to push to: add --tag REGISTRY/NAME";
+        return Err(CliError::Usage(text.to_owned()));
     }
     let shown = match args.progress {
         _ if args.quiet || args.check => Progress::Quiet,
@@ -85,19 +89,18 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     if let Some(path) = &args.iidfile {
         write(path, id)?;
     }
+    let mut manifest = None;
+    for name in args.tag.iter().filter(|_| args.push) {
+        let reference = crate::image::parse(name)?.with_default_tag();
+        manifest = crate::image::push_one(session, &reference, shown == Progress::Quiet).await?;
+    }
     if let Some(path) = &args.metadata_file {
         let all = json!({
             "containerimage.config.digest": id,
-            "containerimage.digest": id,
+            "containerimage.digest": manifest.as_deref().unwrap_or(id),
             "image.name": told("image.name"),
         });
         write(path, &format!("{all:#}\n"))?;
-    }
-    if args.push {
-        for name in &args.tag {
-            let reference = crate::image::parse(name)?.with_default_tag();
-            crate::image::push_one(session, &reference, shown == Progress::Quiet).await?;
-        }
     }
     Ok(())
 }

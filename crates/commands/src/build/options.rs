@@ -19,11 +19,7 @@ pub(super) fn of(
     let ulimits = args.ulimit.iter();
     let ulimits = ulimits.map(|limit| format!("{}={}:{}", limit.name, limit.soft, limit.hard));
     let when = |is_set: bool, value: &str| if is_set { value } else { "" }.to_owned();
-    let memory_and_swap = match args.memory_swap.as_str() {
-        // No limit.
-        "-1" => "-1".to_owned(),
-        text => bytes(text)?,
-    };
+    let bytes = |given: Option<Bytes>| text(given.map(|bytes| bytes.0));
     let plain = [
         ("target", args.target.clone()),
         ("platform", args.platform.clone()),
@@ -37,9 +33,9 @@ pub(super) fn of(
         ("cache-imports", caches(&args.cache_from)?),
         ("add-hosts", args.add_host.join(",")),
         ("ulimit", ulimits.collect::<Vec<_>>().join(",")),
-        ("shm-size", bytes(&args.shm_size)?),
-        ("memory", bytes(&args.memory)?),
-        ("memswap", memory_and_swap),
+        ("shm-size", bytes(args.shm_size)),
+        ("memory", bytes(args.memory)),
+        ("memswap", bytes(args.memory_swap)),
         ("cpuperiod", text(args.cpu_period)),
         ("cpuquota", text(args.cpu_quota)),
         ("cpushares", text(args.cpu_shares)),
@@ -70,14 +66,6 @@ fn text(value: Option<impl ToString>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
 }
 
-fn bytes(text: &str) -> Result<String> {
-    if text.is_empty() {
-        return Ok(String::new());
-    }
-    let bytes: Bytes = text.parse()?;
-    Ok(bytes.0.to_string())
-}
-
 /// Each is `IMAGE` or `type=registry,ref=IMAGE`.
 fn caches(given: &[String]) -> Result<String> {
     let mut all = Vec::new();
@@ -85,7 +73,7 @@ fn caches(given: &[String]) -> Result<String> {
         let images = if text.contains('=') {
             let image = text.split(',').find_map(|field| field.strip_prefix("ref="));
             image.ok_or_else(|| {
-                CliError::message(format!(
+                CliError::Usage(format!(
                     "invalid value {text:?} for --cache-from: it takes an image, or type=registry,ref=IMAGE"
                 ))
             })?

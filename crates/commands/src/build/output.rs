@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, IsTerminal as _, Read},
+    io::{self, IsTerminal as _, Read, Write},
     path::{Path, PathBuf},
 };
 
@@ -35,8 +35,7 @@ pub(super) enum Output {
 impl Output {
     /// `DIRECTORY`, `-` or `type=KIND,dest=PATH`.
     pub(super) fn parse(text: &str) -> Result<Self> {
-        let wrong =
-            |problem: &str| CliError::message(format!("invalid output {text:?}: {problem}"));
+        let wrong = |problem: &str| CliError::Usage(format!("invalid output {text:?}: {problem}"));
         if text == "-" {
             return Self::archive("tar", "-").map_err(|problem| wrong(&problem));
         }
@@ -107,12 +106,12 @@ impl Output {
                 let written = async move {
                     let mut archive = archive.into_std()?;
                     archive.set_nonblocking(false)?;
-                    let work = tokio::task::spawn_blocking(move || {
-                        let copied = match path {
-                            Some(path) => io::copy(&mut archive, &mut File::create(path)?),
-                            None => io::copy(&mut archive, &mut io::stdout().lock()),
-                        };
-                        copied.map(drop)
+                    let work = tokio::task::spawn_blocking(move || match path {
+                        Some(path) => {
+                            let file = File::create(&path).map_err(|error| about(&path, &error));
+                            pass(&mut archive, &mut file?)
+                        }
+                        None => pass(&mut archive, &mut io::stdout().lock()),
                     });
                     work.await.map_err(io::Error::other)?
                 };
@@ -122,9 +121,27 @@ impl Output {
     }
 }
 
+/// Not `io::copy`: its `splice` holds a pipe while it waits for the socket, and the progress may go to that pipe too.
+fn pass(archive: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
+    let mut buffer = vec![0; 128 << 10];
+    loop {
+        match archive.read(&mut buffer) {
+            Ok(0) => return to.flush(),
+            Ok(count) => to.write_all(&buffer[..count])?,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn about(path: &Path, error: &io::Error) -> io::Error {
+    let text = format!("--output {}: {error}", path.display());
+    io::Error::new(error.kind(), text)
+}
+
 /// Files belong to the user, as those that they make.
 fn unpack(archive: impl Read, directory: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(directory)?;
+    std::fs::create_dir_all(directory).map_err(|error| about(directory, &error))?;
     let mut archive = tar::Archive::new(archive);
     archive.set_preserve_permissions(true);
     let mut directories = Vec::new();

@@ -7,7 +7,10 @@ use crate::{
     api::Request,
     error::{CliError, Result},
     opts::reference::Reference,
-    output::{self, progress},
+    output::{
+        self,
+        progress::{self, Board},
+    },
     session::Session,
 };
 
@@ -46,12 +49,17 @@ pub(super) async fn push(session: &Session, args: &PushArgs) -> Result {
     Ok(())
 }
 
-/// A name without a tag stands for all of its tags.
-pub(crate) async fn push_one(session: &Session, named: &Reference, is_quiet: bool) -> Result {
+/// A name without a tag stands for all of its tags. Gives the digest of the last manifest.
+pub(crate) async fn push_one(
+    session: &Session,
+    named: &Reference,
+    is_quiet: bool,
+) -> Result<Option<String>> {
     let auth = session.config.registry_auth(named.registry())?;
     let request = Request::post(&["images", named.name(), "push"])
         .query("tag", named.tag().unwrap_or(""))
         .registry_auth(Some(&auth));
     let mut lines = session.api.lines(request).await?;
-    progress::stream(&mut lines, is_quiet).await
+    let told = progress::stream_to(&mut lines, Board::new(is_quiet), is_quiet).await?;
+    Ok(told["Digest"].as_str().map(str::to_owned))
 }

@@ -11,12 +11,14 @@ const NARROWEST: usize = 7;
 /// Titles of columns that are left out first.
 const EXPENDABLE: [&str; 3] = ["COMMAND", "CREATED", "DESIRED STATE"];
 /// And of those that are left out before anything is cut. Errors of tasks are printed below their table then.
-const DETAILS: [&str; 5] = [
+const DETAILS: [&str; 7] = [
     "ERROR",
     "MEM %",
     "BLOCK I/O",
     "LOCAL VOLUMES",
     "SHARED SIZE",
+    "USAGE",
+    "LAST USED",
 ];
 /// Titles of columns that are never cut: half a name is of no use in the next command.
 const NAMES: [&str; 3] = ["NAME", "NAMES", "STATUS"];

@@ -190,18 +190,22 @@ fn size(bytes: u64) -> String {
 
 /// Shows a stream of progress messages to its end; an error in it is the command's.
 pub(crate) async fn stream(lines: &mut crate::api::JsonLines, quiet: bool) -> Result {
-    stream_to(lines, Board::new(quiet), quiet).await
+    stream_to(lines, Board::new(quiet), quiet).await.map(drop)
 }
 
-/// As [`stream`], on a board that is made already.
+/// As [`stream`], on a board that is made already. Gives the last message that is for programs.
 pub(crate) async fn stream_to(
     lines: &mut crate::api::JsonLines,
     mut board: Board,
     quiet: bool,
-) -> Result {
+) -> Result<Value> {
+    let mut told = Value::Null;
     while let Some(message) = lines.next().await? {
         if let Some(error) = error_of(&message) {
             return Err(CliError::Message(error));
+        }
+        if let Some(result) = message.get("aux") {
+            told = result.clone();
         }
         let text = |key: &str| message[key].as_str().unwrap_or("");
         let (id, status) = (text("id"), text("status"));
@@ -224,7 +228,7 @@ pub(crate) async fn stream_to(
             board.show(id, status, fraction)?;
         }
     }
-    Ok(())
+    Ok(told)
 }
 
 /// The error that a message of a stream carries.

@@ -3,6 +3,7 @@
 //! What cannot be done is refused by the name of its field; nothing is left out in silence.
 
 mod connections;
+mod cpuset;
 mod devices;
 mod mounts;
 mod security;
@@ -342,6 +343,7 @@ pub(crate) fn limits(host: &wire::HostConfig) -> Result<(Resources, Resources, H
     if host.blkio_weight != 0 && !(10..=1000).contains(&host.blkio_weight) {
         return invalid("BlkioWeight", "Range of blkio weight is from 10 to 1000");
     }
+    cpuset::check(host)?;
     let limits = Resources {
         nano_cpus: count(host.nano_cpus, "NanoCpus")?,
         memory_bytes: count(memory, "Memory")?,

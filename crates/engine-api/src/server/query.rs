@@ -102,7 +102,7 @@ pub(crate) fn of_path(part: &str) -> String {
 }
 
 /// Percent and plus decoding; what is not an escape stays as it is.
-fn unescape(text: &str) -> String {
+pub(super) fn unescape(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     let bytes = text.as_bytes();
     let digit = |at: usize| bytes.get(at).and_then(|b| char::from(*b).to_digit(16));

@@ -6,7 +6,7 @@ use axum::{
 };
 use http::{HeaderName, HeaderValue, Request, Uri, header, uri::PathAndQuery};
 
-use super::{drain::Drained, error::ApiError, forward::Gate};
+use super::{drain::Drained, error::ApiError, forward::Gate, query::unescape};
 
 /// Newest and oldest version that is understood.
 pub(crate) const MAX: ApiVersion = ApiVersion {
@@ -59,7 +59,12 @@ pub(super) async fn answer(gate: &Gate, request: Request<Body>) -> Response {
 
 /// Takes the version off the path. All that are understood are answered alike, but for what few handlers see to.
 fn unversioned(mut request: Request<Body>) -> Result<Request<Body>, ApiError> {
-    let Some((version, rest)) = split(request.uri().path()) else {
+    let path = request.uri().path();
+    if unescape(path).contains(char::REPLACEMENT_CHARACTER) {
+        let text = format!("invalid path {path}: names are text in UTF-8");
+        return Err(ApiError::bad_request(text));
+    }
+    let Some((version, rest)) = split(path) else {
         return Ok(request);
     };
     let text = version;
@@ -118,6 +123,14 @@ fn parse(text: &str) -> Option<ApiVersion> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_that_is_no_text_is_an_error_of_the_api() {
+        let ask = |path| unversioned(Request::get(path).body(Body::empty()).unwrap());
+        let error = ask("/v1.43/services/%ff").unwrap_err();
+        assert!(error.message.contains("UTF-8"), "{error:?}");
+        assert!(ask("/services/%c3%a4").is_ok());
+    }
 
     #[test]
     fn the_prefix_is_told_from_a_path_that_begins_alike() {

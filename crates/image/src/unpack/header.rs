@@ -37,6 +37,13 @@ const MORE_IS_EXTENDED: usize = 504;
 /// An offset and a length of twelve bytes each.
 const SPARSE_ENTRY: usize = 24;
 
+/// Whether the first bytes are those of something packed, or a header.
+pub(crate) fn begins_an_archive(start: &[u8]) -> bool {
+    let is_header = |block| Header::new(block).is_ok();
+    super::Compression::of(start) != super::Compression::None
+        || start.first_chunk().is_some_and(is_header)
+}
+
 /// A block whose checksum is right.
 pub(super) struct Header([u8; BLOCK]);
 

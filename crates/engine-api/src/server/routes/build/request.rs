@@ -10,9 +10,13 @@ use shoal_engine::{
 };
 use shoal_types::spec::{Resources, Ulimit};
 
-use crate::server::{
-    error::{ApiError, ApiResult},
-    query::Query,
+use crate::{
+    convert,
+    server::{
+        error::{ApiError, ApiResult},
+        query::Query,
+    },
+    wire,
 };
 
 #[derive(Deserialize)]
@@ -59,7 +63,7 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
         cpuset_mems: query.text("cpusetmems").to_owned(),
         ..HostLimits::default()
     };
-    Ok(Request {
+    let request = Request {
         target: query.text("target").to_owned(),
         args: args
             .into_iter()
@@ -95,7 +99,25 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
         },
         in_order: true,
         ..Request::default()
-    })
+    };
+    check_limits(&request)?;
+    Ok(request)
+}
+
+/// Those of steps are refused where those of a container are.
+pub(super) fn check_limits(request: &Request) -> ApiResult<()> {
+    let limits = &request.host.limits;
+    let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+    convert::limits(&wire::HostConfig {
+        memory: signed(request.limits.memory_bytes),
+        memory_swap: limits.memory_and_swap,
+        cpu_period: signed(limits.cpu_period),
+        cpu_quota: limits.cpu_quota,
+        cpuset_cpus: limits.cpuset_cpus.clone(),
+        cpuset_mems: limits.cpuset_mems.clone(),
+        ..wire::HostConfig::default()
+    })?;
+    Ok(())
 }
 
 #[derive(Deserialize)]

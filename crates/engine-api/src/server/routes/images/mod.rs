@@ -378,6 +378,7 @@ pub(crate) async fn prune(
     let until = filters.until(now())?;
     let dangling = filters.flag("dangling")?.unwrap_or(true);
     let mut pruned = wire::ImagesPruned::default();
+    let mut layers = BTreeMap::new();
     for image in engine.local.images().await? {
         // What services pulled by digest has no tag, and nothing else would ever remove it.
         let is_dangling = image.repo_tags.is_empty();
@@ -400,7 +401,7 @@ pub(crate) async fn prune(
                     note_removed(&engine, &image.id, &removed);
                     let is_gone = |step: &Removed| *step == Removed::Deleted(image.id.clone());
                     if removed.iter().any(is_gone) {
-                        pruned.reclaimed += image.size;
+                        layers.extend(image.layer_sizes.clone());
                     }
                     let deleted = pruned.deleted.get_or_insert_default();
                     deleted.extend(removed.into_iter().map(deleted_item));
@@ -411,6 +412,13 @@ pub(crate) async fn prune(
             }
         }
     }
+    // Each layer counts once, and not while another image has it.
+    for image in engine.local.images().await? {
+        for digest in image.layer_sizes.keys() {
+            layers.remove(digest);
+        }
+    }
+    pruned.reclaimed = layers.values().sum();
     engine.journal.note_pruned("image", pruned.reclaimed);
     Ok(Json(pruned))
 }

@@ -160,6 +160,7 @@ impl Options {
             limits: host_limits,
             ..HostOptions::default()
         };
+        super::super::request::check_limits(request).map_err(of_api)?;
         Ok(read)
     }
 }

@@ -65,10 +65,13 @@ COPY --from=other /bin /x
 #[test]
 fn an_archive_and_the_progress_may_share_a_pipe() {
     let host = host();
-    let file = "FROM busybox:1\nRUN sleep 0.3; echo said\n";
+    let file = "FROM busybox:1\nRUN echo said\n";
     let place = directory(&host, "app", &[("Dockerfile", file)]);
-    let counted = sh(&host, &place, "shoal build -o - . 2>&1 | wc -c");
-    assert!(counted.stdout.trim().parse::<u64>().unwrap() > 1 << 20);
+    // Which of the two comes first is chance.
+    for _ in 0..12 {
+        let counted = sh(&host, &place, "shoal build -o - . 2>&1 | wc -c");
+        assert!(counted.stdout.trim().parse::<u64>().unwrap() > 1 << 20);
+    }
 }
 
 #[test]

@@ -87,5 +87,5 @@ pub use remove::{Removal, RemoveError, Removed};
 pub use save::SaveError;
 pub use steps::{AssembleError, Scratch, Workshop, host_platform};
 pub use store::{ImageConfig, ImageStore, OpenError, TagError};
-pub use unpack::{EntryProblem, TarError, UnpackError, UnpackLimits};
+pub use unpack::{EntryProblem, TarError, UnpackError, UnpackLimits, begins_an_archive};
 pub use web::{Download, DownloadError};

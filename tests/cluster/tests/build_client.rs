@@ -5,7 +5,6 @@ use std::{
     fs::{self, File},
     os::unix::ffi::OsStrExt as _,
     process::{Command, Stdio},
-    time::Duration,
 };
 
 use cluster_tests::{
@@ -133,9 +132,11 @@ fn a_second_build_sends_what_has_changed_and_no_more() {
         );
         said.success("build")[6..].trim().parse().unwrap()
     };
-    // Files that have just been written are sent each time.
-    std::thread::sleep(Duration::from_secs(3));
     assert!(read_by_client() > 20 << 20);
+    // Files that have just been written are sent each time.
+    wait_for("a build that sends little", read_by_client, |read| {
+        *read < 5 << 20
+    });
     let same_look = "cp -p small ../was && printf 2 >small && touch -r ../was small";
     sh(&host, &place, same_look).success(same_look);
     fs::remove_file(format!("{place}/gone")).unwrap();

@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use shoal_engine::image::begins_an_archive;
+
 use super::files::Texts;
 use crate::{
     brought,
@@ -41,7 +43,7 @@ impl Sources {
         }
         let context = if path == "-" {
             let begun = read_stdin(Some(512))?;
-            if !is_archive(&begun) {
+            if !begins_an_archive(&begun) {
                 let text = [begun, read_stdin(None)?].concat();
                 return Ok(Self::piped(Context::Nothing, text));
             }
@@ -111,12 +113,6 @@ fn read_dockerfile(place: &Path) -> Result<(String, Texts)> {
 fn read_stdin(count: Option<u64>) -> Result<Vec<u8>> {
     let read = brought::bounded(io::stdin().take(count.unwrap_or(u64::MAX)));
     read.map_err(CliError::file("read standard input"))
-}
-
-fn is_archive(begun: &[u8]) -> bool {
-    let packed: [&[u8]; 4] = [b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd"];
-    begun.get(257..262) == Some(&b"ustar"[..])
-        || packed.iter().any(|magic| begun.starts_with(magic))
 }
 
 /// All of standard input, of which `begun` was read already.

@@ -31,7 +31,7 @@ use rustix::{
 
 use decode::{ChunkReader, Decoded, decode};
 pub(crate) use decode::{Compression, compress_gzip, compress_zstd};
-pub(crate) use header::begins_an_archive;
+pub use header::begins_an_archive;
 use root::{EntryPath, LayerRoot, finish, finish_special, set_opaque, set_xattr};
 pub(crate) use root::{hides_all, is_opaque, read_xattrs};
 pub use tar_reader::{Extent, Kind, Member, TarError, TarReader};

@@ -131,10 +131,8 @@ async fn create(
     request: wire::NetworkCreate,
 ) -> ApiResult<Response> {
     let (new, warning) = convert::new_network(request)?;
-    // A manager that does not lead, or has no leader, cannot say.
     if let Some(control) = engine.local.control()
-        && let Ok(state) = control.state().await
-        && state.network_named(&new.name).is_some()
+        && control.local_state().network_named(&new.name).is_some()
     {
         return Err(NetworkError::Exists(new.name).into());
     }
@@ -331,8 +329,15 @@ pub(crate) async fn locate(engine: &Engine, wish: &mut NetworkWish) -> ApiResult
     let Some(control) = engine.local.control() else {
         return Ok(());
     };
-    let state = control.state().await?;
-    let network = find::network(&state, &wish.network)?;
+    let newest = control.state().await.ok();
+    let is_newest = newest.is_some();
+    let state = newest.unwrap_or_else(|| control.local_state());
+    let network = match find::network(&state, &wish.network) {
+        Ok(network) => network,
+        Err(error) if is_newest => return Err(error),
+        // A manager that does not lead may not have heard of it yet.
+        Err(_) => return Ok(()),
+    };
     if !network.spec.attachable {
         return forbidden(format!(
             "could not attach to network {}: it is for services only; make it with --attachable",

@@ -367,6 +367,14 @@ impl Task {
         }
     }
 
+    /// The node that it is on, or waits for: that of a global service has no choice.
+    pub fn meant_node(&self) -> Option<NodeId> {
+        match self.place {
+            TaskPlace::Node(node) => Some(node),
+            TaskPlace::Slot(_) => self.node,
+        }
+    }
+
     /// Docker's name for the task and its container: `SERVICE.SLOT.ID`, or `SERVICE.NODE.ID`.
     pub fn name(&self) -> String {
         match &self.place {

@@ -120,6 +120,19 @@ fn a_wait_without_hope_ends() {
 }
 
 #[test]
+fn tasks_of_a_global_service_that_have_no_room_name_their_node_and_end_the_wait() {
+    let host = with_busybox();
+    let line =
+        "service create --name big --mode global --reserve-memory 1000T busybox:1 sleep 1000";
+    ends(&host, line, 1, "insufficient resources");
+    assert_eq!(
+        host.tasks("big")[0]["NodeID"],
+        host.json(&["node", "inspect", "self"])[0]["ID"]
+    );
+    assert_eq!(host.shoal(&["node", "ps", "--quiet"]).lines().count(), 1);
+}
+
+#[test]
 fn a_stack_is_waited_for_in_the_same_way() {
     let host = with_busybox();
     let file = host.path("stack.yml");

@@ -36,7 +36,10 @@ pub(crate) fn task<'a>(
             TaskPlace::Slot(slot) => slot.0,
             TaskPlace::Node(_) => 0,
         },
-        node_id: task.node.map(|node| node.to_string()).unwrap_or_default(),
+        node_id: task
+            .meant_node()
+            .map(|node| node.to_string())
+            .unwrap_or_default(),
         status: wire::TaskStatus {
             timestamp: status.at.into(),
             state: status.state.as_str().to_owned(),

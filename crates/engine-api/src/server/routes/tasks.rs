@@ -51,7 +51,7 @@ pub(crate) async fn list(
             .is_none_or(|ids| ids.contains(&task.service))
             && nodes
                 .as_ref()
-                .is_none_or(|ids| task.node.is_some_and(|n| ids.contains(&n)))
+                .is_none_or(|ids| task.meant_node().is_some_and(|n| ids.contains(&n)))
             && filters.prefix("id", task.id.as_str())
             && filters.any("desired-state", |text| is_desired(task.desired, text))
             && filters.labels("label", &task.service_labels)

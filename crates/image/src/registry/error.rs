@@ -1,6 +1,7 @@
 //! What can go wrong with a registry, in Docker's words (moby `daemon/internal/distribution`).
 
 use http::{Method, StatusCode};
+use rustls::{CertificateError, InvalidMessage};
 use serde::Deserialize;
 
 use super::{ManifestError, RegistryConfigError};
@@ -34,7 +35,7 @@ pub enum RegistryError {
         status: StatusCode,
         cause: String,
     },
-    #[error("{} {url:?}: {}", title(.method), innermost(.failure))]
+    #[error("{} {url:?}: {}", title(.method), cause(.failure))]
     Connection {
         method: Method,
         url: String,
@@ -109,16 +110,45 @@ impl RegistryError {
     }
 }
 
-/// `Get`, as Go writes it in front of an address.
 /// Why a connection failed, without the sentences around it that say where in the client that was noticed.
-fn innermost(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(source) = cause.source() {
-        cause = source;
+fn cause(error: &reqwest::Error) -> String {
+    let mut cause: &(dyn std::error::Error + 'static) = error;
+    // An `io::Error` gives the source of what it holds, not that itself.
+    while let Some(inner) = held(cause).or_else(|| cause.source()) {
+        cause = inner;
     }
-    cause.to_string()
+    let host = error.url().map_or("HOST", |url| url.authority());
+    let way_out = cause.downcast_ref().and_then(|tls| tls_trouble(tls, host));
+    way_out.unwrap_or_else(|| cause.to_string())
 }
 
+fn held<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> Option<&'a (dyn std::error::Error + 'static)> {
+    Some(error.downcast_ref::<std::io::Error>()?.get_ref()?)
+}
+
+/// Begins with Go's words, which people search for.
+fn tls_trouble(error: &rustls::Error, host: &str) -> Option<String> {
+    let allow = format!("start the daemon with --insecure-registry {host}");
+    Some(match error {
+        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            format!("http: server gave HTTP response to HTTPS client; to do without TLS, {allow}")
+        }
+        rustls::Error::InvalidCertificate(problem) => {
+            let problem = match problem {
+                CertificateError::UnknownIssuer => {
+                    "x509: certificate signed by unknown authority".to_owned()
+                }
+                _ => error.to_string(),
+            };
+            format!("{problem}; put its authority in /etc/docker/certs.d/{host}/ca.crt, or {allow}")
+        }
+        _ => return None,
+    })
+}
+
+/// `Get`, as Go writes it in front of an address.
 fn title(method: &Method) -> String {
     let (first, rest) = method.as_str().split_at(1);
     format!("{first}{}", rest.to_lowercase())
@@ -174,5 +204,39 @@ impl ErrorBody {
             }
             None => fallback.to_owned(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_registry_without_tls_is_told_with_the_way_to_use_it() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let host = listener.local_addr().unwrap();
+        std::thread::spawn(move || {
+            let (mut client, _) = listener.accept().unwrap();
+            client
+                .write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+                .unwrap();
+            let _ = client.read_to_end(&mut Vec::new());
+        });
+        let tls = crate::tls::config(Some(rustls::RootCertStore::empty()), None).unwrap();
+        let client = reqwest::Client::builder()
+            .no_proxy()
+            .use_preconfigured_tls(tls);
+        let asked = client.build().unwrap().get(format!("https://{host}/v2/"));
+        let said = cause(&asked.send().await.unwrap_err());
+        assert!(
+            said.starts_with("http: server gave HTTP response"),
+            "{said}"
+        );
+        assert!(
+            said.ends_with(&format!("--insecure-registry {host}")),
+            "{said}"
+        );
     }
 }

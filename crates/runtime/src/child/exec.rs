@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 
 use super::user::User;
-use super::{ChildFailure, describe, init};
+use super::{ChildFailure, describe, init, loader};
 use crate::plan::ProcessPlan;
 use crate::sys::process;
 
@@ -106,6 +106,12 @@ fn not_executable(what: &str, error: &io::Error) -> ChildFailure {
 
 fn exec_failure(path: &str, error: &io::Error) -> ChildFailure {
     let mut failure = not_executable(&format!("exec {path}"), error);
+    if let Some(why) = error
+        .raw_os_error()
+        .and_then(|errno| loader::why_not(path, errno))
+    {
+        failure.message = format!("{}: {why}", failure.message);
+    }
     if error.kind() == io::ErrorKind::NotFound {
         failure.exit_code = 127;
     }

@@ -22,6 +22,7 @@ mod hooks;
 mod init;
 mod join;
 mod layers;
+mod loader;
 mod other;
 mod overlay;
 mod places;

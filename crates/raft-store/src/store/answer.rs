@@ -1,6 +1,6 @@
 //! Answering other members.
 
-use std::io;
+use std::{io, sync::atomic::Ordering};
 
 use futures_util::future::BoxFuture;
 use openraft::{errors::Fatal, raft::VoteRequest};
@@ -149,7 +149,16 @@ impl Store {
         }
         match self.join_group(envelope.group).await {
             Ok(true) => Ok(envelope.request),
-            Ok(false) => Err(other(mine)),
+            Ok(false) => {
+                if self.0.rival.swap(envelope.group, Ordering::Relaxed) != envelope.group {
+                    tracing::error!(
+                        raft.from = envelope.from,
+                        "a manager leads another cluster with this one in it: since --force-new-cluster there are two; \
+                         run swarm leave --force on the managers of one"
+                    );
+                }
+                Err(other(mine))
+            }
             Err(error) => Err(AnswerError::Stopped {
                 reason: error.to_string(),
             }),

@@ -10,7 +10,12 @@ mod propose;
 mod succession;
 
 use std::{
-    fs::DirBuilder, io, os::unix::fs::DirBuilderExt, path::PathBuf, sync::Arc, time::Duration,
+    fs::DirBuilder,
+    io,
+    os::unix::fs::DirBuilderExt,
+    path::PathBuf,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
 };
 
 use futures_util::future::BoxFuture;
@@ -115,6 +120,8 @@ struct Inner {
     seen: Seen,
     in_flight: Semaphore,
     changing_members: Mutex<()>,
+    /// The other group whose leader was heard last; zero is none.
+    rival: AtomicU64,
     stopped: CancellationToken,
     lock: DirLock,
 }
@@ -251,6 +258,7 @@ impl Store {
             seen,
             in_flight,
             changing_members: Mutex::new(()),
+            rival: AtomicU64::new(0),
             stopped,
             lock,
         }));

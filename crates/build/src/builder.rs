@@ -353,7 +353,7 @@ impl Build {
                 }
             },
         };
-        Ok(State::of(&*self.image(name, platform, begun).await?))
+        Ok(State::of(&*self.image_for(number, name, begun).await?))
     }
 
     /// The node's own image of this name, else the registry's.

@@ -191,7 +191,10 @@ impl Build {
         let found = self.client.secret(&mount.id).await;
         let Some(data) = found.map_err(|error| begun.error(error))? else {
             if mount.required {
-                return Err(begun.error(format!("secret {}: not found", mount.id)));
+                let id = &mount.id;
+                let text =
+                    format!("secret {id}: not found; give it with --secret id={id},src=FILE");
+                return Err(begun.error(text));
             }
             return Ok(());
         };

@@ -234,7 +234,20 @@ fn find_target(stages: &[Stage], target: &str) -> Result<usize, ParseError> {
     }
     let number = target.parse().ok().filter(|number| *number < stages.len());
     let found = stage_named(stages, target).or(number);
-    found.ok_or_else(|| ParseError::at(0, format!("target stage {target:?} could not be found")))
+    found.ok_or_else(|| {
+        let names: Vec<_> = stages
+            .iter()
+            .filter_map(|stage| stage.name.as_deref())
+            .collect();
+        let known = match &names[..] {
+            [] => "name a stage with FROM IMAGE AS NAME".to_owned(),
+            names => format!("the Dockerfile has {}", names.join(", ")),
+        };
+        ParseError::at(
+            0,
+            format!("target stage {target:?} could not be found: {known}"),
+        )
+    })
 }
 
 #[cfg(test)]
@@ -306,7 +319,10 @@ mod tests {
         assert_eq!(plan(text, "TEST").unwrap().needed(), BTreeSet::from([0, 1]));
         assert_eq!(plan(text, "0").unwrap().target, 0);
         let error = plan(text, "x").unwrap_err().to_string();
-        assert_eq!(error, "target stage \"x\" could not be found");
+        assert_eq!(
+            error,
+            "target stage \"x\" could not be found: the Dockerfile has build, test, docs"
+        );
     }
 
     #[test]

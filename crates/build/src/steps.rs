@@ -209,6 +209,26 @@ impl Build {
         }
     }
 
+    /// The image that a stage names. One that is nowhere may be an earlier stage, misspelt.
+    pub(crate) async fn image_for(
+        &self,
+        stage: usize,
+        name: &str,
+        begun: &Begun,
+    ) -> Result<Arc<Image>, BuildError> {
+        let found = self.image(name, &self.plan.platforms[stage], begun).await;
+        found.map_err(|mut error| {
+            if let BuildError::Step { problem, .. } = &mut error {
+                let earlier = self.file.stages[..stage].iter();
+                problem.push_str(&crate::parse::hint(
+                    name,
+                    earlier.filter_map(|stage| stage.name.as_deref()),
+                ));
+            }
+            error
+        })
+    }
+
     /// What a name in `--from` stands for.
     pub(crate) async fn from(
         &self,
@@ -222,8 +242,7 @@ impl Build {
             Source::Scratch => self.engine.tree(&[]),
             Source::Stage(stage) => self.engine.tree(&self.stage(stage).await?.lower),
             Source::Image(name) => {
-                let platform = &self.plan.platforms[stage];
-                let image = self.image(&name, platform, begun).await?;
+                let image = self.image_for(stage, &name, begun).await?;
                 self.engine.tree(&image.lower)
             }
         };

@@ -290,7 +290,7 @@ async fn load(session: &Session, args: &LoadArgs) -> Result {
         Some(path) => request.tar(open(path).await?),
         None if std::io::stdin().is_terminal() => {
             return Err(CliError::message(
-                "requested load from stdin, but stdin is empty",
+                "requested load from stdin, but stdin is empty: name the archive with --input",
             ));
         }
         None => request.tar(open(Path::new(STDIN)).await?),

@@ -9,6 +9,7 @@
     reason = "a page of text is built once a command; one more allocation a line is nothing"
 )]
 
+mod advice;
 mod api;
 mod brought;
 mod build;
@@ -81,7 +82,7 @@ pub fn answer(mut words: Vec<OsString>, node: Node) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if !error.is_silent() {
-                output::note(error.to_string());
+                output::note(advice::amended(&error.to_string(), &words));
             }
             error.exit_code()
         }

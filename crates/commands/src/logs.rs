@@ -87,6 +87,11 @@ impl LogLine {
         String::from_utf8_lossy(&self.bytes)
     }
 
+    /// It is the daemon's, and ends the output.
+    pub(crate) fn is_error(&self) -> bool {
+        matches!(self.stream, LogStream::System)
+    }
+
     pub(crate) fn print(&self) -> Result {
         self.print_bytes(&self.bytes)
     }

@@ -1,15 +1,21 @@
-//! Suggests a name that there is when one was not found.
+//! Adds names to errors: one that there is where one was not found, and those of ids.
 
 use crate::{
-    api::Api,
+    api::{Api, Request},
     cli::nearest,
     complete::{Kind, PATIENCE, list_names},
     error::CliError,
+    json::text,
+    output::human,
 };
 
 /// `error`, with the name that is most like one that was not found.
 pub(crate) async fn with_names(api: &Api, error: CliError) -> CliError {
     let text = error.to_string();
+    if text.contains(" in use") {
+        let users = tokio::time::timeout(PATIENCE, users(api, &text)).await;
+        return with_hint(error, &users.unwrap_or_default());
+    }
     let Some((kind, name)) = text.lines().find_map(missing) else {
         return error;
     };
@@ -21,8 +27,47 @@ pub(crate) async fn with_names(api: &Api, error: CliError) -> CliError {
         let hint = format!("\n{name} is a service: see shoal service --help");
         return with_hint(error, &hint);
     }
+    if kind == Kind::Service
+        && names(Kind::Container)
+            .await
+            .iter()
+            .any(|known| known == name)
+    {
+        let hint = format!("\n{name} is a container: see shoal container --help");
+        return with_hint(error, &hint);
+    }
     match meant(kind, name, &names(kind).await) {
         Some(near) => with_hint(error, &format!("\nDid you mean {near}?")),
+        None => error,
+    }
+}
+
+/// A line with the name of each container and node whose id stands in `error`.
+async fn users(api: &Api, error: &str) -> String {
+    let containers = Request::get(&["containers", "json"]).flag("all", true);
+    let mut lines = Vec::new();
+    for (request, id, name) in [
+        (containers, "/Id", "/Names/0"),
+        (Request::get(&["nodes"]), "/ID", "/Description/Hostname"),
+    ] {
+        for user in api.list(request).await.unwrap_or_default() {
+            let (id, name) = (text(&user, id), text(&user, name).trim_start_matches('/'));
+            if !id.is_empty() && error.contains(id) {
+                lines.push(format!("\n{} is {name}", human::short_id(id)));
+            }
+        }
+    }
+    lines.concat()
+}
+
+/// `error` of a pull, with an image of the node whose name is like `name`.
+pub(crate) async fn with_images(api: &Api, name: &str, error: CliError) -> CliError {
+    let known = tokio::time::timeout(PATIENCE, list_names(api, Kind::Image)).await;
+    match meant(Kind::Image, name, &known.unwrap_or_default()) {
+        Some(near) => with_hint(
+            error,
+            &format!("\nDid you mean {near}, which this node has?"),
+        ),
         None => error,
     }
 }
@@ -34,7 +79,13 @@ fn meant<'a>(kind: Kind, name: &str, known: &'a [String]) -> Option<&'a str> {
     if kind == Kind::Image {
         let plain = |name| str::strip_suffix(name, ":latest");
         let known = known.map(|known| plain(known).unwrap_or(known));
-        return nearest(name.strip_suffix(":latest").unwrap_or(name), known);
+        let name = name.strip_suffix(":latest").unwrap_or(name);
+        let tagged = |known: &&str| {
+            known
+                .rsplit_once(':')
+                .is_some_and(|(front, _)| front == name)
+        };
+        return known.clone().find(tagged).or_else(|| nearest(name, known));
     }
     let near = nearest(name, known.clone());
     known.find(|known| known.ends_with(&in_stack)).or(near)
@@ -42,6 +93,7 @@ fn meant<'a>(kind: Kind, name: &str, known: &'a [String]) -> Option<&'a str> {
 
 fn with_hint(error: CliError, hint: &str) -> CliError {
     match error {
+        error if hint.is_empty() => error,
         CliError::Refused { status, message } => CliError::Refused {
             status,
             message: message + hint,
@@ -124,6 +176,11 @@ mod tests {
             meant(Kind::Image, "shoal/helo:latest", &known),
             Some("shoal/hello")
         );
+        assert_eq!(
+            meant(Kind::Image, "app:latest", &["app:1".to_owned()]),
+            Some("app:1")
+        );
+        assert_eq!(meant(Kind::Service, "APIS", &known), Some("apis"));
         let error = with_hint(CliError::message("a"), "\nDid you mean b?");
         assert_eq!(error.to_string(), "a\nDid you mean b?");
     }

@@ -231,7 +231,7 @@ pub(crate) async fn run(session: &Session, command: NetworkCommand) -> Result {
 
 /// The networks without the one of the routing mesh, unless the user agrees: every published port ends with it.
 async fn agreed(session: &Session, networks: Vec<String>) -> Result<Vec<String>> {
-    const QUESTION: &str = "WARNING! Before removing the routing-mesh network, make sure all the nodes in your swarm run the same engine version. Otherwise, removal may not be effective and functionality of newly created ingress networks will be impaired.\nAre you sure you want to continue?";
+    const QUESTION: &str = "WARNING! Without the routing-mesh network, services can publish ports only with\nmode=host, until it is made again (network create -d overlay --ingress).\nAre you sure you want to continue?";
     let mut agreed = Vec::with_capacity(networks.len());
     for network in networks {
         // What cannot be looked at is refused, or missing, when it is removed.
@@ -452,8 +452,7 @@ async fn ls(session: &Session, args: &ListArgs) -> Result {
     let format = session
         .config
         .format(&args.format, args.quiet, "networksFormat");
-    let format = table::uncut(format, args.no_trunc);
-    table::print(&format, args.quiet, &COLUMNS, &rows)
+    table::print_whole(&format, args.quiet, args.no_trunc, &COLUMNS, &rows)
 }
 
 fn row(network: &Value, whole: bool) -> Row {

@@ -22,7 +22,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SwarmCommand {
-    /// Display and rotate the root CA
+    /// Display the root CA
     #[command(override_usage = "shoal swarm ca [OPTIONS]")]
     Ca(CaArgs),
     /// Initialize a swarm
@@ -339,6 +339,10 @@ fn token<'a>(swarm: &'a Value, role: &str) -> Result<&'a str> {
 }
 
 async fn join(session: &Session, args: &JoinArgs) -> Result {
+    if args.token.is_empty() {
+        let text = "--token is missing: on a manager, \"shoal swarm join-token worker\" prints the whole command";
+        return Err(CliError::message(text));
+    }
     let request = json!({
         "ListenAddr": args.own.listen_addr,
         "AdvertiseAddr": args.own.advertise_addr,

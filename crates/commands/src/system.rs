@@ -1,18 +1,20 @@
 //! `info`, `version`, `events`, `doctor`, `system df`, `system prune`.
 
 mod df;
+mod info;
 mod prune;
+mod version;
 
 use clap::{Args, Subcommand};
 use jiff::{Timestamp, tz::TimeZone};
 use serde_json::{Value, json};
-use shoal_docker::client::API_VERSION;
 
+pub(crate) use self::{info::info, version::version};
 use crate::{
     api::Request,
     error::{CliError, Result},
     inspect,
-    json::{number, text},
+    json::text,
     logs,
     opts::{Filter, Filters, ObjectFormat},
     output::{self, human},
@@ -153,320 +155,8 @@ fn event_line(event: &Value, zone: TimeZone) -> String {
     line
 }
 
-fn client_version() -> Value {
-    json!({
-        "Platform": {"Name": "Shoal"},
-        "Version": env!("CARGO_PKG_VERSION"),
-        "ApiVersion": API_VERSION,
-        "DefaultAPIVersion": API_VERSION,
-        "GitCommit": crate::COMMIT,
-        "Os": std::env::consts::OS,
-        "Arch": architecture(),
-        "Context": "default",
-    })
-}
-
-/// Go's name of this processor.
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
-}
-
-/// Shows what is known of the client even when no daemon answers, and fails all the same.
-pub(crate) async fn version(session: &Session, args: &FormatArgs) -> Result {
-    let server = session.api.json(Request::get(&["version"])).await;
-    let (server, error) = match server {
-        Ok(server) => (server, None),
-        Err(error) => (Value::Null, Some(error)),
-    };
-    let both = json!({"Client": client_version(), "Server": server});
-    match &*args.format {
-        "" => output::write(version_page(&both))?,
-        "json" => output::line(both.to_string())?,
-        format => {
-            let fields = with_docker_names(both);
-            let template = inspect::parse(format)?;
-            match (
-                inspect::fill_with(&template, &fields, version_fields()),
-                &error,
-            ) {
-                (Ok(text), _) => output::line(text)?,
-                // A part that is missing is missing because there is no server.
-                (Err(_), Some(_)) => {}
-                (Err(wrong), None) => return Err(wrong),
-            }
-        }
-    }
-    error.map_or(Ok(()), Err)
-}
-
-/// Fields of versions that may be left out.
-fn version_fields() -> Value {
-    let fields = json!({"BuildTime": "", "Experimental": false, "GoVersion": "", "KernelVersion": "", "MinAPIVersion": "",
-        "Platform": {"Name": ""}, "Components": []});
-    json!({"Client": fields, "Server": fields})
-}
-
-/// Docker's templates go by the names of Go's fields, where its JSON has others.
-fn with_docker_names(mut both: Value) -> Value {
-    for side in ["Client", "Server"] {
-        let version = both[side]["ApiVersion"].clone();
-        if let Some(fields) = both[side].as_object_mut() {
-            fields.insert("APIVersion".to_owned(), version);
-        }
-    }
-    both
-}
-
-fn version_page(both: &Value) -> String {
-    let client = &both["Client"];
-    let mut page = format!("Client: {}\n", text(client, "/Platform/Name"));
-    let mut line = |title: &str, value: &str| {
-        if !value.is_empty() {
-            page.push_str(&format!(" {title:<18}{value}\n"));
-        }
-    };
-    line("Version:", text(client, "/Version"));
-    line("API version:", text(client, "/ApiVersion"));
-    line("Git commit:", text(client, "/GitCommit"));
-    let platform = format!("{}/{}", text(client, "/Os"), text(client, "/Arch"));
-    line("OS/Arch:", &platform);
-    line("Context:", text(client, "/Context"));
-    let server = &both["Server"];
-    if server.is_null() {
-        return page;
-    }
-    let name = text(server, "/Platform/Name");
-    page.push_str(&format!(
-        "\nServer:{}{name}\n",
-        if name.is_empty() { "" } else { " " }
-    ));
-    let engine = json!([{"Name": "Engine", "Version": server["Version"], "Details": {
-        "ApiVersion": server["ApiVersion"], "MinAPIVersion": server["MinAPIVersion"],
-        "Os": server["Os"], "Arch": server["Arch"], "GitCommit": server["GitCommit"],
-        "BuildTime": server["BuildTime"], "KernelVersion": server["KernelVersion"]}}]);
-    let components = match server["Components"].as_array() {
-        Some(components) if !components.is_empty() => &server["Components"],
-        _ => &engine,
-    };
-    for component in components.as_array().into_iter().flatten() {
-        let details = &component["Details"];
-        page.push_str(&format!(" {}:\n", text(component, "/Name")));
-        let mut line = |title: &str, value: String| {
-            if !value.is_empty() {
-                page.push_str(&format!("  {title:<17}{value}\n"));
-            }
-        };
-        let detail = |key: &str| details[key].as_str().unwrap_or("").to_owned();
-        line("Version:", text(component, "/Version").to_owned());
-        let minimum = detail("MinAPIVersion");
-        let api = detail("ApiVersion");
-        if !api.is_empty() {
-            line("API version:", format!("{api} (minimum version {minimum})"));
-        }
-        line("Git commit:", detail("GitCommit"));
-        line("Built:", detail("BuildTime"));
-        if !detail("Os").is_empty() {
-            line("OS/Arch:", format!("{}/{}", detail("Os"), detail("Arch")));
-        }
-        line("Kernel:", detail("KernelVersion"));
-    }
-    page
-}
-
-pub(crate) async fn info(session: &Session, args: &FormatArgs) -> Result {
-    let server = session.api.bytes(Request::get(&["info"])).await;
-    if !args.format.is_empty() {
-        let server = String::from_utf8_lossy(&server?).into_owned();
-        return match &*args.format {
-            "json" => output::line(server.trim()),
-            format => {
-                let info = serde_json::from_str(&server).map_err(no_json)?;
-                let template = inspect::parse(format)?;
-                output::line(inspect::fill_with(&template, &info, info_fields())?)
-            }
-        };
-    }
-    output::line(format!(
-        "Client: Shoal\n Version:    {}\n Context:    default\n Debug Mode: false\n\nServer:",
-        env!("CARGO_PKG_VERSION")
-    ))?;
-    let info: Value = serde_json::from_slice(&server?).map_err(no_json)?;
-    output::write(info_page(&info))?;
-    output::warnings(&info);
-    Ok(())
-}
-
 fn no_json(error: serde_json::Error) -> CliError {
     CliError::message(format!("the daemon's answer is not JSON: {error}"))
-}
-
-/// Fields of `info` that may be left out, and what Docker's client adds to it.
-fn info_fields() -> Value {
-    json!({
-        "CgroupVersion": "", "DefaultAddressPools": [], "ProductLicense": "", "SystemStatus": [], "Warnings": [],
-        "Swarm": {"NodeID": "", "NodeAddr": "", "Error": "", "RemoteManagers": [], "Nodes": 0, "Managers": 0,
-            "Cluster": null, "Warnings": []},
-        "ServerErrors": [], "ClientErrors": [],
-        "ClientInfo": {"Debug": false, "Context": "default", "Plugins": [], "Warnings": [],
-            "Version": env!("CARGO_PKG_VERSION")},
-    })
-}
-
-fn info_page(info: &Value) -> String {
-    let mut page = String::new();
-    let mut line = |title: &str, value: String| {
-        page.push_str(&format!("{title} {value}"));
-        page.truncate(page.trim_end_matches(' ').len());
-        page.push('\n');
-    };
-    let count = |key: &str| info[key].as_i64().unwrap_or(0).to_string();
-    let words = |value: &Value| {
-        let all: Vec<&str> = value
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        all.join(" ")
-    };
-    line(" Containers:", count("Containers"));
-    line("  Running:", count("ContainersRunning"));
-    line("  Paused:", count("ContainersPaused"));
-    line("  Stopped:", count("ContainersStopped"));
-    line(" Images:", count("Images"));
-    let optional = [
-        (" Server Version:", "ServerVersion"),
-        (" Storage Driver:", "Driver"),
-    ];
-    for (title, key) in optional {
-        if !text(info, &format!("/{key}")).is_empty() {
-            line(title, info[key].as_str().unwrap_or("").to_owned());
-        }
-    }
-    for pair in info["DriverStatus"].as_array().into_iter().flatten() {
-        line(
-            &format!("  {}:", text(pair, "/0")),
-            text(pair, "/1").to_owned(),
-        );
-    }
-    let optional = [
-        (" Logging Driver:", "LoggingDriver"),
-        (" Cgroup Driver:", "CgroupDriver"),
-        (" Cgroup Version:", "CgroupVersion"),
-    ];
-    for (title, key) in optional {
-        if !text(info, &format!("/{key}")).is_empty() {
-            line(title, info[key].as_str().unwrap_or("").to_owned());
-        }
-    }
-    line(" Plugins:", String::new());
-    for kind in ["Volume", "Network", "Log"] {
-        line(&format!("  {kind}:"), words(&info["Plugins"][kind]));
-    }
-    let swarm = &info["Swarm"];
-    line(" Swarm:", text(swarm, "/LocalNodeState").to_owned());
-    if !matches!(text(swarm, "/LocalNodeState"), "inactive" | "locked" | "") {
-        line("  NodeID:", text(swarm, "/NodeID").to_owned());
-        if !text(swarm, "/Error").is_empty() {
-            line("  Error:", text(swarm, "/Error").to_owned());
-        }
-        let manager = swarm["ControlAvailable"] == true;
-        line("  Is Manager:", manager.to_string());
-        let cluster = &swarm["Cluster"];
-        if manager && cluster.is_object() {
-            line("  ClusterID:", text(cluster, "/ID").to_owned());
-            line("  Managers:", number(swarm, "/Managers").to_string());
-            line("  Nodes:", number(swarm, "/Nodes").to_string());
-            let pools = words(&cluster["DefaultAddrPool"]);
-            if !pools.is_empty() {
-                line("  Default Address Pool:", pools);
-                line("  SubnetSize:", number(cluster, "/SubnetSize").to_string());
-            }
-            line(
-                "  Data Path Port:",
-                number(cluster, "/DataPathPort").to_string(),
-            );
-        }
-        let heartbeat = number(cluster, "/Spec/Dispatcher/HeartbeatPeriod");
-        if manager && heartbeat > 0 {
-            line("  Dispatcher:", String::new());
-            let seconds = i64::try_from(heartbeat / 1_000_000_000).unwrap_or(i64::MAX);
-            line("   Heartbeat Period:", human::duration(seconds));
-        }
-        line("  Node Address:", text(swarm, "/NodeAddr").to_owned());
-        let managers: Vec<String> = swarm["RemoteManagers"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|peer| text(peer, "/Addr").to_owned())
-            .collect();
-        if !managers.is_empty() {
-            line("  Manager Addresses:", String::new());
-        }
-        for address in managers {
-            line("  ", address);
-        }
-    }
-    let runtimes = info["Runtimes"].as_object();
-    let runtimes: Vec<&str> = runtimes
-        .into_iter()
-        .flatten()
-        .map(|(name, _)| name.as_str())
-        .collect();
-    if !runtimes.is_empty() {
-        line(" Runtimes:", runtimes.join(" "));
-        line(
-            " Default Runtime:",
-            text(info, "/DefaultRuntime").to_owned(),
-        );
-    }
-    let optional = [
-        (" Kernel Version:", "KernelVersion"),
-        (" Operating System:", "OperatingSystem"),
-        (" OSType:", "OSType"),
-        (" Architecture:", "Architecture"),
-    ];
-    for (title, key) in optional {
-        if !text(info, &format!("/{key}")).is_empty() {
-            line(title, info[key].as_str().unwrap_or("").to_owned());
-        }
-    }
-    line(" CPUs:", count("NCPU"));
-    line(
-        " Total Memory:",
-        human::binary_size(info["MemTotal"].as_f64().unwrap_or(0.0)),
-    );
-    for (title, key) in [
-        (" Name:", "Name"),
-        (" ID:", "ID"),
-        (" Docker Root Dir:", "DockerRootDir"),
-    ] {
-        line(title, info[key].as_str().unwrap_or("").to_owned());
-    }
-    line(" Debug Mode:", (info["Debug"] == true).to_string());
-    let labels = info["Labels"]
-        .as_array()
-        .filter(|labels| !labels.is_empty());
-    if let Some(labels) = labels {
-        line(" Labels:", String::new());
-        for label in labels {
-            line(" ", format!(" {}", label.as_str().unwrap_or("")));
-        }
-    }
-    line(
-        " Experimental:",
-        (info["ExperimentalBuild"] == true).to_string(),
-    );
-    line(
-        " Live Restore Enabled:",
-        (info["LiveRestoreEnabled"] == true).to_string(),
-    );
-    page.push('\n');
-    page
 }
 
 /// `shoal doctor`: what differs between the state that is wanted on the node and the kernel's. Nothing is good news.
@@ -491,6 +181,12 @@ pub(crate) async fn doctor(session: &Session, args: &FormatArgs) -> Result {
     output::warnings(&report);
     let findings = report["Findings"].as_array().map_or(&[][..], Vec::as_slice);
     if findings.is_empty() {
+        let info = session.api.json(Request::get(&["info"])).await?;
+        if info["Swarm"]["LocalNodeState"] == "locked" {
+            let text =
+                "This manager is locked and takes no part in its cluster: shoal swarm unlock";
+            return Err(CliError::message(text));
+        }
         return output::line("The kernel is as the cluster wants it.");
     }
     for finding in findings {
@@ -505,7 +201,11 @@ pub(crate) async fn doctor(session: &Session, args: &FormatArgs) -> Result {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        info::info_fields,
+        version::{client_version, version_fields, with_docker_names},
+        *,
+    };
 
     #[test]
     fn templates_know_docker_s_fields_and_no_others() {

@@ -23,13 +23,14 @@ enum Token {
 
 /// A pattern that does not end.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("syntax error in pattern")]
-pub struct PatternError;
+#[error("syntax error in pattern {0:?}: a [ needs its ], and a \\ something behind it")]
+pub struct PatternError(String);
 
 impl Pattern {
     /// Of a path. `**` stands for any number of directories.
     pub fn of_path(text: &str) -> Result<Self, PatternError> {
         let (mut tokens, bytes) = (Vec::new(), text.as_bytes());
+        let wrong = || PatternError(text.to_owned());
         let mut at = 0;
         while let Some(&byte) = bytes.get(at) {
             at += 1;
@@ -45,10 +46,10 @@ impl Pattern {
                 }
                 b'*' => Token::Some,
                 b'?' => Token::One,
-                b'[' => class(bytes, &mut at).ok_or(PatternError)?,
+                b'[' => class(bytes, &mut at).ok_or_else(wrong)?,
                 b'\\' => {
                     at += 1;
-                    Token::Byte(*bytes.get(at - 1).ok_or(PatternError)?)
+                    Token::Byte(*bytes.get(at - 1).ok_or_else(wrong)?)
                 }
                 byte => Token::Byte(byte),
             });
@@ -290,8 +291,8 @@ mod tests {
         ] {
             assert_eq!(matches(pattern, path), expected, "{pattern} {path}");
         }
-        assert_eq!(Pattern::of_path("[a"), Err(PatternError));
-        assert_eq!(Pattern::of_path("a\\"), Err(PatternError));
+        assert_eq!(Pattern::of_path("[a"), Err(PatternError("[a".into())));
+        assert!(Pattern::of_path("a\\").is_err());
     }
 
     #[test]

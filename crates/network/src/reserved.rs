@@ -33,16 +33,21 @@ const MOST_HELD: usize = 256;
 pub type HostPort = (Protocol, u16);
 
 /// Who has a port of the host.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PortUser {
     /// Where it listens, if that can be seen.
     pub addr: Option<SocketAddr>,
     /// Its name and process id. Those of programs in other process namespaces are not known.
     pub program: Option<(String, u32)>,
+    /// For whom, if that program is the daemon: `container web`.
+    pub held_for: Option<String>,
 }
 
 impl fmt::Display for PortUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(owner) = &self.held_for {
+            return f.write_str(owner);
+        }
         match &self.program {
             Some((name, pid)) => write!(f, "{name} (process {pid})")?,
             None => f.write_str("another program")?,
@@ -103,8 +108,7 @@ impl Reserved {
                 Err(error)
                     if is_taken(&error) && !seen.get_or_insert_with(all_ports).contains(&port) =>
                 {
-                    let (addr, program) = (None, None);
-                    taken.insert(port, PortUser { addr, program });
+                    taken.insert(port, PortUser::default());
                     continue;
                 }
                 Err(_) => None,
@@ -139,7 +143,16 @@ impl Reserved {
         let user = |(port, Listener { addr, inode }): (HostPort, Listener)| {
             let program = self.programs.get(&inode).cloned().flatten();
             let addr = Some(addr);
-            (port, PortUser { addr, program })
+            let is_published = self.held.get(&port).is_some_and(Option::is_some);
+            let held_for = is_published.then(|| "a service (see service ls)".to_owned());
+            (
+                port,
+                PortUser {
+                    addr,
+                    program,
+                    held_for,
+                },
+            )
         };
         first.into_iter().map(user).collect()
     }

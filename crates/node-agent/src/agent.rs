@@ -545,7 +545,14 @@ impl Inner {
     /// Takes the ports of the node that `desired` publishes, and leaves those to other programs that they have.
     async fn reserve_ports(&self, desired: &mut [NetworkState]) {
         let wanted = network::published(desired);
-        let taken = self.tools.engine.datapath.reserve_ports(wanted).await;
+        let engine = &self.tools.engine;
+        let mut taken = engine.datapath.reserve_ports(wanted).await;
+        for (port, user) in &mut taken {
+            user.held_for = engine
+                .ports
+                .of(*port)
+                .map(|name| format!("container {name}"));
+        }
         network::leave(desired, &taken);
         self.taken.send_if_modified(|known| {
             let is_changed = *known != taken;

@@ -2,7 +2,7 @@
 
 use cluster_tests::{
     Cluster, Host, busybox_tar,
-    line::{docker, refused, try_docker},
+    line::{docker, refused, try_docker, try_shoal},
     wait_for,
 };
 
@@ -130,4 +130,40 @@ fn users_containers_and_services_find_each_other_in_an_attachable_network() {
 
 fn run_again(cluster: &Cluster) -> cluster_tests::Output {
     try_docker(cluster.host(0), "network inspect front")
+}
+
+#[test]
+fn every_manager_attaches_its_containers_whether_it_leads_or_not() {
+    let cluster = Cluster::formed(2, 0);
+    cluster.import("busybox:1", busybox_tar);
+    for i in [0, 1] {
+        let host = cluster.host(i);
+        docker(
+            host,
+            &format!("network create --driver overlay --attachable net{i}"),
+        );
+        docker(
+            host,
+            &format!("run --detach --pull never --name own --network net{i} busybox:1 sleep 1000"),
+        );
+        assert!(docker(host, "exec own nslookup -type=a own.").contains("Address: 10."));
+        docker(host, &format!("network disconnect net{i} own"));
+        docker(host, &format!("network connect net{i} own"));
+        refused(&try_docker(host, "network create net0"), "already exists");
+        for line in [
+            "network connect nosuch own",
+            "run --rm --pull never --network nosuch busybox:1 true",
+        ] {
+            let output = try_docker(host, line);
+            assert!(
+                output.stderr.contains("network nosuch not found"),
+                "{line}: {output:?}"
+            );
+        }
+    }
+    let used = try_shoal(cluster.host(0), "network rm net1");
+    assert!(used.stderr.contains(" is node2"), "{used:?}");
+    for i in [0, 1] {
+        docker(cluster.host(i), "rm --force own");
+    }
 }

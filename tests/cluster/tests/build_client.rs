@@ -34,6 +34,14 @@ fn sh(host: &Host, place: &str, script: &str) -> Output {
 }
 
 #[test]
+fn an_archive_whose_reader_has_gone_ends_the_build_without_a_word() {
+    let host = host();
+    let place = directory(&host, "app", &[("Dockerfile", "FROM busybox:1\n")]);
+    let script = "{ (shoal build --quiet --output - .); echo $? >&2; } | head -c 1 >/dev/null";
+    assert_eq!(sh(&host, &place, script).stderr, "141\n");
+}
+
+#[test]
 fn stages_run_side_by_side_and_a_failure_shows_its_output_and_its_lines() {
     let host = host();
     // Each stage waits for a sign of the other.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod advice;
 mod agents;
 mod as_sent;
 mod asked_for;

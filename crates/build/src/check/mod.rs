@@ -202,7 +202,8 @@ fn check_statement(statement: &Statement, escape: char, found: &mut Found) {
     }
     match word.as_str() {
         "MAINTAINER" => {
-            let text = "Maintainer instruction is deprecated in favor of using label";
+            let text =
+                "LABEL org.opencontainers.image.authors should be used instead of MAINTAINER";
             found.add(MAINTAINER, *lines, text);
         }
         "ENV" | "LABEL" => {

@@ -1,4 +1,4 @@
-//! What Dockerfiles are checked for, in the words of Docker's own checks.
+//! What Dockerfiles are checked for, by the names of Docker's own checks.
 
 /// One kind of thing that may be wrong.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ rules! {
     AS_CASING "FromAsCasing" "from-as-casing"
         "The 'as' keyword should match the case of the 'from' keyword"
     GAP "NoEmptyContinuation" "no-empty-continuation"
-        "Empty continuation lines will become errors in a future release"
+        "An instruction should not go on after an empty line"
     DUPLICATE "DuplicateStageName" "duplicate-stage-name"
         "Stage names should be unique"
     RESERVED "ReservedStageName" "reserved-stage-name"
@@ -39,7 +39,7 @@ rules! {
     JSON "JSONArgsRecommended" "json-args-recommended"
         "JSON arguments recommended for ENTRYPOINT/CMD to prevent unintended behavior related to OS signals"
     MAINTAINER "MaintainerDeprecated" "maintainer-deprecated"
-        "The MAINTAINER instruction is deprecated, use a label instead to define an image author"
+        "Tools look for the author of an image in a label, not in MAINTAINER"
     FROM_ARG "UndefinedArgInFrom" "undefined-arg-in-from"
         "FROM command must use declared ARGs"
     FROM_DEFAULT "InvalidDefaultArgInFrom" "invalid-default-arg-in-from"

@@ -46,7 +46,7 @@ fn each_rule_is_told_with_its_line() {
         ),
         (
             "FROM a\nMAINTAINER me",
-            "MaintainerDeprecated: Maintainer instruction is deprecated in favor of using label (line 2)",
+            "MaintainerDeprecated: LABEL org.opencontainers.image.authors should be used instead of MAINTAINER (line 2)",
         ),
         (
             "ARG VERSION=1\nFROM a:1$VERSOIN",

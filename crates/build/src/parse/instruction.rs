@@ -201,8 +201,7 @@ fn kind(statement: Statement, escape: char) -> Result<Kind, String> {
         "HEALTHCHECK" => healthcheck(&mut options, rest)?,
         "ONBUILD" => onbuild(rest, &heredocs)?,
         other => {
-            let hint = nearest(other, WORDS.into_iter());
-            let hint = hint.map_or_else(String::new, |word| format!(" (did you mean {word}?)"));
+            let hint = hint(other, WORDS.into_iter());
             return Err(format!("unknown instruction: {other}{hint}"));
         }
     })
@@ -228,6 +227,11 @@ const WORDS: [&str; 18] = [
     "VOLUME",
     "WORKDIR",
 ];
+
+/// What follows an error about a word that may be misspelt, or nothing.
+pub(crate) fn hint<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {
+    nearest(word, known).map_or_else(String::new, |word| format!(" (did you mean {word}?)"))
+}
 
 /// The word that was probably meant.
 pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {

@@ -7,15 +7,15 @@ mod options;
 
 use std::fmt;
 
-pub(crate) use self::{
-    instruction::nearest,
-    lines::{Statement, Text, cut, raw_words},
-};
 pub use self::{
     instruction::{
         Command, Copy, Healthcheck, Instruction, Kind, Mount, MountKind, Run, Sharing, parse_one,
     },
     lines::Heredoc,
+};
+pub(crate) use self::{
+    instruction::{hint, nearest},
+    lines::{Statement, Text, cut, raw_words},
 };
 
 /// First and last line of something in a Dockerfile, from 1.
@@ -109,7 +109,7 @@ impl Dockerfile {
                 Some(stage) => stage.steps.push(instruction),
                 None if matches!(instruction.kind, Kind::Arg(_)) => globals.push(instruction),
                 None => {
-                    let text = "no build stage in current context";
+                    let text = "no build stage in current context: FROM is missing";
                     return Err(ParseError::in_lines(instruction.lines, text));
                 }
             }
@@ -118,7 +118,7 @@ impl Dockerfile {
             let text = if globals.is_empty() {
                 "file with no instructions"
             } else {
-                "no build stage in current context"
+                "no build stage in current context: FROM is missing"
             };
             return Err(ParseError::at(0, text));
         }

@@ -34,7 +34,10 @@ impl Options {
                 None => (&word[2..], None),
             };
             let found = known.iter().find(|(known, _)| *known == name);
-            let takes = found.ok_or_else(|| format!("unknown flag: --{name}"))?.1;
+            let hint = || super::hint(name, known.iter().map(|(known, _)| *known));
+            let takes = found
+                .ok_or_else(|| format!("unknown flag: --{name}{}", hint()))?
+                .1;
             let value = match (takes, value) {
                 (Takes::Flag, None | Some("true")) => "true",
                 (Takes::Flag, Some("false")) => "false",

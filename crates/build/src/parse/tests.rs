@@ -89,7 +89,7 @@ fn errors_name_the_line() {
         ("# x\n", "file with no instructions"),
         (
             "RUN x",
-            "dockerfile parse error on line 1: no build stage in current context",
+            "dockerfile parse error on line 1: no build stage in current context: FROM is missing",
         ),
         (
             "FROM a\n\nFOO b",
@@ -114,6 +114,10 @@ fn errors_name_the_line() {
         (
             "FROM a\nCOPY --x=1 b c",
             "dockerfile parse error on line 2: unknown flag: --x",
+        ),
+        (
+            "FROM a\nCOPY --chwon=1 b c",
+            "dockerfile parse error on line 2: unknown flag: --chwon (did you mean chown?)",
         ),
         (
             "FROM a\nCOPY --from b c",

@@ -487,8 +487,8 @@ fn consequence(manager: &Manager) -> String {
               (`docker node demote`)."
             .to_owned(),
         more => format!(
-            "Leaving the swarm will leave you with {} managers, of which {} are needed for a quorum. The only \
-             way to restore a swarm that has lost consensus is to reinitialize it with `--force-new-cluster`.",
+            "Leaving the swarm will leave you with {} managers, of which {} are needed for a quorum. Demote this \
+             node first (`docker node demote`), and the others do not count it any more.",
             more - 1,
             (more - 1) / 2 + 1
         ),

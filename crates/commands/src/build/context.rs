@@ -52,6 +52,11 @@ impl Sources {
             Context::Remote(path.to_owned())
         } else if Path::new(path).is_dir() {
             Context::Directory(path.into())
+        } else if Path::new(path).exists() {
+            let text = format!(
+                "path {path:?} is no directory: name a Dockerfile with --file, and a directory such as . last"
+            );
+            return Err(CliError::message(text));
         } else {
             let text = format!("path {path:?} not found: it must be a directory");
             return Err(CliError::message(text));
@@ -97,8 +102,14 @@ fn usual_place(root: &Path) -> PathBuf {
 /// It is read here, and once: it may be a pipe.
 fn read_dockerfile(place: &Path) -> Result<(String, Texts)> {
     let text = brought::read_bytes(place).map_err(|error| {
+        let podmans = place.with_file_name("Containerfile");
+        let other = if podmans.is_file() {
+            format!(" {}", podmans.display())
+        } else {
+            String::new()
+        };
         CliError::message(format!(
-            "failed to read the Dockerfile: {error}; name another one with --file"
+            "failed to read the Dockerfile: {error}; name another one with --file{other}"
         ))
     })?;
     let name = place.file_name().and_then(|name| name.to_str());

@@ -9,7 +9,15 @@ mod options;
 mod output;
 mod progress;
 
-use std::{collections::HashMap, path::Path, sync::Mutex};
+use std::{
+    collections::HashMap,
+    io,
+    path::Path,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use prost::Message as _;
@@ -60,7 +68,9 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
         _ if args.quiet || args.check => Progress::Quiet,
         shown => shown,
     };
-    let (request, lent, key) = prepare(session, args, &output)?;
+    let (request, mut lent, key) = prepare(session, args, &output)?;
+    let is_unread = Arc::new(AtomicBool::new(false));
+    lent.output = Mutex::new(output.receiver(Arc::clone(&is_unread)));
     let api = &session.api;
     let (lending, calling) = tokio::try_join!(
         api.hijack(Request::post(&["session"]).session(&request.session, &key)),
@@ -70,6 +80,9 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     let builder = Builder::over(calling).await.map_err(CliError::Lost)?;
     let steps = builder.status(&request.reference).await.map_err(failure)?;
     let built = progress::show(shown, steps, builder.solve(&request)).await;
+    if is_unread.load(Ordering::Relaxed) {
+        return Err(CliError::Output(io::ErrorKind::BrokenPipe.into()));
+    }
     let told = built.map_err(failure)?.exporter;
     let told = |key: &str| told.get(key).map_or("", String::as_str);
     if args.check {
@@ -168,7 +181,7 @@ fn prepare(
         secrets,
         agents,
         archives: Mutex::new(archives),
-        output: Mutex::new(output.receiver()),
+        output: Mutex::default(),
     };
     Ok((request, lent, key))
 }

@@ -4,6 +4,10 @@ use std::{
     fs::File,
     io::{self, IsTerminal as _, Read, Write},
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use futures_util::FutureExt as _;
@@ -90,7 +94,8 @@ impl Output {
         }
     }
 
-    pub(super) fn receiver(&self) -> Option<Receiver> {
+    /// `is_unread` is set when who reads standard output has gone.
+    pub(super) fn receiver(&self, is_unread: Arc<AtomicBool>) -> Option<Receiver> {
         match self.clone() {
             Self::Image => None,
             Self::Directory(directory) => Some(Box::new(|archive: UnixStream| {
@@ -111,7 +116,12 @@ impl Output {
                             let file = File::create(&path).map_err(|error| about(&path, &error));
                             pass(&mut archive, &mut file?)
                         }
-                        None => pass(&mut archive, &mut io::stdout().lock()),
+                        None => pass(&mut archive, &mut io::stdout().lock()).inspect_err(|error| {
+                            is_unread.store(
+                                error.kind() == io::ErrorKind::BrokenPipe,
+                                Ordering::Relaxed,
+                            );
+                        }),
                     });
                     work.await.map_err(io::Error::other)?
                 };

@@ -8,7 +8,10 @@ use clap::{Arg, Command};
 use super::{below, nearest};
 
 /// Words as they are typed after `shoal`, and what does their job.
-const COMMANDS: [(&str, &str); 21] = [
+const COMMANDS: &[(&str, &str)] = &[
+    ("apply", "stack deploy"),
+    ("get", "ps, or service ls"),
+    ("status", "info"),
     ("ls", "ps"),
     ("list", "ps"),
     ("buildx", "build"),
@@ -22,6 +25,20 @@ const COMMANDS: [(&str, &str); 21] = [
     ("down", "stack rm"),
     ("prune", "system prune"),
     ("node drain", "node update --availability drain NODE"),
+    ("node cordon", "node update --availability pause NODE"),
+    ("node uncordon", "node update --availability active NODE"),
+    ("node label", "node update --label-add KEY=VALUE NODE"),
+    ("node leave", "swarm leave"),
+    ("node join", "swarm join"),
+    ("node add", "swarm join-token worker"),
+    ("cluster", "swarm"),
+    ("shell", "exec -it CONTAINER sh"),
+    ("rollout", "service update, or service rollback"),
+    ("clean", "system prune"),
+    ("system reset", "purge"),
+    ("swarm ls", "node ls"),
+    ("swarm status", "node ls"),
+    ("stack inspect", "stack services"),
     ("service restart", "service update --force SERVICE"),
     ("service start", "service scale SERVICE=1"),
     ("service stop", "service scale SERVICE=0"),
@@ -32,8 +49,27 @@ const COMMANDS: [(&str, &str); 21] = [
     ("stack update", "stack deploy"),
 ];
 
+/// Commands, and what other programs call them.
+const SYNONYMS: &[(&str, &[&str])] = &[
+    ("unpause", &["resume", "continue"]),
+    ("connect", &["attach", "join"]),
+    ("disconnect", &["detach", "leave"]),
+    ("rollback", &["undo", "revert"]),
+    ("prune", &["clean", "gc"]),
+    ("service", &["svc", "deployment"]),
+    ("image", &["img"]),
+    ("rm", &["del", "delete", "destroy", "remove"]),
+    ("inspect", &["describe", "get", "info", "show", "cat"]),
+    ("create", &["add", "new"]),
+    ("update", &["edit", "set"]),
+    ("ps", &["status", "tasks"]),
+];
+
 /// Flags of other commands, and those that stand for them where there are any.
-const FLAGS: [(&str, &[&str]); 13] = [
+const FLAGS: &[(&str, &[&str])] = &[
+    ("--dry-run", &["plan"]),
+    ("-o", &["format"]),
+    ("--output", &["format"]),
     ("-e", &["env-add"]),
     ("-l", &["label-add"]),
     ("-p", &["publish-add"]),
@@ -49,8 +85,8 @@ const FLAGS: [(&str, &[&str]); 13] = [
     ("--file", &["compose-file"]),
 ];
 
-/// A hint for `word` as a command below `group`, whose words are `path`; begins a line, or is empty.
-pub(super) fn command(group: &Command, path: &str, word: &str) -> String {
+/// A hint for `word` as a command below `group`, whose words are `path`; begins a line, or is empty. `words` are all that were typed.
+pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString]) -> String {
     let typed = format!("{path} {word}");
     let typed = typed.strip_prefix("shoal ").unwrap_or(&typed);
     match typed {
@@ -63,18 +99,112 @@ pub(super) fn command(group: &Command, path: &str, word: &str) -> String {
             return "\nThere are no contexts: name the daemon with --host or in SHOAL_HOST"
                 .to_owned();
         }
+        "secret update" | "secret edit" | "config update" | "config edit" => {
+            return "\nIt cannot be changed: create one with another name, and give that to the service".to_owned();
+        }
+        "docker" | "shoal" | "podman" => return format!("\nLeave {word} out"),
         "plugin" => return "\nThere are no plugins".to_owned(),
         _ => {}
     }
-    let below = below(group);
-    let mut names = below.iter().map(|sub| sub.get_name());
-    let known = COMMANDS.iter().find(|(words, _)| *words == typed);
-    let meant = match known {
-        Some((_, meant)) => Some(*meant),
-        None if matches!(word, "delete" | "del" | "destroy") => names.find(|name| *name == "rm"),
-        None => nearest(word, names),
+    let behind = words.iter().skip_while(|typed| *typed != word).nth(1);
+    let behind = behind.and_then(|behind| group.find_subcommand(behind));
+    // `ls service`, `service web ps`.
+    let swapped = behind.filter(|sub| {
+        !sub.has_subcommands() && path != "shoal" || sub.find_subcommand(word).is_some()
+    });
+    let known = COMMANDS
+        .iter()
+        .find(|(words, _)| *words == typed)
+        .map(|(_, meant)| {
+            let leaves_group = path != "shoal" && !format!("shoal {meant}").starts_with(path);
+            format!("{}{meant}", if leaves_group { "shoal " } else { "" })
+        });
+    let swapped = swapped.map(|sub| format!("{} {word}", sub.get_name()));
+    let meant = if path == "shoal" {
+        swapped.or(known).or_else(|| alike(group, word))
+    } else {
+        let at_top = || {
+            super::command()
+                .find_subcommand(word)
+                .map(|_| format!("shoal {word}"))
+        };
+        known
+            .or_else(|| alike(group, word))
+            .or(swapped)
+            .or_else(at_top)
     };
     meant.map_or_else(String::new, |name| format!("\nDid you mean {name}?"))
+}
+
+/// The command below `group` that `word` is another word for, a part or a misspelling of.
+fn alike(group: &Command, word: &str) -> Option<String> {
+    let below = below(group);
+    let names = || below.iter().map(|sub| sub.get_name());
+    let mut synonyms = SYNONYMS.iter().filter(|(_, others)| others.contains(&word));
+    let shortened = || {
+        let mut begun = names().filter(|name| word.len() > 2 && name.starts_with(word));
+        begun.next().filter(|_| begun.next().is_none())
+    };
+    let same = synonyms.find_map(|(ours, _)| names().find(|name| name == ours));
+    same.or_else(|| names().find(|name| name.split('-').any(|part| part == word)))
+        .map(str::to_owned)
+        .or_else(|| in_one_group(&below, word))
+        .or_else(|| {
+            shortened()
+                .or_else(|| nearest(word, names()))
+                .map(str::to_owned)
+        })
+}
+
+/// `system df` for `df`.
+fn in_one_group(commands: &[&Command], word: &str) -> Option<String> {
+    let mut groups = commands
+        .iter()
+        .filter(|group| group.get_name() != "oci" && group.find_subcommand(word).is_some());
+    let group = groups.next().filter(|_| groups.next().is_none())?;
+    Some(format!("{} {word}", group.get_name()))
+}
+
+/// A line with an example for commands whose arguments people get wrong, or nothing.
+pub(super) fn arguments(path: &str) -> &'static str {
+    match path {
+        "shoal build" | "shoal image build" => "\nSuch as: shoal build --tag NAME .",
+        "shoal stack deploy" => "\nSuch as: shoal stack deploy --compose-file compose.yaml NAME",
+        "shoal load" | "shoal image load" => "\nSuch as: shoal load --input FILE",
+        "shoal service update" => "\nSuch as: shoal service update --image IMAGE SERVICE",
+        _ => "",
+    }
+}
+
+/// Where to turn for a flag that no other flag of the command at `path` stands for.
+pub(super) fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
+    let flag = word.split('=').next().unwrap_or(word);
+    let command = path.replacen("shoal container ", "shoal ", 1);
+    Some(match (command.strip_prefix("shoal ")?, flag) {
+        ("run" | "create", "--replicas" | "--secret" | "--constraint" | "--mode") => {
+            "That is a flag of shoal service create"
+        }
+        ("run" | "create" | "service create", "--image") => {
+            "The image stands behind the flags, without one of its own"
+        }
+        ("service create" | "service update", "--privileged") => {
+            "Tasks get single privileges: --cap-add NAME, or --cap-add ALL"
+        }
+        ("service update", "--mode" | "--name") => {
+            "A service keeps its name and mode: remove it, and create it again"
+        }
+        ("secret create" | "config create", "--from-file" | "--from-literal") => {
+            "Name a file behind the name, or - for standard input"
+        }
+        ("kill", _)
+            if flag[1..].starts_with(|c: char| c.is_ascii_digit() || c.is_ascii_uppercase()) =>
+        {
+            "Such as: shoal kill --signal HUP CONTAINER"
+        }
+        ("stop" | "kill" | "rm", "-a" | "--all") => "Name them all with: $(shoal ps --all --quiet)",
+        ("service scale", "--replicas") => "Such as: shoal service scale web=5",
+        _ => return None,
+    })
 }
 
 /// The flag of `command` that does what the unknown flag `word` says. `words` are all that were typed.
@@ -104,28 +234,68 @@ pub(super) fn flag(command: &Command, word: &str, words: &[OsString]) -> Option<
 mod tests {
     use super::super::{Refusal, parse};
 
+    fn refusal(line: &str) -> String {
+        let words = ["shoal"].into_iter().chain(line.split(' '));
+        match parse(&words.map(Into::into).collect::<Vec<_>>()) {
+            Err(Refusal::Error(error)) => error.to_string(),
+            _ => String::new(),
+        }
+    }
+
+    #[test]
+    fn every_command_that_is_suggested_is_there() {
+        for (_, meant) in super::COMMANDS {
+            for line in meant.split(", or ") {
+                let said = refusal(line);
+                assert!(!said.contains("unknown"), "{line}: {said}");
+            }
+        }
+    }
+
+    #[test]
+    fn wrong_guesses_get_an_example() {
+        for (line, expected) in [
+            ("container run --replicas=2 a", "shoal service create"),
+            ("service update --mode global a", "create it again"),
+            ("service update web shoal/hello", "--image IMAGE"),
+            ("docker ps", "Leave docker out"),
+            ("kill -9 a", "--signal"),
+            ("build", "--tag NAME ."),
+        ] {
+            let said = refusal(line);
+            assert!(said.contains(expected), "{line}: {said}");
+        }
+    }
+
     #[test]
     fn what_is_typed_elsewhere_leads_to_what_does_it_here() {
         for (line, meant) in [
             ("init", "swarm init"),
             ("node drain a", "node update --availability drain NODE"),
             ("volume delete a", "rm"),
+            ("remove a", "rm"),
+            ("service describe a", "inspect"),
+            ("df", "system df"),
+            ("stack deploy --dry-run a", "--plan"),
+            ("PS", "ps"),
+            ("sp", "ps"),
+            ("vol ls", "volume"),
+            ("resume a", "unpause"),
+            ("ls service", "service ls"),
+            ("service web ps", "ps web"),
+            ("service exec web sh", "shoal exec SERVICE"),
+            ("system version", "shoal version"),
+            ("promote a", "node promote"),
+            ("swarm token worker", "join-token"),
             ("service create --restart always a", "--restart-condition"),
             ("service create -v a:/b a", "--mount"),
             ("service create -name a a", "--name"),
             ("service update --port 80 a", "--publish-add"),
             ("stack deploy -f a.yml a", "--compose-file"),
         ] {
-            let words: Vec<_> = ["shoal"]
-                .into_iter()
-                .chain(line.split(' '))
-                .map(Into::into)
-                .collect();
-            let Err(Refusal::Error(error)) = parse(&words) else {
-                panic!("{line} was taken");
-            };
+            let error = refusal(line);
             let hint = format!("\nDid you mean {meant}?\n");
-            assert!(error.to_string().contains(&hint), "{line}: {error}");
+            assert!(error.contains(&hint), "{line}: {error}");
         }
     }
 }

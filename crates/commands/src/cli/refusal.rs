@@ -66,7 +66,10 @@ impl Refusal {
                 let word = context(ContextKind::InvalidArg);
                 if word.starts_with('-') {
                     let meant = hints::flag(&command, &word, words).map_or_else(
-                        || meant(ContextKind::SuggestedArg),
+                        || match hints::elsewhere(&path, &word) {
+                            Some(line) => format!("\n{line}"),
+                            None => meant(ContextKind::SuggestedArg),
+                        },
                         |flag| format!("\nDid you mean {flag}?"),
                     );
                     Self::Error(CliError::Usage(unknown_flag(&word) + &meant + &see))
@@ -79,7 +82,10 @@ impl Refusal {
                             format!("requires {at_most}{most} argument{}", plural(most))
                         }
                     };
-                    Self::Error(CliError::message(format!("shoal: '{path}' {wants}{see}")))
+                    let hint = hints::arguments(&path);
+                    Self::Error(CliError::message(format!(
+                        "shoal: '{path}' {wants}{hint}{see}"
+                    )))
                 }
             }
             ErrorKind::InvalidSubcommand => {
@@ -89,7 +95,7 @@ impl Refusal {
                 } else {
                     format!("\n\nUsage:  {path} COMMAND")
                 };
-                let hint = hints::command(&command, &path, &word);
+                let hint = hints::command(&command, &path, &word, words);
                 Self::Error(CliError::message(format!(
                     "shoal: unknown command: {path} {word}{hint}{usage}\n\nRun '{path} --help' for more information"
                 )))
@@ -104,7 +110,10 @@ impl Refusal {
                         format!("requires at least {least} argument{}", plural(least))
                     }
                 };
-                Self::Error(CliError::message(format!("shoal: '{path}' {wants}{see}")))
+                let hint = hints::arguments(&path);
+                Self::Error(CliError::message(format!(
+                    "shoal: '{path}' {wants}{hint}{see}"
+                )))
             }
             _ => {
                 let text = error.to_string();
@@ -119,14 +128,28 @@ impl Refusal {
     }
 }
 
-/// The name that differs from `word` by a slip or two; in a short word two slips leave nothing of it.
-pub(crate) fn nearest<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let most = (word.chars().count() / 2).min(2);
+/// The name that differs from `typed` by its case and a slip or two; in a short word two slips leave nothing of it.
+pub(crate) fn nearest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let most = (typed.chars().count() / 2).min(2);
+    let word = typed.to_lowercase();
+    // Of two that are as near, the one with the same letters.
+    let others = |name: &str| {
+        name.chars()
+            .filter(|letter| !word.contains(*letter))
+            .count()
+    };
     names
-        .map(|name| (strsim::osa_distance(word, name), name))
-        .filter(|(distance, _)| (1..=most).contains(distance))
+        .filter(|name| *name != typed)
+        .map(|name| {
+            (
+                strsim::osa_distance(&word, &name.to_lowercase()),
+                others(name),
+                name,
+            )
+        })
+        .filter(|(distance, ..)| *distance <= most)
         .min()
-        .map(|(_, name)| name)
+        .map(|(.., name)| name)
 }
 
 fn plural(count: usize) -> &'static str {

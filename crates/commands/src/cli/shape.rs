@@ -19,6 +19,7 @@ fn shape(command: Command, path: &str) -> Command {
         .get_subcommands()
         .map(|sub| sub.get_name().to_owned())
         .collect();
+    let command = with_help(command);
     let longs = command.get_arguments().filter_map(Arg::get_long);
     let mut longs: Vec<String> = longs.map(str::to_owned).collect();
     longs.sort_unstable();
@@ -28,7 +29,7 @@ fn shape(command: Command, path: &str) -> Command {
         .mut_args(|arg| {
             let long = arg.get_long().unwrap_or_default();
             let order = longs.partition_point(|other| other.as_str() < long);
-            valued(arg).display_order(order)
+            default_in_help(valued(arg)).display_order(order)
         });
     if path == "shoal service create" {
         command = command.mut_args(with_default);
@@ -73,6 +74,38 @@ fn shape(command: Command, path: &str) -> Command {
         command = command.mut_subcommand(name, |sub| shape(sub, &path).display_order(0));
     }
     command
+}
+
+/// With a `--help` that can be sorted among the other flags.
+fn with_help(command: Command) -> Command {
+    if command
+        .get_arguments()
+        .any(|arg| arg.get_long() == Some("help"))
+    {
+        return command;
+    }
+    let help = Arg::new("help").short('h').long("help");
+    command
+        .disable_help_flag(true)
+        .arg(help.action(ArgAction::Help).help("Print help"))
+}
+
+/// Writes the default of a flag as the texts of other flags do.
+fn default_in_help(arg: Arg) -> Arg {
+    let ([default], Some(help), false) = (
+        arg.get_default_values(),
+        arg.get_help(),
+        arg.is_hide_default_value_set(),
+    ) else {
+        return arg;
+    };
+    let default = default.to_string_lossy();
+    let help = if default.parse::<i64>().is_ok() {
+        format!("{help} (default {default})")
+    } else {
+        format!("{help} (default {default:?})")
+    };
+    arg.help(help).hide_default_value(true)
 }
 
 /// Says in the help of a flag what it is when it is not given.

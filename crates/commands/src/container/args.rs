@@ -176,7 +176,7 @@ pub(crate) struct IsolationFlags {
     /// Optional parent cgroup for the container
     #[arg(long, value_name = "string")]
     pub(super) cgroup_parent: Option<String>,
-    /// Cgroup namespace to use (host|private); by default that of the daemon's option default-cgroupns-mode
+    /// Cgroup namespace to use (host|private)
     #[arg(long, value_name = "string")]
     pub(super) cgroupns: Option<String>,
     /// Add additional groups to join

@@ -90,7 +90,9 @@ pub(super) async fn make(
             if !flags.quiet {
                 output::note(format!("Unable to find image '{reference}' locally"));
             }
-            pull(reference).await?;
+            if let Err(error) = pull(reference).await {
+                return Err(crate::meant::with_images(&session.api, name, error).await);
+            }
             session.api.json(request()).await?
         }
         made => made?,

@@ -58,6 +58,11 @@ pub(crate) struct ExecArgs {
 pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
     if let Some(flag) = args.command.first().filter(|word| word.starts_with('-')) {
         let container = &args.container;
+        if flag == "--" {
+            let text =
+                format!("-- is no program: leave it out, as in shoal exec {container} COMMAND");
+            return Err(CliError::Usage(text));
+        }
         return Err(CliError::Usage(format!(
             "{flag} is no program: flags go before the container, as in shoal exec {flag} {container} COMMAND"
         )));

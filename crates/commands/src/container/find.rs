@@ -1,11 +1,14 @@
 //! Containers by the names of their tasks: `web.1` stands for `web.1.ID`, if that task runs on the node that answers.
 
+use std::io::{self, IsTerminal as _};
+
 use serde_json::Value;
 
 use crate::{
     api::{Api, Request},
     error::Result,
     json::text,
+    output,
 };
 
 /// What the daemon says of a container or task.
@@ -40,7 +43,26 @@ pub(super) async fn or_task<T>(
 /// The container of a task: the one that runs, or else the latest.
 pub(super) async fn task(api: &Api, name: &str) -> Result<Option<String>> {
     let request = Request::get(&["containers", "json"]).flag("all", true);
-    Ok(choose(&api.list(request).await?, name))
+    let containers = api.list(request).await?;
+    let chosen = choose(&containers, name);
+    if let Some(note) = chosen
+        .as_ref()
+        .and_then(|id| one_of_service(&containers, id, name))
+        && io::stderr().is_terminal()
+    {
+        output::note(note);
+    }
+    Ok(chosen)
+}
+
+/// Says which task stands for the service `name`.
+fn one_of_service(containers: &[Value], id: &str, name: &str) -> Option<String> {
+    let labels = &containers.iter().find(|container| container["Id"] == id)?["Labels"];
+    let (task, _) = labels["com.docker.swarm.task.name"]
+        .as_str()?
+        .rsplit_once('.')?;
+    (labels["com.docker.swarm.service.name"] == name)
+        .then(|| format!("{name} is a service: this is its task {task} alone"))
 }
 
 fn choose(containers: &[Value], name: &str) -> Option<String> {
@@ -73,6 +95,7 @@ mod tests {
     fn a_task_is_found_by_its_slot_or_its_id() {
         let container = |id: &str, state: &str, name: &str, task: &str| {
             json!({"Id": id, "State": state, "Labels": {
+                "com.docker.swarm.service.name": "web",
                 "com.docker.swarm.task.id": task,
                 "com.docker.swarm.task.name": format!("{name}.{task}"),
             }})
@@ -89,5 +112,8 @@ mod tests {
         assert_eq!(choose("xyz").as_deref(), Some("new"));
         assert_eq!(choose("web"), Some("old".to_owned()));
         assert_eq!(choose("api.1"), None);
+        let note = one_of_service(&containers, "old", "web").unwrap();
+        assert!(note.ends_with("its task web.1 alone"), "{note}");
+        assert_eq!(one_of_service(&containers, "old", "web.1"), None);
     }
 }

@@ -90,8 +90,7 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
     } else {
         &COLUMNS
     };
-    let format = table::uncut(format, args.no_trunc);
-    table::print(&format, args.quiet, columns, &rows)
+    table::print_whole(&format, args.quiet, args.no_trunc, columns, &rows)
 }
 
 pub(crate) fn row(container: &Value, truncate: bool, now: Timestamp) -> Row {

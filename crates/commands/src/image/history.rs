@@ -108,6 +108,5 @@ pub(super) async fn history(session: &Session, args: &HistoryArgs) -> Result {
         })
         .collect();
     let columns = if readable { &HISTORY } else { &HISTORY_EXACT };
-    let format = table::uncut(args.format.to_owned(), args.no_trunc);
-    table::print(&format, args.quiet, columns, &rows)
+    table::print_whole(&args.format, args.quiet, args.no_trunc, columns, &rows)
 }

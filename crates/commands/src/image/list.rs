@@ -84,8 +84,7 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
     } else {
         &COLUMNS
     };
-    let format = table::uncut(format, args.no_trunc);
-    table::print(&format, args.quiet, columns, &rows)
+    table::print_whole(&format, args.quiet, args.no_trunc, columns, &rows)
 }
 
 /// A line for each name of an image; one of `<none>` when it has none.

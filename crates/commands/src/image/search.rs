@@ -77,6 +77,5 @@ pub(crate) async fn search(session: &Session, args: &SearchArgs) -> Result {
             ])
         })
         .collect();
-    let format = table::uncut(args.format.to_owned(), args.no_trunc);
-    table::print(&format, false, &COLUMNS, &rows)
+    table::print_whole(&args.format, false, args.no_trunc, &COLUMNS, &rows)
 }

@@ -105,8 +105,12 @@ impl FromStr for Mount {
                     set(draft.tmpfs.get_or_insert_default(), "Mode", mode);
                 }
                 _ => {
+                    let keys = ["type", "source", "target", "destination", "readonly"];
+                    let meant = crate::cli::nearest(&key, keys.into_iter());
+                    let meant =
+                        meant.map_or_else(String::new, |key| format!(": did you mean {key}?"));
                     return Err(BadValue::new(format!(
-                        "unexpected key '{key}' in '{field}'"
+                        "unexpected key '{key}' in '{field}'{meant}"
                     )));
                 }
             }
@@ -267,6 +271,10 @@ mod tests {
             (
                 "type=frob,dst=/a",
                 "invalid mount type 'frob': must be one of bind, volume, tmpfs, image, cluster, npipe",
+            ),
+            (
+                "sorce=/a",
+                "unexpected key 'sorce' in 'sorce=/a': did you mean source?",
             ),
             ("dst=/a,foo=bar", "unexpected key 'foo' in 'foo=bar'"),
             ("dst=/a,ro=x", "invalid value for ro: x"),

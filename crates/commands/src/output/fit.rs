@@ -9,7 +9,7 @@ use super::{
 const NARROWEST: usize = 7;
 
 /// Titles of columns that are left out first.
-const EXPENDABLE: [&str; 3] = ["COMMAND", "CREATED", "DESIRED STATE"];
+const EXPENDABLE: [&str; 4] = ["COMMAND", "CREATED", "DESIRED STATE", "ENGINE VERSION"];
 /// And of those that are left out before anything is cut. Errors of tasks are printed below their table then.
 const DETAILS: [&str; 7] = [
     "ERROR",
@@ -23,7 +23,8 @@ const DETAILS: [&str; 7] = [
 /// Titles of columns that are never cut: half a name is of no use in the next command.
 const NAMES: [&str; 3] = ["NAME", "NAMES", "STATUS"];
 /// And of those that are cut last: half a number misleads.
-const FIGURES: [&str; 5] = [
+const FIGURES: [&str; 6] = [
+    "SIZE",
     "CURRENT STATE",
     "PORTS",
     "MEM USAGE / LIMIT",
@@ -34,7 +35,8 @@ const FIGURES: [&str; 5] = [
 /// Shorter ways to say what is in the columns of a title; the empty title is that of the first column.
 type Shortening = (&'static str, fn(&str) -> String);
 const SHORTER: [Shortening; 2] = [("", short_id), ("PORTS", without_any_address)];
-const SHORTEST: [Shortening; 3] = [
+const SHORTEST: [Shortening; 4] = [
+    ("SIZE", without_virtual),
     ("CURRENT STATE", short_age),
     ("IMAGE", without_registry),
     ("STATUS", short_age),
@@ -86,6 +88,25 @@ pub(crate) fn fit(text: &str, most: usize) -> String {
     table.cut(0, &[]);
     let lines: Vec<String> = table.rows.iter().map(|row| row.join("\t")).collect();
     align_with(&(lines.join("\n") + "\n"), 0, GAP)
+}
+
+/// As [`align`], but a table that is wider than `most` becomes a paragraph for each row, with a line for each cell.
+pub(crate) fn whole(text: &str, most: usize) -> String {
+    let aligned = align(text);
+    let mut lines = text.lines();
+    let titles = lines.next().unwrap_or_default().split('\t');
+    if lines.clone().next().is_none() || aligned.lines().all(|line| width(line.trim_end()) <= most)
+    {
+        return aligned;
+    }
+    let widest = titles.clone().map(width).max().unwrap_or(0);
+    let paragraph = |row: &str| -> String {
+        let cells = titles.clone().zip(row.split('\t').map(str::trim));
+        let filled = cells.filter(|(_, cell)| !cell.is_empty());
+        let lines = filled.map(|(title, cell)| format!("{title:widest$}  {cell}\n"));
+        lines.collect::<Vec<_>>().concat()
+    };
+    lines.map(paragraph).collect::<Vec<_>>().join("\n")
 }
 
 /// Between the columns of a table that had to be fitted.
@@ -152,9 +173,15 @@ impl Table {
                 _ => break,
             }
         }
+        let repository = titles.iter().position(|title| title == "REPOSITORY");
         for row in &mut self.rows {
-            for (cell, most) in row.iter_mut().zip(&widths) {
-                *cell = ellipsis(cell, *most);
+            for (column, (cell, most)) in row.iter_mut().zip(&widths).enumerate() {
+                let cut = if Some(column) == repository {
+                    without_front
+                } else {
+                    ellipsis
+                };
+                *cell = cut(cell, *most);
             }
         }
     }
@@ -205,6 +232,17 @@ fn without_registry(image: &str) -> String {
     }
 }
 
+/// Images of one registry differ at their ends.
+fn without_front(text: &str, most: usize) -> String {
+    let backwards = |text: &str| text.chars().rev().collect::<String>();
+    backwards(&ellipsis(&backwards(text), most))
+}
+
+/// `2B (virtual 2MB)` as `2B`.
+fn without_virtual(size: &str) -> String {
+    size.split(" (").next().unwrap_or(size).to_owned()
+}
+
 /// `Running 19 seconds ago` as `Running 19s ago`.
 fn short_age(text: &str) -> String {
     let mut text = text.to_owned();
@@ -239,6 +277,16 @@ mod tests {
                 "shop_web.2  0.00%  220KiB / 23.52GiB  180B / 42B",
             ),
             (
+                "REPOSITORY\tTAG\tIMAGE ID\tSIZE\n\
+                 registry.of-a-long-name.example.com:5000/some/team/and/project/front\t1\t0123456789ab\t2MB\n",
+                "/project/front  1  ",
+            ),
+            (
+                "ID\tHOSTNAME\tSTATUS\tAVAILABILITY\tMANAGER STATUS\tENGINE VERSION\n\
+                 swzcg88fj6wjwgoj5jq23zc6x *\tmachine-1\tDisconnected\tActive\tReachable\t0.2.0\n",
+                "swzcg88fj6wj *  machine-1  Disconnected",
+            ),
+            (
                 "ID\tNAME\tIMAGE\tNODE\tDESIRED STATE\tCURRENT STATE\tERROR\tPORTS\n\
                  abcdefghijkl\tshop_frontend.1\tlocalhost:5000/team/app:1\tmachine-1\tShutdown\tFailed about a minute ago\t\"task: non-zero exit (1)\"\t\n",
                 "…/app:1  machine-1  Failed 1m ago",
@@ -248,6 +296,17 @@ mod tests {
             assert!(fitted.contains(kept), "{fitted}");
             assert!(fitted.lines().all(|line| width(line) <= 80), "{fitted}");
         }
+    }
+
+    #[test]
+    fn what_must_stay_whole_and_does_not_fit_stands_in_paragraphs() {
+        let text = "ID\tNAME\tERROR\n1\tweb.1\t\n2\tweb.2\tthe whole reason\n";
+        assert_eq!(whole(text, 80), align(text));
+        assert_eq!(
+            whole(text, 30),
+            "ID     1\nNAME   web.1\n\nID     2\nNAME   web.2\nERROR  the whole reason\n"
+        );
+        assert_eq!(whole("ID\tNAME\n", 5), align("ID\tNAME\n"));
     }
 
     #[test]

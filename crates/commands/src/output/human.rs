@@ -128,6 +128,11 @@ pub(crate) fn ellipsis(text: &str, width: usize) -> String {
     cut
 }
 
+/// The error of a task in one line, without the word that is there for Docker's tools.
+pub(crate) fn task_error(error: &str) -> String {
+    error.replacen("dockerexec: ", "", 1).replace('\n', " ")
+}
+
 /// The short form of an id: 12 characters, without `sha256:`.
 pub(crate) fn short_id(id: &str) -> String {
     let id = id.split_once(':').map_or(id, |(_, id)| id);

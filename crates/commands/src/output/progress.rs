@@ -88,10 +88,7 @@ impl Board {
             bar.tick();
             bar
         });
-        bar.set_message(match fraction {
-            Some(fraction) => format!("{name}: {text} {}", render(fraction)),
-            None => format!("{name}: {}", fitted(text)),
-        });
+        bar.set_message(drawn(name, text, fraction, super::columns().unwrap_or(80)));
         bar.tick();
         Ok(())
     }
@@ -149,22 +146,38 @@ impl Drop for Board {
     }
 }
 
-/// At most 75 characters, as in Docker. What is too long loses its middle: an error begins with what failed and ends with
-/// why.
-fn fitted(text: &str) -> String {
-    const WIDTH: usize = 75;
-    const TAIL: usize = 40;
-    let count = text.chars().count();
-    if count <= WIDTH {
-        return text.to_owned();
-    }
-    let head = text.chars().take(WIDTH - TAIL - 1).chain(['…']);
-    head.chain(text.chars().skip(count - TAIL)).collect()
+/// A line for a terminal of `columns`.
+fn drawn(name: &str, text: &str, fraction: Option<Fraction>, columns: usize) -> String {
+    let room = columns.saturating_sub(name.chars().count() + ": ".len());
+    let Some(fraction) = fraction else {
+        return format!("{name}: {}", fitted(text, room));
+    };
+    let around = text.chars().count() + " [>] ".len() + if fraction.counts { COUNTS } else { 0 };
+    let width = room.saturating_sub(around).min(BAR);
+    format!("{name}: {text} {}", render(fraction, width as u64))
 }
 
-/// Docker's bar: `[===>    ]`, 50 wide.
-fn render(fraction: Fraction) -> String {
-    const WIDTH: u64 = 50;
+/// As wide as Docker's, where there is room.
+const BAR: usize = 50;
+/// What two sizes behind a bar take at most.
+const COUNTS: usize = " 123.4MB/123.4MB".len();
+
+/// What is too long loses its middle: an error begins with what failed and ends with why.
+fn fitted(text: &str, width: usize) -> String {
+    let tail = width / 2;
+    let count = text.chars().count();
+    if count <= width {
+        return text.to_owned();
+    }
+    let head = text
+        .chars()
+        .take((width - tail).saturating_sub(1))
+        .chain(['…']);
+    head.chain(text.chars().skip(count - tail)).collect()
+}
+
+/// Docker's bar: `[===>    ]`.
+fn render(fraction: Fraction, width: u64) -> String {
     let Fraction {
         current,
         total,
@@ -173,9 +186,9 @@ fn render(fraction: Fraction) -> String {
     if total == 0 {
         return size(current);
     }
-    let done = (current.saturating_mul(WIDTH) / total).min(WIDTH);
+    let done = (current.saturating_mul(width) / total).min(width);
     let filled = "=".repeat(usize::try_from(done).unwrap_or(0));
-    let empty = " ".repeat(usize::try_from(WIDTH - done).unwrap_or(0));
+    let empty = " ".repeat(usize::try_from(width - done).unwrap_or(0));
     let mut text = format!("[{filled}>{empty}] ");
     if counts {
         text.push_str(&format!(" {}/{}", size(current), size(total)));
@@ -248,21 +261,49 @@ mod tests {
 
     #[test]
     fn long_errors_keep_both_ends() {
-        assert_eq!(fitted("short"), "short");
+        assert_eq!(fitted("short", 75), "short");
         let long = format!("No such image: x: {} refused", "y".repeat(200));
-        let fitted = fitted(&long);
+        let fitted = fitted(&long, 75);
         assert_eq!(fitted.chars().count(), 75);
         assert!(fitted.starts_with("No such image: x: y") && fitted.ends_with("y refused"));
     }
 
     #[test]
+    fn lines_fit_their_terminal() {
+        for (columns, counts) in [(80, false), (80, true), (60, true)] {
+            let (current, total) = (123_456_789, 123_456_789);
+            let fraction = Fraction {
+                current,
+                total,
+                counts,
+            };
+            let line = drawn(
+                "job progress",
+                "4 out of 4 complete",
+                Some(fraction),
+                columns,
+            );
+            assert!(line.len() <= columns && line.contains("=>]"), "{line}");
+        }
+        let line = drawn("1/3", &format!("{} why", "x".repeat(99)), None, 80);
+        assert!(
+            line.chars().count() == 80 && line.ends_with(" why"),
+            "{line}"
+        );
+        assert_eq!(drawn("name", "text", None, 0), "name: …");
+    }
+
+    #[test]
     fn bars_grow_from_left_to_right() {
         let bar = |current, counts| {
-            render(Fraction {
-                current,
-                total: 9,
-                counts,
-            })
+            render(
+                Fraction {
+                    current,
+                    total: 9,
+                    counts,
+                },
+                50,
+            )
         };
         assert_eq!(bar(0, false), format!("[>{}] ", " ".repeat(50)));
         assert_eq!(bar(9, false), format!("[{}>] ", "=".repeat(50)));

@@ -166,9 +166,26 @@ fn cells(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result<(
 
 /// Prints a list; a table without a format of the user's own fits the terminal.
 pub(crate) fn print(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result {
-    let text = fitted(format, quiet, columns, rows, super::columns())?;
+    write(&fitted(format, quiet, columns, rows, super::columns())?)
+}
+
+/// As [`print`]; with `no_trunc` nothing is cut to fit a terminal.
+pub(crate) fn print_whole(
+    format: &str,
+    quiet: bool,
+    no_trunc: bool,
+    columns: &Columns,
+    rows: &[Row],
+) -> Result {
+    match super::columns().filter(|_| no_trunc && format.is_empty() && !quiet) {
+        Some(most) => write(&fit::whole(&cells(format, quiet, columns, rows)?.0, most)),
+        None => print(format, quiet, columns, rows),
+    }
+}
+
+fn write(text: &str) -> Result {
     if super::is_terminal() {
-        super::write(printable::lines(&text).as_bytes())
+        super::write(printable::lines(text).as_bytes())
     } else {
         super::write(text)
     }

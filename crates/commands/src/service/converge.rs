@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use crate::output::human::task_error;
 use crate::{
     error::{CliError, Result},
     json::{number, text},
@@ -72,7 +73,7 @@ impl View {
 
     /// Counts the place of `task`, the current one of `others`.
     fn count<'a>(&mut self, task: &Value, others: impl Iterator<Item = &'a Value>) {
-        let error = text(task, "/Status/Err").replace('\n', " ");
+        let error = task_error(text(task, "/Status/Err"));
         let last = if self.is_job { COMPLETE } else { RUNNING };
         match (desired(task) <= last, state(task)) {
             (true, RUNNING) if !self.is_job => self.running += 1,
@@ -97,7 +98,7 @@ const ENDS: &str =
     "the program ends with status 0 and is started again; --mode replicated-job runs it once";
 
 fn obstacle_of<'a>(task: &Value, others: impl Iterator<Item = &'a Value>) -> Option<Obstacle> {
-    let error = |task: &Value| text(task, "/Status/Err").replace('\n', " ");
+    let error = |task: &Value| task_error(text(task, "/Status/Err"));
     if state(task) <= PENDING && !error(task).is_empty() {
         return Some(Obstacle::Unplaced(error(task)));
     }
@@ -204,7 +205,7 @@ fn task_line(name: String, task: &Value, total: u64, failed: Option<&Value>) -> 
         error = failed.map_or("", |failed| text(failed, "/Status/Err"));
     }
     if !error.is_empty() {
-        return Some(Line::new(name, error.replace('\n', " ")));
+        return Some(Line::new(name, task_error(error)));
     }
     let rank = state(task);
     (desired(task) <= RUNNING && rank <= total).then(|| Line {
@@ -347,9 +348,12 @@ fn job(service: &Value, tasks: &[Value]) -> View {
             let name = if by_slot {
                 format!("{}/{total}", number(task, "/Slot") + 1)
             } else {
-                text(task, "/NodeID").to_owned()
+                human::short_id(text(task, "/NodeID"))
             };
-            task_line(name, task, COMPLETE, None)
+            let earlier = tasks
+                .iter()
+                .filter(|other| place_of(other) == place_of(task));
+            task_line(name, task, COMPLETE, last_failed(earlier))
         }));
     }
     view

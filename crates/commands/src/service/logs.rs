@@ -127,7 +127,7 @@ pub(super) async fn run(session: &Session, args: &LogsArgs) -> Result {
     };
     let mut frames = logs::Frames::open(api, request).await?;
     while let Some(line) = frames.next().await? {
-        if tty || args.raw {
+        if tty || args.raw || line.is_error() {
             line.print()?;
         } else {
             let text = names.format(&line).await?;

@@ -223,6 +223,12 @@ pub(crate) fn update_request(service: &Value) -> Request {
 async fn rollback(session: &Session, args: &RollbackArgs) -> Result {
     let api = &session.api;
     let service = api.json(Request::get(&["services", &args.service])).await?;
+    if service["PreviousSpec"].is_null() {
+        let name = &args.service;
+        return Err(CliError::message(format!(
+            "service {name} does not have a previous spec: there is no update to take back"
+        )));
+    }
     let request = update_request(&service)
         .query("rollback", "previous")
         .json(&service["Spec"]);
@@ -242,7 +248,7 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
             .is_some_and(|(service, replicas)| !service.is_empty() && !replicas.is_empty());
         if !valid {
             return Err(CliError::message(format!(
-                "invalid scale specifier '{scale}'.\nSee 'shoal service scale --help'.\n\nUsage:  shoal service scale SERVICE=REPLICAS [SERVICE=REPLICAS...]\n\nScale one or multiple replicated services"
+                "invalid scale specifier '{scale}': write SERVICE=REPLICAS, as in web=5"
             )));
         }
     }

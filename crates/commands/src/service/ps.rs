@@ -158,26 +158,48 @@ pub(crate) async fn print_tasks(
         .config
         .format(&args.format, args.quiet, "tasksFormat");
     let truncate = !(args.no_trunc || args.quiet);
-    let errors = errors(&tasks);
+    let errors = errors(&tasks, &names);
     let rows = rows(tasks, &names, truncate, is_table(&format), Timestamp::now());
-    let format = table::uncut(format, args.no_trunc);
-    table::print(&format, args.quiet, &COLUMNS, &rows)?;
-    let Some(most) = output::columns().filter(|_| format.is_empty() && !args.quiet) else {
+    table::print_whole(&format, args.quiet, args.no_trunc, &COLUMNS, &rows)?;
+    let Some(most) = output::columns().filter(|_| format.is_empty() && truncate) else {
         return Ok(());
     };
     let shown = table::fitted(&format, args.quiet, &COLUMNS, &rows, Some(most))?;
-    let mut cut = errors.iter().filter(|error| !shown.contains(*error));
+    let mut cut = errors.iter().filter(|(error, _)| !shown.contains(*error));
     // Why a task failed is what its user came for.
-    cut.try_for_each(|error| output::line(format!("\n{error}")))
+    cut.try_for_each(|(error, tasks)| output::line(format!("\n{}", told(error, tasks))))
 }
 
-/// What the tasks failed with, each text once.
-fn errors(tasks: &[Value]) -> BTreeSet<String> {
-    let errors = tasks.iter().map(|task| text(task, "/Status/Err"));
+/// What the tasks failed with, each text once, with the names of those that did.
+fn errors(tasks: &[Value], names: &Names) -> BTreeMap<String, BTreeSet<String>> {
+    let mut errors = BTreeMap::<_, BTreeSet<_>>::new();
+    for task in tasks {
+        let error = text(task, "/Status/Err");
+        if !error.is_empty() {
+            errors
+                .entry(error.to_owned())
+                .or_default()
+                .insert(task_name(task, names));
+        }
+    }
     errors
-        .filter(|error| !error.is_empty())
-        .map(str::to_owned)
-        .collect()
+}
+
+fn told(error: &str, tasks: &BTreeSet<String>) -> String {
+    let first = tasks.first().map_or("", String::as_str);
+    let others = match tasks.len() {
+        0 | 1 => String::new(),
+        count => format!(" and {} more", count - 1),
+    };
+    format!("ERROR of {first}{others}: {}", human::task_error(error))
+}
+
+fn task_name(task: &Value, names: &Names) -> String {
+    let service = name_of(&names.services, text(task, "/ServiceID"));
+    match number(task, "/Slot") {
+        0 => format!("{service}.{}", text(task, "/NodeID")),
+        slot => format!("{service}.{slot}"),
+    }
 }
 
 fn is_table(format: &str) -> bool {
@@ -193,14 +215,7 @@ fn rows(
 ) -> Vec<Row> {
     let mut named: Vec<(String, Value)> = tasks
         .into_iter()
-        .map(|task| {
-            let service = name_of(&names.services, text(&task, "/ServiceID"));
-            let name = match number(&task, "/Slot") {
-                0 => format!("{service}.{}", text(&task, "/NodeID")),
-                slot => format!("{service}.{slot}"),
-            };
-            (name, task)
-        })
+        .map(|task| (task_name(&task, names), task))
         .collect();
     named.sort_by(|(a, x), (b, y)| {
         human::natural(a, b).then_with(|| text(y, "/CreatedAt").cmp(text(x, "/CreatedAt")))
@@ -312,6 +327,18 @@ mod tests {
              new1      web.1       nginx:1   host1     Running         Running about a minute ago                                      \n\
              old1       \\_ web.1   nginx:1   host1     Shutdown        Failed about a minute ago    \"task: non-zero exit (137): ou…\"   \n\
              t10       web.10      nginx:1   host1     Running         Running about a minute ago                                      \n"
+        );
+    }
+
+    #[test]
+    fn an_error_below_the_table_says_whose_it_is() {
+        let tasks = ["web.1", "web.2", "web.3"].map(str::to_owned).into();
+        assert_eq!(
+            told(
+                "task: non-zero exit (137): dockerexec: unhealthy container: no",
+                &tasks
+            ),
+            "ERROR of web.1 and 2 more: task: non-zero exit (137): unhealthy container: no"
         );
     }
 

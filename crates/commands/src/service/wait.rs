@@ -113,7 +113,10 @@ async fn last_failure(api: &Api, service: &str) -> Result<String> {
     let tasks = api.list(Request::get(&["tasks"]).filters(&filters)).await?;
     let failed = last_failed(tasks.iter());
     Ok(failed.map_or_else(String::new, |task| {
-        format!(": {}", text(task, "/Status/Err"))
+        format!(
+            ": {}",
+            crate::output::human::task_error(text(task, "/Status/Err"))
+        )
     }))
 }
 

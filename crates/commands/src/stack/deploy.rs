@@ -89,11 +89,6 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
         output::line(plan::show(&deployment.wanted, &existing, args.prune))?;
         return deployment.check(&existing).await;
     }
-    if args.detach.is_none() {
-        output::note(
-            "Tasks start in the background. With --detach=false, this command waits for them.",
-        );
-    }
     deployment.check(&existing).await?;
     if args.prune {
         deployment.prune().await?;
@@ -107,6 +102,11 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
         .files(References::Configs, &wanted.configs)
         .await?;
     let services = deployment.services().await?;
+    if args.detach.is_none() {
+        output::note(
+            "Tasks start in the background. With --detach=false, this command waits for them.",
+        );
+    }
     if args.detach.unwrap_or(true) {
         return Ok(());
     }

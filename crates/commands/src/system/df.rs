@@ -134,9 +134,16 @@ fn summary(usage: &Value) -> Vec<Row> {
         let own = count(&image["Size"]) - count(&image["SharedSize"]).max(0);
         (own, count(&image["Containers"]) > 0)
     });
-    // Layers that several images have are there once.
+    // Layers that several images have are there once. Who shares which is not told: the largest share in use stays for sure.
+    let all = usage["Images"].as_array().into_iter().flatten();
+    let used = all.filter(|image| count(&image["Containers"]) > 0);
+    let shared = used
+        .map(|image| count(&image["SharedSize"]))
+        .fold(0, i64::max);
+    let bytes = count(&usage["LayersSize"]).max(0);
     let images = Sum {
-        bytes: count(&usage["LayersSize"]).max(0),
+        bytes,
+        active_bytes: bytes.min(images.active_bytes + shared),
         ..images
     };
     let containers = Sum::of(&usage["Containers"], |container| {
@@ -148,7 +155,13 @@ fn summary(usage: &Value) -> Vec<Row> {
         (count(&usage["Size"]), count(&usage["RefCount"]) > 0)
     });
     let cache = Sum::of(&usage["BuildCache"], |cache| {
-        (count(&cache["Size"]), cache["InUse"] == true)
+        // What an image has too is counted there.
+        let own = if cache["Shared"] == true {
+            0
+        } else {
+            count(&cache["Size"])
+        };
+        (own, cache["InUse"] == true)
     });
     vec![
         images.row("Images"),
@@ -210,15 +223,15 @@ mod tests {
             "Images": [image(3000, 1000, 2), image(3000, 1000, 0)],
             "Containers": [{"State": "running", "SizeRw": 10}, {"State": "exited", "SizeRw": 30}],
             "Volumes": [{"UsageData": {"Size": -1, "RefCount": 1}}, {"UsageData": {"Size": 7, "RefCount": 0}}],
-            "BuildCache": [],
+            "BuildCache": [{"Size": 9, "Shared": true}],
         });
         assert_eq!(
             table::render("", false, &COLUMNS, &summary(&usage)).unwrap(),
             "TYPE            TOTAL     ACTIVE    SIZE      RECLAIMABLE\n\
-             Images          2         1         5kB       3kB (60%)\n\
+             Images          2         1         5kB       2kB (40%)\n\
              Containers      2         1         40B       30B (75%)\n\
              Local Volumes   2         1         7B        7B (100%)\n\
-             Build Cache     0         0         0B        0B\n"
+             Build Cache     1         0         0B        0B\n"
         );
     }
 }

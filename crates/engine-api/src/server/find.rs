@@ -33,12 +33,21 @@ pub(crate) fn node<'a>(state: &'a State, reference: &str) -> ApiResult<&'a Arc<N
         return Ok(found);
     }
     let is_named = |n: &&Arc<Node>| n.spec.name == reference || n.description.hostname == reference;
-    let mut named = state.nodes().filter(is_named);
-    match (named.next(), named.next()) {
-        (Some(found), None) => Ok(found),
-        // Host names, unlike other names, need not be unique.
-        (Some(_), Some(_)) => Err(ambiguous("node", reference)),
-        (None, _) => by_prefix("node", state.nodes(), |n| n.id, reference),
+    let named: Vec<_> = state.nodes().filter(is_named).collect();
+    match named[..] {
+        [] => by_prefix("node", state.nodes(), |n| n.id, reference),
+        [found] => Ok(found),
+        // Host names, unlike other names, need not be unique: a node that has left and joined again is there twice.
+        _ => {
+            let shown = named
+                .iter()
+                .map(|node| format!("{} ({})", node.id, node.status.state.as_str()));
+            Err(ApiError::bad_request(format!(
+                "node {reference} is ambiguous ({} matches found): name one of {}",
+                named.len(),
+                shown.collect::<Vec<_>>().join(", ")
+            )))
+        }
     }
 }
 
@@ -102,6 +111,6 @@ fn by_prefix<'a, T, Id: Display>(
 
 pub(crate) fn ambiguous(kind: &str, reference: &str) -> ApiError {
     ApiError::bad_request(format!(
-        "{kind} {reference} is ambiguous (2 or more matches found)"
+        "{kind} {reference} is ambiguous (2 or more matches found): give more of its id"
     ))
 }

@@ -73,14 +73,23 @@ impl Holders {
             (port.protocol, port.published) == (wanted.protocol, wanted.published)
                 && (!apart || port.host_ip == wanted.host_ip)
         };
+        let holder = self.find(is_it)?;
+        Some(format!(
+            "Bind for {} failed: port is already allocated: container {holder} has it",
+            shown(wanted)
+        ))
+    }
+
+    /// The container that has a port, at any address.
+    pub fn of(&self, wanted: HostPort) -> Option<String> {
+        self.find(|port| host_port(port) == wanted)
+    }
+
+    fn find(&self, is_it: impl Fn(&PortBinding) -> bool) -> Option<String> {
         let all = lock(&self.0);
         let mut held = all.iter().filter_map(Weak::upgrade);
-        let holder = held.find(|held| held.ports.iter().any(is_it))?;
-        Some(format!(
-            "Bind for {} failed: port is already allocated: container {} has it",
-            shown(wanted),
-            holder.container
-        ))
+        let holder = held.find(|held| held.ports.iter().any(&is_it))?;
+        Some(holder.container.clone())
     }
 }
 

@@ -268,7 +268,7 @@ impl Control {
                 return Err(ControlError::Precondition {
                     message: format!(
                         "node {id} is a cluster manager and is a member of the raft cluster. It must be \
-                         demoted to worker before removal"
+                         demoted to worker before removal: `docker node demote {id}`"
                     ),
                 });
             }

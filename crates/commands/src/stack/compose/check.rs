@@ -181,7 +181,7 @@ fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     let plain = |text: &str| text.to_lowercase().replace(['-', '_', ' '], "");
     let distance = |key: &&&str| strsim::damerau_levenshtein(&plain(word), &plain(key));
     let best = known.iter().min_by_key(distance)?;
-    (distance(&best) <= word.len().min(8) / 4).then_some(*best)
+    (distance(&best) <= word.len().max(best.len()).min(8) / 4).then_some(*best)
 }
 
 #[cfg(test)]

@@ -133,13 +133,36 @@ impl Loaded {
     }
 }
 
+/// A line that names the file which Compose would read in this directory, or nothing.
+fn usual_file() -> String {
+    let names = [
+        "compose.yaml",
+        "compose.yml",
+        "docker-compose.yaml",
+        "docker-compose.yml",
+    ];
+    let found = names.iter().find(|name| Path::new(name).is_file());
+    found.map_or_else(String::new, |name| {
+        format!("\nDid you mean --compose-file {name}?")
+    })
+}
+
 /// Reads files, `-` for standard input, and lays each over those before it. What is wrong with them is in the report, which
 /// the caller has to look at. `stack` is the name that it will have, if that is known.
 pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded> {
     let files = &sources.compose_file;
-    let first = files
-        .first()
-        .ok_or_else(|| CliError::message("Specify a Compose file (with --compose-file)"))?;
+    let first = files.first().ok_or_else(|| {
+        CliError::message(format!(
+            "Specify a Compose file (with --compose-file){}",
+            usual_file()
+        ))
+    })?;
+    if first != "-" && !Path::new(first).exists() && !usual_file().is_empty() {
+        return Err(CliError::message(format!(
+            "open {first}: no such file or directory{}",
+            usual_file()
+        )));
+    }
     let here = std::env::current_dir().map_err(CliError::file("working directory"))?;
     let directory = match first.as_str() {
         "-" => here,

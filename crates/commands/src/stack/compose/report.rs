@@ -93,14 +93,22 @@ impl Report {
         self.problems.push(problem);
     }
 
-    /// Fails with all problems at once.
+    /// Fails with all problems at once, in the order of files and lines.
     pub(crate) fn check(&mut self) -> Result {
         let mut said = std::collections::BTreeSet::new();
         self.problems.retain(|problem| said.insert(problem.clone()));
         if self.problems.is_empty() {
             return Ok(());
         }
-        Err(CliError::message(self.problems.join("\n")))
+        let mut problems = self.problems.clone();
+        problems.sort_by_cached_key(|problem| {
+            let mut sources = self.sources.iter().enumerate();
+            sources.find_map(|(file, source)| {
+                let rest = problem.strip_prefix(&source.name)?.strip_prefix(':')?;
+                Some((file, rest.split(':').next()?.parse::<usize>().ok()?))
+            })
+        });
+        Err(CliError::message(problems.join("\n")))
     }
 
     /// A line for each remark, with all the lines of the file that it is about.
@@ -177,6 +185,12 @@ mod tests {
                 "volumes.v: is odd",
             ]
         );
-        assert!(report.check().is_err());
+        report.problem(&["services", "web", "networks", "x"], "is first");
+        let said = report.check().unwrap_err().to_string();
+        let places: Vec<_> = said
+            .lines()
+            .filter_map(|line| line.split(": ").next())
+            .collect();
+        assert_eq!(places, ["volumes.v", "a.yml:3", "a.yml:4", "b.yml:2"]);
     }
 }

@@ -259,7 +259,10 @@ impl Stack<'_> {
 
 fn undefined<T>(kind: &str, name: &str, defined: &BTreeMap<String, T>) -> String {
     let meant = crate::cli::nearest(name, defined.keys().map(String::as_str));
-    let hint = meant.map_or_else(String::new, |meant| format!("; did you mean {meant}?"));
+    let hint = meant.map_or_else(
+        || format!("; name it under {kind}s: at the top of the file"),
+        |meant| format!("; did you mean {meant}?"),
+    );
     format!("undefined {kind} {name:?}{hint}")
 }
 

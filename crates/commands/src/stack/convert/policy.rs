@@ -150,7 +150,9 @@ pub(super) fn mode(service: &Service) -> Result<Value> {
             Some(n) => json!({"ReplicatedJob": {"MaxConcurrent": n, "TotalCompletions": n}}),
             None => json!({"ReplicatedJob": {}}),
         }),
-        other => Err(format!("unknown mode: {other}")),
+        other => Err(format!(
+            "unknown mode: {other}; there are replicated, global, replicated-job and global-job"
+        )),
     }
 }
 

@@ -85,7 +85,11 @@ fn bind(text: &str) -> Result<NewMount> {
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                 option.clone_into(&mut propagation);
             }
-            other => return Err(invalid(&format!("invalid mode: {other}"))),
+            other => {
+                return Err(invalid(&format!(
+                    "invalid mode: {other}; there are ro, rw, nocopy, z, Z, and propagations such as rshared"
+                )));
+            }
         }
     }
     let kind = if source.starts_with('/') {

@@ -276,12 +276,9 @@ fn swarm_info(state: SwarmState) -> wire::SwarmInfo {
     }
 }
 
-/// moby's, `daemon/cluster/swarm.go`.
 const TWO_MANAGERS: &str = "\
-WARNING: Running Swarm in a two-manager configuration. This configuration provides
-         no fault tolerance, and poses a high risk to lose control over the cluster.
-         Refer to https://docs.docker.com/engine/swarm/admin_guide/ to configure the
-         Swarm for fault-tolerance.";
+WARNING: Running Swarm in a two-manager configuration: if either is lost, the
+         cluster cannot be changed. Promote a third node, or demote one.";
 
 fn active(swarm: ActiveSwarm, base: wire::SwarmInfo) -> wire::SwarmInfo {
     let managers = swarm.managers.iter();

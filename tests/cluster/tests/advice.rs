@@ -1,0 +1,88 @@
+//! Mistakes of a first hour, and whether what is said of them leads out.
+
+use cluster_tests::{
+    Host,
+    line::{contains_all, load_busybox, shoal, try_shoal},
+    wait_for,
+};
+
+use crate::build::{directory, host};
+
+fn said(host: &Host, line: &str) -> String {
+    let output = try_shoal(host, line);
+    assert!(!output.status.success(), "{line}: {output:?}");
+    output.stderr
+}
+
+#[test]
+fn a_program_that_is_there_and_does_not_start_says_why() {
+    let host = host();
+    let files = [
+        ("Dockerfile", "FROM busybox:1\nCOPY --chmod=755 . /app/\n"),
+        ("windows", "#!/bin/sh\r\necho\r\n"),
+        ("bash", "#!/bin/bash\n"),
+        ("bare", "echo\n"),
+    ];
+    let place = directory(&host, "app", &files);
+    shoal(&host, &format!("build --quiet --tag app:1 {place}"));
+    for (program, code, why) in [
+        ("windows", 127, "CRLF"),
+        ("bash", 127, "asks for \"/bin/bash\""),
+        ("bare", 125, "first line such as #!/bin/sh"),
+    ] {
+        let output = try_shoal(&host, &format!("run --rm app:1 /app/{program}"));
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        contains_all(&output.stderr, &[why]);
+    }
+    contains_all(
+        &said(&host, "run --rm app:1 -d"),
+        &["Flags go before the image"],
+    );
+    contains_all(
+        &said(&host, "run --rm --cap-add NETADMIN app:1 true"),
+        &["NET_ADMIN"],
+    );
+    contains_all(
+        &said(&host, "run --rm -v a:/a:readonly app:1 true"),
+        &["there are ro", "check -v"],
+    );
+    let stages = [(
+        "Dockerfile",
+        "FROM busybox:1 AS build\nFROM scratch\nCOPY --from=biuld /bin /bin\n",
+    )];
+    let line = format!("build {}", directory(&host, "stages", &stages));
+    contains_all(&said(&host, &line), &["(did you mean build?)"]);
+    let line = format!("build --target x {place}");
+    contains_all(&said(&host, &line), &["FROM IMAGE AS NAME"]);
+    contains_all(
+        &said(&host, &format!("build {place}/Dockerfile")),
+        &["--file"],
+    );
+}
+
+#[test]
+fn who_has_a_port_or_a_volume_is_named() {
+    let host = Host::local();
+    load_busybox(&host);
+    shoal(
+        &host,
+        "run -d --name first -p 8081:80 -v data:/data busybox:1 sleep 1000",
+    );
+    contains_all(&said(&host, "volume rm data"), &[" is first"]);
+    contains_all(
+        &said(&host, "service logs first"),
+        &["first is a container"],
+    );
+    shoal(
+        &host,
+        "service create -d --name web -p 8080:80 -p 8081:80 shoal/hello",
+    );
+    host.wait_running("web", 1);
+    wait_for(
+        "the doctor to name the container",
+        || try_shoal(&host, "doctor"),
+        |told| format!("{}{}", told.stdout, told.stderr).contains("container first has it"),
+    );
+    let taken = said(&host, "run -d -p 8080:80 busybox:1 true");
+    contains_all(&taken, &["a service (see service ls) has it"]);
+}

@@ -29,6 +29,18 @@ const WAYS_OUT: &[(&str, &str)] = &[
         "shoal info lists the drivers, under Plugins",
     ),
     (
+        " for the swarm: Address already in use",
+        "End what has the port (ss -ltnp names it), or choose another with --listen-addr",
+    ),
+    (
+        "subnet size must be",
+        "--default-addr-pool-mask-length sets the size of each subnet",
+    ),
+    (
+        "invalid HTTP version parsed",
+        "That port does not serve the API; 2377 is for nodes alone",
+    ),
+    (
         "unknown capability",
         "Capabilities are named as in capabilities(7), such as NET_ADMIN",
     ),

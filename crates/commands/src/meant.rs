@@ -9,6 +9,14 @@ use crate::{
     output::human,
 };
 
+/// What is asked for, and what may have that name instead.
+const MISTAKEN: [(Kind, Kind, &str); 4] = [
+    (Kind::Container, Kind::Service, "service"),
+    (Kind::Service, Kind::Container, "container"),
+    (Kind::Service, Kind::Stack, "stack"),
+    (Kind::Stack, Kind::Service, "service"),
+];
+
 /// `error`, with the name that is most like one that was not found.
 pub(crate) async fn with_names(api: &Api, error: CliError) -> CliError {
     let text = error.to_string();
@@ -23,18 +31,13 @@ pub(crate) async fn with_names(api: &Api, error: CliError) -> CliError {
         let known = tokio::time::timeout(PATIENCE, list_names(api, kind)).await;
         known.unwrap_or_default()
     };
-    if kind == Kind::Container && names(Kind::Service).await.iter().any(|known| known == name) {
-        let hint = format!("\n{name} is a service: see shoal service --help");
-        return with_hint(error, &hint);
-    }
-    if kind == Kind::Service
-        && names(Kind::Container)
-            .await
-            .iter()
-            .any(|known| known == name)
-    {
-        let hint = format!("\n{name} is a container: see shoal container --help");
-        return with_hint(error, &hint);
+    for (_, other, word) in MISTAKEN.iter().filter(|(asked, ..)| *asked == kind) {
+        if names(*other).await.iter().any(|known| known == name) {
+            return with_hint(
+                error,
+                &format!("\n{name} is a {word}: see shoal {word} --help"),
+            );
+        }
     }
     match meant(kind, name, &names(kind).await) {
         Some(near) => with_hint(error, &format!("\nDid you mean {near}?")),

@@ -378,7 +378,7 @@ impl Engine {
     pub(crate) fn reserve(&self, name: &str) -> Result<Reserved, EngineError> {
         if !names::is_valid(name) {
             return Err(EngineError::Invalid(format!(
-                "Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed"
+                "Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed, and two characters at least"
             )));
         }
         let (user, is_free) = {

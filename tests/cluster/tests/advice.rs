@@ -61,6 +61,31 @@ fn a_program_that_is_there_and_does_not_start_says_why() {
 }
 
 #[test]
+fn a_swarm_whose_port_is_taken_is_refused_and_one_that_was_left_keeps_no_container() {
+    let host = host();
+    shoal(&host, "run -d --name first -p 2377:80 busybox:1 sleep 1000");
+    let init = "swarm init --advertise-addr 127.0.0.1";
+    contains_all(
+        &said(&host, init),
+        &["Address already in use", "--listen-addr"],
+    );
+    shoal(&host, "rm --force first");
+    shoal(&host, init);
+
+    let network = shoal(&host, "network create --driver overlay --attachable net");
+    shoal(
+        &host,
+        "run -d --name second --network net busybox:1 sleep 1000",
+    );
+    shoal(&host, "swarm leave --force");
+    shoal(
+        &host,
+        &format!("network disconnect {} second", network.trim()),
+    );
+    shoal(&host, "restart --time 0 second");
+}
+
+#[test]
 fn who_has_a_port_or_a_volume_is_named() {
     let host = Host::local();
     load_busybox(&host);

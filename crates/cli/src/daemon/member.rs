@@ -98,22 +98,8 @@ impl Member {
         membership: Membership,
         credentials: Option<Credentials>,
     ) -> Result<Arc<Self>, MemberError> {
-        let member = Arc::new(Self {
-            links: credentials.map(Links::new),
-            parts,
-            membership: RwLock::new(membership),
-            half: RwLock::new(None),
-            changing: tokio::sync::Mutex::default(),
-            keeping: std::sync::Mutex::default(),
-        });
-        let membership = member.membership();
-        if let Some(links) = &member.links {
-            let mut managers = member.parts.agent.assignments().managers.clone();
-            managers.extend(membership.managers.iter().cloned());
-            links.managers.set(managers);
-            member.parts.agent.set_data_addr(member.data_addr().ok());
-        }
-        let Some(raft) = membership.raft() else {
+        let member = Self::new(parts, membership, credentials);
+        let Some(raft) = member.membership().raft() else {
             member.connect_agent(None);
             return Ok(member);
         };
@@ -131,6 +117,38 @@ impl Member {
             other => other?,
         }
         Ok(member)
+    }
+
+    /// The first manager of a new swarm. There is nothing to stand aside for: whatever keeps it from working is an error.
+    pub(crate) async fn found(
+        parts: Parts,
+        membership: Membership,
+        credentials: Option<Credentials>,
+    ) -> Result<(Arc<Self>, Manager), MemberError> {
+        let raft = membership.raft().ok_or(MemberError::NoManager)?;
+        let member = Self::new(parts, membership, credentials);
+        member.resume(raft).await?;
+        let manager = member.manager().ok_or(MemberError::NoManager)?;
+        Ok((member, manager))
+    }
+
+    fn new(parts: Parts, membership: Membership, credentials: Option<Credentials>) -> Arc<Self> {
+        let member = Arc::new(Self {
+            links: credentials.map(Links::new),
+            parts,
+            membership: RwLock::new(membership),
+            half: RwLock::new(None),
+            changing: tokio::sync::Mutex::default(),
+            keeping: std::sync::Mutex::default(),
+        });
+        let membership = member.membership();
+        if let Some(links) = &member.links {
+            let mut managers = member.parts.agent.assignments().managers.clone();
+            managers.extend(membership.managers.iter().cloned());
+            links.managers.set(managers);
+            member.parts.agent.set_data_addr(member.data_addr().ok());
+        }
+        member
     }
 
     /// Keeps certificate, role and address as they should be, from now on.

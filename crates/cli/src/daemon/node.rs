@@ -314,7 +314,8 @@ impl Node {
             parts.home.save_credentials(&made)?;
             credentials = Some(made);
         }
-        let member = Member::start(parts.clone(), membership.clone(), credentials).await?;
+        let (member, manager) =
+            Member::found(parts.clone(), membership.clone(), credentials).await?;
         let mut options = InitOptions::new(&founding, parts.agent.description());
         edit(&mut options);
         match advertised {
@@ -324,7 +325,6 @@ impl Node {
             }
             None => "127.0.0.1".clone_into(&mut options.addr),
         }
-        let manager = member.manager().expect("it was started with a raft id");
         let initialised = async {
             manager.init(options).await?;
             member.keep_lock().await?;

@@ -171,6 +171,10 @@ pub(super) fn arguments(path: &str) -> &'static str {
         "shoal build" | "shoal image build" => "\nSuch as: shoal build --tag NAME .",
         "shoal stack deploy" => "\nSuch as: shoal stack deploy --compose-file compose.yaml NAME",
         "shoal load" | "shoal image load" => "\nSuch as: shoal load --input FILE",
+        "shoal daemon" => {
+            "\nIt runs until it is ended: systemctl stop shoal, or kill $(cat /run/shoal.pid)"
+        }
+        "shoal completion" => "\nSuch as: shoal completion bash",
         "shoal service update" => "\nSuch as: shoal service update --image IMAGE SERVICE",
         _ => "",
     }
@@ -202,6 +206,7 @@ pub(super) fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
             "Such as: shoal kill --signal HUP CONTAINER"
         }
         ("stop" | "kill" | "rm", "-a" | "--all") => "Name them all with: $(shoal ps --all --quiet)",
+        (_, "-H" | "--host") => "That goes before the command: shoal --host ADDRESS COMMAND",
         ("service scale", "--replicas") => "Such as: shoal service scale web=5",
         _ => return None,
     })

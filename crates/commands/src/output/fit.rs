@@ -35,8 +35,9 @@ const FIGURES: [&str; 6] = [
 /// Shorter ways to say what is in the columns of a title; the empty title is that of the first column.
 type Shortening = (&'static str, fn(&str) -> String);
 const SHORTER: [Shortening; 2] = [("", short_id), ("PORTS", without_any_address)];
-const SHORTEST: [Shortening; 4] = [
-    ("SIZE", without_virtual),
+const SHORTEST: [Shortening; 5] = [
+    ("SIZE", without_brackets),
+    ("REPLICAS", without_brackets),
     ("CURRENT STATE", short_age),
     ("IMAGE", without_registry),
     ("STATUS", short_age),
@@ -72,6 +73,9 @@ pub(crate) fn fit(text: &str, most: usize) -> String {
     table.leave_out(&EXPENDABLE);
     if text.starts_with("CONTAINER ID") {
         table.shorten(&OF_CONTAINERS);
+    }
+    if table.rows[0].iter().any(|title| title == "NODE") {
+        table.shorten(&[("NAME", short_node)]);
     }
     table.shorten(&SHORTEST);
     table.leave_out(&DETAILS);
@@ -216,6 +220,14 @@ fn short_id(cell: &str) -> String {
     }
 }
 
+/// `agent.NODE`, the task of a global service, with the beginning of the node's id: another column has its name.
+fn short_node(name: &str) -> String {
+    match name.rsplit_once('.') {
+        Some((service, id)) if is_id(id) => format!("{service}.{}…", &id[..3]),
+        _ => name.to_owned(),
+    }
+}
+
 /// `web.1.ID` as `web.1`, by which commands find the container, too.
 fn without_task_id(name: &str) -> String {
     match name.rsplit_once('.') {
@@ -239,8 +251,8 @@ fn without_front(text: &str, most: usize) -> String {
 }
 
 /// `2B (virtual 2MB)` as `2B`.
-fn without_virtual(size: &str) -> String {
-    size.split(" (").next().unwrap_or(size).to_owned()
+fn without_brackets(cell: &str) -> String {
+    cell.split(" (").next().unwrap_or(cell).to_owned()
 }
 
 /// `Running 19 seconds ago` as `Running 19s ago`.
@@ -280,6 +292,11 @@ mod tests {
                 "REPOSITORY\tTAG\tIMAGE ID\tSIZE\n\
                  registry.of-a-long-name.example.com:5000/some/team/and/project/front\t1\t0123456789ab\t2MB\n",
                 "/project/front  1  ",
+            ),
+            (
+                "ID\tNAME\tIMAGE\tNODE\tCURRENT STATE\tPORTS\n\
+                 abcdefghijkl\tapp_agent.swzcg88fj6wjwgoj5jq23zc6x\tapp:1\tone\tRunning 16 seconds ago\t*:8201->8000/tcp\n",
+                "app_agent.swz…  app:1  one   Running 16s ago  *:8201->8000/tcp",
             ),
             (
                 "ID\tHOSTNAME\tSTATUS\tAVAILABILITY\tMANAGER STATUS\tENGINE VERSION\n\

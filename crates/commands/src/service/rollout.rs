@@ -209,8 +209,18 @@ impl Rollout {
         if waited < patience {
             return Verdict::Going;
         }
+        let is_update = text(service, "/UpdateStatus/State") == "updating";
+        let which = if is_update { " the new version" } else { "" };
+        let is_beside = is_update
+            && text(service, "/Spec/UpdateConfig/Order") == "start-first"
+            && matches!(view.obstacle, Some(Obstacle::Unplaced(_)));
+        let room = if is_beside {
+            "\nstart-first needs room for a new task beside the old one; stop-first does not"
+        } else {
+            ""
+        };
         Verdict::Failed(format!(
-            "{} of {} tasks run, and no more for {} seconds: {why}",
+            "{} of {} tasks run{which}, and no more for {} seconds: {why}{room}",
             view.good(),
             view.wanted,
             waited.as_secs()
@@ -350,6 +360,12 @@ mod tests {
         assert_eq!(
             failed(after(&mut rollout, &none, &unplaced, 40)),
             "1 of 2 tasks run, and no more for 30 seconds: no suitable node"
+        );
+        let update = json!({"UpdateStatus": {"State": "updating"}, "Spec": {"UpdateConfig": {"Order": "start-first"}}});
+        let said = failed(after(&mut rollout, &update, &unplaced, 41));
+        assert!(
+            said.contains("run the new version") && said.contains("stop-first"),
+            "{said}"
         );
         // One or two failures are no reason to give up.
         let crashing = |failures: &[&str]| View {

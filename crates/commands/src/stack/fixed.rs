@@ -1,8 +1,9 @@
 //! What a deployment cannot change, found before it changes anything.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use shoal_types::spec::NetworkSpec;
 
 use super::{plan::Existing, wanted::Wanted};
 use crate::json::{number, text};
@@ -53,6 +54,7 @@ pub(super) fn networks(wanted: &[Value], existing: &[Value]) -> Vec<String> {
         let fields = [
             ("internal", flag("Internal")),
             ("attachable", flag("Attachable")),
+            ("driver_opts", options(old) != options(new)),
             (
                 "subnet",
                 !subnet(new).is_empty() && subnet(new) != subnet(old),
@@ -65,6 +67,13 @@ pub(super) fn networks(wanted: &[Value], existing: &[Value]) -> Vec<String> {
         ))
     };
     wanted.iter().filter_map(differs).collect()
+}
+
+/// Those of a network, without the one that the cluster adds.
+fn options(network: &Value) -> BTreeMap<&String, &Value> {
+    let all = network["Options"].as_object().into_iter().flatten();
+    all.filter(|(key, _)| *key != NetworkSpec::VXLAN_IDS)
+        .collect()
 }
 
 fn spec<'a>(objects: &'a [Value], name: &str) -> Option<&'a Value> {
@@ -148,5 +157,10 @@ mod tests {
         ];
         assert_eq!(networks(&[json!({"Name": "n"})], &old), [""; 0]);
         assert!(networks(&[json!({"Name": "n", "Internal": true})], &old)[0].contains("internal"));
+        let sealed = [json!({"Name": "n", "Options": {"encrypted": ""}})];
+        assert!(networks(&sealed, &old)[0].contains("driver_opts"));
+        let numbered =
+            [json!({"Name": "n", "Options": {"encrypted": "", NetworkSpec::VXLAN_IDS: "4097"}})];
+        assert_eq!(networks(&sealed, &numbered), [""; 0]);
     }
 }

@@ -109,7 +109,9 @@ pub enum NetworkError {
     /// By the managers.
     #[error("could not attach to network: {0}")]
     Refused(String),
-    #[error("could not attach to network {0}: no manager of the swarm has answered")]
+    #[error(
+        "could not attach to network {0}: no manager of the swarm has answered; if this node has left it, `docker network disconnect {0} CONTAINER`"
+    )]
     NoManager(String),
     #[error(transparent)]
     Record(#[from] RecordError),

@@ -298,9 +298,15 @@ pub(crate) async fn disconnect(
         network,
         ..NetworkWish::default()
     };
-    locate(&engine, &mut left).await?;
-    let own = engine.changing(&request.container).await?;
-    own.disconnect(&request.container, &left.network).await?;
+    // A container can leave a network that is gone, as are those of a swarm that the node has left.
+    let located = locate(&engine, &mut left).await;
+    let disconnected = async {
+        let own = engine.changing(&request.container).await?;
+        Ok(own.disconnect(&request.container, &left.network).await?)
+    };
+    if let Err(error) = disconnected.await {
+        return Err(located.err().unwrap_or(error));
+    }
     Ok(StatusCode::OK)
 }
 

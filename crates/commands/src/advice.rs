@@ -25,6 +25,16 @@ const FLAGS: &[(&str, &[&str])] = &[
 /// Words of an error, and the line that follows it.
 const WAYS_OUT: &[(&str, &str)] = &[
     (
+        "nvalid --security-opt",
+        "Such as no-new-privileges, seccomp=FILE or apparmor=PROFILE",
+    ),
+    (
+        "invalid ulimit",
+        "Such as nofile=1024:4096, with the names of getrlimit(2)",
+    ),
+    ("invalid proto:", "There are tcp, udp and sctp"),
+    ("bad format for add-host", "Write NAME=ADDRESS"),
+    (
         "no log driver named",
         "shoal info lists the drivers, under Plugins",
     ),

@@ -224,7 +224,16 @@ pub(crate) async fn run(session: &Session, command: NetworkCommand) -> Result {
         NetworkCommand::Rm { force, networks } => {
             let wanted = agreed(session, networks).await?;
             let request = |network: &str| Request::delete(&["networks", network]);
-            session.remove(&wanted, force, request).await
+            session.remove(&wanted, force, request).await?;
+            for name in &wanted {
+                let twin = session.api.json(Request::get(&["networks", name])).await;
+                if twin.is_ok_and(|twin| twin["Name"] == **name && twin["Scope"] == "swarm") {
+                    output::note(format!(
+                        "The swarm has a network {name} too, made for services: the same command removes that."
+                    ));
+                }
+            }
+            Ok(())
         }
     }
 }

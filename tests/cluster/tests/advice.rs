@@ -46,6 +46,8 @@ fn a_program_that_is_there_and_does_not_start_says_why() {
         &said(&host, "run --rm -v a:/a:readonly app:1 true"),
         &["there are ro", "check -v"],
     );
+    let unknown = try_shoal(&host, "run --rm --sysctl net.foo=1 app:1 true");
+    assert_eq!(unknown.status.code(), Some(125), "{unknown:?}");
     let stages = [(
         "Dockerfile",
         "FROM busybox:1 AS build\nFROM scratch\nCOPY --from=biuld /bin /bin\n",
@@ -108,6 +110,25 @@ fn who_has_a_port_or_a_volume_is_named() {
         || try_shoal(&host, "doctor"),
         |told| format!("{}{}", told.stdout, told.stderr).contains("container first has it"),
     );
+    shoal(&host, "network create both");
+    host.docker(&[
+        "service",
+        "create",
+        "-d",
+        "--name",
+        "user",
+        "--replicas",
+        "0",
+        "--network",
+        "both",
+        "shoal/hello",
+    ]);
+    shoal(&host, "service rm user");
+    contains_all(
+        &try_shoal(&host, "network rm both").stderr,
+        &["The swarm has a network both too"],
+    );
+    assert_eq!(try_shoal(&host, "network rm both").stderr, "");
     let taken = said(&host, "run -d -p 8080:80 busybox:1 true");
     contains_all(&taken, &["a service (see service ls) has it"]);
 }

@@ -84,7 +84,14 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
     } else {
         &COLUMNS
     };
-    table::print_whole(&format, args.quiet, args.no_trunc, columns, &rows)
+    // Half a digest is of no use.
+    table::print_whole(
+        &format,
+        args.quiet,
+        args.no_trunc || args.digests,
+        columns,
+        &rows,
+    )
 }
 
 /// A line for each name of an image; one of `<none>` when it has none.

@@ -62,6 +62,7 @@ pub(crate) fn answer(words: &[OsString]) -> Option<ExitCode> {
         let _ = shoal_runtime::oci::protect_program();
     }
     let command = clap::Command::new("shoal oci")
+        .bin_name("shoal oci")
         .version(VERSION)
         .disable_version_flag(true)
         .args_override_self(true)

@@ -371,7 +371,7 @@ impl Control {
                     kind: Kind::Network,
                     message: format!(
                         "ingress network cannot be removed because service {} depends on it",
-                        service.id
+                        service.spec.name
                     ),
                 });
             }

@@ -359,7 +359,17 @@ fn sysctls(plan: &Plan, stage: Option<&Stage>) -> Result<(), ChildFailure> {
             Some(stage) => write_below(stage.sysctls.as_fd(), key, value),
             None => fs::write(Path::new("/proc/sys").join(key), value),
         };
-        written.doing(|| format!("write sysctl {}", key.replace('/', ".")))?;
+        let name = key.replace('/', ".");
+        if written
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        {
+            // Not in the system's words, by which clients tell that the program is missing.
+            let text =
+                format!("write sysctl {name}: the kernel has none of that name for containers");
+            return Err(ChildFailure::new(text));
+        }
+        written.doing(|| format!("write sysctl {name}"))?;
     }
     Ok(())
 }

@@ -304,7 +304,7 @@ impl LogDriver {
         let bad = |reason| self.bad(option, reason);
         let (scheme, rest) = text
             .split_once("://")
-            .ok_or_else(|| bad("it looks like PROTOCOL://HOST:PORT"))?;
+            .ok_or_else(|| bad("it must look like PROTOCOL://HOST:PORT"))?;
         if !schemes.contains(&scheme) {
             return Err(bad(match schemes {
                 ["udp", "tcp"] => "the protocol is udp or tcp",
@@ -323,7 +323,7 @@ impl LogDriver {
             }));
         }
         let host = host(rest.strip_suffix('/').unwrap_or(rest), port);
-        let host = host.ok_or_else(|| bad("it looks like PROTOCOL://HOST:PORT"))?;
+        let host = host.ok_or_else(|| bad("it must look like PROTOCOL://HOST:PORT"))?;
         Ok(Some(match scheme {
             "udp" => Address::Udp(host),
             "tcp" => Address::Tcp(host),

@@ -85,6 +85,12 @@ impl CliError {
         message: String::new(),
     };
 
+    /// A failure whose reason was shown already.
+    pub(crate) const SAID: Self = Self::Ended {
+        code: 1,
+        message: String::new(),
+    };
+
     pub(crate) fn message(text: impl Into<String>) -> Self {
         Self::Message(text.into())
     }

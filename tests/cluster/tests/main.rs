@@ -4,6 +4,7 @@
 
 mod advice;
 mod agents;
+mod any_role;
 mod as_sent;
 mod asked_for;
 mod attachable;

@@ -89,10 +89,7 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
         terminal::write(told("result.txt"))?;
         return match told("result.statuscode") {
             "0" => Ok(()),
-            _ => Err(CliError::Ended {
-                code: 1,
-                message: String::new(),
-            }),
+            _ => Err(CliError::SAID),
         };
     }
     let id = told("containerimage.digest");

@@ -67,6 +67,8 @@ const SYNONYMS: &[(&str, &[&str])] = &[
 
 /// Flags of other commands, and those that stand for them where there are any.
 const FLAGS: &[(&str, &[&str])] = &[
+    ("-y", &["force"]),
+    ("--yes", &["force"]),
     ("--dry-run", &["plan"]),
     ("-o", &["format"]),
     ("--output", &["format"]),

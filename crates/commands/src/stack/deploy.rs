@@ -110,15 +110,19 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     if args.detach.unwrap_or(true) {
         return Ok(());
     }
-    let mut errors = Vec::new();
+    let mut result = Ok(());
     for name in services {
         match service::wait(&session.api, &name, args.quiet, Asked::Rollout).await {
             Ok(()) => {}
-            Err(error) if error.is_silent() => return Err(error.after(errors)),
-            Err(error) => errors.push(CliError::message(format!("{name}: {error}"))),
+            Err(error) if error.is_silent() => return Err(error),
+            // At once: the next one may take minutes.
+            Err(error) => {
+                output::note(format!("{name}: {error}"));
+                result = Err(CliError::SAID);
+            }
         }
     }
-    CliError::all(errors)
+    result
 }
 
 /// The names of services and networks begin with that of their stack, and the cluster takes no others.

@@ -102,7 +102,8 @@ pub(super) fn restart(restart: &str, policy: Option<&RestartPolicy>) -> Result<O
     }
     let (name, attempts) = restart.split_once(':').unwrap_or((restart, ""));
     let condition = match name {
-        "" | "no" => return Ok(None),
+        "" => return Ok(None),
+        "no" => "none",
         "always" | "unless-stopped" => "any",
         "on-failure" => "on-failure",
         _ => {
@@ -186,4 +187,15 @@ pub(super) fn update(config: &UpdateConfig) -> Value {
     out.insert("MaxFailureRatio".into(), ratio(config.max_failure_ratio));
     put(&mut out, "Order", config.order.0.as_str());
     Value::Object(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_to_restart_runs_once() {
+        assert_eq!(restart("no", None), Ok(Some(json!({"Condition": "none"}))));
+        assert_eq!(restart("", None), Ok(None));
+    }
 }

@@ -25,6 +25,18 @@ const FLAGS: &[(&str, &[&str])] = &[
 /// Words of an error, and the line that follows it.
 const WAYS_OUT: &[(&str, &str)] = &[
     (
+        "A valid join token is necessary",
+        "On a manager, shoal swarm join-token worker prints the one that counts now",
+    ),
+    (
+        "must not be an absolute path",
+        "A folder of the node is mounted with type=bind",
+    ),
+    (
+        "invalid reference format",
+        "Write [REGISTRY/]NAME[:TAG], without http://; behind @sha256: stand 64 digits",
+    ),
+    (
         "nvalid --security-opt",
         "Such as no-new-privileges, seccomp=FILE or apparmor=PROFILE",
     ),

@@ -144,7 +144,7 @@ pub(crate) enum TopCommand {
     /// Build an image from a Dockerfile
     #[command(override_usage = "shoal build [OPTIONS] PATH | URL | -")]
     Build(Box<crate::build::BuildArgs>),
-    /// Generate the completion script for a shell
+    /// Print the completion script for bash, elvish, fish, powershell or zsh
     #[command(override_usage = "shoal completion SHELL")]
     Completion {
         #[arg(hide = true, value_name = "SHELL")]
@@ -213,7 +213,7 @@ pub(crate) enum TopCommand {
     /// Upload an image to a registry
     #[command(override_usage = "shoal push [OPTIONS] NAME[:TAG]")]
     Push(image::PushArgs),
-    /// Take away everything that a daemon made: containers, networks and state
+    /// Remove all that a daemon made, without asking: containers, images, volumes, networks and state
     #[command(override_usage = "shoal purge [OPTIONS]")]
     Purge(PurgeArgs),
     /// Remove one or more containers

@@ -25,7 +25,7 @@ pub(crate) enum CliError {
         source: io::Error,
     },
     #[error(
-        "permission denied while trying to connect to the Shoal daemon socket at {endpoint}. Run this as root or join the group that owns the socket"
+        "permission denied while trying to connect to the Shoal daemon socket at {endpoint}. Run this as root or join the group that owns the socket (the daemon's --group)"
     )]
     Forbidden { endpoint: Endpoint },
     #[error("error during connect: {method} {path}: {source}")]

@@ -42,7 +42,7 @@ mod system;
 mod template;
 mod volume;
 
-use std::{ffi::OsString, process::ExitCode};
+use std::{ffi::OsString, io, process::ExitCode};
 
 use cli::{Cli, Global, Refusal, TopCommand};
 use daemon_args::{DaemonArgs, PurgeArgs};
@@ -90,7 +90,18 @@ pub fn answer(mut words: Vec<OsString>, node: Node) -> ExitCode {
 }
 
 fn dispatch(cli: Cli, node: Node) -> Result {
-    let said = |error: anyhow::Error| CliError::message(format!("{error:#}"));
+    let said = |error: anyhow::Error| {
+        let is_denied = error
+            .chain()
+            .filter_map(|cause| cause.downcast_ref::<io::Error>())
+            .any(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
+        let way_out = if is_denied && !rustix::process::geteuid().is_root() {
+            "\nThis command needs root"
+        } else {
+            ""
+        };
+        CliError::message(format!("{error:#}{way_out}"))
+    };
     match cli.command {
         TopCommand::Daemon(args) => (node.run)(*args).map_err(said),
         TopCommand::Purge(args) => (node.purge)(&args).map_err(said),

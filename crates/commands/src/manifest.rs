@@ -86,7 +86,11 @@ fn failure(error: &dyn std::error::Error) -> CliError {
         text = format!("{text}: {error}");
         cause = error.source();
     }
-    CliError::message(text)
+    // This command asks the registry itself, whatever the daemon was told.
+    match text.split_once("start the daemon with") {
+        Some((front, _)) => CliError::message(format!("{front}add --insecure")),
+        None => CliError::message(text),
+    }
 }
 
 fn verbose(name: &str, descriptor: &Value, raw: &[u8], document: Value) -> Value {

@@ -112,7 +112,7 @@ pub(crate) struct CreateArgs {
     /// Auxiliary IPv4 or IPv6 addresses used by Network driver
     #[arg(long, value_name = "map")]
     aux_address: Vec<String>,
-    /// The network from which to copy the configuration
+    /// Not supported: the network from which to copy the configuration
     #[arg(
         long,
         value_name = "string",
@@ -120,7 +120,7 @@ pub(crate) struct CreateArgs {
         hide_default_value = true
     )]
     config_from: String,
-    /// Create a configuration only network
+    /// Not supported: a network that is only a configuration
     #[arg(long)]
     config_only: bool,
     /// Driver to manage the Network
@@ -144,7 +144,7 @@ pub(crate) struct CreateArgs {
     /// Set IPAM driver specific options
     #[arg(long, value_name = "map")]
     ipam_opt: Vec<String>,
-    /// Enable or disable IPv4 address assignment (default true)
+    /// Accepted as "true": every network has IPv4
     #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
     ipv4: Option<bool>,
     /// Enable or disable IPv6 address assignment

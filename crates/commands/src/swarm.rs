@@ -113,16 +113,16 @@ pub(crate) struct InitArgs {
     /// Port number to use for data path traffic (1024 - 49151). If no value is set or is set to 0, the default port (4789) is used.
     #[arg(
         long,
-        value_name = "uint32",
+        value_name = "uint",
         default_value = "0",
         hide_default_value = true
     )]
     data_path_port: u32,
     /// default address pool in CIDR format
-    #[arg(long, value_name = "ipNetSlice", value_delimiter = ',', value_parser = cidr)]
+    #[arg(long, value_name = "list", value_delimiter = ',', value_parser = cidr)]
     default_addr_pool: Vec<String>,
     /// default address pool subnet mask length
-    #[arg(long, value_name = "uint32", default_value = "24")]
+    #[arg(long, value_name = "uint", default_value = "24")]
     default_addr_pool_mask_length: u32,
     /// Force create a new cluster from current state
     #[arg(long)]

@@ -2,7 +2,8 @@
 
 use cluster_tests::{
     Cluster, busybox_tar,
-    line::{try_docker, try_shoal},
+    line::{shoal, try_docker, try_shoal},
+    wait_for,
 };
 
 use crate::build::directory;
@@ -74,4 +75,38 @@ fn the_leader_another_manager_and_a_worker_do_the_same() {
         assert_eq!(try_docker(cluster.host(i), "ps --all --quiet").stdout, "");
     }
     assert!(faults.is_empty(), "{faults:#?}");
+}
+
+#[test]
+fn every_manager_leads_to_a_task_elsewhere_and_tells_a_removed_node_so() {
+    let cluster = Cluster::formed(2, 1);
+    cluster.import("busybox:1", busybox_tar);
+    let first = cluster.host(0);
+    shoal(
+        first,
+        "service create -d --name far --hostname there --constraint node.role==worker busybox:1 sleep 1000",
+    );
+    cluster.wait_running(0, "far", 1);
+    for i in [0, 1] {
+        wait_for(
+            "a command in the service's task",
+            || try_shoal(cluster.host(i), "exec far hostname"),
+            |output| output.stdout == "there\n",
+        );
+    }
+    shoal(first, "service rm far");
+    wait_for(
+        "the task to go",
+        || shoal(cluster.host(2), "ps -aq"),
+        String::is_empty,
+    );
+
+    let token = shoal(first, "swarm join-token --quiet worker");
+    shoal(first, "node rm --force node3");
+    for i in [0, 1] {
+        let line = format!("swarm join --token {token} {}", cluster.cluster_addr(i));
+        let said = try_shoal(cluster.host(2), &line).stderr;
+        assert!(said.contains("not a member"), "{said}");
+    }
+    shoal(cluster.host(2), "swarm leave --force");
 }

@@ -65,7 +65,9 @@ impl Output {
             }
             ("registry", _) => Err(wrong("use --push")),
             ("", _) => Err(wrong("type is required")),
-            (kind, _) => Err(wrong(&format!("there is no type {kind}"))),
+            (kind, _) => Err(wrong(&format!(
+                "there is no type {kind}, but image, local, tar, oci and docker"
+            ))),
         }
     }
 

@@ -1,7 +1,7 @@
 //! What a user may have meant by a command or a flag that there is not: one from elsewhere in the program, another program's word
 //! for the same, or a slip of the fingers.
 
-use std::ffi::OsString;
+use std::{borrow::Cow, ffi::OsString};
 
 use clap::{Arg, Command};
 
@@ -32,6 +32,16 @@ const COMMANDS: &[(&str, &str)] = &[
     ("node join", "swarm join"),
     ("node add", "swarm join-token worker"),
     ("cluster", "swarm"),
+    ("swarm info", "info"),
+    ("swarm ps", "node ls"),
+    ("swarm start", "swarm init"),
+    ("swarm stop", "swarm leave"),
+    ("swarm rm", "swarm leave"),
+    ("stack stop", "stack rm"),
+    ("stack restart", "service update --force SERVICE"),
+    ("node logs", "service logs SERVICE"),
+    ("image rename", "image tag"),
+    ("builder rm", "builder prune"),
     ("shell", "exec -it CONTAINER sh"),
     ("rollout", "service update, or service rollback"),
     ("clean", "system prune"),
@@ -69,6 +79,7 @@ const SYNONYMS: &[(&str, &[&str])] = &[
 const FLAGS: &[(&str, &[&str])] = &[
     ("-y", &["force"]),
     ("--yes", &["force"]),
+    ("--remove-orphans", &["prune"]),
     ("--dry-run", &["plan"]),
     ("-o", &["format"]),
     ("--output", &["format"]),
@@ -125,10 +136,11 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
     let meant = if path == "shoal" {
         swapped.or(known).or_else(|| alike(group, word))
     } else {
+        // Not those of containers, which do something else than was meant.
         let at_top = || {
-            super::command()
-                .find_subcommand(word)
-                .map(|_| format!("shoal {word}"))
+            let is_general =
+                ["doctor", "events", "info", "login", "search", "version"].contains(&word);
+            is_general.then(|| format!("shoal {word}"))
         };
         known
             .or_else(|| alike(group, word))
@@ -168,8 +180,15 @@ fn in_one_group(commands: &[&Command], word: &str) -> Option<String> {
 }
 
 /// A line with an example for commands whose arguments people get wrong, or nothing.
-pub(super) fn arguments(path: &str) -> &'static str {
+pub(super) fn arguments(path: &str, words: &[OsString]) -> String {
+    let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+    let is_apart =
+        |pair: &&[Cow<'_, str>]| pair[0].starts_with('-') && ["true", "false"].contains(&&*pair[1]);
+    if let Some([flag, value]) = words.windows(2).find(is_apart) {
+        return format!("\nDid you mean {flag}={value}?");
+    }
     match path {
+        "shoal stack config" => "\nSuch as: shoal stack config --compose-file compose.yaml",
         "shoal build" | "shoal image build" => "\nSuch as: shoal build --tag NAME .",
         "shoal stack deploy" => "\nSuch as: shoal stack deploy --compose-file compose.yaml NAME",
         "shoal load" | "shoal image load" => "\nSuch as: shoal load --input FILE",
@@ -180,6 +199,7 @@ pub(super) fn arguments(path: &str) -> &'static str {
         "shoal service update" => "\nSuch as: shoal service update --image IMAGE SERVICE",
         _ => "",
     }
+    .to_owned()
 }
 
 /// Where to turn for a flag that no other flag of the command at `path` stands for.
@@ -209,6 +229,8 @@ pub(super) fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
         }
         ("stop" | "kill" | "rm", "-a" | "--all") => "Name them all with: $(shoal ps --all --quiet)",
         (_, "-H" | "--host") => "That goes before the command: shoal --host ADDRESS COMMAND",
+        ("stack deploy" | "stack rm", "--wait") => "Did you mean --detach=false?",
+        ("cp", "-r" | "-R") => "Leave it out: directories are copied whole",
         ("service scale", "--replicas") => "Such as: shoal service scale web=5",
         _ => return None,
     })
@@ -260,6 +282,22 @@ mod tests {
     }
 
     #[test]
+    fn no_command_of_containers_is_suggested_for_something_else() {
+        for line in [
+            "volume rename a b",
+            "secret export a",
+            "node stop a",
+            "service kill a",
+        ] {
+            let said = refusal(line);
+            assert!(
+                said.contains("unknown command") && !said.contains("Did you mean"),
+                "{said}"
+            );
+        }
+    }
+
+    #[test]
     fn wrong_guesses_get_an_example() {
         for (line, expected) in [
             ("container run --replicas=2 a", "shoal service create"),
@@ -286,6 +324,7 @@ mod tests {
             ("stack deploy --dry-run a", "--plan"),
             ("PS", "ps"),
             ("sp", "ps"),
+            ("stack deploy --detach false -c f a", "--detach=false"),
             ("vol ls", "volume"),
             ("resume a", "unpause"),
             ("ls service", "service ls"),

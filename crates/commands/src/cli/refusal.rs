@@ -82,7 +82,7 @@ impl Refusal {
                             format!("requires {at_most}{most} argument{}", plural(most))
                         }
                     };
-                    let hint = hints::arguments(&path);
+                    let hint = hints::arguments(&path, words);
                     Self::Error(CliError::message(format!(
                         "shoal: '{path}' {wants}{hint}{see}"
                     )))
@@ -110,7 +110,7 @@ impl Refusal {
                         format!("requires at least {least} argument{}", plural(least))
                     }
                 };
-                let hint = hints::arguments(&path);
+                let hint = hints::arguments(&path, words);
                 Self::Error(CliError::message(format!(
                     "shoal: '{path}' {wants}{hint}{see}"
                 )))

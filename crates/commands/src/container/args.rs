@@ -218,7 +218,7 @@ pub(crate) struct IsolationFlags {
 #[derive(Debug, Args, Default, PartialEq)]
 pub(crate) struct LimitFlags {
     /// Block IO (relative weight), between 10 and 1000, or 0 to disable (default 0)
-    #[arg(long, value_name = "uint16")]
+    #[arg(long, value_name = "uint")]
     pub(super) blkio_weight: Option<u16>,
     /// Limit CPU CFS (Completely Fair Scheduler) period
     #[arg(long, value_name = "int", value_parser = int)]

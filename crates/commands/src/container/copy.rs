@@ -101,7 +101,9 @@ impl Place {
                     name: None,
                 });
             }
-            (Some(Kind::Other), Kind::Directory) => "cannot copy directory",
+            (Some(Kind::Other), Kind::Directory) => {
+                "cannot copy directory: the destination is a file"
+            }
             (_, Kind::Other) if is_directory => {
                 "no such directory: make it first, or name the file that is to be written"
             }

@@ -1,4 +1,4 @@
-//! Containers by the names of their tasks: `web.1` stands for `web.1.ID`, if that task runs on the node that answers.
+//! Containers by the names of their tasks: `web.1` stands for `web.1.ID`, and `web` for one of its tasks.
 
 use std::io::{self, IsTerminal as _};
 
@@ -8,7 +8,8 @@ use crate::{
     api::{Api, Request},
     error::Result,
     json::text,
-    output,
+    opts::Filters,
+    output::{self, human},
 };
 
 /// What the daemon says of a container or task.
@@ -45,14 +46,42 @@ pub(super) async fn task(api: &Api, name: &str) -> Result<Option<String>> {
     let request = Request::get(&["containers", "json"]).flag("all", true);
     let containers = api.list(request).await?;
     let chosen = choose(&containers, name);
+    if chosen.is_none() {
+        return Ok(elsewhere(api, name).await);
+    }
     if let Some(note) = chosen
         .as_ref()
         .and_then(|id| one_of_service(&containers, id, name))
-        && io::stderr().is_terminal()
     {
-        output::note(note);
+        tell(&note);
     }
     Ok(chosen)
+}
+
+/// The container of a task of the service `name` on another node, which managers reach.
+async fn elsewhere(api: &Api, name: &str) -> Option<String> {
+    let service = api.json(Request::get(&["services", name])).await.ok();
+    let service = service.filter(|service| service["Spec"]["Name"] == name)?;
+    let filters = Filters::default().with("service", text(&service, "/ID"));
+    let tasks = api
+        .list(Request::get(&["tasks"]).filters(&filters))
+        .await
+        .ok()?;
+    let task = tasks
+        .iter()
+        .find(|task| task["Status"]["State"] == "running")?;
+    tell(&format!(
+        "{name} is a service: this is its task {} alone",
+        human::short_id(text(task, "/ID"))
+    ));
+    Some(text(task, "/Status/ContainerStatus/ContainerID").to_owned())
+}
+
+/// To a person only: standard error may be the container's.
+fn tell(note: &str) {
+    if io::stderr().is_terminal() {
+        output::note(note);
+    }
 }
 
 /// Says which task stands for the service `name`.

@@ -91,6 +91,14 @@ pub(super) async fn run(session: &Session, args: &RunArgs) -> Result {
 
 /// What to say of a container that did not start. One that removes itself has gone by then: a script may want its name.
 async fn given_up(session: &Session, id: &str, is_removed: bool, error: CliError) -> CliError {
+    if matches!(error, CliError::Lost(_)) {
+        let id = output::human::short_id(id);
+        let message = format!("{error}\nThe container goes on: shoal logs --follow {id}");
+        return CliError::Ended {
+            code: USAGE,
+            message,
+        };
+    }
     if !matches!(error, CliError::Refused { .. }) {
         return error;
     }

@@ -23,7 +23,8 @@ const DETAILS: [&str; 7] = [
 /// Titles of columns that are never cut: half a name is of no use in the next command.
 const NAMES: [&str; 3] = ["NAME", "NAMES", "STATUS"];
 /// And of those that are cut last: half a number misleads.
-const FIGURES: [&str; 6] = [
+const FIGURES: [&str; 7] = [
+    "MODE",
     "SIZE",
     "CURRENT STATE",
     "PORTS",
@@ -37,7 +38,7 @@ type Shortening = (&'static str, fn(&str) -> String);
 const SHORTER: [Shortening; 2] = [("", short_id), ("PORTS", without_any_address)];
 const SHORTEST: [Shortening; 5] = [
     ("SIZE", without_brackets),
-    ("REPLICAS", without_brackets),
+    ("REPLICAS", without_limit),
     ("CURRENT STATE", short_age),
     ("IMAGE", without_registry),
     ("STATUS", short_age),
@@ -52,7 +53,8 @@ struct Table {
 }
 
 /// As [`align`], but on a terminal of `most` columns as far as that can be: without columns that say nothing, closer together,
-/// with shorter words, without what matters least, with the longest cells cut, and at last without the ids.
+/// with shorter words, without what matters least, with the longest cells cut, and at last without the ids. Names stay
+/// whole: where they leave no room, rows become paragraphs.
 pub(crate) fn fit(text: &str, most: usize) -> String {
     let aligned = align(text);
     let cells = |line: &str| line.split('\t').map(str::to_owned).collect();
@@ -90,6 +92,10 @@ pub(crate) fn fit(text: &str, most: usize) -> String {
         table.cut(0, &FIGURES);
     }
     table.cut(0, &[]);
+    if table.is_wide() && table.rows.len() > 1 {
+        // Nothing of use would be left, and lines would break all the same.
+        return self::whole(text, most);
+    }
     let lines: Vec<String> = table.rows.iter().map(|row| row.join("\t")).collect();
     align_with(&(lines.join("\n") + "\n"), 0, GAP)
 }
@@ -250,6 +256,15 @@ fn without_front(text: &str, most: usize) -> String {
     backwards(&ellipsis(&backwards(text), most))
 }
 
+/// `6/6 (max 3 per node)` as `6/6`. What a job has completed stays.
+fn without_limit(replicas: &str) -> String {
+    replicas
+        .split(" (max ")
+        .next()
+        .unwrap_or(replicas)
+        .to_owned()
+}
+
 /// `2B (virtual 2MB)` as `2B`.
 fn without_brackets(cell: &str) -> String {
     cell.split(" (").next().unwrap_or(cell).to_owned()
@@ -299,6 +314,11 @@ mod tests {
                 "app_agent.swz…  app:1  one   Running 16s ago  *:8201->8000/tcp",
             ),
             (
+                "ID\tNAME\tMODE\tREPLICAS\tIMAGE\n\
+                 abcdefghijkl\tshop_migrate\treplicated job\t0/1 (1/1 completed)\texample.com/shop/migrations:1\n",
+                "replicated job  0/1 (1/1 completed)",
+            ),
+            (
                 "ID\tHOSTNAME\tSTATUS\tAVAILABILITY\tMANAGER STATUS\tENGINE VERSION\n\
                  swzcg88fj6wjwgoj5jq23zc6x *\tmachine-1\tDisconnected\tActive\tReachable\t0.2.0\n",
                 "swzcg88fj6wj *  machine-1  Disconnected",
@@ -324,6 +344,15 @@ mod tests {
             "ID     1\nNAME   web.1\n\nID     2\nNAME   web.2\nERROR  the whole reason\n"
         );
         assert_eq!(whole("ID\tNAME\n", 5), align("ID\tNAME\n"));
+    }
+
+    #[test]
+    fn a_name_that_leaves_no_room_cuts_nothing_else() {
+        let text = format!(
+            "ID\tNAME\tMODE\tREPLICAS\tIMAGE\n1\t{}\treplicated\t1/1\tshoal/hello\n",
+            "n".repeat(60)
+        );
+        assert_eq!(fit(&text, 80), whole(&text, 80));
     }
 
     #[test]

@@ -127,10 +127,19 @@ pub(crate) async fn pin_image(
     let request = Request::get(&["distribution", &image, "json"]).registry_auth(auth);
     let answer = api.json(request).await.map_err(|error| error.to_string());
     let Ok(distribution) = answer else {
-        let limit = answer.err().filter(|why| why.contains("toomanyrequests"));
-        let limit = limit.map(|why| why + "\n").unwrap_or_default();
+        // Other answers are usual for an image that is in no registry.
+        let matters = |why: &String| {
+            ["toomanyrequests", "manifest for "]
+                .iter()
+                .any(|words| why.contains(words))
+        };
+        let reason = answer
+            .err()
+            .filter(matters)
+            .map(|why| why + "\n")
+            .unwrap_or_default();
         return Some(format!(
-            "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n{limit}"
+            "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n{reason}"
         ));
     };
     let digest = text(&distribution, "/Descriptor/digest");

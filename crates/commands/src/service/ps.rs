@@ -218,7 +218,16 @@ fn rows(
         .map(|task| (task_name(&task, names), task))
         .collect();
     named.sort_by(|(a, x), (b, y)| {
-        human::natural(a, b).then_with(|| text(y, "/CreatedAt").cmp(text(x, "/CreatedAt")))
+        // After a rollback the task that serves may be older than one that has failed.
+        let is_over = |task: &Value| {
+            !matches!(
+                text(task, "/DesiredState"),
+                "running" | "ready" | "complete"
+            )
+        };
+        human::natural(a, b)
+            .then(is_over(x).cmp(&is_over(y)))
+            .then_with(|| text(y, "/CreatedAt").cmp(text(x, "/CreatedAt")))
     });
     let mut last = String::new();
     named
@@ -312,7 +321,7 @@ mod tests {
             task(
                 "old1",
                 1,
-                "2026-01-01T00:00:00Z",
+                "2026-01-01T00:00:10Z",
                 "failed",
                 "task: non-zero exit (137): out of memory",
             ),

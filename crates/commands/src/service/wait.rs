@@ -85,7 +85,12 @@ pub(crate) async fn wait(api: &Api, service: &str, quiet: bool, asked: Asked) ->
             Verdict::Failed(why) => return Err(CliError::message(why)),
             Verdict::Undone(why) => {
                 let reason = last_failure(api, text(&inspected, "/ID")).await?;
-                return Err(CliError::message(format!("{why}{reason}")));
+                let way_out = if text(status, "/State") == "paused" {
+                    format!("\nUpdate it again, or go back with: shoal service rollback {service}")
+                } else {
+                    String::new()
+                };
+                return Err(CliError::message(format!("{why}{reason}{way_out}")));
             }
         }
         // Both arms may be dropped at any time: the next look starts from nothing.

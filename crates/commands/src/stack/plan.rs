@@ -9,7 +9,7 @@ use super::{
     wanted::{Wanted, WantedService},
 };
 use crate::{
-    json::{is_empty, text},
+    json::{is_empty, number, text},
     opts::FileReference,
     output::printable,
 };
@@ -52,6 +52,11 @@ pub(super) fn show(wanted: &Wanted, existing: &Existing, prunes: bool) -> String
         if !changes.is_empty() {
             lines.push(format!("Update service {name}"));
             lines.extend(changes.iter().map(|change| format!("  {change}")));
+        } else if ["ReplicatedJob", "GlobalJob"]
+            .iter()
+            .any(|job| service.spec["Mode"][job].is_object())
+        {
+            lines.push(format!("Run job {name} again"));
         }
     }
     let kept: BTreeSet<&str> = wanted
@@ -264,6 +269,15 @@ fn shown(value: &Value) -> String {
     let text = match value {
         Value::Null => "(none)".to_owned(),
         Value::String(text) => text.clone(),
+        port if port.get("PublishMode").is_some() => {
+            let [published, target] =
+                ["/PublishedPort", "/TargetPort"].map(|key| number(port, key));
+            format!(
+                "{published}:{target}/{} ({})",
+                text(port, "/Protocol"),
+                text(port, "/PublishMode")
+            )
+        }
         other => other.to_string(),
     };
     let text = printable::one_line(&text);
@@ -302,6 +316,11 @@ mod tests {
             differences(json!(["a", "b"]), json!(["b", "c"])),
             [r#"Ports: ["a","b"] -> ["b","c"]"#]
         );
+        let whole = json!({"Protocol": "tcp", "PublishMode": "ingress", "PublishedPort": 8400, "TargetPort": 80});
+        assert_eq!(
+            differences(json!([]), json!([whole])),
+            ["Ports: + 8400:80/tcp (ingress)"]
+        );
         let long = "x".repeat(50);
         assert_eq!(
             differences(json!([long, "a", "b"]), json!([long, "a", "c", "d"])),
@@ -311,6 +330,26 @@ mod tests {
             differences(json!([long, "a", "b"]), json!([long, "b", "a"])),
             ["Ports: in another order"]
         );
+    }
+
+    #[test]
+    fn a_job_runs_with_each_deployment() {
+        let mut spec = service("A=1", 1);
+        spec["Mode"] = json!({"GlobalJob": {}});
+        let job = WantedService {
+            spec,
+            secrets: Vec::new(),
+            configs: Vec::new(),
+        };
+        let existing = Existing {
+            services: vec![json!({"Spec": kept(&job)})],
+            ..Existing::default()
+        };
+        let wanted = Wanted {
+            services: vec![job],
+            ..Wanted::default()
+        };
+        assert_eq!(show(&wanted, &existing, false), "Run job s_web again");
     }
 
     #[test]

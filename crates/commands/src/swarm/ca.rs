@@ -22,7 +22,7 @@ pub(crate) struct CaSettings {
     /// Validity period for node certificates (ns|us|ms|s|m|h) (default 2160h0m0s)
     #[arg(long, value_name = "duration")]
     cert_expiry: Option<GoDuration>,
-    /// Specifications of one or more certificate signing endpoints
+    /// Not supported: specifications of one or more certificate signing endpoints
     #[arg(long, value_name = "external-ca", value_parser = external_ca)]
     external_ca: Vec<ExternalCa>,
 }
@@ -31,10 +31,10 @@ pub(crate) struct CaSettings {
 pub(crate) struct CaArgs {
     #[command(flatten)]
     settings: CaSettings,
-    /// Path to the PEM-formatted root CA certificate to use for the new cluster
+    /// Not supported: path to the PEM-formatted root CA certificate to use for the new cluster
     #[arg(long, value_name = "pem-file", value_parser = pem_file)]
     ca_cert: Option<String>,
-    /// Path to the PEM-formatted root CA key to use for the new cluster
+    /// Not supported: path to the PEM-formatted root CA key to use for the new cluster
     #[arg(long, value_name = "pem-file", value_parser = pem_file)]
     ca_key: Option<String>,
     /// Exit immediately instead of waiting for the root rotation to converge
@@ -43,7 +43,7 @@ pub(crate) struct CaArgs {
     /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
-    /// Rotate the swarm CA - if no certificate or key are provided, new ones will be generated
+    /// Not supported: rotate the swarm CA
     #[arg(long)]
     rotate: bool,
 }

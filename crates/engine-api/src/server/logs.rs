@@ -3,6 +3,8 @@
 //! The head of the answer is sent at once; what goes wrong later is told in the stream, as frames of
 //! the engine's own. A record is asked for only when the one before it has been sent.
 
+mod resume;
+
 use std::{
     collections::{BTreeSet, VecDeque},
     pin::Pin,
@@ -377,8 +379,11 @@ impl Merge {
             return None;
         }
         let origin = origin(self.service, task.id, node);
-        let lines: Lines = match self.local.task_logs(task.id, self.request).await {
-            Ok(records) => Box::pin(lines(records, origin.clone())),
+        let asked_at = now();
+        let opened = self.local.task_logs(task.id, self.request).await;
+        let began = opened.is_ok().then_some(asked_at);
+        let records = match opened {
+            Ok(records) => records,
             Err(EngineError::NotFound { .. }) => {
                 // Perhaps not yet: the next change of the swarm asks again.
                 self.seen.remove(&task.id);
@@ -387,8 +392,14 @@ impl Merge {
             Err(error) => Box::pin(stream::iter([Err(error)])),
         };
         if !self.request.follow {
-            return Some(lines);
+            return Some(Box::pin(lines(records, origin)));
         }
+        let (local, task) = (self.local.clone(), task.id);
+        let records = resume::resumed(records, self.request, began, move |request| {
+            let local = local.clone();
+            async move { local.task_logs(task, request).await }
+        });
+        let lines = lines(records, origin.clone());
         // An error ends Docker's client, and there may be others to follow.
         Some(Box::pin(lines.map(move |line| {
             line.or_else(|error| Ok(told(&error, origin.clone())))

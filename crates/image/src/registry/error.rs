@@ -35,7 +35,7 @@ pub enum RegistryError {
         status: StatusCode,
         cause: String,
     },
-    #[error("{} {url:?}: {}", title(.method), cause(.failure))]
+    #[error("{} {url:?}: {}", title(.method), cause(.failure, .url))]
     Connection {
         method: Method,
         url: String,
@@ -111,13 +111,13 @@ impl RegistryError {
 }
 
 /// Why a connection failed, without the sentences around it that say where in the client that was noticed.
-fn cause(error: &reqwest::Error) -> String {
+fn cause(error: &reqwest::Error, url: &str) -> String {
     let mut cause: &(dyn std::error::Error + 'static) = error;
     // An `io::Error` gives the source of what it holds, not that itself.
     while let Some(inner) = held(cause).or_else(|| cause.source()) {
         cause = inner;
     }
-    let host = error.url().map_or("HOST", |url| url.authority());
+    let host = url.split('/').nth(2).unwrap_or("HOST");
     let way_out = cause.downcast_ref().and_then(|tls| tls_trouble(tls, host));
     way_out.unwrap_or_else(|| cause.to_string())
 }
@@ -228,8 +228,9 @@ mod tests {
         let client = reqwest::Client::builder()
             .no_proxy()
             .use_preconfigured_tls(tls);
-        let asked = client.build().unwrap().get(format!("https://{host}/v2/"));
-        let said = cause(&asked.send().await.unwrap_err());
+        let url = format!("https://{host}/v2/");
+        let asked = client.build().unwrap().get(&url);
+        let said = cause(&asked.send().await.unwrap_err(), &url);
         assert!(
             said.starts_with("http: server gave HTTP response"),
             "{said}"

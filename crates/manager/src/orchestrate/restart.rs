@@ -18,8 +18,9 @@ const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 /// replacement was made, after which nothing else is to be decided for the place.
 pub(super) fn tend(view: &ServiceView<'_>, place: &Place<'_>, plan: &mut ServicePlan) -> bool {
     let (over, live): (Vec<_>, Vec<_>) = place.wanted().partition(|task| view.is_over(task));
+    // An old task that serves on beside a failed start-first successor is no reason to hurry.
     if let Some(newest) = over.last()
-        && live.is_empty()
+        && live.iter().all(|task| is_dirty(view, task))
         && is_waiting(view, newest, plan)
     {
         return true;

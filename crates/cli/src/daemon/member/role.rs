@@ -1,6 +1,6 @@
 //! How a node becomes a manager, a worker, or the only manager of its swarm.
 
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
 use shoal_manager::Manager;
 use shoal_transport::{ca, cluster, identity::NodeKey, token::JoinToken};
@@ -159,13 +159,14 @@ impl Member {
             return Ok(None);
         }
         let mut failed = None;
-        for addr in remotes {
+        let mut open: VecDeque<String> = remotes.iter().cloned().collect();
+        while let Some(addr) = open.pop_front() {
             let key = NodeKey::generate();
             let request = RenewRequest {
                 signing_request: key.signing_request(),
             };
             let asked = async {
-                let stream = links.tls.connect(addr, None, Purpose::Renew).await?;
+                let stream = links.tls.connect(&addr, None, Purpose::Renew).await?;
                 let answer = cluster::ask(stream, &request, ASK_TIMEOUT).await?;
                 Ok::<JoinAnswer, MemberError>(answer)
             };
@@ -181,7 +182,14 @@ impl Member {
                     return Ok(Some(role));
                 }
                 Ok(JoinAnswer::Refused { reason }) => return Err(MemberError::Refused(reason)),
-                Ok(JoinAnswer::Elsewhere { .. }) => failed = Some(MemberError::NoLeader),
+                Ok(JoinAnswer::Elsewhere { leader }) => {
+                    // One step only: those that were named may lead on to the leader.
+                    let leader = leader.filter(|leader| {
+                        remotes.contains(&addr) && !remotes.contains(&leader.addr)
+                    });
+                    open.extend(leader.map(|leader| leader.addr));
+                    failed = Some(MemberError::NoLeader);
+                }
                 Err(error) => failed = Some(error),
             }
         }

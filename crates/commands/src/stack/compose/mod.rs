@@ -65,7 +65,7 @@ pub(crate) struct Sources {
     #[arg(
         short,
         long = "compose-file",
-        value_name = "stringSlice",
+        value_name = "list",
         value_delimiter = ','
     )]
     compose_file: Vec<String>,

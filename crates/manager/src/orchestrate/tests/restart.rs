@@ -53,6 +53,38 @@ fn what_cannot_be_prepared_is_tried_again_once_for_each_delay() {
 }
 
 #[test]
+fn a_new_version_that_cannot_be_prepared_beside_the_old_one_waits_for_its_delay_too() {
+    for action in [FailureAction::Pause, FailureAction::Continue] {
+        let mut scene = Scene::replicas(1);
+        scene.edit(|s| {
+            s.update.order = UpdateOrder::StartFirst;
+            s.update.failure_action = action;
+        });
+        scene.task(1, 1, 1, TaskState::Running);
+        scene.edit(|s| s.task.container.image = "busybox:2".to_owned());
+        // Whatever is made is rejected at once, while no time passes.
+        let mut made = 0;
+        for first in (10..100).step_by(10) {
+            let actions = scene.step(first);
+            let is_new = |action: &Action| matches!(action, Action::Create { .. });
+            if let Some(at) = actions.iter().position(is_new) {
+                made += 1;
+                scene.status(first + u32::try_from(at).unwrap(), TaskState::Rejected);
+            }
+        }
+        assert_eq!(made, 2, "{action:?}");
+        scene.pass_time(Duration::from_secs(5));
+        let actions = scene.decide().actions;
+        assert!(
+            actions
+                .iter()
+                .any(|action| matches!(action, Action::Create { .. })),
+            "{actions:?}"
+        );
+    }
+}
+
+#[test]
 fn tasks_of_a_node_that_is_down_are_replaced_at_once_and_no_end_is_waited_for() {
     let mut scene = Scene::replicas(1);
     scene.task(1, 1, 1, TaskState::Running);

@@ -1,0 +1,150 @@
+//! Follows the output of a task across an absence of its node, such as a restart of the daemon there.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use shoal_types::Timestamp;
+
+use crate::engine::{BoxStream, EngineError, LogRecord, LogRequest, Result};
+
+type Records = BoxStream<'static, Result<LogRecord>>;
+
+const PAUSE: Duration = Duration::from_secs(1);
+/// Longer than a node may be away and keep its tasks.
+const TRIES: u32 = 90;
+
+struct Reading<Open> {
+    open: Open,
+    /// For what has not been read yet.
+    request: LogRequest,
+    records: Option<Records>,
+    /// Since the last record.
+    tries: u32,
+}
+
+/// `records`, and after an error what `open` gives from there on: no line twice, and one error for each absence.
+/// `began` is when the records were asked for, unless that has failed.
+pub(super) fn resumed<Open, Opening>(
+    records: Records,
+    request: LogRequest,
+    began: Option<Timestamp>,
+    open: Open,
+) -> Records
+where
+    Open: Fn(LogRequest) -> Opening + Send + 'static,
+    Opening: Future<Output = Result<Records>> + Send,
+{
+    let request = match began {
+        // No lines were wanted, or there were none: those that are written meanwhile must not count as old.
+        Some(began) if request.tail.is_some() => {
+            from(request, began.max(request.since.unwrap_or(began)))
+        }
+        _ => request,
+    };
+    let reading = Reading {
+        open,
+        request,
+        records: Some(records),
+        tries: 0,
+    };
+    Box::pin(stream::unfold(reading, |mut reading| async move {
+        loop {
+            let Some(records) = &mut reading.records else {
+                reading.tries += 1;
+                if reading.tries > TRIES {
+                    return None;
+                }
+                tokio::time::sleep(PAUSE).await;
+                let opening = (reading.open)(reading.request);
+                match opening.await {
+                    Ok(records) => reading.records = Some(records),
+                    Err(EngineError::NotFound { .. } | EngineError::Missing(_)) => return None,
+                    Err(_) => {}
+                }
+                continue;
+            };
+            match records.next().await? {
+                Ok(record) => {
+                    // Each line of a container has a time of its own.
+                    reading.request =
+                        from(reading.request, Timestamp(record.at.0.saturating_add(1)));
+                    reading.tries = 0;
+                    return Some((Ok(record), reading));
+                }
+                Err(error) => {
+                    reading.records = None;
+                    if reading.tries == 0 {
+                        return Some((Err(error), reading));
+                    }
+                }
+            }
+        }
+    }))
+}
+
+fn from(request: LogRequest, since: Timestamp) -> LogRequest {
+    LogRequest {
+        since: Some(since),
+        tail: None,
+        ..request
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::*;
+    use crate::engine::OutputStream;
+
+    const REQUEST: LogRequest = LogRequest {
+        stdout: true,
+        stderr: true,
+        follow: true,
+        since: None,
+        until: None,
+        tail: Some(1),
+    };
+
+    fn away() -> EngineError {
+        EngineError::Unavailable("away".to_owned())
+    }
+
+    fn line(at: i64) -> LogRecord {
+        LogRecord {
+            at: Timestamp(at),
+            stream: OutputStream::Stdout,
+            bytes: "x\n".into(),
+        }
+    }
+
+    async fn times(records: Records) -> Vec<Option<i64>> {
+        records
+            .map(|record| record.ok().map(|record| record.at.0))
+            .collect()
+            .await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reading_goes_on_behind_the_last_line() {
+        let asked = AtomicU32::new(0);
+        let open = move |request: LogRequest| {
+            let is_back = asked.fetch_add(1, Ordering::Relaxed) > 2;
+            async move {
+                assert_eq!(request.tail, None);
+                let rest = (request.since.unwrap().0..=4).map(line).map(Ok);
+                is_back.then(|| stream::iter(rest).boxed()).ok_or_else(away)
+            }
+        };
+        let first = stream::iter([Ok(line(2)), Err(away())]).boxed();
+        let read = times(resumed(first, REQUEST, Some(Timestamp(9)), open)).await;
+        assert_eq!(read, [Some(2), None, Some(3), Some(4)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_fails_again_and_again_is_told_once_and_given_up() {
+        let broken = || stream::iter([Err(away())]).boxed();
+        let open = move |_| async move { Ok(broken()) };
+        assert_eq!(times(resumed(broken(), REQUEST, None, open)).await, [None]);
+    }
+}

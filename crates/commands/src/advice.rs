@@ -34,7 +34,7 @@ const WAYS_OUT: &[(&str, &str)] = &[
     ),
     (
         "invalid reference format",
-        "Write [REGISTRY/]NAME[:TAG], without http://; behind @sha256: stand 64 digits",
+        "Write [REGISTRY/]NAME[:TAG], the name in lower case, without http://; behind @sha256: stand 64 digits",
     ),
     (
         "nvalid --security-opt",

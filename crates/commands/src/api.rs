@@ -47,9 +47,19 @@ impl Request {
     /// `segments` are joined by `/`, each escaped.
     fn new(method: Method, segments: &[&str]) -> Self {
         let mut path = String::new();
-        for segment in segments {
+        let kind = segments.first().copied().unwrap_or_default();
+        // Elsewhere a slash would lead to no route, instead of to no object.
+        let has_slashes = matches!(kind, "containers" | "distribution" | "images");
+        for mut segment in segments.iter().copied() {
+            if kind == "containers" {
+                // As `inspect` writes names.
+                segment = segment
+                    .strip_prefix('/')
+                    .filter(|name| !name.is_empty())
+                    .unwrap_or(segment);
+            }
             path.push('/');
-            escape(segment, b"/:@", &mut path);
+            escape(segment, if has_slashes { b"/:@" } else { b":@" }, &mut path);
         }
         Self {
             method,
@@ -418,6 +428,17 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn slashes_belong_to_names() {
+        for (segments, path) in [
+            (["containers", "/web", "stop"], "/containers/web/stop"),
+            (["images", "a/b:1", "json"], "/images/a/b:1/json"),
+            (["services", "a/b", "logs"], "/services/a%2Fb/logs"),
+        ] {
+            assert_eq!(Request::get(&segments).path, path);
+        }
+    }
 
     #[test]
     fn names_cannot_lead_elsewhere() {

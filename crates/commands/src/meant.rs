@@ -10,7 +10,9 @@ use crate::{
 };
 
 /// What is asked for, and what may have that name instead.
-const MISTAKEN: [(Kind, Kind, &str); 4] = [
+const MISTAKEN: [(Kind, Kind, &str); 6] = [
+    (Kind::Container, Kind::Image, "image"),
+    (Kind::Image, Kind::Container, "container"),
     (Kind::Container, Kind::Service, "service"),
     (Kind::Service, Kind::Container, "container"),
     (Kind::Service, Kind::Stack, "stack"),
@@ -32,10 +34,12 @@ pub(crate) async fn with_names(api: &Api, error: CliError) -> CliError {
         known.unwrap_or_default()
     };
     for (_, other, word) in MISTAKEN.iter().filter(|(asked, ..)| *asked == kind) {
-        if names(*other).await.iter().any(|known| known == name) {
+        let known = names(*other).await;
+        if known.iter().any(|known| plain(known) == plain(name)) {
+            let article = if *other == Kind::Image { "an" } else { "a" };
             return with_hint(
                 error,
-                &format!("\n{name} is a {word}: see shoal {word} --help"),
+                &format!("\n{name} is {article} {word}: see shoal {word} --help"),
             );
         }
     }
@@ -75,14 +79,12 @@ pub(crate) async fn with_images(api: &Api, name: &str, error: CliError) -> CliEr
     }
 }
 
-/// The one that has its stack's name before `name`, else the most alike.
+/// The one that has its stack's or Compose project's name before `name`, else the most alike.
 fn meant<'a>(kind: Kind, name: &str, known: &'a [String]) -> Option<&'a str> {
     let mut known = known.iter().map(String::as_str);
     let in_stack = format!("_{name}");
     if kind == Kind::Image {
-        let plain = |name| str::strip_suffix(name, ":latest");
-        let known = known.map(|known| plain(known).unwrap_or(known));
-        let name = name.strip_suffix(":latest").unwrap_or(name);
+        let (name, known) = (plain(name), known.map(plain));
         let tagged = |known: &&str| {
             known
                 .rsplit_once(':')
@@ -90,8 +92,23 @@ fn meant<'a>(kind: Kind, name: &str, known: &'a [String]) -> Option<&'a str> {
         };
         return known.clone().find(tagged).or_else(|| nearest(name, known));
     }
-    let near = nearest(name, known.clone());
-    known.find(|known| known.ends_with(&in_stack)).or(near)
+    // The file of a stack, for its name.
+    let stem = name
+        .strip_suffix(".yml")
+        .or_else(|| name.strip_suffix(".yaml"));
+    let near = known
+        .clone()
+        .find(|known| Some(*known) == stem)
+        .or_else(|| nearest(name, known.clone()));
+    let in_project = format!("-{name}-");
+    known
+        .find(|known| known.ends_with(&in_stack) || known.contains(&in_project))
+        .or(near)
+}
+
+/// Without the tag that need not be typed.
+fn plain(image: &str) -> &str {
+    image.strip_suffix(":latest").unwrap_or(image)
 }
 
 fn with_hint(error: CliError, hint: &str) -> CliError {
@@ -182,6 +199,10 @@ mod tests {
         assert_eq!(
             meant(Kind::Image, "app:latest", &["app:1".to_owned()]),
             Some("app:1")
+        );
+        assert_eq!(
+            meant(Kind::Container, "db", &["shop-db-1".to_owned()]),
+            Some("shop-db-1")
         );
         assert_eq!(meant(Kind::Service, "APIS", &known), Some("apis"));
         let error = with_hint(CliError::message("a"), "\nDid you mean b?");

@@ -331,8 +331,8 @@ fn token<'a>(swarm: &'a Value, role: &str) -> Result<&'a str> {
     };
     if matches!(token, "" | shoal_docker::wire::NO_JOIN_TOKEN) {
         return Err(CliError::message(
-            "no node can join this swarm: its daemon was started with --local. For a swarm of several, \
-             leave it (shoal swarm leave --force), start the daemon without --local, and run shoal swarm init",
+            "no node can join this swarm: it was made by a daemon with --local. For a swarm of several, \
+             leave it (shoal swarm leave --force, which erases its services and secrets), start the daemon without --local, and run shoal swarm init",
         ));
     }
     Ok(token)

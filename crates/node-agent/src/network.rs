@@ -134,6 +134,10 @@ impl Nodes {
             let addr = peer.addr;
             if peer.is_down {
                 nodes.down.insert(peer.node);
+                // This machine, before it left the swarm and joined it again.
+                if addr == local {
+                    continue;
+                }
             }
             if addr.is_ipv4() == local.is_ipv4() {
                 nodes.peers.insert(peer.node, addr);

@@ -46,6 +46,14 @@ fn a_program_that_is_there_and_does_not_start_says_why() {
         &said(&host, "run --rm -v a:/a:readonly app:1 true"),
         &["there are ro", "check -v"],
     );
+    shoal(&host, "tag app:1 example.com/team/app");
+    for verb in ["rm", "start", "logs"] {
+        let told = said(&host, &format!("{verb} example.com/team/app"));
+        contains_all(
+            &told,
+            &["No such container: example.com/team/app", "is an image"],
+        );
+    }
     let unknown = try_shoal(&host, "run --rm --sysctl net.foo=1 app:1 true");
     assert_eq!(unknown.status.code(), Some(125), "{unknown:?}");
     let stages = [(
@@ -110,6 +118,15 @@ fn who_has_a_port_or_a_volume_is_named() {
         || try_shoal(&host, "doctor"),
         |told| format!("{}{}", told.stdout, told.stderr).contains("container first has it"),
     );
+    shoal(&host, "logs /first");
+    contains_all(
+        &said(&host, "service rm shoal/hello"),
+        &["service shoal/hello not found"],
+    );
+    let file = "services:\n  a:\n    image: busybox:1\n    healthcheck: {test: [wget, x]}\n";
+    let place = directory(&host, "stack", &[("a.yml", file)]);
+    let line = format!("stack deploy -c {place}/a.yml a");
+    contains_all(&said(&host, &line), &["a.yml:4", "put \"CMD\" before it"]);
     shoal(&host, "network create both");
     host.docker(&[
         "service",

@@ -84,7 +84,7 @@ fn every_manager_leads_to_a_task_elsewhere_and_tells_a_removed_node_so() {
     let first = cluster.host(0);
     shoal(
         first,
-        "service create -d --name far --hostname there --constraint node.role==worker busybox:1 sleep 1000",
+        "service create -d --name far --hostname there --stop-grace-period 0s --constraint node.role==worker busybox:1 sleep 1000",
     );
     cluster.wait_running(0, "far", 1);
     for i in [0, 1] {
@@ -94,15 +94,19 @@ fn every_manager_leads_to_a_task_elsewhere_and_tells_a_removed_node_so() {
             |output| output.stdout == "there\n",
         );
     }
-    shoal(first, "service rm far");
+    shoal(
+        first,
+        "service update -d --constraint-rm node.role==worker --constraint-add node.role==manager far",
+    );
     wait_for(
         "the task to go",
-        || shoal(cluster.host(2), "ps -aq"),
+        || shoal(cluster.host(2), "ps -q"),
         String::is_empty,
     );
 
     let token = shoal(first, "swarm join-token --quiet worker");
     shoal(first, "node rm --force node3");
+    shoal(first, "service logs far");
     for i in [0, 1] {
         let line = format!("swarm join --token {token} {}", cluster.cluster_addr(i));
         let said = try_shoal(cluster.host(2), &line).stderr;

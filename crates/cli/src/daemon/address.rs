@@ -193,12 +193,22 @@ pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
         let up = flags.contains(InterfaceFlags::IFF_UP)
             && !flags.contains(InterfaceFlags::IFF_LOOPBACK)
             && !entry.interface_name.starts_with("docker");
-        let ip = ip_of(entry.address?).filter(|ip| up && !is_uplink(*ip));
+        let ip = ip_of(entry.address?).filter(|_| up);
         Some((entry.interface_name, ip?))
     });
-    let mut usable: Vec<(String, IpAddr)> = usable.collect();
+    let mut usable = without_uplinks(usable.collect());
     usable.sort_by_key(|(_, ip)| ip.is_ipv6());
     usable
+}
+
+/// The uplink of a network of the node has that network's gateway as a second address. The datapath's names begin with `s`.
+fn without_uplinks(mut all: Vec<(String, IpAddr)>) -> Vec<(String, IpAddr)> {
+    let uplinks = all
+        .iter()
+        .filter(|(name, ip)| name.starts_with('s') && is_uplink(*ip));
+    let uplinks: Vec<String> = uplinks.map(|(name, _)| name.clone()).collect();
+    all.retain(|(name, ip)| !is_uplink(*ip) && !uplinks.contains(name));
+    all
 }
 
 #[cfg(test)]
@@ -207,6 +217,18 @@ mod tests {
 
     fn at(text: &str) -> Result<SocketAddr, AddressError> {
         resolve("--advertise-addr", text, CLUSTER_PORT, [])
+    }
+
+    #[test]
+    fn the_gateway_of_containers_is_no_address_of_the_node() {
+        let all = [
+            ("eth0", "192.0.2.3"),
+            ("eth0", "100.64.0.9"),
+            ("sabcdefu1", "100.118.1.36"),
+            ("sabcdefu1", "172.17.0.1"),
+        ];
+        let all = all.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
+        assert_eq!(without_uplinks(all.to_vec()), all[..1]);
     }
 
     #[test]

@@ -58,6 +58,12 @@ pub(crate) struct ExecArgs {
 pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
     if let Some(flag) = args.command.first().filter(|word| word.starts_with('-')) {
         let container = &args.container;
+        if flag == "-c" {
+            let text = format!(
+                "-c is no program: name a shell, as in shoal exec {container} sh -c COMMAND"
+            );
+            return Err(CliError::Usage(text));
+        }
         if flag == "--" {
             let text =
                 format!("-- is no program: leave it out, as in shoal exec {container} COMMAND");

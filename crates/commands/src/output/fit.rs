@@ -162,7 +162,9 @@ impl Table {
 
     fn leave_out(&mut self, titles: &[&str]) {
         for title in titles {
-            if let Some(column) = self.to_narrow(title) {
+            if let Some(column) = self.to_narrow(title)
+                && !self.rows.iter().any(|row| belies(&row[column..]))
+            {
                 self.remove(column);
             }
         }
@@ -195,6 +197,11 @@ impl Table {
             }
         }
     }
+}
+
+/// Whether the first of these cells says of a task that it is not to run, and the next that it does: its node may be lost.
+fn belies(cells: &[String]) -> bool {
+    matches!(cells, [desired, current, ..] if desired == "Shutdown" && current.starts_with("Running"))
 }
 
 /// `0.0.0.0:80->80/tcp, [::]:80->80/tcp` as `80->80/tcp`.
@@ -317,6 +324,11 @@ mod tests {
                 "ID\tNAME\tMODE\tREPLICAS\tIMAGE\n\
                  abcdefghijkl\tshop_migrate\treplicated job\t0/1 (1/1 completed)\texample.com/shop/migrations:1\n",
                 "replicated job  0/1 (1/1 completed)",
+            ),
+            (
+                "ID\tNAME\tIMAGE\tNODE\tDESIRED STATE\tCURRENT STATE\n\
+                 abcdefghijkl\tshop_web.1\texample.com/app:1\tthree\tShutdown\tRunning 16 seconds ago\n",
+                "Shutdown       Running 16s ago",
             ),
             (
                 "ID\tHOSTNAME\tSTATUS\tAVAILABILITY\tMANAGER STATUS\tENGINE VERSION\n\

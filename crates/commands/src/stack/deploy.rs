@@ -195,7 +195,7 @@ impl Deployment<'_> {
             let network = match api.json(Request::get(&["networks", name])).await {
                 Err(error) if error.is_not_found() => {
                     return Err(CliError::message(format!(
-                        "network {name:?} is declared as external, but could not be found. You need to create a swarm-scoped network before the stack is deployed"
+                        "network {name:?} is declared as external, but could not be found. You need to create a swarm-scoped network before the stack is deployed: shoal network create --driver overlay {name}"
                     )));
                 }
                 network => network?,
@@ -203,7 +203,7 @@ impl Deployment<'_> {
             let scope = text(&network, "/Scope");
             if scope != "swarm" {
                 return Err(CliError::message(format!(
-                    "network {name:?} is declared as external, but it is not in the right scope: {scope:?} instead of \"swarm\""
+                    "network {name:?} is declared as external, but it is not in the right scope: {scope:?} instead of \"swarm\"; remove it, and create it with --driver overlay"
                 )));
             }
         }

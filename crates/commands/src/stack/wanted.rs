@@ -103,7 +103,11 @@ impl Wanted {
 
 /// The key below a service that an error of the API is about, by the field at its end.
 fn key_of(error: &str) -> &'static str {
-    const KEYS: [(&str, &str); 10] = [
+    const KEYS: [(&str, &str); 14] = [
+        ("TaskTemplate.ContainerSpec.CapabilityAdd", "cap_add"),
+        ("TaskTemplate.ContainerSpec.CapabilityDrop", "cap_drop"),
+        ("TaskTemplate.ContainerSpec.Dir", "working_dir"),
+        ("TaskTemplate.ContainerSpec.StopSignal", "stop_signal"),
         ("TaskTemplate.RestartPolicy", "deploy.restart_policy"),
         ("TaskTemplate.Placement", "deploy.placement"),
         ("TaskTemplate.Resources", "deploy.resources"),

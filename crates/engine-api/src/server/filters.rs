@@ -28,9 +28,15 @@ impl Filters {
         let mut filters = BTreeMap::new();
         for (key, values) in object {
             if !known.contains(&key.as_str()) {
+                // Those with a line in front are between Docker's client and the daemon.
+                let shown: Vec<_> = known
+                    .iter()
+                    .copied()
+                    .filter(|key| !key.starts_with('_'))
+                    .collect();
                 return Err(ApiError::bad_request(format!(
                     "invalid filter '{key}': there are {}",
-                    known.join(", ")
+                    shown.join(", ")
                 )));
             }
             let values: Vec<String> = match values {
@@ -125,7 +131,7 @@ impl Filters {
             "1" | "t" | "true" => Ok(true),
             "0" | "f" | "false" => Ok(false),
             _ => Err(ApiError::bad_request(format!(
-                "invalid filter '{key}={value}'"
+                "invalid filter '{key}={value}': use true or false"
             ))),
         };
         match values {

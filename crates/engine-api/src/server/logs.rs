@@ -21,6 +21,7 @@ use futures_util::{
     stream::{self, SelectAll},
 };
 use http::StatusCode;
+use shoal_manager::State as Cluster;
 use shoal_types::{
     NodeId, ServiceId, TaskId, Timestamp,
     object::Task,
@@ -175,7 +176,7 @@ pub(crate) async fn service(
         seen: BTreeSet::new(),
     };
     let mut opened = Vec::new();
-    for task in state.tasks_of(service.id) {
+    for task in with_output(&state, service.id) {
         if let Some(lines) = merge.open(task).await {
             opened.push(lines);
         }
@@ -185,6 +186,12 @@ pub(crate) async fn service(
     }
     merge.open.extend(opened);
     Ok(answer(follow(merge, manager.control, changes), format))
+}
+
+/// The tasks of a service, but for those whose output has gone with a node that was removed.
+fn with_output(state: &Cluster, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+    let tasks = state.tasks_of(service);
+    tasks.filter(|task| task.node.is_some_and(|node| state.node(&node).is_some()))
 }
 
 fn keeps_output(task: &TaskSpec) -> bool {
@@ -492,7 +499,7 @@ fn follow(
                         if state.service(&merge.service).is_none() {
                             changes = None;
                         }
-                        for task in state.tasks_of(merge.service) {
+                        for task in with_output(&state, merge.service) {
                             if let Some(lines) = merge.open(task).await {
                                 merge.open.push(lines);
                             }

@@ -88,7 +88,11 @@ fn endpoints_on_other_nodes_are_reached_at_those() {
         is_down: false,
         key: None,
     };
-    set.peers = vec![peer(5, "192.0.2.5"), peer(7, "2001:db8::7")];
+    let former_self = DataPeer {
+        is_down: true,
+        ..peer(8, "192.0.2.3")
+    };
+    set.peers = vec![peer(5, "192.0.2.5"), peer(7, "2001:db8::7"), former_self];
     let nodes = Nodes::of(&set, Some("192.0.2.3".parse().unwrap()));
     let there = IpAddr::from([192, 0, 2, 5]);
     let overlay = Overlay {

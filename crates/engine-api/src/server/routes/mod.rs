@@ -20,7 +20,7 @@ use axum::{
     Router,
     routing::{get, post},
 };
-use http::{Method, StatusCode, request::Parts};
+use http::{Method, StatusCode, Uri, request::Parts};
 use shoal_types::Timestamp;
 
 pub(super) use self::{build::Kit, containers::find as find_container, images::repository};
@@ -147,6 +147,22 @@ pub(super) fn now() -> Timestamp {
 }
 
 /// Docker says the same for an unknown path and a wrong method.
-async fn not_found() -> ApiError {
-    ApiError::new(StatusCode::NOT_FOUND, "page not found")
+async fn not_found(method: Method, uri: Uri) -> ApiError {
+    let message = match slashed_container(&method, uri.path()) {
+        Some(name) => format!("No such container: {}", super::query::of_path(name)),
+        None => "page not found".to_owned(),
+    };
+    ApiError::new(StatusCode::NOT_FOUND, message)
+}
+
+/// A name with slashes where a container's is wanted: mostly that of an image.
+fn slashed_container<'a>(method: &Method, path: &'a str) -> Option<&'a str> {
+    const VERBS: &str = "archive attach changes exec export json kill logs pause rename restart start stats stop top unpause update wait";
+    let rest = path.strip_prefix("/containers/")?;
+    let name = match rest.rsplit_once('/')? {
+        _ if method == Method::DELETE => rest,
+        (name, verb) if VERBS.split(' ').any(|known| known == verb) => name,
+        _ => return None,
+    };
+    name.contains('/').then_some(name)
 }

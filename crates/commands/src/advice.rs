@@ -25,6 +25,10 @@ const FLAGS: &[(&str, &[&str])] = &[
 /// Words of an error, and the line that follows it.
 const WAYS_OUT: &[(&str, &str)] = &[
     (
+        "invalid suffix: '",
+        "Sizes are written as 512m, with b, k, m, g or t",
+    ),
+    (
         "A valid join token is necessary",
         "On a manager, shoal swarm join-token worker prints the one that counts now",
     ),

@@ -224,7 +224,7 @@ pub(crate) fn parse(name: &str) -> Result<Reference> {
         CliError::message(if name.chars().any(char::is_uppercase) {
             format!("invalid reference format: repository name ({name}) must be lowercase")
         } else {
-            format!("invalid reference format: {name:?}")
+            "invalid reference format".into()
         })
     })
 }

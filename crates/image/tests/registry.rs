@@ -294,7 +294,10 @@ async fn other_registries_need_a_certificate_of_a_known_authority_and_may_ask_fo
         (answered, chain(&error))
     };
     let (answered, error) = ask(&t, &open).await;
-    assert!(!answered && error.contains("UnknownIssuer"), "{error}");
+    assert!(
+        !answered && error.contains("unknown authority; put"),
+        "{error}"
+    );
 
     // What is put there counts at once.
     let give = |registry: &RealRegistry, name: &str| {

@@ -81,6 +81,8 @@ const FLAGS: &[(&str, &[&str])] = &[
     ("--yes", &["force"]),
     ("--remove-orphans", &["prune"]),
     ("--last", &["tail"]),
+    ("--add-host", &["host", "host-add"]),
+    ("--scale", &["replicas"]),
     ("--dry-run", &["plan"]),
     ("-o", &["format"]),
     ("--output", &["format"]),
@@ -204,7 +206,7 @@ pub(super) fn arguments(path: &str, words: &[OsString]) -> String {
 }
 
 /// Where to turn for a flag that no other flag of the command at `path` stands for.
-pub(super) fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
+fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
     let flag = word.split('=').next().unwrap_or(word);
     let command = path.replacen("shoal container ", "shoal ", 1);
     Some(match (command.strip_prefix("shoal ")?, flag) {
@@ -226,21 +228,53 @@ pub(super) fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
         ("kill", _)
             if flag[1..].starts_with(|c: char| c.is_ascii_digit() || c.is_ascii_uppercase()) =>
         {
-            "Such as: shoal kill --signal HUP CONTAINER"
+            "Such as: shoal kill --signal KILL CONTAINER"
         }
         ("stop" | "kill" | "rm", "-a" | "--all") => "Name them all with: $(shoal ps --all --quiet)",
         (_, "-H" | "--host") => "That goes before the command: shoal --host ADDRESS COMMAND",
         ("stack deploy" | "stack rm", "--wait") => "Did you mean --detach=false?",
         ("stop", "-f" | "--force") => "shoal kill ends a container at once",
         (_, "--sort") => "Lists have one order: give their --format to sort(1)",
+        ("service create", "--global") => "Did you mean --mode global?",
+        ("service update", "--restart") => {
+            "--force restarts its tasks; --restart-condition says when they do by themselves"
+        }
+        ("service rm" | "stack rm", "-f" | "--force") | ("events", "--follow") => {
+            "Leave it out: the command does so anyway"
+        }
         ("cp", "-r" | "-R") => "Leave it out: directories are copied whole",
         ("service scale", "--replicas") => "Such as: shoal service scale web=5",
         _ => return None,
     })
 }
 
-/// The flag of `command` that does what the unknown flag `word` says. `words` are all that were typed.
-pub(super) fn flag(command: &Command, word: &str, words: &[OsString]) -> Option<String> {
+/// A hint for the unknown flag `word` of the command at `path`; begins a line, or is empty. `words` are all that were typed.
+pub(super) fn flag(command: &Command, path: &str, word: &str, words: &[OsString]) -> String {
+    let asked = |flag| format!("Did you mean {flag}?");
+    let hint = elsewhere(path, word)
+        .map(str::to_owned)
+        .or_else(|| same_flag(command, word, words).map(asked))
+        .or_else(|| misspelt_flag(command, word).map(asked));
+    hint.map_or_else(String::new, |hint| format!("\n{hint}"))
+}
+
+/// The flag that `word` is a slip or two from, or that begins as it does.
+fn misspelt_flag(command: &Command, word: &str) -> Option<String> {
+    let word = word.strip_prefix("--")?.split('=').next()?;
+    let names = || command.get_arguments().filter_map(Arg::get_long);
+    let begins = |name: &&str| {
+        word.len().min(name.len()) > 2 && (name.starts_with(word) || word.starts_with(name))
+    };
+    let name = nearest(word, names()).or_else(|| {
+        names()
+            .filter(begins)
+            .min_by_key(|name| name.len().abs_diff(word.len()))
+    })?;
+    Some(format!("--{name}"))
+}
+
+/// The flag of `command` that does what `word` says.
+fn same_flag(command: &Command, word: &str, words: &[OsString]) -> Option<String> {
     let word = word.split('=').next().unwrap_or(word);
     let has = |name: &str| {
         command
@@ -285,16 +319,17 @@ mod tests {
     }
 
     #[test]
-    fn no_command_of_containers_is_suggested_for_something_else() {
+    fn nothing_is_suggested_that_does_something_else() {
         for line in [
             "volume rename a b",
             "secret export a",
             "node stop a",
             "service kill a",
+            "service create --rm a",
         ] {
             let said = refusal(line);
             assert!(
-                said.contains("unknown command") && !said.contains("Did you mean"),
+                said.contains("unknown") && !said.contains("Did you mean"),
                 "{said}"
             );
         }
@@ -327,6 +362,8 @@ mod tests {
             ("stack deploy --dry-run a", "--plan"),
             ("PS", "ps"),
             ("sp", "ps"),
+            ("run --environment A=1 a", "--env"),
+            ("service create --global a", "--mode global"),
             ("stack deploy --detach false -c f a", "--detach=false"),
             ("vol ls", "volume"),
             ("resume a", "unpause"),

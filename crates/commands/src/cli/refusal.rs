@@ -27,15 +27,6 @@ impl Refusal {
             Some(ContextValue::Strings(texts)) => texts.join(", "),
             _ => String::new(),
         };
-        let meant = |kind| {
-            let nearest = match error.get(kind) {
-                Some(ContextValue::String(text)) => Some(text),
-                // The most alike is the last.
-                Some(ContextValue::Strings(texts)) => texts.last(),
-                _ => None,
-            };
-            nearest.map_or_else(String::new, |text| format!("\nDid you mean {text}?"))
-        };
         match error.kind() {
             ErrorKind::DisplayHelp
             | ErrorKind::DisplayVersion
@@ -65,13 +56,7 @@ impl Refusal {
             ErrorKind::UnknownArgument => {
                 let word = context(ContextKind::InvalidArg);
                 if word.starts_with('-') {
-                    let meant = hints::flag(&command, &word, words).map_or_else(
-                        || match hints::elsewhere(&path, &word) {
-                            Some(line) => format!("\n{line}"),
-                            None => meant(ContextKind::SuggestedArg),
-                        },
-                        |flag| format!("\nDid you mean {flag}?"),
-                    );
+                    let meant = hints::flag(&command, &path, &word, words);
                     Self::Error(CliError::Usage(unknown_flag(&word) + &meant + &see))
                 } else {
                     let (least, most) = positional_limits(&command);

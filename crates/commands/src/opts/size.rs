@@ -4,8 +4,6 @@ use std::str::FromStr;
 
 use super::BadValue;
 
-const EXAMPLE: &str = "write it as 512m, with b, k, m, g or t";
-
 /// Bytes; binary multiples whatever the spelling (`64m`, `64MB` and `64MiB` are the same).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Bytes(pub(crate) i64);
@@ -23,7 +21,7 @@ impl FromStr for Bytes {
         reason = "a size is a float times a power of two, truncated, as in go-units"
     )]
     fn from_str(text: &str) -> Result<Self, BadValue> {
-        let invalid = || BadValue::new(format!("invalid size: '{text}'; {EXAMPLE}"));
+        let invalid = || BadValue::new(format!("invalid size: '{text}'"));
         let end = text
             .rfind(|c: char| c.is_ascii_digit() || c == '.')
             .map_or(0, |at| at + 1);
@@ -47,9 +45,7 @@ impl FromStr for Bytes {
             _ => {
                 let (unit, rest) = suffix.split_at(1);
                 if !matches!(rest, "" | "b" | "ib") {
-                    return Err(BadValue::new(format!(
-                        "invalid suffix: '{suffix}'; {EXAMPLE}"
-                    )));
+                    return Err(BadValue::new(format!("invalid suffix: '{suffix}'")));
                 }
                 match unit {
                     "k" => 10,
@@ -57,11 +53,7 @@ impl FromStr for Bytes {
                     "g" => 30,
                     "t" => 40,
                     "p" => 50,
-                    _ => {
-                        return Err(BadValue::new(format!(
-                            "invalid suffix: '{suffix}'; {EXAMPLE}"
-                        )));
-                    }
+                    _ => return Err(BadValue::new(format!("invalid suffix: '{suffix}'"))),
                 }
             }
         };
@@ -136,9 +128,9 @@ mod tests {
             assert_eq!(text.parse(), Ok(Bytes(bytes)), "{text}");
         }
         let error = |text: &str| text.parse::<Bytes>().unwrap_err().to_string();
-        assert_eq!(error("x"), format!("invalid size: 'x'; {EXAMPLE}"));
-        assert_eq!(error("1y"), format!("invalid suffix: 'y'; {EXAMPLE}"));
-        assert_eq!(error(""), format!("invalid size: ''; {EXAMPLE}"));
+        assert_eq!(error("x"), "invalid size: 'x'");
+        assert_eq!(error("1y"), "invalid suffix: 'y'");
+        assert_eq!(error(""), "invalid size: ''");
     }
 
     #[test]

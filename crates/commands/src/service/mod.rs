@@ -96,6 +96,9 @@ pub(crate) struct ScaleArgs {
     /// Exit immediately instead of waiting for the service to converge
     #[arg(short, long)]
     detach: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    quiet: bool,
     #[arg(hide = true, required = true, value_name = "SERVICE=REPLICAS")]
     scales: Vec<String>,
 }
@@ -223,12 +226,6 @@ pub(crate) fn update_request(service: &Value) -> Request {
 async fn rollback(session: &Session, args: &RollbackArgs) -> Result {
     let api = &session.api;
     let service = api.json(Request::get(&["services", &args.service])).await?;
-    if service["PreviousSpec"].is_null() {
-        let name = &args.service;
-        return Err(CliError::message(format!(
-            "service {name} does not have a previous spec: there is no update to take back"
-        )));
-    }
     let request = update_request(&service)
         .query("rollback", "previous")
         .json(&service["Spec"]);
@@ -248,7 +245,7 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
             .is_some_and(|(service, replicas)| !service.is_empty() && !replicas.is_empty());
         if !valid {
             return Err(CliError::message(format!(
-                "invalid scale specifier '{scale}': write SERVICE=REPLICAS, as in web=5"
+                "invalid scale specifier '{scale}'.\nWrite SERVICE=REPLICAS, as in web=5"
             )));
         }
     }
@@ -276,7 +273,7 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
     }
     if !args.detach {
         for service in scaled {
-            match wait(&session.api, service, false, Asked::Rollout).await {
+            match wait(&session.api, service, args.quiet, Asked::Rollout).await {
                 Ok(()) => {}
                 Err(error) if error.is_silent() => return Err(error.after(errors)),
                 Err(error) => errors.push(failed(service, &error)),

@@ -173,7 +173,7 @@ fn mode(args: &CreateArgs) -> Result<Value> {
         }
         other => {
             return Err(CliError::message(format!(
-                "Unknown mode: {other}; there are replicated, global, replicated-job and global-job"
+                "Unknown mode: {other}, only replicated and global supported\nFor jobs there are replicated-job and global-job"
             )));
         }
     };

@@ -159,9 +159,7 @@ fn long_logs_are_rotated_as_the_daemon_is_told_and_read_as_one() {
     let host = Host::new().unwrap().with_args(&flags).into_local();
     let tar = busybox_tar(host.dir()).unwrap();
     host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);
-    // A pause after every hundred lines: what comes at once goes to one file.
-    let script = "trap 'exit 0' TERM; i=0; while [ $i -lt 2000 ]; do i=$((i+1)); echo line $i; \
-                  [ $((i % 100)) != 0 ] || sleep 0.05; done; while :; do sleep 0.1; done";
+    let script = "trap 'exit 0' TERM; seq 2000 | sed 's/^/line /'; while :; do sleep 0.1; done";
     let head = ["service", "create", "--detach", "--name", "talk", "busybox"];
     host.shoal(&[&head[..], &["sh", "-c", script]].concat());
     host.wait_running("talk", 1);
@@ -359,4 +357,21 @@ fn a_service_with_a_terminal_writes_as_to_one_and_keeps_it() {
     wait_for_log(&host, "/dev/pts/0\r\nxterm\r\nstill here\r\n");
     host.shoal(&["service", "rm", "screen"]);
     host.wait_clean(&before);
+}
+
+#[test]
+fn a_burst_of_short_lines_leaves_a_small_log_small() {
+    let host = crate::build::host();
+    let run =
+        "run --name burst --log-opt max-size=100k --log-opt max-file=2 busybox:1 seq 1 100000";
+    assert_eq!(
+        cluster_tests::line::shoal(&host, run).lines().count(),
+        100_000
+    );
+    let path = host.shoal(&["inspect", "--format", "{{.LogPath}}", "burst"]);
+    let full = std::fs::metadata(format!("{}.1", path.trim()))
+        .unwrap()
+        .len();
+    assert!((100_000..120_000).contains(&full), "{full}");
+    assert_eq!(host.shoal(&["logs", "--tail", "1", "burst"]), "100000\n");
 }

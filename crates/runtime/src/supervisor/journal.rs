@@ -242,7 +242,7 @@ impl Journal {
             None,
             self.spool.as_fd(),
             Some(&mut 0),
-            BATCH,
+            output.log.batch(BATCH),
             SpliceFlags::NONBLOCK,
         );
         let result = match moved {

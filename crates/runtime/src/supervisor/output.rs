@@ -141,6 +141,16 @@ impl LogFile {
         self.size
     }
 
+    /// How much output is taken at once, up to `most`. A file ends with a whole batch, and the entry of an empty line has some
+    /// 70 bytes: small files take small batches, so that they stay near their size.
+    pub(super) fn batch(&self, most: usize) -> usize {
+        let size = self
+            .config
+            .max_size
+            .and_then(|size| usize::try_from(size).ok());
+        size.map_or(most, |size| (size / 128).clamp(128, most))
+    }
+
     /// Writes `bytes` at `offset` and ends the file there: what a dead supervisor may have written beyond is the same again.
     /// After an error the file ends at `offset`: half an entry would garble the next one.
     pub(super) fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -11,9 +11,9 @@ use crate::{
 
 /// What is asked for, and what may have that name instead.
 const MISTAKEN: [(Kind, Kind, &str); 6] = [
-    (Kind::Container, Kind::Image, "image"),
     (Kind::Image, Kind::Container, "container"),
     (Kind::Container, Kind::Service, "service"),
+    (Kind::Container, Kind::Image, "image"),
     (Kind::Service, Kind::Container, "container"),
     (Kind::Service, Kind::Stack, "stack"),
     (Kind::Stack, Kind::Service, "service"),
@@ -33,7 +33,13 @@ pub(crate) async fn with_names(api: &Api, error: CliError) -> CliError {
         let known = tokio::time::timeout(PATIENCE, list_names(api, kind)).await;
         known.unwrap_or_default()
     };
+    let alike = names(kind).await;
+    let near = meant(kind, name, &alike);
     for (_, other, word) in MISTAKEN.iter().filter(|(asked, ..)| *asked == kind) {
+        // Containers are often called after their images.
+        if *other == Kind::Image && near.is_some() {
+            continue;
+        }
         let known = names(*other).await;
         if known.iter().any(|known| plain(known) == plain(name)) {
             let article = if *other == Kind::Image { "an" } else { "a" };
@@ -43,7 +49,7 @@ pub(crate) async fn with_names(api: &Api, error: CliError) -> CliError {
             );
         }
     }
-    match meant(kind, name, &names(kind).await) {
+    match near {
         Some(near) => with_hint(error, &format!("\nDid you mean {near}?")),
         None => error,
     }

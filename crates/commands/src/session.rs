@@ -117,6 +117,9 @@ pub(crate) fn agree(question: &str) -> Result {
     if output::confirm(question)? {
         return Ok(());
     }
+    if !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        output::note("\nNothing is done without a yes: --force does not ask.");
+    }
     Err(CliError::Ended {
         code: 0,
         message: String::new(),

@@ -125,8 +125,8 @@ fn who_has_a_port_or_a_volume_is_named() {
     );
     let file = "services:\n  a:\n    image: busybox:1\n    healthcheck: {test: [wget, x]}\n";
     let place = directory(&host, "stack", &[("a.yml", file)]);
-    let line = format!("stack deploy -c {place}/a.yml a");
-    contains_all(&said(&host, &line), &["a.yml:4", "put \"CMD\" before it"]);
+    let line = format!("stack config -c {place}/a.yml");
+    contains_all(&try_shoal(&host, &line).stderr, &["a.yml:4", "never runs"]);
     shoal(&host, "network create both");
     host.docker(&[
         "service",

@@ -77,8 +77,6 @@ const SYNONYMS: &[(&str, &[&str])] = &[
 
 /// Flags of other commands, and those that stand for them where there are any.
 const FLAGS: &[(&str, &[&str])] = &[
-    ("-y", &["force"]),
-    ("--yes", &["force"]),
     ("--remove-orphans", &["prune"]),
     ("--last", &["tail"]),
     ("--add-host", &["host", "host-add"]),
@@ -231,6 +229,8 @@ fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
             "Such as: shoal kill --signal KILL CONTAINER"
         }
         ("stop" | "kill" | "rm", "-a" | "--all") => "Name them all with: $(shoal ps --all --quiet)",
+        (command, "-y" | "--yes") if command.ends_with("prune") => "Did you mean --force?",
+        ("service update", "--host") => return None,
         (_, "-H" | "--host") => "That goes before the command: shoal --host ADDRESS COMMAND",
         ("stack deploy" | "stack rm", "--wait") => "Did you mean --detach=false?",
         ("stop", "-f" | "--force") => "shoal kill ends a container at once",
@@ -325,6 +325,7 @@ mod tests {
             "secret export a",
             "node stop a",
             "service kill a",
+            "swarm leave -y",
             "service create --rm a",
         ] {
             let said = refusal(line);
@@ -362,6 +363,8 @@ mod tests {
             ("stack deploy --dry-run a", "--plan"),
             ("PS", "ps"),
             ("sp", "ps"),
+            ("service update --host db:10.0.0.5 a", "--host-add"),
+            ("volume prune -y", "--force"),
             ("run --environment A=1 a", "--env"),
             ("service create --global a", "--mode global"),
             ("stack deploy --detach false -c f a", "--detach=false"),

@@ -69,7 +69,7 @@ async fn elsewhere(api: &Api, name: &str) -> Option<String> {
         .ok()?;
     let task = tasks
         .iter()
-        .find(|task| task["Status"]["State"] == "running")?;
+        .find(|task| task["Status"]["State"] == "running" && task["DesiredState"] == "running")?;
     tell(&format!(
         "{name} is a service: this is its task {} alone",
         human::short_id(text(task, "/ID"))

@@ -93,11 +93,9 @@ pub(super) async fn run(session: &Session, args: &RunArgs) -> Result {
 async fn given_up(session: &Session, id: &str, is_removed: bool, error: CliError) -> CliError {
     if matches!(error, CliError::Lost(_)) {
         let id = output::human::short_id(id);
-        let message = format!("{error}\nThe container goes on: shoal logs --follow {id}");
-        return CliError::Ended {
-            code: USAGE,
-            message,
-        };
+        return CliError::Message(format!(
+            "{error}\nThe container goes on: shoal logs --follow {id}"
+        ));
     }
     if !matches!(error, CliError::Refused { .. }) {
         return error;

@@ -81,9 +81,6 @@ pub(crate) fn columns() -> Option<usize> {
 /// Asks before something is lost; anything but `y` means no.
 pub(crate) fn confirm(question: &str) -> Result<bool> {
     let answer = ask(&format!("{question} [y/N] "))?;
-    if answer.is_empty() && !io::stdin().is_terminal() {
-        note("\nNo answer came, so nothing is done: --force does not ask.");
-    }
     Ok(answer.eq_ignore_ascii_case("y"))
 }
 

@@ -9,6 +9,10 @@ const PT_INTERP: usize = 3;
 
 /// `errno` is that of execve(2).
 pub(super) fn why_not(path: &str, errno: i32) -> Option<String> {
+    // With these it is a regular file. A FIFO would never open.
+    if !matches!(errno, libc::ENOENT | libc::ENOEXEC) {
+        return None;
+    }
     let mut head = Vec::new();
     let file = File::open(path).ok()?;
     file.take(HEAD).read_to_end(&mut head).ok()?;

@@ -28,6 +28,14 @@ impl SecurityOption {
 
 pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) {
     let at = |key: &'static str| [path[0], path[1], key];
+    let first = service
+        .healthcheck
+        .as_ref()
+        .and_then(|check| check.test.0.first());
+    if first.is_some_and(|first| !["", "CMD", "CMD-SHELL", "NONE"].contains(&first.as_str())) {
+        let path = [path[0], path[1], "healthcheck", "test"];
+        report.remark_at(&path, "never runs: put \"CMD\" before its first word");
+    }
     for option in &service.security_opt {
         if SecurityOption::of(option).is_none() {
             let what = format!(

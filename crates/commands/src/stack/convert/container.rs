@@ -110,17 +110,6 @@ fn healthcheck(health: &HealthCheck) -> Result<Value> {
             Err("test and disable can't be set at the same time".to_owned())
         };
     }
-    let kinds = ["", "CMD", "CMD-SHELL", "NONE"];
-    if let Some(first) = health
-        .test
-        .0
-        .first()
-        .filter(|first| !kinds.contains(&first.as_str()))
-    {
-        return Err(format!(
-            "test begins with {first:?} and would never run: put \"CMD\" before it"
-        ));
-    }
     let mut out = Map::new();
     put(&mut out, "Test", health.test.0.clone());
     put(&mut out, "Interval", nanos(health.interval));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use shoal_types::Timestamp;
+use tokio::time::Instant;
 
 use crate::engine::{BoxStream, EngineError, LogRecord, LogRequest, Result};
 
@@ -12,13 +13,15 @@ type Records = BoxStream<'static, Result<LogRecord>>;
 const PAUSE: Duration = Duration::from_secs(1);
 /// Longer than a node may be away and keep its tasks.
 const TRIES: u32 = 90;
+/// What was read for so long before an error has worked.
+const WORKED: Duration = Duration::from_secs(5);
 
 struct Reading<Open> {
     open: Open,
     /// For what has not been read yet.
     request: LogRequest,
     records: Option<Records>,
-    /// Since the last record.
+    /// Since it has worked last.
     tries: u32,
 }
 
@@ -63,6 +66,7 @@ where
                 }
                 continue;
             };
+            let asked = Instant::now();
             match records.next().await? {
                 Ok(record) => {
                     // Each line of a container has a time of its own.
@@ -73,6 +77,10 @@ where
                 }
                 Err(error) => {
                     reading.records = None;
+                    // A task may have nothing to say between two absences.
+                    if asked.elapsed() > WORKED {
+                        reading.tries = 0;
+                    }
                     if reading.tries == 0 {
                         return Some((Err(error), reading));
                     }
@@ -139,6 +147,24 @@ mod tests {
         let first = stream::iter([Ok(line(2)), Err(away())]).boxed();
         let read = times(resumed(first, REQUEST, Some(Timestamp(9)), open)).await;
         assert_eq!(read, [Some(2), None, Some(3), Some(4)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_task_is_followed_through_any_number_of_absences() {
+        let silent = || {
+            let later = async {
+                tokio::time::sleep(WORKED * 2).await;
+                Err(away())
+            };
+            stream::once(later).boxed()
+        };
+        let records = resumed(
+            silent(),
+            REQUEST,
+            None,
+            move |_| async move { Ok(silent()) },
+        );
+        assert_eq!(times(records.take(200).boxed()).await, [None; 200]);
     }
 
     #[tokio::test(start_paused = true)]

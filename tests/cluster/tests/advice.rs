@@ -123,10 +123,13 @@ fn who_has_a_port_or_a_volume_is_named() {
         &said(&host, "service rm shoal/hello"),
         &["service shoal/hello not found"],
     );
-    let file = "services:\n  a:\n    image: busybox:1\n    healthcheck: {test: [wget, x]}\n";
+    let file = "services:\n  a:\n    image: busybox:1\n    healthcheck: {test: [wget, x]}\n    command: sleep\u{a0}9\n";
     let place = directory(&host, "stack", &[("a.yml", file)]);
     let line = format!("stack config -c {place}/a.yml");
-    contains_all(&try_shoal(&host, &line).stderr, &["a.yml:4", "never runs"]);
+    contains_all(
+        &try_shoal(&host, &line).stderr,
+        &["a.yml:4", "never runs", "a.yml:5", "no-break space"],
+    );
     shoal(&host, "network create both");
     host.docker(&[
         "service",

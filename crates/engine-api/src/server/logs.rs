@@ -3,13 +3,10 @@
 //! The head of the answer is sent at once; what goes wrong later is told in the stream, as frames of
 //! the engine's own. A record is asked for only when the one before it has been sent.
 
+mod merge;
 mod resume;
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    pin::Pin,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, pin::Pin, sync::Arc};
 
 use axum::{
     extract::{Path, State},
@@ -29,6 +26,7 @@ use shoal_types::{
 };
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
+use self::merge::{Merge, follow, in_order};
 use super::{
     Engine,
     error::{ApiError, ApiResult},
@@ -39,8 +37,8 @@ use super::{
 };
 use crate::{
     engine::{
-        BoxStream, Changes, ContainerInfo, ContainerState, Control, EngineError, LocalEngine,
-        LogRecord, LogRequest, OutputStream, Result,
+        BoxStream, ContainerInfo, ContainerState, EngineError, LogRecord, LogRequest, OutputStream,
+        Result,
     },
     wire::{LogFrame, LogStream},
 };
@@ -369,151 +367,9 @@ fn fixed_time(at: Timestamp) -> String {
     format!("{at:.9}")
 }
 
-/// The tasks of a service, each opened once.
-struct Merge {
-    local: Arc<dyn LocalEngine>,
-    request: LogRequest,
-    service: ServiceId,
-    open: SelectAll<Lines>,
-    seen: BTreeSet<TaskId>,
-}
-
-impl Merge {
-    /// `None` for a task that has no output: it has no node, or never came to have a container.
-    async fn open(&mut self, task: &Task) -> Option<Lines> {
-        let node = task.node?;
-        if task.status.container.is_none() || !self.seen.insert(task.id) {
-            return None;
-        }
-        let origin = origin(self.service, task.id, node);
-        let asked_at = now();
-        let opened = self.local.task_logs(task.id, self.request).await;
-        let began = opened.is_ok().then_some(asked_at);
-        let records = match opened {
-            Ok(records) => records,
-            Err(EngineError::NotFound { .. }) => {
-                // Perhaps not yet: the next change of the swarm asks again.
-                self.seen.remove(&task.id);
-                return None;
-            }
-            Err(error) => Box::pin(stream::iter([Err(error)])),
-        };
-        if !self.request.follow {
-            return Some(Box::pin(lines(records, origin)));
-        }
-        let (local, task) = (self.local.clone(), task.id);
-        let records = resume::resumed(records, self.request, began, move |request| {
-            let local = local.clone();
-            async move { local.task_logs(task, request).await }
-        });
-        let lines = lines(records, origin.clone());
-        // An error ends Docker's client, and there may be others to follow.
-        Some(Box::pin(lines.map(move |line| {
-            line.or_else(|error| Ok(told(&error, origin.clone())))
-        })))
-    }
-}
-
-/// An error as a line of the task that cannot be read.
-fn told(error: &EngineError, origin: Arc<str>) -> Line {
-    Line {
-        record: LogRecord {
-            at: now(),
-            stream: OutputStream::Stderr,
-            bytes: grabbing_failed(error),
-        },
-        origin,
-        is_rest: false,
-    }
-}
-
 fn grabbing_failed(error: &EngineError) -> Bytes {
     let text = super::error::with_causes(error);
     Bytes::from(format!("Error grabbing logs: {text}\n"))
-}
-
-/// Merges streams that are each in order of time; holds one line of each. Errors come last, since Docker's client ends with the
-/// first of them.
-fn in_order(streams: Vec<Lines>) -> impl Stream<Item = Result<Line>> + Send {
-    let waiting: Vec<(Option<Line>, Lines)> = streams.into_iter().map(|s| (None, s)).collect();
-    let errors: VecDeque<EngineError> = VecDeque::new();
-    stream::unfold((waiting, errors), |(mut waiting, mut errors)| async move {
-        let mut n = 0;
-        while n < waiting.len() {
-            let (head, lines) = &mut waiting[n];
-            if head.is_none() {
-                match lines.next().await {
-                    Some(Ok(line)) => *head = Some(line),
-                    Some(Err(error)) => {
-                        errors.push_back(error);
-                        continue;
-                    }
-                    None => {
-                        drop(waiting.swap_remove(n));
-                        continue;
-                    }
-                }
-            }
-            n += 1;
-        }
-        if waiting.is_empty() {
-            let error = errors.pop_front()?;
-            return Some((Err(error), (waiting, errors)));
-        }
-        let oldest = waiting.iter_mut().filter_map(|(head, _)| {
-            let at = head.as_ref()?.record.at;
-            Some((at, head))
-        });
-        let (_, head) = oldest.min_by_key(|(at, _)| *at)?;
-        let line = head.take()?;
-        Some((Ok(line), (waiting, errors)))
-    })
-}
-
-/// Goes on with tasks that come to be, until the service is gone and all that ran has ended.
-fn follow(
-    merge: Merge,
-    control: Arc<dyn Control>,
-    changes: Changes,
-) -> impl Stream<Item = Result<Line>> + Send {
-    stream::unfold(
-        (merge, control, Some(changes)),
-        |(mut merge, control, mut changes)| async move {
-            loop {
-                let watching = changes.is_some();
-                let quiet = merge.open.is_empty();
-                if quiet && !watching {
-                    return None;
-                }
-                // Cancel-safe: both take an item only when they return it.
-                tokio::select! {
-                    Some(line) = merge.open.next(), if !quiet => {
-                        return Some((line, (merge, control, changes)));
-                    }
-                    change = next_change(&mut changes), if watching => {
-                        if change.is_none() {
-                            changes = None;
-                            continue;
-                        }
-                        let Ok(state) = control.state().await else { continue };
-                        if state.service(&merge.service).is_none() {
-                            changes = None;
-                        }
-                        for task in with_output(&state, merge.service) {
-                            if let Some(lines) = merge.open(task).await {
-                                merge.open.push(lines);
-                            }
-                        }
-                    }
-                    else => {}
-                }
-            }
-        },
-    )
-}
-
-async fn next_change(changes: &mut Option<Changes>) -> Option<crate::engine::Change> {
-    changes.as_mut()?.next().await
 }
 
 #[cfg(test)]

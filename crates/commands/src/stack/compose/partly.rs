@@ -36,6 +36,17 @@ pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) 
         let path = [path[0], path[1], "healthcheck", "test"];
         report.remark_at(&path, "never runs: put \"CMD\" before its first word");
     }
+    for (key, words) in [
+        ("command", &service.command),
+        ("entrypoint", &service.entrypoint),
+    ] {
+        if words.0.iter().any(|word| word.contains('\u{a0}')) {
+            report.remark_at(
+                &at(key),
+                "has a no-break space, which does not part words: type a blank if one is meant",
+            );
+        }
+    }
     for option in &service.security_opt {
         if SecurityOption::of(option).is_none() {
             let what = format!(

@@ -1,0 +1,159 @@
+//! The output of all tasks of a service as one stream.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use futures_util::{
+    Stream, StreamExt,
+    stream::{self, SelectAll},
+};
+use shoal_types::{ServiceId, TaskId, object::Task};
+
+use super::{Line, Lines, grabbing_failed, lines, now, origin, resume, with_output};
+use crate::engine::{
+    Changes, Control, EngineError, LocalEngine, LogRecord, LogRequest, OutputStream, Result,
+};
+
+/// The tasks of a service, each opened once.
+pub(super) struct Merge {
+    pub(super) local: Arc<dyn LocalEngine>,
+    pub(super) request: LogRequest,
+    pub(super) service: ServiceId,
+    pub(super) open: SelectAll<Lines>,
+    pub(super) seen: BTreeSet<TaskId>,
+}
+
+impl Merge {
+    /// `None` for a task that has no output: it has no node, or never came to have a container.
+    pub(super) async fn open(&mut self, task: &Task) -> Option<Lines> {
+        let node = task.node?;
+        if task.status.container.is_none() || !self.seen.insert(task.id) {
+            return None;
+        }
+        let origin = origin(self.service, task.id, node);
+        let asked_at = now();
+        let opened = self.local.task_logs(task.id, self.request).await;
+        let began = opened.is_ok().then_some(asked_at);
+        let records = match opened {
+            Ok(records) => records,
+            Err(EngineError::NotFound { .. }) => {
+                // Perhaps not yet: the next change of the swarm asks again.
+                self.seen.remove(&task.id);
+                return None;
+            }
+            Err(error) => Box::pin(stream::iter([Err(error)])),
+        };
+        if !self.request.follow {
+            return Some(Box::pin(lines(records, origin)));
+        }
+        let (local, task) = (self.local.clone(), task.id);
+        let records = resume::resumed(records, self.request, began, move |request| {
+            let local = local.clone();
+            async move { local.task_logs(task, request).await }
+        });
+        let lines = lines(records, origin.clone());
+        // An error ends Docker's client, and there may be others to follow.
+        Some(Box::pin(lines.map(move |line| {
+            line.or_else(|error| Ok(told(&error, origin.clone())))
+        })))
+    }
+}
+
+/// An error as a line of the task that cannot be read.
+fn told(error: &EngineError, origin: Arc<str>) -> Line {
+    Line {
+        record: LogRecord {
+            at: now(),
+            stream: OutputStream::Stderr,
+            bytes: grabbing_failed(error),
+        },
+        origin,
+        is_rest: false,
+    }
+}
+
+/// Merges streams that are each in order of time; holds one line of each. Errors come last, since Docker's client ends with the
+/// first of them.
+pub(super) fn in_order(streams: Vec<Lines>) -> impl Stream<Item = Result<Line>> + Send {
+    let waiting: Vec<(Option<Line>, Lines)> = streams.into_iter().map(|s| (None, s)).collect();
+    let errors: VecDeque<EngineError> = VecDeque::new();
+    stream::unfold((waiting, errors), |(mut waiting, mut errors)| async move {
+        let mut n = 0;
+        while n < waiting.len() {
+            let (head, lines) = &mut waiting[n];
+            if head.is_none() {
+                match lines.next().await {
+                    Some(Ok(line)) => *head = Some(line),
+                    Some(Err(error)) => {
+                        errors.push_back(error);
+                        continue;
+                    }
+                    None => {
+                        drop(waiting.swap_remove(n));
+                        continue;
+                    }
+                }
+            }
+            n += 1;
+        }
+        if waiting.is_empty() {
+            let error = errors.pop_front()?;
+            return Some((Err(error), (waiting, errors)));
+        }
+        let oldest = waiting.iter_mut().filter_map(|(head, _)| {
+            let at = head.as_ref()?.record.at;
+            Some((at, head))
+        });
+        let (_, head) = oldest.min_by_key(|(at, _)| *at)?;
+        let line = head.take()?;
+        Some((Ok(line), (waiting, errors)))
+    })
+}
+
+/// Goes on with tasks that come to be, until the service is gone and all that ran has ended.
+pub(super) fn follow(
+    merge: Merge,
+    control: Arc<dyn Control>,
+    changes: Changes,
+) -> impl Stream<Item = Result<Line>> + Send {
+    stream::unfold(
+        (merge, control, Some(changes)),
+        |(mut merge, control, mut changes)| async move {
+            loop {
+                let watching = changes.is_some();
+                let quiet = merge.open.is_empty();
+                if quiet && !watching {
+                    return None;
+                }
+                // Cancel-safe: both take an item only when they return it.
+                tokio::select! {
+                    Some(line) = merge.open.next(), if !quiet => {
+                        return Some((line, (merge, control, changes)));
+                    }
+                    change = next_change(&mut changes), if watching => {
+                        if change.is_none() {
+                            changes = None;
+                            continue;
+                        }
+                        let Ok(state) = control.state().await else { continue };
+                        if state.service(&merge.service).is_none() {
+                            changes = None;
+                        }
+                        for task in with_output(&state, merge.service) {
+                            if let Some(lines) = merge.open(task).await {
+                                merge.open.push(lines);
+                            }
+                        }
+                    }
+                    else => {}
+                }
+            }
+        },
+    )
+}
+
+async fn next_change(changes: &mut Option<Changes>) -> Option<crate::engine::Change> {
+    changes.as_mut()?.next().await
+}

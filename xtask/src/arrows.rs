@@ -5,9 +5,13 @@ use std::{collections::BTreeMap, process::Command};
 use anyhow::{Context, bail};
 use serde_json::Value;
 
+/// A leaf that every crate may use to read its input.
+const GO_JSON: &str = "shoal-go-json";
+
 /// Each crate, and the crates of the workspace that it may know.
 const MAY_KNOW: &[(&str, &[&str])] = &[
     ("shoal-types", &[]),
+    (GO_JSON, &[]),
     ("shoal-transport", &["shoal-types"]),
     ("shoal-state", &["shoal-types"]),
     (
@@ -113,7 +117,8 @@ pub(crate) fn check() -> anyhow::Result<()> {
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
             let other = dependency["name"].as_str().unwrap_or_default();
             let for_tests = dependency["kind"].as_str() == Some("dev");
-            if may_know.contains_key(other) && !allowed.contains(&other) && !for_tests {
+            let is_allowed = allowed.contains(&other) || other == GO_JSON || for_tests;
+            if may_know.contains_key(other) && !is_allowed {
                 wrong.push(format!("{name} may not know {other}"));
             }
             if known_to_one.get(other).is_some_and(|only| *only != name) {

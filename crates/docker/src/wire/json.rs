@@ -1,9 +1,4 @@
-//! Reading JSON as Go's `encoding/json` does.
-//!
-//! Three habits of Go differ from serde's, and clients rely on each: keys match in any case, `null`
-//! leaves a field as it was, and a document may be followed by more. [`Lenient`] stands between
-//! `serde_json::Value` and the derived code and gives the first two to every type; the third is for the
-//! caller, since only the one who has the body knows whether more may follow.
+//! Reads and writes the API's JSON as Go's `encoding/json` does. The rules for reading are in `shoal_go_json`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{
@@ -11,49 +6,24 @@ use serde::{
     de::{DeserializeOwned, Deserializer, SeqAccess, Visitor},
 };
 use serde_json::Value;
+pub use shoal_go_json::{Document, ReadError, from_value};
 
-use super::lenient::Lenient;
-
-/// Why a body could not be read.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    #[error("invalid JSON: {0}")]
-    Syntax(#[source] serde_json::Error),
-    #[error("unexpected content after JSON")]
-    Trailing,
-    /// `path` leads to the field, in Docker's names.
-    #[error("invalid JSON: {path}: {source}")]
-    Field {
-        path: String,
-        source: serde_json::Error,
-    },
-}
-
-/// Reads one document with nothing behind it.
+/// Reads a body that holds at most one document.
 pub fn from_slice<T: DeserializeOwned>(body: &[u8]) -> Result<T, ReadError> {
-    from_value(parse(body)?)
+    document(body)?.read()
 }
 
-/// A document as it was sent: nothing is read into its nulls and the case of its keys.
-pub fn parse(body: &[u8]) -> Result<Value, ReadError> {
-    let mut documents = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
-    let value = match documents.next() {
-        None => Value::Null,
-        Some(value) => value.map_err(ReadError::Syntax)?,
-    };
-    let rest = &body[documents.byte_offset()..];
-    if !rest.iter().all(u8::is_ascii_whitespace) {
-        return Err(ReadError::Trailing);
+/// Parses a body. An empty one is `null`.
+pub fn document(body: &[u8]) -> Result<Document, ReadError> {
+    if body.trim_ascii().is_empty() {
+        return Ok(Document::default());
     }
-    Ok(value)
+    Document::parse(body)
 }
 
-/// Reads a document that is already parsed.
-pub fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, ReadError> {
-    T::deserialize(Lenient(value)).map_err(|wrong| {
-        let (path, source) = wrong.into_parts();
-        ReadError::Field { path, source }
-    })
+/// Returns a body with its nulls and keys as they were sent.
+pub fn parse(body: &[u8]) -> Result<Value, ReadError> {
+    Ok(document(body)?.to_value())
 }
 
 /// A command's words, of which older clients send a single one as plain text.

@@ -13,7 +13,6 @@ mod event;
 mod files;
 mod image;
 pub mod json;
-mod lenient;
 mod log;
 mod network;
 mod node;

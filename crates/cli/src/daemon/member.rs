@@ -12,7 +12,7 @@ mod role;
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, PoisonError, RwLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -86,6 +86,8 @@ pub(crate) struct Member {
     /// `None` in local mode.
     pub(crate) links: Option<Links>,
     half: RwLock<Option<Half>>,
+    /// The half is open, but no leader has confirmed its place in the Raft group yet.
+    awaits_place: AtomicBool,
     /// Held while the half is opened or closed: who finds it closed by another would open it too.
     changing: tokio::sync::Mutex<()>,
     keeping: std::sync::Mutex<Option<JoinHandle<()>>>,
@@ -138,6 +140,7 @@ impl Member {
             parts,
             membership: RwLock::new(membership),
             half: RwLock::new(None),
+            awaits_place: AtomicBool::new(false),
             changing: tokio::sync::Mutex::default(),
             keeping: std::sync::Mutex::default(),
         });
@@ -236,6 +239,9 @@ impl Member {
             let mut retry = false;
             // A manager that the others do not count for this long is of a group that is no more, and one that they do not know
             // was removed.
+            if self.awaits_place() {
+                unlisted = None;
+            }
             let is_gone = match unlisted {
                 Some(since) if since.elapsed() < LOOK / 2 => false,
                 Some(since) if since.elapsed() < UNLISTED => {
@@ -329,6 +335,10 @@ impl Member {
                 None => self.become_manager().await,
             },
             (Role::Worker, Some(_)) => self.become_worker().await,
+            (Role::Manager, Some(_)) if self.awaits_place() => {
+                drop(changing);
+                self.ask_again(links).await
+            }
             (Role::Manager, Some(manager)) => {
                 drop(changing);
                 self.tell_address(links, &manager).await
@@ -414,14 +424,6 @@ impl Member {
         if let Err(error) = said.unwrap_or(Err(MemberError::NoLeader)) {
             let error = super::translate::chain(&error);
             info!(error, "the leader was not told that this node ends");
-        }
-    }
-
-    /// Takes a join that did not succeed back: the others forget the node.
-    pub(crate) async fn withdraw(&self) -> Result<(), MemberError> {
-        match &self.links {
-            Some(links) => links.ask_member(MemberRequest::Leave).await,
-            None => Ok(()),
         }
     }
 

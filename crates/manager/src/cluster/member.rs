@@ -79,6 +79,16 @@ pub(crate) async fn answer(
         Err(_) if !port.leads() || !port.store.leads() => MemberAnswer::Elsewhere {
             leader: port.leader(),
         },
+        // A refusal ends a join for good, so the new manager is told to ask again.
+        Err(Refusal {
+            reason,
+            is_momentary: true,
+        }) if matches!(request, MemberRequest::Add { .. }) => {
+            tracing::warn!(node.id = %caller, reason, "failed to add the manager; it will retry");
+            MemberAnswer::Elsewhere {
+                leader: port.leader(),
+            }
+        }
         Err(Refusal { reason, .. }) => {
             tracing::warn!(node.id = %caller, reason, "the raft group stays as it was");
             MemberAnswer::Refused { reason }

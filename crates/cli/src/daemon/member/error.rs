@@ -51,6 +51,13 @@ pub(crate) enum MemberError {
     Twin { node: NodeId, addr: String },
 }
 
+impl MemberError {
+    /// Whether no leader has answered, so that the same request may succeed later.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        matches!(self, Self::NoLeader | Self::Dial(_) | Self::Ask(_))
+    }
+}
+
 pub(super) fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
     std::iter::successors(Some(error), |error| error.source())
         .filter_map(|error| error.downcast_ref::<std::io::Error>())

@@ -1,9 +1,9 @@
 //! How a node becomes a manager, a worker, or the only manager of its swarm.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::atomic::Ordering, time::Duration};
 
 use shoal_manager::Manager;
-use shoal_transport::{ca, cluster, identity::NodeKey, token::JoinToken};
+use shoal_transport::{backoff::Backoff, ca, cluster, identity::NodeKey, token::JoinToken};
 use shoal_types::{
     RaftId,
     spec::Role,
@@ -13,7 +13,8 @@ use tokio::time::{self, Instant};
 use tracing::{info, warn};
 
 use super::{
-    ANY, ASK_TIMEOUT, KNOCK_TIMEOUT, Member, error::MemberError, half::Half, links::Links, write,
+    ANY, ASK_TIMEOUT, KNOCK_TIMEOUT, Member, RETRY, error::MemberError, half::Half, links::Links,
+    write,
 };
 use crate::daemon::{
     address::{self, CLUSTER_PORT},
@@ -24,6 +25,11 @@ use crate::daemon::{
 
 /// How often a new manager asks again for its place when the answer was lost.
 const ADD_AGAIN: u32 = 3;
+/// The withdrawal of a failed join is retried for this long, with pauses of up to [`WITHDRAW_PAUSE`].
+const WITHDRAW_TIMEOUT: Duration = Duration::from_hours(1);
+const WITHDRAW_PAUSE: Duration = Duration::from_secs(30);
+/// A leader refuses a withdrawal during another membership change, but also when it has forgotten the node already.
+const WITHDRAW_REFUSALS: u32 = 5;
 /// The others take a demoted manager out of their group, and it gets a worker's certificate, within this.
 const DEMOTION: Duration = Duration::from_secs(10);
 const DEMOTION_PAUSE: Duration = Duration::from_millis(50);
@@ -44,20 +50,63 @@ impl Member {
         }
     }
 
-    /// The same for a node that joins. Without a place the others forget it.
+    /// The same for a node that joins. If it is refused, the other managers forget it.
     pub(crate) async fn join_managers(&self) -> Result<(), MemberError> {
         let asked = self.ask_for_place().await;
         if !matches!(asked, Ok(Ok(()))) {
             // While the half is still there: the group may need its vote to do without it.
-            if let Err(error) = self.withdraw().await {
-                let error = translate::chain(&error);
-                warn!(error, "the swarm still lists this node");
-            }
+            self.withdraw().await;
         }
         match asked? {
             Ok(()) => Ok(()),
             Err(refused) => self.close_refused(refused).await,
         }
+    }
+
+    /// Asks the managers to forget this node. If they do not, the request is repeated in the background.
+    async fn withdraw(&self) {
+        let Some(links) = self.links.clone() else {
+            return;
+        };
+        let Err(mut error) = links.ask_member(MemberRequest::Leave).await else {
+            return;
+        };
+        let node = self.node();
+        tokio::spawn(async move {
+            let mut backoff = Backoff::new(RETRY, WITHDRAW_PAUSE);
+            let deadline = Instant::now() + WITHDRAW_TIMEOUT;
+            let mut refusals = 0;
+            loop {
+                refusals += u32::from(!error.is_unanswered());
+                let reason = translate::chain(&error);
+                if refusals >= WITHDRAW_REFUSALS || Instant::now() >= deadline {
+                    warn!(node.id = %node, error = reason, "failed to withdraw the join; if the swarm lists this node, remove it with \"node rm\"");
+                    return;
+                }
+                warn!(node.id = %node, error = reason, "failed to withdraw the join; retrying");
+                let pause = backoff.next(&mut rand::rng());
+                time::sleep(pause).await;
+                match links.ask_member(MemberRequest::Leave).await {
+                    Ok(()) => return,
+                    Err(next) => error = next,
+                }
+            }
+        });
+    }
+
+    /// Whether this manager's request to join the Raft group is still unanswered.
+    pub(crate) fn awaits_place(&self) -> bool {
+        self.awaits_place.load(Ordering::Relaxed)
+    }
+
+    /// Repeats the unanswered request to join the Raft group.
+    pub(super) async fn ask_again(&self, links: &Links) -> Result<(), MemberError> {
+        let raft = self.membership().raft().ok_or(MemberError::NoManager)?;
+        let addr = self.advertised()?.to_string();
+        links.ask_member(MemberRequest::Add { raft, addr }).await?;
+        self.awaits_place.store(false, Ordering::Relaxed);
+        info!(%raft, "this node is a manager");
+        Ok(())
     }
 
     async fn close_refused(&self, refused: Refused) -> Result<(), MemberError> {
@@ -103,6 +152,14 @@ impl Member {
                 info!(%raft, %advertised, "this node is a manager");
                 Ok(Ok(()))
             }
+            // The group may count on this member's vote already, so the half stays open until a leader answers.
+            Err(error) if error.is_unanswered() => {
+                let error = translate::chain(&error);
+                warn!(error, "failed to join the group of managers; retrying");
+                self.take_half(half);
+                self.awaits_place.store(true, Ordering::Relaxed);
+                Ok(Ok(()))
+            }
             Err(error) => Ok(Err(Refused { half, error })),
         }
     }
@@ -134,6 +191,7 @@ impl Member {
             half.shutdown().await;
         }
         let half = self.open_half(raft, true).await?;
+        self.awaits_place.store(false, Ordering::Relaxed);
         let manager = half.manager.clone();
         self.take_half(half);
         manager.take_over(&advertised.to_string()).await?;
@@ -198,6 +256,7 @@ impl Member {
 
     pub(super) async fn become_worker(&self) -> Result<(), MemberError> {
         self.close_half().await;
+        self.awaits_place.store(false, Ordering::Relaxed);
         let home = &self.parts.home;
         // First: a worker must never wait for a key.
         let credentials = self.links.as_ref().map(Links::credentials);

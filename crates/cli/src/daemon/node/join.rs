@@ -41,7 +41,13 @@ impl Node {
             return Err(JoinError::Later("this daemon ends".to_owned()));
         };
         match asked {
-            Ok(admission) => self.take_part(joining.place, admission).await,
+            Ok(admission) => {
+                let role = self.take_part(joining.place, admission).await?;
+                if self.member().is_some_and(|member| member.awaits_place()) {
+                    return Err(JoinError::Later(MemberError::NoLeader.to_string()));
+                }
+                Ok(role)
+            }
             Err(JoinError::Unreachable(why)) => {
                 joining.remember(&self.inner.parts.home)?;
                 self.go_on_joining(joining, why.clone());

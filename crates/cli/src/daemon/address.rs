@@ -127,6 +127,12 @@ fn split<'a>(
     if bare {
         return Ok((text, default_port));
     }
+    let in_brackets = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    if let Some(host) = in_brackets {
+        return Ok((host, default_port));
+    }
     let (host, port) = text.rsplit_once(':').expect("it has a colon");
     let host = host.trim_start_matches('[').trim_end_matches(']');
     match port.parse::<u16>() {
@@ -235,6 +241,7 @@ mod tests {
     fn an_address_may_have_a_port() {
         assert_eq!(at("10.0.0.1").unwrap().to_string(), "10.0.0.1:2377");
         assert_eq!(at("10.0.0.1:99").unwrap().to_string(), "10.0.0.1:99");
+        assert_eq!(at("[fd00::1]").unwrap().to_string(), "[fd00::1]:2377");
         assert_eq!(at("2001:db8::1").unwrap().to_string(), "[2001:db8::1]:2377");
         assert_eq!(
             at("[2001:db8::1]:9").unwrap().to_string(),

@@ -121,7 +121,7 @@ fn listen_addr(text: &str) -> ApiResult<Option<String>> {
     if bare.is_empty() {
         return Ok(None);
     }
-    if let Ok(addr) = bare.parse::<IpAddr>() {
+    if let Some(addr) = without_port(bare) {
         return Ok(Some(SocketAddr::new(addr, CLUSTER_PORT).to_string()));
     }
     if bare.parse::<SocketAddr>().is_ok() {
@@ -144,6 +144,17 @@ fn listen_addr(text: &str) -> ApiResult<Option<String>> {
     }
 }
 
+/// Parses an IP address that has no port. An IPv6 address may be in brackets.
+fn without_port(text: &str) -> Option<IpAddr> {
+    match text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+    {
+        Some(inner) => inner.parse().ok().map(IpAddr::V6),
+        None => text.parse().ok(),
+    }
+}
+
 /// The kernel's rule, `dev_valid_name`.
 fn is_interface_name(text: &str) -> bool {
     let is_good = |c: char| !c.is_whitespace() && !matches!(c, '/' | ':');
@@ -157,7 +168,7 @@ fn remote_addr(text: &str) -> ApiResult<String> {
     if bare.is_empty() {
         return Err(invalid("invalid empty address"));
     }
-    if let Ok(addr) = bare.parse::<IpAddr>() {
+    if let Some(addr) = without_port(bare) {
         return Ok(SocketAddr::new(addr, CLUSTER_PORT).to_string());
     }
     let (host, port) = match bare.rsplit_once(':') {
@@ -284,6 +295,7 @@ mod tests {
             ("10.0.0.1:99", "10.0.0.1:99"),
             ("tcp://m-1.example:", "m-1.example:2377"),
             ("fd00::1", "[fd00::1]:2377"),
+            ("[::1]", "[::1]:2377"),
             ("[fd00::1]:5", "[fd00::1]:5"),
         ] {
             assert_eq!(remote_addr(given).as_deref(), Ok(whole), "{given}");

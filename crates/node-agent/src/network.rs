@@ -13,8 +13,8 @@ use std::{
 
 use shoal_engine::datapath::{NetworkState, Overlay, Vip};
 use shoal_types::{
-    NetworkId, NodeId, TaskId, TaskState, TunnelKey,
-    object::Task,
+    Desired, NetworkId, NodeId, TaskId, TaskState, TunnelKey,
+    object::{NetworkAttachment, Task},
     spec::PortConfig,
     wire::{Assignments, NetworkAssignment},
 };
@@ -81,8 +81,22 @@ pub fn gone<'a>(
     }
     // It runs, and is not about to stop.
     let serves = |task: &Task, state| state == TaskState::Running && task.desired.wants_run();
-    let idle = shown.filter(|(task, state)| !serves(task, *state));
-    let stopping = set.tasks.iter().filter(|task| !task.desired.wants_run());
+    // The managers keep the tasks of a removed service behind its name until they have ended.
+    let lingers = |task: &Task, state| {
+        let mut services = set.networks.iter().flat_map(|network| &network.services);
+        task.desired == Desired::Remove
+            && state == TaskState::Running
+            && services.any(|service| {
+                let is_backend = |a: &NetworkAttachment| service.backends.contains(&a.addr);
+                service.id == task.service
+                    && service.virtual_ip.is_none()
+                    && task.attachments.iter().any(is_backend)
+            })
+    };
+    let idle = shown.filter(|(task, state)| !serves(task, *state) && !lingers(task, *state));
+    let stopping = set.tasks.iter();
+    let stopping =
+        stopping.filter(|task| !task.desired.wants_run() && !lingers(task, TaskState::Running));
     idle.map(|(task, _)| task)
         .chain(stopping.map(AsRef::as_ref))
         .flat_map(|task| {

@@ -175,10 +175,13 @@ fn is_assigned(task: &Task) -> bool {
 
 /// A task that takes new connections. One on a node that is down does not, whatever it was told to do.
 fn is_backend(state: &State, task: &Task, node: NodeId) -> bool {
+    task.desired.wants_run() && is_up(state, task, node)
+}
+
+/// Whether the task runs on a node that is not down.
+fn is_up(state: &State, task: &Task, node: NodeId) -> bool {
     let is_down = |node: &Arc<Node>| node.status.state == NodeState::Down;
-    task.status.state == TaskState::Running
-        && task.desired.wants_run()
-        && !state.node(&node).is_some_and(is_down)
+    task.status.state == TaskState::Running && !state.node(&node).is_some_and(is_down)
 }
 
 fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
@@ -220,7 +223,12 @@ fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
                 let service = state.service(&task.service);
                 if service.is_none() && !network.spec.ingress {
                     let removed = services.entry(task.service);
-                    removed.or_insert_with(|| removed_service(network, task));
+                    let removed = removed.or_insert_with(|| removed_service(network, task));
+                    // A new service of the same name gets all connections.
+                    if is_up(state, task, node) && state.service_named(&task.service_name).is_none()
+                    {
+                        removed.backends.push(addr);
+                    }
                 }
                 if let Some(service) = service.filter(|service| is_member(network, service)) {
                     let entry = services
@@ -288,8 +296,8 @@ fn is_member(network: &Network, service: &Service) -> bool {
     named && service.spec.endpoint.mode == EndpointMode::DnsRoundRobin || has_vip
 }
 
-/// A service that was removed while this task of it still stops. Until then its names lead nowhere, rather than to what others call
-/// so.
+/// A removed service whose task is still stopping. It has no virtual IP, so its names resolve to the tasks that still run: other
+/// services of a removed stack may need it while they stop.
 fn removed_service(network: &Network, task: &Task) -> NetworkService {
     let attachments = task.attachments.iter();
     let here = attachments.filter(|attachment| attachment.network == network.id);
@@ -508,7 +516,11 @@ mod tests {
         apply(&mut state, Change::CreateTask(Box::new(task)));
         assert_eq!(services(&state)[0].backends, [addr]);
         apply(&mut state, Change::RemoveService { id });
-        assert_eq!(services(&state), [expected], "while its task stops");
+        let stopping = NetworkService {
+            backends: vec![addr],
+            ..expected
+        };
+        assert_eq!(services(&state), [stopping], "while its task stops");
         let change = Change::SetTaskStatus {
             id: id_of_task,
             reporter: None,

@@ -79,8 +79,14 @@ fn a_command_that_waits_ends_with_the_rollout() {
                 "{create} --name nowhere --mode global --constraint node.labels.x==y busybox:1 true"
             ),
             0,
-            "nothing to run: no node fits",
+            "nothing to run: no node fits the constraints (node.labels.x==y)",
         ),
+        (
+            "service ps nowhere".into(),
+            0,
+            "constraints (node.labels.x==y)",
+        ),
+        ("service ls".into(), 0, "nowhere has no tasks"),
         (
             format!(
                 "{create} --name web --stop-grace-period 0s --update-monitor 1s --update-failure-action rollback busybox:1 sleep 100000"

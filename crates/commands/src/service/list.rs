@@ -49,7 +49,11 @@ pub(crate) fn print(session: &Session, args: &ListArgs, services: &[Value]) -> R
     let format = session
         .config
         .format(&args.format, args.quiet, "servicesFormat");
-    table::print(&format, args.quiet, &COLUMNS, &rows)
+    table::print(&format, args.quiet, &COLUMNS, &rows)?;
+    if args.format.is_empty() {
+        super::explain_unplaced(services);
+    }
+    Ok(())
 }
 
 fn row(service: &Value) -> Row {

@@ -9,6 +9,7 @@ mod pretty;
 mod ps;
 mod rollout;
 mod spec;
+mod unplaced;
 mod update;
 mod wait;
 
@@ -109,6 +110,7 @@ pub(crate) use lookup::{References, pin_image, references};
 pub(crate) use ps::{TaskListArgs, print_tasks};
 pub(crate) use rollout::Asked;
 pub(crate) use spec::privileges;
+pub(crate) use unplaced::explain_unplaced;
 pub(crate) use wait::wait;
 
 pub(crate) async fn run(session: &Session, command: ServiceCommand) -> Result {

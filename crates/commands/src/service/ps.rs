@@ -83,7 +83,11 @@ pub(super) async fn run(session: &Session, names: &[String], args: &TaskListArgs
         filters.add("node", &node);
     }
     let tasks = api.list(Request::get(&["tasks"]).filters(&filters)).await?;
+    let is_empty = tasks.is_empty();
     print_tasks(session, tasks, args).await?;
+    if is_empty {
+        super::explain_unplaced(&api.list(services("name").query("status", "true")).await?);
+    }
     CliError::all(missing)
 }
 

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::{
     converge::{last_failed, view},
     rollout::{Asked, Rollout, Verdict},
+    unplaced,
 };
 use crate::{
     api::{Api, Request},
@@ -81,7 +82,11 @@ pub(crate) async fn wait(api: &Api, service: &str, quiet: bool, asked: Asked) ->
             Verdict::Done(what) if what.is_empty() => {
                 return board.show("verify", &format!("Service {service} converged"), None);
             }
-            Verdict::Done(what) => return board.message(&what),
+            Verdict::Done(what) => {
+                let constraints = unplaced::constraints(&inspected).filter(|_| view.wanted == 0);
+                let why = constraints.map(|list| format!(" the constraints ({list})"));
+                return board.message(&format!("{what}{}", why.unwrap_or_default()));
+            }
             Verdict::Failed(why) => return Err(CliError::message(why)),
             Verdict::Undone(why) => {
                 let reason = last_failure(api, text(&inspected, "/ID")).await?;

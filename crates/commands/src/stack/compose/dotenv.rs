@@ -2,7 +2,9 @@
 //!
 //! Lists for `--env-file` of a container have simpler rules, where quotes are part of the value (`opts/list.rs`).
 
-use super::interpolate::{Bad, Lookup, substitute};
+use std::collections::BTreeMap;
+
+use super::interpolate::{Bad, Expansion, Lookup};
 
 /// A variable; `None` for a name alone, which takes its value from its surroundings.
 pub(super) type Variable = (String, Option<String>);
@@ -12,6 +14,9 @@ pub(super) type Variable = (String, Option<String>);
 pub(super) struct Variables {
     pub(super) all: Vec<Variable>,
     pub(super) unset: Vec<String>,
+    /// The position in `all` of the latest variable of each name.
+    index: BTreeMap<String, usize>,
+    expansion: Expansion,
 }
 
 /// Why a file cannot be read, and the line.
@@ -50,7 +55,7 @@ impl Variables {
         let end = text.find(['=', ':', '\n']).unwrap_or(text.len());
         let (name, rest) = text.split_at(end);
         let Some(rest) = rest.strip_prefix(['=', ':']) else {
-            self.all.push((checked(without_comment(name))?, None));
+            self.push(checked(without_comment(name))?, None);
             return Ok(rest);
         };
         let name = checked(name.trim_end())?;
@@ -67,23 +72,29 @@ impl Variables {
                 (value, &rest[line.len()..])
             }
         };
-        self.all.push((name, Some(value)));
+        self.push(name, Some(value));
         Ok(rest)
+    }
+
+    fn push(&mut self, name: String, value: Option<String>) {
+        self.index.insert(name.clone(), self.all.len());
+        self.all.push((name, value));
     }
 
     /// Replaces variables. A dollar that begins none stays, as in many a password.
     fn expand(&mut self, value: &str, lookup: Lookup<'_>) -> Result<String, String> {
-        let all = &self.all;
+        let (all, index) = (&self.all, &self.index);
         let known = |name: &str| {
-            let own = all.iter().rev().find(|(own, _)| own == name);
-            own.and_then(|(_, value)| value.clone())
-                .or_else(|| lookup(name))
+            let own = index.get(name).and_then(|at| all[*at].1.clone());
+            own.or_else(|| lookup(name))
         };
-        let mut unset = Vec::new();
-        let expanded = match substitute(value, &known, &mut unset) {
+        let result = self.expansion.substitute(value, &known);
+        let mut unset = std::mem::take(&mut self.expansion.unset);
+        let expanded = match result {
             Ok(expanded) => expanded,
             Err(Bad::Template) => return Ok(value.to_owned()),
             Err(Bad::Missing(what)) => return Err(what),
+            Err(Bad::Limit(what)) => return Err(format!("the value {what}")),
         };
         self.unset.append(&mut unset);
         Ok(expanded)
@@ -207,6 +218,15 @@ mod tests {
         let variables = parse("A=1\nB=${A}2\nC=$NO\n", &env).unwrap();
         assert_eq!(variables.all[1], ("B".into(), Some("12".into())));
         assert_eq!(variables.unset, ["NO"]);
+    }
+
+    #[test]
+    fn a_variable_that_keeps_doubling_is_refused() {
+        let wrong = parse(&format!("A=x\n{}", "A=$A$A\n".repeat(60)), &env).unwrap_err();
+        assert!(
+            wrong.line == 25 && wrong.why.contains("16 MiB"),
+            "{wrong:?}"
+        );
     }
 
     #[test]

@@ -11,7 +11,8 @@ use super::{
     dotenv,
     fault::Faults,
     field::Field,
-    interpolate::{interpolate, substitute},
+    interpolate::{Expansion, interpolate},
+    limits::{self, MAX_FILES, MAX_NESTING},
     model::{Included, Objects, Project, Service},
     node::{Data, Node, first_document},
     partly,
@@ -71,6 +72,10 @@ impl File<'_> {
     }
 
     fn parse(&self, text: &str, report: &mut Report) -> Part {
+        if let Some((line, why)) = limits::exceeded(first_document(text).0) {
+            report.problems.push(format!("{}:{line}: {why}", self.name));
+            return Part::default();
+        }
         let mut root = match Node::parse(text) {
             Ok(root) if matches!(root.data, Data::Map(_)) => root,
             Ok(root) => {
@@ -97,11 +102,16 @@ impl File<'_> {
         if self.interpolates {
             let around = |name: &str| self.surroundings.get(name);
             let own = root.get("name").and_then(Node::as_text);
-            let own = own.and_then(|name| substitute(name, &around, &mut Vec::new()).ok());
+            let own = own.and_then(|name| Expansion::default().substitute(name, &around).ok());
             let lookup = |name: &str| {
                 around(name).or_else(|| own.clone().filter(|_| name == super::PROJECT_NAME))
             };
-            faults.add(interpolate(&mut root, &lookup, &mut remarks));
+            faults.add(interpolate(
+                &mut root,
+                &lookup,
+                &mut Expansion::default(),
+                &mut remarks,
+            ));
             report.unread(&faults);
         }
         let resets = Resets::take(&mut root);
@@ -288,6 +298,13 @@ impl File<'_> {
 
     /// Another file, if it is none that led here.
     fn other(&self, path: &str, directory: &Path, report: &mut Report) -> Option<Part> {
+        report.references += 1;
+        if report.references > MAX_FILES || self.within.len() >= MAX_NESTING {
+            report.problems.push(format!(
+                "include and extends may read at most {MAX_FILES} files, at most {MAX_NESTING} levels deep"
+            ));
+            return None;
+        }
         let mut within = self.within.to_vec();
         within.push(absolute(self.directory, self.name));
         if within.contains(&PathBuf::from(path)) {
@@ -358,6 +375,11 @@ impl File<'_> {
         };
         let path = ["services", name, "extends"];
         seen.push(name.to_owned());
+        if seen.len() > MAX_NESTING {
+            let path = ["services", &seen[0], "extends"];
+            report.problem(&path, format!("is more than {MAX_NESTING} levels deep"));
+            return Some(service);
+        }
         let found = if base.file.is_empty() {
             if seen.contains(&base.service) {
                 report.problem(&path, "leads back to the service itself");

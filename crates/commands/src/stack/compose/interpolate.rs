@@ -3,6 +3,7 @@
 use super::{
     check::Remarks,
     fault::Faults,
+    limits::{MAX_INSERTED_BYTES, MAX_NESTING},
     node::{Data, Entry, Node},
 };
 
@@ -10,31 +11,39 @@ use super::{
 pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Replaces variables in every text of `node`; keys stay as they are.
-pub(super) fn interpolate(node: &mut Node, lookup: Lookup<'_>, remarks: &mut Remarks) -> Faults {
+pub(super) fn interpolate(
+    node: &mut Node,
+    lookup: Lookup<'_>,
+    expansion: &mut Expansion,
+    remarks: &mut Remarks,
+) -> Faults {
     let mut faults = Faults::default();
     let line = node.line;
     match &mut node.data {
         Data::Text(text) if text.contains('$') => {
-            let mut unset = Vec::new();
-            match substitute(text, lookup, &mut unset) {
+            // The limit is reported once.
+            if expansion.inserted > MAX_INSERTED_BYTES {
+                return faults;
+            }
+            match expansion.substitute(text, lookup) {
                 Ok(replaced) => node.data = Data::Substituted(replaced),
                 Err(Bad::Template) => faults.add(Faults::new(line, format!(
                     "has an invalid interpolation format: {text:?}; you may need to escape any $ with another $"
                 ))),
-                Err(Bad::Missing(what)) => faults.add(Faults::new(line, what)),
+                Err(Bad::Missing(what) | Bad::Limit(what)) => faults.add(Faults::new(line, what)),
             }
-            for name in unset {
+            for name in expansion.unset.drain(..) {
                 remarks.add(&name, "is not set, and taken for empty", line);
             }
         }
         Data::List(items) => {
             for (index, item) in items.iter_mut().enumerate() {
-                faults.add(interpolate(item, lookup, remarks).under(index));
+                faults.add(interpolate(item, lookup, expansion, remarks).under(index));
             }
         }
         Data::Map(entries) => {
             for Entry { key, value, .. } in entries {
-                faults.add(interpolate(value, lookup, remarks).under(key));
+                faults.add(interpolate(value, lookup, expansion, remarks).under(key));
             }
         }
         _ => {}
@@ -49,41 +58,50 @@ pub(super) enum Bad {
     Template,
     /// The file wants a variable that is not there, and this said.
     Missing(String),
+    /// The expansion exceeds the limit that this describes.
+    Limit(String),
 }
 
-/// The text with its variables replaced. Names of variables that are nowhere go to `unset`.
-///
-/// `$$` is a dollar, and so is one that no name follows.
-/// After a name in braces, `:-` and `-` give a default, `:+` and `+` what stands in for a value, `:?` and
-/// `?` what to say when there is none; the colon takes an empty value for none. What follows may hold variables, too.
-pub(super) fn substitute(
-    text: &str,
-    lookup: Lookup<'_>,
-    unset: &mut Vec<String>,
-) -> Result<String, Bad> {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once('$') {
-        out.push_str(before);
-        if !after.starts_with(|c: char| c.is_ascii_alphabetic() || "_{".contains(c)) {
-            out.push('$');
-            rest = after.strip_prefix('$').unwrap_or(after);
-            continue;
+/// The state of variable expansion in one file.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Expansion {
+    /// Variables that were used and are not set.
+    pub(super) unset: Vec<String>,
+    /// Bytes of all values that were looked up.
+    inserted: usize,
+}
+
+impl Expansion {
+    /// Returns the text with its variables replaced.
+    ///
+    /// `$$` is a dollar, and so is one that no name follows.
+    /// After a name in braces, `:-` and `-` give a default, `:+` and `+` what stands in for a value, `:?` and
+    /// `?` what to say when there is none; the colon takes an empty value for none. What follows may hold variables, too.
+    pub(super) fn substitute(&mut self, text: &str, lookup: Lookup<'_>) -> Result<String, Bad> {
+        let mut out = String::with_capacity(text.len());
+        let mut rest = text;
+        while let Some((before, after)) = rest.split_once('$') {
+            out.push_str(before);
+            if !after.starts_with(|c: char| c.is_ascii_alphabetic() || "_{".contains(c)) {
+                out.push('$');
+                rest = after.strip_prefix('$').unwrap_or(after);
+                continue;
+            }
+            let inner = after.strip_prefix('{');
+            let (expression, after) = match inner {
+                Some(inner) => inner.split_at(end_of_braces(inner)?),
+                None => after.split_at(end_of_name(after)),
+            };
+            rest = if inner.is_some() { &after[1..] } else { after };
+            let (name, operation) = expression.split_at(end_of_name(expression));
+            if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) {
+                return Err(Bad::Template);
+            }
+            out.push_str(&value(name, operation, lookup, self)?);
         }
-        let inner = after.strip_prefix('{');
-        let (expression, after) = match inner {
-            Some(inner) => inner.split_at(end_of_braces(inner).ok_or(Bad::Template)?),
-            None => after.split_at(end_of_name(after)),
-        };
-        rest = if inner.is_some() { &after[1..] } else { after };
-        let (name, operation) = expression.split_at(end_of_name(expression));
-        if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) {
-            return Err(Bad::Template);
-        }
-        out.push_str(&value(name, operation, lookup, unset)?);
+        out.push_str(rest);
+        Ok(out)
     }
-    out.push_str(rest);
-    Ok(out)
 }
 
 fn end_of_name(text: &str) -> usize {
@@ -92,7 +110,7 @@ fn end_of_name(text: &str) -> usize {
 }
 
 /// Where the braces end that begin before `text`; those of variables inside are passed over.
-fn end_of_braces(text: &str) -> Option<usize> {
+fn end_of_braces(text: &str) -> Result<usize, Bad> {
     let mut open = 1;
     let mut before = ' ';
     for (at, c) in text.char_indices() {
@@ -102,20 +120,32 @@ fn end_of_braces(text: &str) -> Option<usize> {
             _ => {}
         }
         if open == 0 {
-            return Some(at);
+            return Ok(at);
+        }
+        if open > MAX_NESTING {
+            return Err(Bad::Limit(format!(
+                "has variables nested more than {MAX_NESTING} levels deep"
+            )));
         }
         before = c;
     }
-    None
+    Err(Bad::Template)
 }
 
 fn value(
     name: &str,
     operation: &str,
     lookup: Lookup<'_>,
-    unset: &mut Vec<String>,
+    expansion: &mut Expansion,
 ) -> Result<String, Bad> {
     let value = lookup(name);
+    expansion.inserted += value.as_ref().map_or(0, String::len);
+    if expansion.inserted > MAX_INSERTED_BYTES {
+        let limit = MAX_INSERTED_BYTES >> 20;
+        return Err(Bad::Limit(format!(
+            "exceeds the {limit} MiB that variables may insert into one file"
+        )));
+    }
     let (strict, operation) = match operation.strip_prefix(':') {
         Some(operation) => (true, operation),
         None => (false, operation),
@@ -124,15 +154,15 @@ fn value(
     let mut chars = operation.chars();
     match chars.next() {
         None if !strict => Ok(given.unwrap_or_else(|| {
-            unset.push(name.to_owned());
+            expansion.unset.push(name.to_owned());
             String::new()
         })),
-        Some('-') => given.map_or_else(|| substitute(chars.as_str(), lookup, unset), Ok),
-        Some('+') if given.is_some() => substitute(chars.as_str(), lookup, unset),
+        Some('-') => given.map_or_else(|| expansion.substitute(chars.as_str(), lookup), Ok),
+        Some('+') if given.is_some() => expansion.substitute(chars.as_str(), lookup),
         Some('+') => Ok(String::new()),
         Some('?') => given.map_or_else(
             || {
-                let message = substitute(chars.as_str(), lookup, unset)?;
+                let message = expansion.substitute(chars.as_str(), lookup)?;
                 let what = format!("required variable {name} is missing a value: {message}");
                 Err(Bad::Missing(what))
             },
@@ -171,7 +201,7 @@ mod tests {
             ("${A:+on}${EMPTY:+on}${EMPTY+set}${NO+set}", "onset"),
             ("${NO:-{}}", "{}"),
         ] {
-            let replaced_now = substitute(text, &env, &mut Vec::new());
+            let replaced_now = Expansion::default().substitute(text, &env);
             assert_eq!(replaced_now.as_deref(), Ok(replaced), "{text}");
         }
     }
@@ -188,15 +218,30 @@ mod tests {
             ("${NO?why}", missing("NO is missing a value: why")),
             ("${EMPTY:?}", missing("EMPTY is missing a value: ")),
         ] {
-            assert_eq!(substitute(text, &env, &mut Vec::new()), Err(bad), "{text}");
+            assert_eq!(
+                Expansion::default().substitute(text, &env),
+                Err(bad),
+                "{text}"
+            );
         }
+    }
+
+    #[test]
+    fn nesting_is_limited() {
+        let nested = |depth| {
+            let text = format!("{}x{}", "${NO:-".repeat(depth), "}".repeat(depth));
+            Expansion::default().substitute(&text, &env)
+        };
+        assert_eq!(nested(MAX_NESTING).as_deref(), Ok("x"));
+        assert!(matches!(nested(50_000), Err(Bad::Limit(why)) if why.contains("100 levels")));
     }
 
     #[test]
     fn faults_and_missing_variables_have_their_lines() {
         let mut node = Node::parse("a:\n  - x\n  - b: ${\n  - $NO\nc: ${NO} ${1}\n").unwrap();
         let mut remarks = Remarks::default();
-        let faults = interpolate(&mut node, &env, &mut remarks).in_order();
+        let faults =
+            interpolate(&mut node, &env, &mut Expansion::default(), &mut remarks).in_order();
         let faults: Vec<String> = faults
             .iter()
             .map(|fault| format!("{}: {fault}", fault.line))

@@ -10,6 +10,7 @@ mod field;
 mod file;
 mod interpolate;
 mod keys;
+mod limits;
 mod model;
 mod node;
 mod partly;

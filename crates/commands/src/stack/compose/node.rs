@@ -8,7 +8,7 @@ use serde::{
 };
 use serde_saphyr::{Location, Spanned, Tagged};
 
-use super::fault::Faults;
+use super::{fault::Faults, limits::MAX_VALUES};
 
 /// A value of a file.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -49,7 +49,16 @@ impl Node {
     /// Reads the first document of a file.
     pub(crate) fn parse(yaml: &str) -> Result<Self, serde_saphyr::Error> {
         // `yes` is a text and `0440` a number, as in Docker.
-        let options = serde_saphyr::options! { strict_booleans: true, legacy_octal_numbers: true };
+        let mut options =
+            serde_saphyr::options! { strict_booleans: true, legacy_octal_numbers: true };
+        // Only the expanded size is limited, however few anchors it comes from.
+        options.budget = serde_saphyr::budget! {
+            enforce_alias_anchor_ratio: false,
+            max_nodes: MAX_VALUES,
+            max_aliases: MAX_VALUES,
+            max_anchors: MAX_VALUES,
+            max_merge_keys: MAX_VALUES,
+        };
         let mut root: Self = serde_saphyr::from_str_with_options(first_document(yaml).0, options)?;
         root.keep_typed(yaml);
         Ok(root)

@@ -1,8 +1,9 @@
 //! Keys that work, with values of which a stack can do a part: users are told which part has no effect.
 
 use super::{
-    model::{Network, Service},
+    model::{IpamPool, Network, Service},
     report::Report,
+    uses::{BindOptions, VolumeOptions},
 };
 
 /// What `security_opt` can ask for.
@@ -47,6 +48,18 @@ pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) 
             );
         }
     }
+    for (index, mount) in service.volumes.0.iter().enumerate() {
+        let foreign = match (mount.kind.as_str(), &mount.bind, &mount.volume) {
+            ("volume", Some(options), _) if *options != BindOptions::default() => "bind",
+            ("bind", _, Some(options)) if *options != VolumeOptions::default() => "volume",
+            _ => continue,
+        };
+        let what = format!(
+            "has {foreign} options, which have no effect on a {}",
+            mount.kind
+        );
+        report.remark_at(&[path[0], path[1], "volumes", &index.to_string()], &what);
+    }
     for option in &service.security_opt {
         if SecurityOption::of(option).is_none() {
             let what = format!(
@@ -57,7 +70,21 @@ pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) 
     }
 }
 
+impl IpamPool {
+    pub(crate) fn is_ipv6(&self) -> bool {
+        let fields = [&self.subnet, &self.gateway, &self.ip_range];
+        let first = fields.into_iter().find(|text| !text.is_empty());
+        first.is_some_and(|text| text.contains(':'))
+    }
+}
+
 pub(super) fn network(path: &[&str; 2], network: &Network, report: &mut Report) {
+    for (index, pool) in network.ipam.config.iter().enumerate() {
+        if pool.is_ipv6() {
+            let path = [path[0], path[1], "ipam", "config", &index.to_string()];
+            report.remark_at(&path, "has no effect: networks of a stack have IPv4 only");
+        }
+    }
     if network.driver == "bridge" && !network.external.external {
         let path = [path[0], path[1], "driver"];
         report.remark_at(&path, "is overlay in a stack: a bridge ends at its node");

@@ -21,6 +21,8 @@ pub(crate) struct Report {
     pub(super) problems: Vec<String>,
     remarks: Vec<(String, Remarks)>,
     sources: Vec<Source>,
+    /// How often another file was included or extended.
+    pub(super) references: usize,
     /// Fields that were taken out, since they could not be read.
     unread: Vec<Vec<String>>,
 }

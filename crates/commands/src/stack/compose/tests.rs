@@ -321,9 +321,51 @@ proptest::proptest! {
     ) {
         if let Ok(mut node) = Node::parse(&text) {
             let mut remarks = check::Remarks::default();
-            let _ = interpolate::interpolate(&mut node, &|_| None, &mut remarks);
+            let mut expansion = Default::default();
+            let _ = interpolate::interpolate(&mut node, &|_| None, &mut expansion, &mut remarks);
             let _ = check::check(&mut node, &mut remarks);
             let _ = Project::read(&node);
         }
     }
+}
+
+#[test]
+fn options_of_the_other_mount_type_and_ipv6_subnets_are_dropped_with_a_warning() {
+    let mut loaded = loaded(&["
+services:
+  a:
+    image: x
+    volumes:
+      - {type: volume, source: data, target: /z, bind: {selinux: z}, volume: {}}
+      - {type: volume, source: data, target: /p, bind: {propagation: rprivate}}
+      - {type: bind, source: /x, target: /n, volume: {nocopy: true}}
+networks:
+  default: {ipam: {config: [{subnet: 'fd00::/64'}, {subnet: 10.1.0.0/24}]}}
+volumes: {data: {}}
+"]);
+    let stack = crate::stack::convert::Stack("s");
+    let wanted = crate::stack::wanted::Wanted::of(&mut loaded, &stack).unwrap();
+    let pools = &wanted.networks[0]["IPAM"]["Config"];
+    assert_eq!(*pools, serde_json::json!([{"Subnet": "10.1.0.0/24"}]));
+    let said = loaded.report.remarks().join("\n");
+    for part in [
+        "volumes.1 has bind",
+        "volumes.2 has volume",
+        "config.0 has no effect",
+    ] {
+        assert!(said.contains(part), "{said}");
+    }
+}
+
+#[test]
+fn files_that_include_each_other_without_end_are_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    for n in 0..40 {
+        let text = format!("include: [{0}.yml, {0}.yml]", n + 1);
+        std::fs::write(directory.path().join(format!("{n}.yml")), text).unwrap();
+    }
+    std::fs::write(directory.path().join("40.yml"), "services: {}").unwrap();
+    let mut loaded = load(&Sources::of(&directory.path().join("0.yml")), "", true).unwrap();
+    let error = loaded.report.check().unwrap_err().to_string();
+    assert!(error.contains("at most 2000 files"), "{error}");
 }

@@ -39,12 +39,14 @@ impl Stack<'_> {
             spec.insert("Healthcheck".into(), health);
         }
         let variables = service.environment.0.iter();
-        let variables: Vec<String> = variables
+        let mut variables: Vec<String> = variables
             .map(|(name, value)| match value {
                 Some(value) => format!("{name}={value}"),
                 None => name.clone(),
             })
             .collect();
+        // Docker sorts whole entries, so `A2=b` precedes `A=a`.
+        variables.sort();
         put(&mut spec, "Env", variables);
         spec.insert("Labels".into(), self.labels(&service.labels.0));
         put(&mut spec, "Dir", service.working_dir.as_str());

@@ -91,18 +91,22 @@ impl Stack<'_> {
         });
         let ipam = &network.ipam;
         if !ipam.driver.is_empty() || !ipam.config.is_empty() {
-            let pools = ipam.config.iter().map(|pool| {
-                let mut out = json!({"Subnet": pool.subnet});
-                if !pool.aux_addresses.0.is_empty() {
-                    out["AuxiliaryAddresses"] = json!(pool.aux_addresses.0);
-                }
-                for (key, value) in [("IPRange", &pool.ip_range), ("Gateway", &pool.gateway)] {
-                    if !value.is_empty() {
-                        out[key] = value.as_str().into();
+            let pools = ipam
+                .config
+                .iter()
+                .filter(|pool| !pool.is_ipv6())
+                .map(|pool| {
+                    let mut out = json!({"Subnet": pool.subnet});
+                    if !pool.aux_addresses.0.is_empty() {
+                        out["AuxiliaryAddresses"] = json!(pool.aux_addresses.0);
                     }
-                }
-                out
-            });
+                    for (key, value) in [("IPRange", &pool.ip_range), ("Gateway", &pool.gateway)] {
+                        if !value.is_empty() {
+                            out[key] = value.as_str().into();
+                        }
+                    }
+                    out
+                });
             body["IPAM"] = json!({"Driver": ipam.driver, "Config": pools.collect::<Vec<_>>()});
         }
         body

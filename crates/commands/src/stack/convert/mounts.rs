@@ -55,7 +55,14 @@ impl Stack<'_> {
             ("cluster", mount.cluster.is_some()),
         ];
         let own = if kind == "npipe" { "bind" } else { kind };
-        if let Some((other, _)) = options.iter().find(|(name, given)| *given && *name != own) {
+        // Compose writes `:z` of a volume as bind options, and `:nocopy` of a bind as volume options. They have no effect.
+        let is_allowed = |name: &str| {
+            name == own || matches!((name, own), ("bind", "volume") | ("volume", "bind"))
+        };
+        if let Some((other, _)) = options
+            .iter()
+            .find(|(name, given)| *given && !is_allowed(name))
+        {
             return Err(format!("{other} options are incompatible with type {kind}"));
         }
         let mut out = Map::new();

@@ -33,7 +33,7 @@ mod testing;
 
 pub use cluster::{Missing, NoQuorum};
 pub use control::{
-    ClusterSettings, Control, ControlError, NewFile, Rotation, Unavailable, new_unlock_key,
+    ClusterSettings, Control, ControlError, DryRun, NewFile, Rotation, Unavailable, new_unlock_key,
 };
 pub use liveness::LivenessConfig;
 pub use manager::{

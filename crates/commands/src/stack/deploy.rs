@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{
     compose,
     convert::{self, IMAGE, Stack},
-    fixed,
+    dry_run, fixed,
     plan::{self, Existing},
     stack_filter,
     wanted::{Wanted, WantedService},
@@ -87,9 +87,14 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let existing = deployment.look().await?;
     if args.plan {
         output::line(plan::show(&deployment.wanted, &existing, args.prune))?;
-        return deployment.check(&existing).await;
     }
     deployment.check(&existing).await?;
+    let stack = &deployment.stack;
+    let requests = dry_run::requests(&deployment.wanted, &existing, stack, args.prune);
+    dry_run::check(&session.api, &mut loaded, stack, requests).await?;
+    if args.plan {
+        return Ok(());
+    }
     if args.prune {
         deployment.prune().await?;
     }
@@ -358,6 +363,7 @@ impl Deployment<'_> {
                 old["TaskTemplate"]["ContainerSpec"]["Image"].clone();
         }
         spec["TaskTemplate"]["ForceUpdate"] = old["TaskTemplate"]["ForceUpdate"].clone();
+        keep_variable_order(old, &mut spec);
         let mut warning = service::pin_image(&session.api, &mut spec, ask, auth.as_deref()).await;
         let image = text(&spec, "/TaskTemplate/ContainerSpec/Image");
         if is_same && !image.contains('@') && self.is_built_again(&id, image).await {
@@ -401,6 +407,21 @@ impl Deployment<'_> {
     }
 }
 
+/// Keeps the order of unchanged variables, so that tasks are not replaced only because another client has sorted them differently.
+fn keep_variable_order(old: &Value, new: &mut Value) {
+    const ENV: &str = "/TaskTemplate/ContainerSpec/Env";
+    let sorted = |list: &Value| {
+        let mut list = list.as_array().cloned().unwrap_or_default();
+        list.sort_by_key(Value::to_string);
+        list
+    };
+    if let (Some(old), Some(new)) = (old.pointer(ENV), new.pointer_mut(ENV))
+        && sorted(old) == sorted(new)
+    {
+        new.clone_from(old);
+    }
+}
+
 /// Says of an error what was to be done to which object.
 fn failed<'a>(what: &'a str, name: &'a str) -> impl FnOnce(CliError) -> CliError + 'a {
     move |error| CliError::message(format!("failed to {what} {name}: {error}"))
@@ -409,6 +430,17 @@ fn failed<'a>(what: &'a str, name: &'a str) -> impl FnOnce(CliError) -> CliError
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unchanged_variables_keep_their_order() {
+        let spec =
+            |env: [&str; 2]| serde_json::json!({"TaskTemplate": {"ContainerSpec": {"Env": env}}});
+        let old = spec(["A=1", "A2=2"]);
+        let (mut same, mut changed) = (spec(["A2=2", "A=1"]), spec(["A2=3", "A=1"]));
+        keep_variable_order(&old, &mut same);
+        keep_variable_order(&old, &mut changed);
+        assert_eq!((same, changed), (old, spec(["A2=3", "A=1"])));
+    }
 
     #[test]
     fn a_stack_is_named_as_its_services_can_be() {

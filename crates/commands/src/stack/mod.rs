@@ -5,6 +5,7 @@
 mod compose;
 mod convert;
 mod deploy;
+mod dry_run;
 #[cfg(test)]
 mod every_key;
 mod fixed;
@@ -165,6 +166,9 @@ async fn ps(session: &Session, stack: &str, args: &TaskListArgs) -> Result {
     filters.add("label", &format!("{NAMESPACE}={stack}"));
     let request = Request::get(&["tasks"]).filters(&filters);
     let tasks = session.api.list(request).await?;
+    let own = Request::get(&["services"]).filters(&stack_filter(stack));
+    let services = session.api.list(own.query("status", "true")).await?;
+    service::explain_unplaced(&services);
     if tasks.is_empty() {
         return Err(CliError::message(format!(
             "nothing found in stack: {stack}"

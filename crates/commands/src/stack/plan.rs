@@ -123,7 +123,7 @@ fn named(spec: &Value, networks: &[Value]) -> Value {
     spec
 }
 
-fn references(files: &[FileReference], name: &str) -> Value {
+pub(super) fn references(files: &[FileReference], name: &str) -> Value {
     let mut all: Vec<Value> = files
         .iter()
         .map(|file| {
@@ -155,6 +155,10 @@ fn changes(old: &Value, new: &Value) -> Vec<String> {
         let task = &mut spec["TaskTemplate"];
         for key in ["ForceUpdate", "Runtime"] {
             task.as_object_mut().map(|task| task.remove(key));
+        }
+        // A deployment keeps the old order of the same variables.
+        if let Some(variables) = task["ContainerSpec"]["Env"].as_array_mut() {
+            variables.sort_by_key(Value::to_string);
         }
         if let Some(placement) = task["Placement"].as_object_mut() {
             placement.remove("Platforms");

@@ -102,7 +102,7 @@ impl Wanted {
 }
 
 /// The key below a service that an error of the API is about, by the field at its end.
-fn key_of(error: &str) -> &'static str {
+pub(super) fn key_of(error: &str) -> &'static str {
     const KEYS: [(&str, &str); 14] = [
         ("TaskTemplate.ContainerSpec.CapabilityAdd", "cap_add"),
         ("TaskTemplate.ContainerSpec.CapabilityDrop", "cap_drop"),

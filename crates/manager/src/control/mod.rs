@@ -4,6 +4,7 @@
 //! older one is refused; `apply` has the last word, so two managers' users cannot both take a name.
 
 mod cluster;
+mod dry_run;
 mod error;
 mod find;
 mod validate;
@@ -29,6 +30,7 @@ use tokio::{sync::watch, time::sleep};
 
 pub use self::{
     cluster::{ClusterSettings, Rotation, new_unlock_key},
+    dry_run::DryRun,
     error::{ControlError, Unavailable},
 };
 use crate::{
@@ -317,12 +319,7 @@ impl Control {
         for _ in 0..ATTEMPTS {
             // Whether this manager leads, which may take a while to tell.
             let state = self.basis().await?;
-            if spec.is_encrypted() {
-                check_upgraded(&state, |_node| true, "encrypt networks")?;
-            }
-            if !spec.set_aside.is_empty() {
-                check_upgraded(&state, |_node| true, "set addresses aside")?;
-            }
+            check_network_support(&state, &spec)?;
             let (network, _claimed) = self.claim_network(id, spec.clone())?;
             let chosen = spec.ipam.subnet.is_none();
             let changes = vec![Change::CreateNetwork(Box::new(network))];
@@ -502,6 +499,17 @@ impl Control {
             std::future::pending::<()>().await;
         }
     }
+}
+
+/// Refuses a network that a node of an older release cannot take part in.
+fn check_network_support(state: &State, spec: &NetworkSpec) -> Result<(), ControlError> {
+    if spec.is_encrypted() {
+        check_upgraded(state, |_node| true, "encrypt networks")?;
+    }
+    if !spec.set_aside.is_empty() {
+        check_upgraded(state, |_node| true, "set addresses aside")?;
+    }
+    Ok(())
 }
 
 /// Refuses what one of these nodes cannot do yet.

@@ -27,7 +27,7 @@ use crate::{
 const FILTERS: &[&str] = &["id", "label", "mode", "name", "runtime"];
 
 /// Finds networks in the state of one moment.
-struct Resolve<'a>(&'a Cluster);
+pub(super) struct Resolve<'a>(pub(super) &'a Cluster);
 
 impl convert::Resolve for Resolve<'_> {
     fn network(&self, reference: &str) -> Option<NetworkId> {

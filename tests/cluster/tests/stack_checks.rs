@@ -1,0 +1,119 @@
+//! What a stack deployment checks before it changes anything, and what stays reachable while a stack is removed.
+
+use std::fs;
+
+use cluster_tests::{
+    Host,
+    line::{docker, load_busybox, refused, shoal, try_shoal},
+    wait_for,
+};
+
+#[test]
+fn the_plan_refuses_everything_that_the_deployment_refuses() {
+    let host = Host::local();
+    let file = host.path("s.yml");
+    let deploy = format!("stack deploy --resolve-image never -c {file} s");
+    shoal(
+        &host,
+        "network create --driver overlay --subnet 10.77.0.0/24 taken",
+    );
+    let long = "x".repeat(70);
+    for (service, rest, message) in [
+        (
+            "networks: [a.b]",
+            "networks: {a.b: }",
+            "s.yml:3: networks.a.b: ",
+        ),
+        (
+            "networks: [n]",
+            "networks: {n: {name: taken}}",
+            "s.yml:3: networks.n: ",
+        ),
+        (
+            "networks: [n]",
+            "networks: {n: {driver: macvlan}}",
+            "macvlan",
+        ),
+        (
+            "",
+            "networks: {default: {ipam: {config: [subnet: 10.77.0.0/25]}}}",
+            "overlap",
+        ),
+        (
+            "",
+            "secrets: {k_: {environment: PATH}}",
+            "s.yml:3: secrets.k_: ",
+        ),
+        (
+            "ports: ['80:80']",
+            "  b: {image: b, ports: ['80:81']}",
+            "s.yml:3: services.b.ports: ",
+        ),
+        (&format!("hostname: {long}"), "", "s.yml:2: services.a: "),
+    ] {
+        let text = format!("services:\n  a: {{image: a, {service}}}\n{rest}\n");
+        fs::write(&file, text).unwrap();
+        refused(&try_shoal(&host, &format!("{deploy} --plan")), message);
+        refused(&try_shoal(&host, &deploy), message);
+        for kind in ["network", "service"] {
+            let list = format!("{kind} ls -q --filter label=com.docker.stack.namespace");
+            assert_eq!(shoal(&host, &list), "", "{message}");
+        }
+    }
+
+    // A port may move between services of the stack; a secret may not change.
+    let write = |a: u16, b: u16, secret: &str| {
+        fs::write(host.path("secret"), secret).unwrap();
+        let service = |port| format!("{{image: a, scale: 0, secrets: [k], ports: ['{port}:80']}}");
+        let (a, b) = (service(a), service(b));
+        let text = format!("services: {{a: {a}, b: {b}}}\nsecrets: {{k: {{file: secret}}}}");
+        fs::write(&file, text).unwrap();
+    };
+    write(81, 82, "one");
+    shoal(&host, &deploy);
+    write(83, 81, "one");
+    shoal(&host, &format!("{deploy} --plan"));
+    write(81, 82, "two");
+    refused(
+        &try_shoal(&host, &format!("{deploy} --plan")),
+        "content cannot change",
+    );
+}
+
+const STOPPING: &str = r#"
+services:
+  db:
+    image: busybox:1
+    environment: {DB: a, DB2: b}
+    volumes: [".:/out"]
+    stop_grace_period: 60s
+    command: sh -c 'trap "touch /out/stopping" TERM; mkdir /www; echo saved >/www/index.html; httpd -h /www; touch /out/db; until [ -e /out/bye ]; do sleep 0.1; done'
+  app:
+    image: busybox:1
+    volumes: [".:/out"]
+    stop_grace_period: 60s
+    command: sh -c 'trap "" TERM; touch /out/app; until [ -e /out/stopping ]; do sleep 0.1; done; wget -qO- http://db/ >/out/new 2>&1; mv /out/new /out/bye'
+"#;
+
+#[test]
+fn both_clients_deploy_the_same_tasks_and_names_resolve_until_they_have_stopped() {
+    let host = Host::local();
+    load_busybox(&host);
+    let file = host.path("s.yml");
+    fs::write(&file, STOPPING).unwrap();
+    let deploy = format!("stack deploy --detach=true --resolve-image never -c {file} s");
+    let env = "service inspect --format {{.Spec.TaskTemplate.ContainerSpec.Env}} s_db";
+    shoal(&host, &deploy);
+    let before = shoal(&host, env);
+    docker(&host, &deploy);
+    assert_eq!(shoal(&host, env), before);
+
+    let read = |name| fs::read_to_string(host.path(name)).ok();
+    for name in ["db", "app"] {
+        wait_for(name, || read(name), Option::is_some);
+        host.wait_running(&format!("s_{name}"), 1);
+    }
+    shoal(&host, "stack rm s");
+    let said = wait_for("the last request", || read("bye"), Option::is_some);
+    assert_eq!(said.as_deref(), Some("saved\n"));
+}

@@ -1,5 +1,6 @@
 //! The agent: takes assignment sets over, and shows what the node runs.
 
+mod commands;
 mod mounted;
 mod remembered;
 mod workers;
@@ -38,12 +39,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, error, info_span, warn};
 
+pub use self::commands::TaskContainer;
 use crate::{
     logs, network,
     saved::Saved,
     session::{Outbox, Session},
     task::{
         blueprint, container_id, mounts,
+        requests::Requests,
         worker::{Shown, Tools, Wanted},
     },
 };
@@ -128,6 +131,7 @@ struct Running {
 struct Entry {
     wanted: watch::Sender<Wanted>,
     shown: Arc<Mutex<Shown>>,
+    requests: Arc<Requests>,
 }
 
 impl Agent {
@@ -142,6 +146,7 @@ impl Agent {
         let taken = watch::Sender::default();
         let tools = Tools {
             engine: config.engine.tools().clone(),
+            containers: config.engine.clone(),
             taken: taken.subscribe(),
             assignments: assignments.subscribe(),
             loaded,
@@ -319,7 +324,7 @@ impl Agent {
         let tasks = self.tasks();
         let users = tasks
             .iter()
-            .filter(|task| self.mounts(task).iter().any(uses));
+            .filter(|task| !task.is_removed && self.mounts(task).iter().any(uses));
         let of_tasks = users.map(|task| container_id(&task.task.id));
         let of_users = self.inner.engine.users_of_volume(name);
         of_tasks.chain(of_users).collect()
@@ -346,6 +351,8 @@ impl Agent {
                 status: s.status,
                 image: s.image,
                 health: s.health,
+                is_removed: s.is_removed,
+                updated: s.updated,
             })
             .collect()
     }
@@ -424,6 +431,10 @@ pub struct LocalTask {
     pub image: Option<Arc<shoal_engine::image::Image>>,
     /// What is known of its container's health; `None` when nobody asks for it.
     pub health: Option<shoal_engine::container::health::Health>,
+    /// The task has ended, and its container no longer exists.
+    pub is_removed: bool,
+    /// The `HostConfig` fields that `update` has changed on its container.
+    pub updated: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Inner {

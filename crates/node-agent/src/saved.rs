@@ -4,11 +4,14 @@
 //! Nothing here is flushed to the disk: what a boot loses, the next one does without (`restart`).
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+use serde_json::{Map, Value};
 use shoal_transport::codec;
 use shoal_types::{TaskId, TaskStatus, spec::PortConfig, wire::Assignments};
 use tracing::warn;
@@ -34,6 +37,8 @@ pub(crate) struct Saved {
     ended: PathBuf,
     /// A file of this directory has the ports of the node that lead to a task.
     ports: PathBuf,
+    /// One file per task with the `HostConfig` fields that `update` has changed, as JSON.
+    updated: PathBuf,
     /// Says in which boot the records were written last. It is where a boot leaves nothing, and names the boot
     /// for the case that one does.
     boot: PathBuf,
@@ -47,6 +52,7 @@ impl Saved {
             healthy: directory.join("healthy"),
             ended: directory.join("ended"),
             ports: directory.join("ports"),
+            updated: directory.join("updated"),
             boot: volatile.join("agent-boot"),
         }
     }
@@ -57,10 +63,18 @@ impl Saved {
     }
 
     pub(crate) fn store_boot(&self) -> Result<(), SaveError> {
-        fs::write(&self.boot, boot_id()).map_err(|source| SaveError::Write {
-            path: self.boot.clone(),
-            source,
-        })
+        let mut options = fs::File::options();
+        let file = options
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&self.boot);
+        file.and_then(|mut file| file.write_all(boot_id().as_bytes()))
+            .map_err(|source| SaveError::Write {
+                path: self.boot.clone(),
+                source,
+            })
     }
 
     /// What was saved; `None` when nothing was, or it can't be read any more (a manager will send it
@@ -127,8 +141,23 @@ impl Saved {
         write_below(&self.ports, task, &codec::encode(&ports)?)
     }
 
-    fn of_tasks(&self) -> [&Path; 3] {
-        [&self.healthy, &self.ended, &self.ports]
+    pub(crate) fn updated_of(&self, task: &TaskId) -> Map<String, Value> {
+        let bytes = fs::read(self.updated.join(task.as_str())).ok();
+        let fields = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        fields.unwrap_or_default()
+    }
+
+    pub(crate) fn store_updated(
+        &self,
+        task: &TaskId,
+        fields: &Map<String, Value>,
+    ) -> Result<(), SaveError> {
+        let json = Value::Object(fields.clone()).to_string();
+        write_below(&self.updated, task, json.as_bytes())
+    }
+
+    fn of_tasks(&self) -> [&Path; 4] {
+        [&self.healthy, &self.ended, &self.ports, &self.updated]
     }
 
     /// Forgets what is known of one task.

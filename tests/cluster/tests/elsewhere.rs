@@ -73,10 +73,11 @@ fn every_manager_reaches_the_containers_of_every_task() {
             missing.stderr.contains("No such container: web.4"),
             "{missing:?}"
         );
-        let refused = host.try_docker(&["stop", "web.1"]);
-        assert!(
-            refused.stderr.contains("belongs to the service web"),
-            "{refused:?}"
-        );
+        for slot in 1..=3 {
+            said(host, &format!("pause web.{slot}"));
+            let status = format!("inspect --format {{{{.State.Status}}}} web.{slot}");
+            assert_eq!(said(host, &status), "paused\n");
+            said(host, &format!("unpause web.{slot}"));
+        }
     }
 }

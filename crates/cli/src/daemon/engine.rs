@@ -1,20 +1,26 @@
 //! The node as the API sees it: translation, and nothing else.
 
-use std::{collections::BTreeMap, sync::Arc};
+mod containers;
+pub(super) mod tasks;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use shoal_engine::{
     image::{self, Image, ImageId},
-    runtime::{self, LogOptions, Phase},
+    runtime::{self, LogOptions},
     volumes::Volumes,
 };
 use shoal_engine_api::engine::{
-    BoxDuplex, BoxReader, BoxStream, ContainerFiles, ContainerInfo, ContainerMount, ContainerSize,
+    BoxDuplex, BoxReader, BoxStream, ContainerFiles, ContainerInfo, ContainerSize, ContainerState,
     Control, ControlError, Diagnosis, EngineError, Forward, ImageDescriptor, ImageDetails,
     ImageInfo, ImportRequest, InitRequest, JoinRequest, LocalEngine, LocalEvent, LocalNetwork,
-    LogRecord, LogRequest, NodeInfo, OutputStream, ProgressSink, Removed, Result, SwarmState,
-    VolumeInfo,
+    LogRecord, LogRequest, NodeInfo, OutputStream, ProgressSink, Removed, Result, Selection,
+    SwarmState, TaskCommand, VolumeInfo,
 };
 use shoal_node_agent::{LocalTask, container_id};
 use shoal_types::{
@@ -25,7 +31,7 @@ use shoal_types::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
-    disk, happenings::local_event, machine::Machine, member::MemberError, node::Node, own, swarm,
+    disk, happenings::local_event, machine::Machine, member::MemberError, node::Node, swarm,
     translate,
 };
 
@@ -44,103 +50,38 @@ impl Engine {
         &self.tools().images
     }
 
-    /// Ids of the containers made from an image, and of those that have its files mounted.
-    fn users_of(&self, image: &ImageId) -> Vec<String> {
-        let tasks = self.node.agent().tasks();
-        let made_from = |task: &&LocalTask| {
-            let used = task.image.clone().or_else(|| self.image_of(task));
-            let is_mounted = || {
-                let mounts = task.task.spec.container.mounts.iter();
-                let mut mounted = mounts.filter_map(|mount| match &mount.kind {
-                    MountKind::Image { image, .. } => self.images().get(image).ok(),
-                    _ => None,
-                });
-                mounted.any(|mounted| mounted.id == *image)
-            };
-            !task.status.state.is_terminal()
-                && (used.is_some_and(|used| used.id == *image) || is_mounted())
-        };
-        let of_tasks = tasks
-            .iter()
-            .filter(made_from)
-            .map(|t| container_id(&t.task.id).to_string());
-        let id = image.to_string();
-        let own = self.node.agent().engine().list().into_iter();
-        let own = own.filter(|container| {
-            let wanted = &container.wanted;
-            wanted.image_id == id || wanted.blueprint.images().any(|mounted| mounted == id)
-        });
-        let own = own.map(|container| container.wanted.blueprint.id.to_string());
-        of_tasks.chain(own).collect()
+    /// For each image id, the ids of the containers that were created from the image or mount it.
+    fn image_users(&self) -> BTreeMap<String, BTreeSet<ContainerId>> {
+        let mut users = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut add = |image: String, container| users.entry(image).or_default().insert(container);
+        for task in self.node.agent().tasks() {
+            if task.status.state.is_terminal() {
+                continue;
+            }
+            let mounts = task.task.spec.container.mounts.iter();
+            let mounted = mounts.filter_map(|mount| match &mount.kind {
+                MountKind::Image { image, .. } => self.images().get(image).ok(),
+                _ => None,
+            });
+            for image in mounted.chain(self.image_of(&task)) {
+                add(image.id.to_string(), container_id(&task.task.id));
+            }
+        }
+        for container in self.node.agent().engine().list() {
+            let blueprint = &container.wanted.blueprint;
+            for image in blueprint
+                .images()
+                .chain([container.wanted.image_id.as_str()])
+            {
+                add(image.to_owned(), blueprint.id);
+            }
+        }
+        users
     }
 
     fn image_of(&self, task: &LocalTask) -> Option<Arc<Image>> {
-        self.images().get(&task.task.spec.container.image).ok()
-    }
-
-    async fn container_infos(&self) -> Result<Vec<ContainerInfo>> {
-        if self.node.agent().is_in_memory() {
-            // There is none, and asking would start a supervisor.
-            return Ok(Vec::new());
-        }
-        let states = self
-            .tools()
-            .runtime
-            .list()
-            .await
-            .map_err(failed("list containers"))?;
-        let phases: BTreeMap<String, Phase> = states
-            .into_iter()
-            .map(|state| (state.id, state.phase))
-            .collect();
-        let networks = self.networks();
-        let node = self.node.agent().description();
-        let tasks = self.node.agent().tasks();
-        let engine = self.node.agent().engine();
-        let own = engine.list().into_iter();
-        let own = own.map(|container| own::container(&container, engine));
-        // By the id under which the node's networks are listed: on a manager the swarm's, else the node's own.
-        let of_swarm = self.node.manager().and_then(|manager| {
-            let state = manager.control().local_state();
-            Some(state.network_named("bridge")?.id.to_string())
-        });
-        let of_node = || Some(engine.networks().find("bridge")?.id.clone());
-        let bridge = of_swarm.or_else(of_node);
-        let with_bridge = |mut container: ContainerInfo| {
-            let networks = container.networks.iter_mut();
-            if let Some(bridge) = &bridge {
-                for network in networks.filter(|network| network.name == "bridge") {
-                    network.id.clone_from(bridge);
-                }
-            }
-            container
-        };
-        Ok(tasks
-            .iter()
-            .filter_map(|task| {
-                let phase = phases.get(container_id(&task.task.id).as_str())?;
-                let image = task.image.clone().or_else(|| self.image_of(task));
-                Some(translate::container(
-                    task,
-                    phase,
-                    image.as_deref(),
-                    &networks,
-                    &node,
-                    &self.tools().log,
-                    self.mounts(task),
-                ))
-            })
-            .chain(own)
-            .map(with_bridge)
-            .collect())
-    }
-
-    fn mounts(&self, task: &LocalTask) -> Vec<ContainerMount> {
-        let agent = self.node.agent();
-        let mounts = agent.mounts(task).into_iter();
-        mounts
-            .map(|mount| translate::container_mount(&mount, &self.tools().volumes))
-            .collect()
+        let named = || self.images().get(&task.task.spec.container.image).ok();
+        task.image.clone().or_else(named)
     }
 
     /// Does something with the node's volumes that may take as long as their files are many.
@@ -273,7 +214,11 @@ impl LocalEngine for Engine {
     }
 
     fn images(&self) -> BoxFuture<'_, Result<Vec<ImageInfo>>> {
-        let count = |image: &Image| i64::try_from(self.users_of(&image.id).len()).unwrap_or(-1);
+        let users = self.image_users();
+        let count = |image: &Image| {
+            let count = users.get(&image.id.to_string()).map_or(0, BTreeSet::len);
+            i64::try_from(count).unwrap_or(-1)
+        };
         let images = Self::images(self).list();
         let infos = images
             .iter()
@@ -392,7 +337,10 @@ impl LocalEngine for Engine {
         prune: bool,
     ) -> BoxFuture<'a, Result<Vec<Removed>>> {
         async move {
-            let users = |image: &ImageId| self.users_of(image);
+            let users = |image: &ImageId| -> Vec<String> {
+                let users = self.image_users().remove(&image.to_string());
+                users.iter().flatten().map(ToString::to_string).collect()
+            };
             let how = image::Removal {
                 force,
                 keep_parents: !prune,
@@ -506,7 +454,49 @@ impl LocalEngine for Engine {
     }
 
     fn containers(&self) -> BoxFuture<'_, Result<Vec<ContainerInfo>>> {
-        self.container_infos().boxed()
+        self.container_infos(Selection::All).boxed()
+    }
+
+    fn select_containers<'a>(
+        &'a self,
+        selection: Selection<'a>,
+    ) -> BoxFuture<'a, Result<Vec<ContainerInfo>>> {
+        self.container_infos(selection).boxed()
+    }
+
+    fn container_states(&self) -> BoxFuture<'_, Result<Vec<ContainerState>>> {
+        self.states().boxed()
+    }
+
+    fn command_task(
+        &self,
+        task: TaskId,
+        command: TaskCommand,
+    ) -> BoxFuture<'_, Result<(), shoal_engine::EngineError>> {
+        async move {
+            let container = self.node.agent().task_container(&task)?;
+            let done = tokio::spawn(tasks::run(container, command)).await;
+            done.map_err(|error| shoal_engine::EngineError::Failed(error.to_string()))?
+        }
+        .boxed()
+    }
+
+    fn wait_task(
+        &self,
+        task: TaskId,
+        condition: shoal_engine::WaitFor,
+    ) -> Result<BoxFuture<'static, i32>, shoal_engine::EngineError> {
+        let container = self.node.agent().task_container(&task)?;
+        Ok(container.wait(condition).boxed())
+    }
+
+    fn task_mounts(&self, task: TaskId) -> Vec<shoal_engine::blueprint::MountPoint> {
+        let agent = self.node.agent();
+        let found = agent
+            .tasks()
+            .into_iter()
+            .find(|local| local.task.id == task);
+        found.map(|local| agent.mounts(&local)).unwrap_or_default()
     }
 
     fn container_files(&self, container: &ContainerInfo) -> Option<ContainerFiles> {
@@ -529,7 +519,7 @@ impl LocalEngine for Engine {
             let task = tasks
                 .iter()
                 .find(|task| container_id(&task.task.id) == *container);
-            let image = task.and_then(|task| task.image.clone().or_else(|| self.image_of(task)));
+            let image = task.and_then(|task| self.image_of(task));
             let image = image.or_else(|| {
                 let own = self.node.agent().engine().find(container.as_str()).ok()?;
                 self.images().get(&own.wanted.image_id).ok()

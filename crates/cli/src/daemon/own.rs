@@ -115,7 +115,7 @@ fn labels(
     labels
 }
 
-fn state(status: Status) -> ContainerState {
+pub(super) fn state(status: Status) -> ContainerState {
     match status {
         Status::Created => ContainerState::Created,
         Status::Running => ContainerState::Running,

@@ -8,7 +8,7 @@ use shoal_engine::{
     image::{
         self, Image, Loaded, LookupError, PullError, RegistryAuth, RegistryError, ResolveError,
     },
-    runtime::Phase,
+    runtime::{self, Phase},
     volumes::{Volume, VolumeError, Volumes},
 };
 use shoal_engine_api::engine::{
@@ -183,7 +183,7 @@ pub(super) fn image_settings(image: &Image) -> ImageSettings {
 /// A task's container, as `ps` and `inspect` show it.
 pub(crate) fn container(
     local: &LocalTask,
-    phase: &Phase,
+    state: &runtime::ContainerState,
     image: Option<&Image>,
     networks: &[Arc<Network>],
     here: &NodeDescription,
@@ -207,7 +207,7 @@ pub(crate) fn container(
     } else {
         command.extend(default(config.cmd()));
     }
-
+    let updated = |field: &str| local.updated.get(field)?.as_u64();
     let mut info = ContainerInfo {
         id,
         name: task.name(),
@@ -216,7 +216,7 @@ pub(crate) fn container(
         command,
         created: task.meta.created_at,
         labels: labels(task, image),
-        state: ContainerState::Created,
+        state: task_state(state),
         pid: 0,
         started_at: Timestamp::EPOCH,
         finished_at: Timestamp::EPOCH,
@@ -254,23 +254,21 @@ pub(crate) fn container(
         networks: container_networks(local, networks),
         ports: container_ports(local, config.exposed_ports().iter().flatten()),
         mounts,
-        memory_bytes: task.spec.limits.memory_bytes,
-        nano_cpus: task.spec.limits.nano_cpus,
-        pids: task.spec.limits.pids,
+        memory_bytes: updated("Memory").unwrap_or(task.spec.limits.memory_bytes),
+        nano_cpus: updated("NanoCpus").unwrap_or(task.spec.limits.nano_cpus),
+        pids: updated("PidsLimit").unwrap_or(task.spec.limits.pids),
         log: LogDriver::on(task.spec.log_driver.as_ref(), log),
         health: local.health.as_ref().map(health),
         restarts: 0,
-        request: None,
+        request: Some(super::engine::tasks::request(task, here, &local.updated)),
     };
-    match phase {
+    match &state.phase {
         Phase::Created { pid } => info.pid = *pid,
         Phase::Running(started) => {
-            info.state = ContainerState::Running;
             info.pid = started.pid;
             info.started_at = from_jiff(started.started_at);
         }
         Phase::Exited(exit) => {
-            info.state = ContainerState::Exited;
             info.started_at = exit.started_at.map_or(Timestamp::EPOCH, from_jiff);
             info.exit_code = exit.code;
             info.oom_killed = exit.oom_killed;
@@ -284,6 +282,15 @@ pub(crate) fn container(
         }
     }
     info
+}
+
+pub(super) fn task_state(state: &runtime::ContainerState) -> ContainerState {
+    match state.phase {
+        Phase::Created { .. } => ContainerState::Created,
+        Phase::Running(_) if state.paused => ContainerState::Paused,
+        Phase::Running(_) => ContainerState::Running,
+        Phase::Exited(_) => ContainerState::Exited,
+    }
 }
 
 /// A container's variables, and after them those of its image that have other names.

@@ -60,7 +60,7 @@ pub struct ContainerInfo {
     pub health: Option<ContainerHealth>,
     /// How often it was started again by itself.
     pub restarts: u32,
-    /// What a user sent to make it; `None` for containers of services.
+    /// The create request. For a task's container it holds only the service's settings that have no field above.
     pub request: Option<serde_json::Value>,
 }
 
@@ -80,6 +80,54 @@ impl ContainerInfo {
             _ => "unhealthy",
         })
     }
+}
+
+/// The containers that a request needs. Converting a container is costly, and a node may have thousands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Selection<'a> {
+    All,
+    /// Containers that are running, paused or restarting, and containers that have links.
+    Active,
+    /// Containers that this id, id prefix, name or `SERVICE.SLOT` may refer to.
+    Named(&'a str),
+}
+
+impl Selection<'_> {
+    pub fn includes(self, id: &ContainerId, name: &str, is_active: bool) -> bool {
+        match self {
+            Self::All => true,
+            Self::Active => is_active,
+            Self::Named(reference) => {
+                let rest = name.strip_prefix(reference.strip_prefix('/').unwrap_or(reference));
+                id.as_str().starts_with(reference)
+                    || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+            }
+        }
+    }
+}
+
+/// A command for the container of a task. `timeout` is in seconds; `None` means the service's setting.
+#[derive(Debug, Clone)]
+pub enum TaskCommand {
+    Start,
+    Stop {
+        signal: Option<String>,
+        timeout: Option<i64>,
+    },
+    Restart {
+        signal: Option<String>,
+        timeout: Option<i64>,
+    },
+    Kill {
+        signal: String,
+    },
+    Pause,
+    Unpause,
+    Remove {
+        force: bool,
+        volumes: bool,
+    },
+    Update(Box<shoal_engine::Update>),
 }
 
 /// Bytes of a container's files.
@@ -215,4 +263,28 @@ pub struct LogRecord {
 pub enum OutputStream {
     Stdout,
     Stderr,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reference_selects_only_the_containers_it_may_mean() {
+        let id = ContainerId::from_random([0xab; 32]);
+        let selects = |reference| Selection::Named(reference).includes(&id, "web.1.task", false);
+        for reference in [
+            id.as_str(),
+            id.short(),
+            "web.1",
+            "web.1.task",
+            "/web.1.task",
+        ] {
+            assert!(selects(reference), "{reference}");
+        }
+        for reference in ["we", "web.11", "web.1.tas", "db"] {
+            assert!(!selects(reference), "{reference}");
+        }
+        assert!(!Selection::Active.includes(&id, "web", false));
+    }
 }

@@ -21,7 +21,7 @@ pub use self::{
     container::{
         ContainerAddress6, ContainerFiles, ContainerHealth, ContainerInfo, ContainerMount,
         ContainerNetwork, ContainerPort, ContainerSize, ContainerState, HealthResult, LogRecord,
-        LogRequest, OutputStream,
+        LogRequest, OutputStream, Selection, TaskCommand,
     },
     control::{
         Change, Changes, ClusterSettings, Control, ControlError, ControlResult, Labels, NewFile,
@@ -194,6 +194,38 @@ pub trait LocalEngine: Send + Sync + 'static {
     }
     /// All of the node's, those of users too.
     fn containers(&self) -> BoxFuture<'_, Result<Vec<ContainerInfo>>>;
+    /// Returns at least the selected containers.
+    fn select_containers<'a>(
+        &'a self,
+        _selection: Selection<'a>,
+    ) -> BoxFuture<'a, Result<Vec<ContainerInfo>>> {
+        self.containers()
+    }
+    /// Returns the state of every container.
+    fn container_states(&self) -> BoxFuture<'_, Result<Vec<ContainerState>>> {
+        Box::pin(async { Ok(self.containers().await?.iter().map(|c| c.state).collect()) })
+    }
+    /// Runs a command on a task's container. It completes even if the future is dropped.
+    fn command_task(
+        &self,
+        task: TaskId,
+        _command: TaskCommand,
+    ) -> BoxFuture<'_, Result<(), shoal_engine::EngineError>> {
+        let error = shoal_engine::EngineError::NotFound(task.to_string());
+        Box::pin(std::future::ready(Err(error)))
+    }
+    /// Starts waiting for a task's container at once. The future returns the exit code.
+    fn wait_task(
+        &self,
+        task: TaskId,
+        _condition: shoal_engine::WaitFor,
+    ) -> Result<BoxFuture<'static, i32>, shoal_engine::EngineError> {
+        Err(shoal_engine::EngineError::NotFound(task.to_string()))
+    }
+    /// Returns the mounts of a task's container.
+    fn task_mounts(&self, _task: TaskId) -> Vec<shoal_engine::blueprint::MountPoint> {
+        Vec::new()
+    }
     /// Counts the files that a container wrote, which takes as long as they are many.
     fn container_size<'a>(
         &'a self,

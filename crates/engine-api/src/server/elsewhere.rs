@@ -20,9 +20,8 @@ use super::{
     Engine,
     error::ApiError,
     forward::{exchange, strip, switched},
-    routes::find_container,
 };
-use crate::engine::{BoxDuplex, EngineError, Forward};
+use crate::engine::{BoxDuplex, ContainerInfo, EngineError, Forward, SwarmState};
 
 /// From a manager to the leader: the request is to be answered by that node.
 pub(super) const ON_NODE: HeaderName = HeaderName::from_static("x-shoal-node");
@@ -46,14 +45,12 @@ pub(super) async fn place(engine: &Engine, path: &str) -> Option<Place> {
     }
     let control = engine.local.control()?;
     let place = choose(&control.local_state(), reference)?;
-    let here = engine.local.containers().await.ok()?;
-    let is_here = here.iter().any(|c| c.id == place.container) || is_whole(&here, reference);
+    let is_exact = |c: ContainerInfo| c.name == reference || c.id.as_str() == reference;
+    let is_here = engine.any(place.container.as_str()).await.is_ok()
+        || engine.any(reference).await.is_ok_and(is_exact)
+        // A user has removed the container, and the task still names it.
+        || matches!(engine.local.swarm(), SwarmState::Active(swarm) if swarm.node == place.node);
     (!is_here).then_some(place)
-}
-
-/// A container of this node has exactly that name or id.
-fn is_whole(here: &[crate::engine::ContainerInfo], reference: &str) -> bool {
-    find_container(here, reference).is_ok_and(|c| c.name == reference || c.id.as_str() == reference)
 }
 
 /// What a path calls the container that it is about.

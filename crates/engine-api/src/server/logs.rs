@@ -32,7 +32,7 @@ use super::{
     error::{ApiError, ApiResult},
     find,
     query::Query,
-    routes::{find_container, now},
+    routes::now,
     stream::response,
 };
 use crate::{
@@ -73,8 +73,7 @@ pub(crate) async fn container(
     query: Query,
 ) -> ApiResult<Response> {
     let (mut request, format) = options(&query)?;
-    let containers = engine.local.containers().await?;
-    let container = find_container(&containers, &id)?;
+    let container = engine.any(&id).await?;
     // There is nothing to wait for before a container was started.
     request.follow &= container.state != ContainerState::Created;
     readable(container.log.keeps_output())?;

@@ -1,14 +1,20 @@
 //! What a restarted agent, and a rebooted machine, know of the tasks.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+};
 
 use shoal_engine::error_chain;
-use shoal_types::{TaskId, wire::Assignments};
+use shoal_types::{ContainerId, TaskId, wire::Assignments};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 use super::{Inner, lock};
-use crate::{restart, task::container_id};
+use crate::{
+    restart,
+    task::{container_id, mounts},
+};
 
 impl Inner {
     /// Waits after a reboot until it is known what the node is to run. Gives what it runs without having
@@ -93,6 +99,17 @@ impl Inner {
         self.saved
             .prune(|id| set.tasks.iter().any(|task| task.id.as_str() == id));
         let assigned = set.tasks.iter().map(|task| container_id(&task.id));
-        self.engine.sweep(&assigned.collect()).await
+        let assigned: BTreeSet<ContainerId> = assigned.collect();
+        let is_forgotten = |owner: &ContainerId| {
+            !assigned.contains(owner) && self.engine.find(owner.as_str()).is_err()
+        };
+        if let Err(error) = mounts::keep_borrowed(&self.engine, is_forgotten) {
+            warn!(
+                error = error_chain(&error),
+                "failed to keep a borrowed volume"
+            );
+            return false;
+        }
+        self.engine.sweep(&assigned).await
     }
 }

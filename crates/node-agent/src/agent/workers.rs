@@ -17,6 +17,7 @@ use crate::{
     task::{
         memory::MemoryWorker,
         ports,
+        requests::Requests,
         worker::{Shown, Wanted, Worker},
     },
 };
@@ -83,10 +84,13 @@ impl Inner {
                 health: None,
                 was_healthy: status.state == TaskState::Running || self.saved.is_healthy(&task.id),
                 status,
+                is_removed: false,
+                updated: self.saved.updated_of(&task.id),
             };
             let shown = Arc::new(Mutex::new(shown));
             let (sender, receiver) = watch::channel(Wanted::Task(task.clone()));
-            let worker = self.worker(task.id, receiver, shown.clone());
+            let requests = Arc::new(Requests::default());
+            let worker = self.worker(task.id, receiver, shown.clone(), requests.clone());
             let span = info_span!("task", task.id = %task.id, service.id = %task.service);
             let remaining = Remaining {
                 inner: self.clone(),
@@ -105,6 +109,7 @@ impl Inner {
                 Entry {
                     wanted: sender,
                     shown,
+                    requests,
                 },
             );
         }
@@ -116,6 +121,7 @@ impl Inner {
         id: TaskId,
         wanted: watch::Receiver<Wanted>,
         shown: Arc<Mutex<Shown>>,
+        requests: Arc<Requests>,
     ) -> impl Future<Output = ()> + Send + 'static {
         let changed = self.changed.clone();
         if self.in_memory {
@@ -129,7 +135,7 @@ impl Inner {
             };
             return Either::Left(worker.run());
         }
-        let worker = Worker::new(self.tools.clone(), id, wanted, shown, changed);
+        let worker = Worker::new(self.tools.clone(), id, wanted, shown, changed, requests);
         Either::Right(worker.run())
     }
 }

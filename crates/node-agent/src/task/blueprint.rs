@@ -60,7 +60,7 @@ pub(crate) fn blueprint(
 }
 
 /// As the engine takes it: both together, -1 for no limit of swap, and 0 where nothing is limited.
-fn memory_and_swap(spec: &TaskSpec) -> i64 {
+pub fn memory_and_swap(spec: &TaskSpec) -> i64 {
     let memory = i64::try_from(spec.limits.memory_bytes).unwrap_or(i64::MAX);
     match spec.swap.bytes {
         _ if memory == 0 => 0,

@@ -72,6 +72,21 @@ pub fn decide(
     }
 }
 
+/// Decides the next step after a user has asked to remove the container: the task ends first, so that its exit code is reported.
+pub(crate) fn remove(desired: Desired, state: TaskState, container: Container) -> Action {
+    match container {
+        Container::Running => Action::Stop,
+        _ if state.is_terminal() => Action::Delete,
+        _ if !desired.wants_run() => stop(container),
+        Container::Exited { code, oom_killed } => ended(code, oom_killed, false),
+        Container::Absent | Container::Created => Action::Enter {
+            state: TaskState::Failed,
+            message: "starting",
+            err: "the container was removed before it started".to_owned(),
+        },
+    }
+}
+
 fn run(
     desired: Desired,
     state: TaskState,
@@ -337,6 +352,20 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_removal_ends_the_task_and_deletes_its_container(
+            index in 0..STATES.len(),
+            mut container in containers(),
+            desired in prop::sample::select(vec![Desired::Ready, Desired::Running, Desired::Shutdown]),
+        ) {
+            let mut state = STATES[index];
+            for _ in 0..3 {
+                perform(&remove(desired, state, container), &mut state, &mut container);
+            }
+            prop_assert!(state.is_terminal());
+            prop_assert_eq!(container, Container::Absent);
+        }
+
         #[test]
         fn stop_means_stop(
             index in 0..STATES.len(),

@@ -129,6 +129,8 @@ mod tests {
             image: None,
             health: None,
             was_healthy: false,
+            is_removed: false,
+            updated: serde_json::Map::new(),
         };
         let outbox = Arc::new(Outbox::default());
         let worker = MemoryWorker {

@@ -10,6 +10,7 @@ pub(crate) mod memory;
 pub(crate) mod mounts;
 pub(crate) mod payload;
 pub(crate) mod ports;
+pub(crate) mod requests;
 pub(crate) mod resources;
 pub(crate) mod worker;
 

@@ -7,9 +7,13 @@ use std::{
 };
 
 use sha2::{Digest, Sha256};
-use shoal_engine::blueprint::{ImageUse, MountPoint, MountSource, VolumeUse};
+use shoal_engine::{
+    Engine,
+    blueprint::{ImageUse, MountPoint, MountSource, VolumeUse},
+    volumes::VolumeError,
+};
 use shoal_types::{
-    TaskId,
+    ContainerId, TaskId,
     object::{NodeDescription, Task},
     spec::{Bind, MountKind},
     template,
@@ -83,6 +87,27 @@ pub(crate) fn mounts(
     Ok(mounts)
 }
 
+/// Lets anonymous volumes of the containers that `is_removed` selects outlive them, if a user's container mounts them too
+/// (`--volumes-from`).
+pub(crate) fn keep_borrowed(
+    engine: &Engine,
+    is_removed: impl Fn(&ContainerId) -> bool,
+) -> Result<(), VolumeError> {
+    let volumes = &engine.tools().volumes;
+    for container in engine.list() {
+        let used = container.wanted.blueprint.volumes();
+        // Only anonymous volumes have an owner, and their names have the form of an id.
+        for used in used.filter(|used| !used.anonymous && used.name.parse::<ContainerId>().is_ok())
+        {
+            let owner = volumes.get(&used.name).ok().and_then(|found| found.owner);
+            if owner.as_ref().is_some_and(&is_removed) {
+                volumes.disown(&used.name)?;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Without a slash at the end, so that paths can be compared.
 fn normal(path: &Path) -> PathBuf {
     path.components().collect()
@@ -110,7 +135,7 @@ fn anonymous_name(task: &TaskId, target: &Path) -> String {
     digest.update(b"shoal volume ");
     digest.update(task.as_str());
     digest.update(normal(target).as_os_str().as_encoded_bytes());
-    shoal_types::ContainerId::from_random(digest.finalize().into()).to_string()
+    ContainerId::from_random(digest.finalize().into()).to_string()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! One task's worker: asks the machine what to do, has the engine do it, reports.
 
 mod prepare;
+mod removal;
 
 use std::{
     collections::BTreeMap,
@@ -13,13 +14,12 @@ use shoal_engine::{
     container::{
         Container, StepError,
         health::{Check, Health, HealthStatus, Monitor},
-        stop_signal,
     },
     datapath::{ContainerEndpoints, Endpoint, HostPort, PortUser},
     error_chain,
     events::Happening,
     image::Image,
-    runtime::{Keep, Phase, StartError},
+    runtime::{Phase, StartError},
 };
 use shoal_types::{
     ContainerStatus, TaskId, TaskState, TaskStatus,
@@ -33,6 +33,7 @@ use super::{
     blueprint, container_id,
     machine::{self, Action, Container as Observed},
     ports,
+    requests::Requests,
 };
 use crate::{network, saved::Saved, session::Outbox};
 
@@ -42,12 +43,14 @@ const RETRY: Duration = Duration::from_millis(200);
 /// An effect that fails this often in a row fails the task.
 const ATTEMPTS: u32 = 8;
 
-/// Pause before the networks of a running container are taken over again.
-const ATTACH_AGAIN: Duration = Duration::from_secs(1);
+/// Polling interval for a running container that is paused, or whose networks could not be taken over.
+const POLL: Duration = Duration::from_secs(1);
 
 /// What every worker needs of its node.
 pub(crate) struct Tools {
     pub(crate) engine: Arc<shoal_engine::Tools>,
+    /// Users' containers, which may mount volumes of tasks.
+    pub(crate) containers: shoal_engine::Engine,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) saved: Saved,
@@ -98,9 +101,18 @@ pub(crate) struct Shown {
     pub(crate) health: Option<Health>,
     /// An earlier agent has seen its container healthy.
     pub(crate) was_healthy: bool,
+    /// The task has ended, and its container no longer exists.
+    pub(crate) is_removed: bool,
+    /// The `HostConfig` fields that `update` has changed on its container.
+    pub(crate) updated: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Shown {
+    pub(crate) fn exit_code(&self) -> i32 {
+        let container = self.status.container.as_ref();
+        container.map_or(0, |container| container.exit_code)
+    }
+
     /// Its state as far as new connections go: they come to a task that runs, unless it is known to be unhealthy.
     pub(crate) fn reachable(&self) -> TaskState {
         match (self.status.state, self.health_status()) {
@@ -148,8 +160,9 @@ pub(crate) struct Worker {
     /// Told whenever `shown` changes.
     changed: watch::Sender<u64>,
     failures: u32,
-    /// When to try once more to take over the networks of a container that runs.
-    attach_again: Option<time::Instant>,
+    requests: Arc<Requests>,
+    /// When to inspect a running container again, even if nothing has changed.
+    poll_at: Option<time::Instant>,
     /// Asks how the container is, while it runs and is to run.
     monitor: Option<Monitor>,
 }
@@ -161,6 +174,7 @@ impl Worker {
         wanted: watch::Receiver<Wanted>,
         shown: Arc<Mutex<Shown>>,
         changed: watch::Sender<u64>,
+        requests: Arc<Requests>,
     ) -> Self {
         let (task, ended) = {
             let shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
@@ -180,7 +194,8 @@ impl Worker {
             shown,
             changed,
             failures: 0,
-            attach_again: None,
+            requests,
+            poll_at: None,
             monitor: None,
         }
     }
@@ -220,8 +235,9 @@ impl Worker {
 
     /// Takes one step.
     async fn advance(&mut self, wanted: &Wanted) -> Result<Then, StepError> {
-        let phase = self.container.phase().await?;
+        let (phase, paused) = self.inspect().await?;
         if let Some(exit) = self.container.notice(phase.as_ref()) {
+            drop(self.requests.signalling().await);
             self.detach().await;
             self.container.tell_end(&exit);
         }
@@ -230,7 +246,11 @@ impl Worker {
             Wanted::Task(task) => task.clone(),
             Wanted::Nothing => {
                 if observed == Observed::Running {
-                    self.stop().await?;
+                    self.stop(paused).await?;
+                    // Users may be waiting for the exit code.
+                    let (phase, _) = self.inspect().await?;
+                    let status = phase.map(|phase| container_status(&self.id, &phase));
+                    self.shown().status.container = status;
                 }
                 self.delete().await?;
                 self.tools.saved.forget_task(&self.id);
@@ -250,7 +270,7 @@ impl Worker {
         {
             let error = error.into_text();
             warn!(error, "the container's networks are not taken over yet");
-            self.attach_again = Some(time::Instant::now() + ATTACH_AGAIN);
+            self.poll_at = Some(time::Instant::now() + POLL);
         }
         if observed == Observed::Running
             && wanted.wants_run()
@@ -262,13 +282,22 @@ impl Worker {
             self.container.give_up_ports();
         }
         let state = self.status().state;
-        if observed == Observed::Running && wanted.wants_run() && !state.is_terminal() {
+        if paused && self.shown().health.is_some() {
+            // Probes would freeze with the container. `commit` resumes it without waking this worker.
+            self.monitor = None;
+            self.poll_at = Some(time::Instant::now() + POLL);
+        } else if observed == Observed::Running && wanted.wants_run() && !state.is_terminal() {
             self.watch_health(&task, age);
         } else {
             self.monitor = None;
         }
         let health = self.shown().health_status();
-        match machine::decide(task.desired, state, observed, health) {
+        let action = if self.requests.removal().is_some() && !self.shown().is_removed {
+            machine::remove(task.desired, state, observed)
+        } else {
+            machine::decide(task.desired, state, observed, health)
+        };
+        match action {
             Action::Enter {
                 state,
                 message,
@@ -284,17 +313,31 @@ impl Worker {
             }
             Action::Prepare => self.prepare(&task).await?,
             Action::Start => self.start(&task).await?,
-            Action::Stop => self.stop().await?,
+            Action::Stop => self.stop(paused).await?,
             Action::Delete => self.delete().await?,
             Action::Wait => {
                 self.complain(String::new());
-                if self.wanted.changed().await.is_err() {
-                    return Ok(Then::End);
+                if state.is_terminal() && observed == Observed::Absent {
+                    self.mark_removed();
+                }
+                tokio::select! {
+                    () = self.requests.woken() => {}
+                    changed = self.wanted.changed() => if changed.is_err() {
+                        return Ok(Then::End);
+                    }
                 }
             }
             Action::AwaitExit => return self.await_exit(&task).await,
         }
         Ok(Then::GoOn)
+    }
+
+    /// Returns the container's phase, and whether it is paused.
+    async fn inspect(&self) -> Result<(Option<Phase>, bool), StepError> {
+        let id = self.container.id();
+        let state = self.tools.engine.runtime.state(id.as_str()).await;
+        let state = state.map_err(StepError::passing)?;
+        Ok(state.map_or((None, false), |state| (Some(state.phase), state.paused)))
     }
 
     async fn await_exit(&mut self, task: &Task) -> Result<Then, StepError> {
@@ -311,11 +354,12 @@ impl Worker {
         );
         let (runtime, id) = (self.tools.engine.runtime.clone(), self.container.id());
         let exit = runtime.wait(id.as_str());
-        let again = self.attach_again.take();
+        let again = self.poll_at.take();
         tokio::select! {
             // Waiting again for a container that has ended answers at once.
             exit = exit => { exit.map_err(StepError::passing)?; }
             () = until(again) => {}
+            () = self.requests.woken() => {}
             () = health_change(self.monitor.as_mut()) => {}
             // Ends only with the agent, which ends this worker, too.
             Ok(()) = taken.changed() => {}
@@ -423,6 +467,15 @@ impl Worker {
             let error = self.container.port_trouble(error).await;
             return self.enter(TaskState::Failed, "starting", error).await;
         }
+        // After a reboot the task gets a new container, with the service's limits.
+        let was_updated = !std::mem::take(&mut self.shown().updated).is_empty();
+        if was_updated {
+            let cleared = self
+                .tools
+                .saved
+                .store_updated(&self.id, &serde_json::Map::new());
+            cleared.map_err(StepError::passing)?;
+        }
         match self.container.start().await {
             Ok(_started) => Ok(()),
             // The user's program can't be run, and that is the task's end.
@@ -432,27 +485,6 @@ impl Worker {
             }
             Err(error) => Err(StepError::passing(error)),
         }
-    }
-
-    async fn stop(&mut self) -> Result<(), StepError> {
-        let image = self.known_image();
-        let (signal, grace) = {
-            let shown = self.shown();
-            let spec = &shown.task.spec.container;
-            let signal = stop_signal(&spec.stop_signal, image.as_deref());
-            (signal, spec.stop_grace)
-        };
-        let exit = self.container.stop(signal, Some(grace)).await?;
-        self.detach().await;
-        self.container.tell_end(&exit);
-        self.container.tell(Happening::Stopped);
-        Ok(())
-    }
-
-    async fn delete(&mut self) -> Result<(), StepError> {
-        self.detach().await;
-        self.container.delete(Keep::default()).await?;
-        self.container.remove_volumes().await
     }
 
     /// Gives the task's addresses up, before anybody is told that it has ended.

@@ -2,6 +2,7 @@
 
 mod build;
 mod containers;
+mod dry_run;
 mod images;
 pub(super) mod networks;
 mod nodes;
@@ -23,7 +24,7 @@ use axum::{
 use http::{Method, StatusCode, Uri, request::Parts};
 use shoal_types::Timestamp;
 
-pub(super) use self::{build::Kit, containers::find as find_container, images::repository};
+pub(super) use self::{build::Kit, images::repository};
 use super::{Engine, error::ApiError, events, logs};
 use crate::wire;
 
@@ -44,6 +45,7 @@ pub(super) fn all() -> Router<Engine> {
         .route("/plugins", get(system::plugins))
         .route("/events", get(events::events))
         .route("/swarm", get(swarm::inspect))
+        .route("/swarm/check", post(dry_run::check))
         .route("/swarm/init", post(swarm::init))
         .route("/swarm/join", post(swarm::join))
         .route("/swarm/leave", post(swarm::leave))

@@ -118,9 +118,9 @@ pub(crate) fn architecture(machine: &str) -> &str {
 
 pub(crate) async fn info(State(engine): State<Engine>) -> ApiResult<Json<wire::Info>> {
     let node = engine.local.info().await?;
-    let containers = engine.local.containers().await?;
+    let containers = engine.local.container_states().await?;
     let images = engine.local.images().await?.len() as u64;
-    let count = |state| containers.iter().filter(|c| c.state == state).count() as u64;
+    let count = |state| containers.iter().filter(|c| **c == state).count() as u64;
     let running = count(ContainerState::Running);
     let paused = count(ContainerState::Paused);
     let total = containers.len() as u64;

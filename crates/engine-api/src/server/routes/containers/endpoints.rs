@@ -65,7 +65,7 @@ pub(crate) fn endpoint_id(container: &ContainerInfo, network: &ContainerNetwork)
 
 /// What others in the network call it; in `bridge` nothing.
 fn dns_names(container: &ContainerInfo, network: &ContainerNetwork) -> Vec<String> {
-    if container.request.is_none() || matches!(network.name.as_str(), "bridge" | "host" | "none") {
+    if container.task.is_some() || matches!(network.name.as_str(), "bridge" | "host" | "none") {
         return Vec::new();
     }
     let own = [container.name.clone(), container.id.short().to_owned()];

@@ -1,15 +1,18 @@
 //! Making users' containers, and all that changes them.
 
 use axum::{
+    Extension,
     extract::{Path, State},
     response::{IntoResponse, Response},
 };
-use futures_util::stream;
+use futures_util::{FutureExt, stream};
 use http::StatusCode;
-use shoal_engine::{EngineError, NetworkChoice, Update, WaitFor};
+use shoal_engine::{Ended, EngineError, NetworkChoice, Update, WaitFor, own::RestartPolicy};
 
+use super::own::Target;
 use crate::{
     convert,
+    engine::TaskCommand,
     server::{
         Engine,
         body::{Document, Json},
@@ -17,6 +20,7 @@ use crate::{
         query::Query,
         routes::{networks::own::locate, now},
         stream::response,
+        version::ApiVersion,
     },
     wire::{self, json},
 };
@@ -108,7 +112,7 @@ pub(crate) async fn start(
     State(engine): State<Engine>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    done(engine.changing(&id).await?.start(&id).await)
+    run(&engine, &id, TaskCommand::Start).await
 }
 
 pub(crate) async fn stop(
@@ -116,9 +120,8 @@ pub(crate) async fn stop(
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    let (signal, grace) = order(&query)?;
-    let own = engine.changing(&id).await?;
-    done(own.stop(&id, signal.as_deref(), grace).await)
+    let (signal, timeout) = order(&query)?;
+    run(&engine, &id, TaskCommand::Stop { signal, timeout }).await
 }
 
 pub(crate) async fn restart(
@@ -126,9 +129,8 @@ pub(crate) async fn restart(
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    let (signal, grace) = order(&query)?;
-    let own = engine.changing(&id).await?;
-    done(own.restart(&id, signal.as_deref(), grace).await)
+    let (signal, timeout) = order(&query)?;
+    run(&engine, &id, TaskCommand::Restart { signal, timeout }).await
 }
 
 fn order(query: &Query) -> ApiResult<(Option<String>, Option<i64>)> {
@@ -141,6 +143,26 @@ fn order(query: &Query) -> ApiResult<(Option<String>, Option<i64>)> {
             })?),
         };
     Ok((signal, grace))
+}
+
+/// Runs a command on a user's container or on a task's.
+async fn run(engine: &Engine, id: &str, command: TaskCommand) -> ApiResult<StatusCode> {
+    let own = match engine.target(id).await? {
+        Target::Own(own) => own,
+        Target::Task(task, _) => return done(engine.local.command_task(task, command).await),
+    };
+    done(match command {
+        TaskCommand::Start => own.start(id).await,
+        TaskCommand::Stop { signal, timeout } => own.stop(id, signal.as_deref(), timeout).await,
+        TaskCommand::Restart { signal, timeout } => {
+            own.restart(id, signal.as_deref(), timeout).await
+        }
+        TaskCommand::Kill { signal } => own.kill(id, &signal).await,
+        TaskCommand::Pause => own.pause(id).await,
+        TaskCommand::Unpause => own.unpause(id).await,
+        TaskCommand::Remove { force, volumes } => own.remove(id, force, volumes).await,
+        TaskCommand::Update(update) => own.update(id, *update).await,
+    })
 }
 
 /// What is so already is no error.
@@ -157,22 +179,22 @@ pub(crate) async fn kill(
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    let own = engine.changing(&id).await?;
-    done(own.kill(&id, query.text("signal")).await)
+    let signal = query.text("signal").to_owned();
+    run(&engine, &id, TaskCommand::Kill { signal }).await
 }
 
 pub(crate) async fn pause(
     State(engine): State<Engine>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    done(engine.changing(&id).await?.pause(&id).await)
+    run(&engine, &id, TaskCommand::Pause).await
 }
 
 pub(crate) async fn unpause(
     State(engine): State<Engine>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    done(engine.changing(&id).await?.unpause(&id).await)
+    run(&engine, &id, TaskCommand::Unpause).await
 }
 
 pub(crate) async fn rename(
@@ -193,8 +215,8 @@ pub(crate) async fn remove(
         let message = "a link is named as CONTAINER/ALIAS";
         return Err(ApiError::bad_request(message));
     }
-    let own = engine.changing(&id).await?;
-    done(own.remove(&id, query.flag("force"), query.flag("v")).await)
+    let (force, volumes) = (query.flag("force"), query.flag("v"));
+    run(&engine, &id, TaskCommand::Remove { force, volumes }).await
 }
 
 pub(crate) async fn unlink(
@@ -212,16 +234,25 @@ pub(crate) async fn unlink(
 pub(crate) async fn update(
     State(engine): State<Engine>,
     Path(id): Path<String>,
+    version: Option<Extension<ApiVersion>>,
     Document(request): Document,
 ) -> ApiResult<Json<wire::ContainerUpdated>> {
-    let own = engine.changing(&id).await?;
-    let known = own.find(&id)?.wanted.request["HostConfig"].clone();
+    let container = engine.any(&id).await?;
+    let known = container.request.unwrap_or_default()["HostConfig"].clone();
     // What the request leaves out, or at nothing, stays as it is.
     let host: wire::HostConfig = json::from_value(request)?;
-    let given: serde_json::Map<_, _> = convert::document(&host)
+    let mut given: serde_json::Map<_, _> = convert::document(&host)
         .into_iter()
-        .filter(|(_, value)| !is_nothing(value))
+        .filter(|(key, value)| is_updatable(key) && !is_nothing(value))
         .collect();
+    // Zero and negative values remove the limit. Before API 1.40, clients sent zero for "unchanged".
+    let is_old = version.is_some_and(|version| version.minor < 40);
+    if let Some(pids) = host.pids_limit.filter(|pids| *pids != 0 || !is_old) {
+        given.insert("PidsLimit".to_owned(), pids.max(0).into());
+    }
+    if host.memory_swappiness == Some(0) {
+        given.insert("MemorySwappiness".to_owned(), 0.into());
+    }
     let mut all = known.as_object().cloned().unwrap_or_default();
     all.extend(given.clone());
     let host: wire::HostConfig = json::from_value(all.into())?;
@@ -236,9 +267,24 @@ pub(crate) async fn update(
         restart: restart.transpose()?,
         request: given,
     };
-    own.update(&id, update).await?;
+    if update
+        .restart
+        .is_some_and(|policy| policy != RestartPolicy::No)
+    {
+        // Only the orchestrator restarts tasks.
+        engine.changing(&id).await?;
+    }
+    let command = TaskCommand::Update(Box::new(update));
+    run(&engine, container.id.as_str(), command).await?;
     let warnings = convert::warnings(&host);
     Ok(Json(wire::ContainerUpdated { warnings }))
+}
+
+/// Whether `update` can change this field of `HostConfig`. Like Docker, it ignores the others.
+fn is_updatable(field: &str) -> bool {
+    let prefixes = ["Blkio", "Cpu", "Memory"];
+    prefixes.iter().any(|prefix| field.starts_with(prefix))
+        || matches!(field, "NanoCpus" | "PidsLimit" | "RestartPolicy")
 }
 
 /// Go's clients send all fields, and nothing stands for the default.
@@ -268,7 +314,14 @@ pub(crate) async fn wait(
             return Err(ApiError::bad_request(message));
         }
     };
-    let ended = engine.changing(&id).await?.wait(&id, condition)?;
+    let ended = match engine.target(&id).await? {
+        Target::Own(own) => own.wait(&id, condition)?.boxed(),
+        Target::Task(task, _) => {
+            let error = String::new();
+            let code = engine.local.wait_task(task, condition)?;
+            code.map(|code| Ended { code, error }).boxed()
+        }
+    };
     let answer = async move {
         let ended = ended.await;
         let message = Some(ended.error).filter(|error| !error.is_empty());

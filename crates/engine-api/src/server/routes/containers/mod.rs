@@ -25,7 +25,7 @@ use shoal_types::{Timestamp, spec::Protocol};
 pub(crate) use self::endpoints::endpoint_id;
 use self::{endpoints::networks, status::status};
 use crate::{
-    engine::{ContainerInfo, ContainerMount, ContainerState},
+    engine::{ContainerInfo, ContainerMount, ContainerState, Selection},
     server::{
         Engine,
         body::Json,
@@ -124,7 +124,16 @@ pub(crate) async fn list(
     };
     let any_state = query.flag("all") || limit.is_some() || !filters.get("status").is_empty();
     let is_task = filters.flag("is-task")?;
-    let mut containers = engine.local.containers().await?;
+    let needs_all = any_state
+        || ["before", "since"]
+            .iter()
+            .any(|key| !filters.get(key).is_empty());
+    let selection = if needs_all {
+        Selection::All
+    } else {
+        Selection::Active
+    };
+    let mut containers = engine.local.select_containers(selection).await?;
     let (before, since) = (
         made(&containers, &filters, "before")?,
         made(&containers, &filters, "since")?,

@@ -2,10 +2,11 @@
 
 use http::StatusCode;
 use shoal_engine::{EngineError, events::Subject};
+use shoal_types::TaskId;
 
 use super::find;
 use crate::{
-    engine::ContainerInfo,
+    engine::{ContainerInfo, Selection},
     server::{
         Engine,
         error::{ApiError, ApiResult},
@@ -72,34 +73,55 @@ impl Engine {
         own.ok_or_else(|| ApiError::not_yet("running containers on this node"))
     }
 
-    /// The engine, for a command that changes what is wanted of a container: only its user may do so.
-    pub(crate) async fn changing(&self, reference: &str) -> ApiResult<shoal_engine::Engine> {
+    /// Finds the container that a command is for. A name or full id wins over an id prefix, whoever owns the container.
+    pub(super) async fn target(&self, reference: &str) -> ApiResult<Target> {
         let own = self.own()?;
-        let Err(error) = own.find(reference) else {
-            return Ok(own);
+        let name = reference.strip_prefix('/').unwrap_or(reference);
+        let is_exact = own.find(reference).is_ok_and(|found| {
+            let blueprint = &found.wanted.blueprint;
+            blueprint.name == name || blueprint.id.as_str() == reference
+        });
+        if is_exact {
+            return Ok(Target::Own(own));
+        }
+        let container = self.any(reference).await?;
+        Ok(match container.task {
+            Some(task) => Target::Task(task, Box::new(container)),
+            None => Target::Own(own),
+        })
+    }
+
+    /// Returns the engine for a command that containers of tasks do not accept.
+    pub(crate) async fn changing(&self, reference: &str) -> ApiResult<shoal_engine::Engine> {
+        let container = match self.target(reference).await? {
+            Target::Own(own) => return Ok(own),
+            Target::Task(_, container) => container,
         };
-        let containers = self.local.containers().await?;
-        let of_task = find(&containers, reference).ok();
-        let Some(of_task) = of_task.filter(|container| container.task.is_some()) else {
-            return Err(error.into());
-        };
-        let name = &of_task.labels.get("com.docker.swarm.service.name");
+        let name = container.labels.get("com.docker.swarm.service.name");
         let service = name.map_or("its service", String::as_str);
         Err(ApiError::new(
             StatusCode::CONFLICT,
             format!(
-                "container {} belongs to the service {service}, which decides what runs: use \"service scale\", \
-                 \"service update\" or \"service rm\"",
-                of_task.name
+                "container {} belongs to the service {service}, which sets its name, networks and restart policy: use \
+                 \"service update\"",
+                container.name
             ),
         ))
     }
 
-    /// Any container of this node, for a command that leaves it as it is.
+    /// Finds any container of this node.
     pub(crate) async fn any(&self, reference: &str) -> ApiResult<ContainerInfo> {
-        let containers = self.local.containers().await?;
+        let selection = Selection::Named(reference);
+        let containers = self.local.select_containers(selection).await?;
         find(&containers, reference).cloned()
     }
+}
+
+/// The owner of a container.
+pub(super) enum Target {
+    /// A user created it.
+    Own(shoal_engine::Engine),
+    Task(TaskId, Box<ContainerInfo>),
 }
 
 /// What events tell of a container.

@@ -1,0 +1,308 @@
+//! Commands that users send to a task's container, such as `docker kill`.
+//!
+//! They act on the container directly and never change the task. The task's worker observes the result and reports it as it
+//! reports any other exit, so the orchestrator applies the restart policy.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use shoal_engine::{
+    EngineError, Update, WaitFor, clock,
+    container::{make, signal, stop_signal},
+    error_chain,
+    events::{Event, Happening},
+    image::Image,
+    runtime::{self, ContainerState, OperationError, Phase, Runtime, Signal},
+};
+use shoal_types::{ContainerId, TaskId, object::Task, spec::RestartCondition};
+use tokio::time;
+
+use super::{Agent, Inner, lock};
+use crate::task::{
+    blueprint, container_id,
+    requests::{Removal, Requests},
+    worker::Shown,
+};
+
+type Result<T = ()> = std::result::Result<T, EngineError>;
+
+/// A handle to the container of a task on this node.
+pub struct TaskContainer {
+    agent: Arc<Inner>,
+    id: ContainerId,
+    task: Arc<Task>,
+    shown: Arc<Mutex<Shown>>,
+    requests: Arc<Requests>,
+}
+
+impl Agent {
+    pub fn task_container(&self, task: &TaskId) -> Result<TaskContainer> {
+        let id = container_id(task);
+        let tasks = self.inner.tasks();
+        let entry = tasks.get(task);
+        let entry = entry.ok_or_else(|| EngineError::NotFound(id.to_string()))?;
+        let task = lock(&entry.shown).task.clone();
+        Ok(TaskContainer {
+            agent: self.inner.clone(),
+            id,
+            task,
+            shown: entry.shown.clone(),
+            requests: entry.requests.clone(),
+        })
+    }
+}
+
+impl TaskContainer {
+    /// A task runs only once, so this never starts anything.
+    pub async fn start(&self) -> Result {
+        match self.state().await? {
+            state if state.paused => Err(EngineError::Conflict(
+                "cannot start a paused container, try unpause instead".to_owned(),
+            )),
+            state if runs(&state) => Err(EngineError::Unchanged("container is running".to_owned())),
+            _ => Err(self.cannot_start("only its service starts a task, and only once")),
+        }
+    }
+
+    /// Sends a signal to the first process; SIGKILL if `signal` is empty.
+    pub async fn kill(&self, signal: &str) -> Result {
+        let signal = parse(if signal.is_empty() { "KILL" } else { signal })?;
+        self.signal(signal).await?;
+        if signal == Signal::KILL {
+            self.until(has_ended).await;
+        }
+        Ok(())
+    }
+
+    /// Sends the stop signal, and SIGKILL after `timeout` seconds; a negative timeout waits forever. The defaults are the
+    /// service's.
+    pub async fn stop(&self, signal: Option<&str>, timeout: Option<i64>) -> Result {
+        let spec = &self.task.spec.container;
+        let signal = match signal {
+            Some(signal) => parse(signal)?,
+            None => stop_signal(&spec.stop_signal, self.image().as_deref()),
+        };
+        let timeout = timeout.map_or(spec.stop_grace, |seconds| {
+            u64::try_from(seconds).map_or(Duration::MAX, Duration::from_secs)
+        });
+        self.signal(signal).await.map_err(|error| match error {
+            EngineError::Conflict(text) => EngineError::Unchanged(text),
+            other => other,
+        })?;
+        if time::timeout(timeout, self.until(has_ended)).await.is_err() {
+            self.kill_if_running().await?;
+            self.until(has_ended).await;
+        }
+        self.tell(Happening::Stopped);
+        Ok(())
+    }
+
+    /// Stops the container, so that the orchestrator replaces the task. Fails if the restart condition rules that out.
+    pub async fn restart(&self, signal: Option<&str>, timeout: Option<i64>) -> Result {
+        let condition = self.task.spec.restart.condition;
+        if condition == RestartCondition::None {
+            return Err(self.cannot_start("the service's restart condition is \"none\""));
+        }
+        match self.stop(signal, timeout).await {
+            Err(EngineError::Unchanged(_)) => return self.start().await,
+            result => result?,
+        }
+        if condition == RestartCondition::OnFailure && self.exit_code() == 0 {
+            return Err(self.cannot_start(
+                "it stopped with exit code 0, and the service's restart condition is \"on-failure\"",
+            ));
+        }
+        self.tell(Happening::Restarted);
+        Ok(())
+    }
+
+    pub async fn pause(&self) -> Result {
+        if self.running().await?.paused {
+            let text = format!("Container {} is already paused", self.id);
+            return Err(EngineError::Conflict(text));
+        }
+        let paused = self.runtime().pause(self.id.as_str()).await;
+        paused.map_err(|error| self.error(error))?;
+        self.requests.wake();
+        self.tell(Happening::Paused);
+        Ok(())
+    }
+
+    pub async fn unpause(&self) -> Result {
+        if !self.state().await?.paused {
+            let text = format!("Container {} is not paused", self.id);
+            return Err(EngineError::Conflict(text));
+        }
+        let resumed = self.runtime().unpause(self.id.as_str()).await;
+        resumed.map_err(|error| self.error(error))?;
+        self.requests.wake();
+        self.tell(Happening::Unpaused);
+        Ok(())
+    }
+
+    /// Removes the container and its logs. The task stays in the service's history.
+    pub async fn remove(&self, force: bool, volumes: bool) -> Result {
+        let state = self.state().await?;
+        if runs(&state) && !force {
+            let (status, advice) = if state.paused {
+                ("paused", "unpause and then stop")
+            } else {
+                ("running", "stop")
+            };
+            return Err(EngineError::Conflict(format!(
+                "cannot remove container \"/{}\": container is {status}: {advice} the container before removing or force remove",
+                self.task.name()
+            )));
+        }
+        self.kill_if_running().await?;
+        self.requests.remove(Removal { volumes });
+        self.until(|shown| shown.is_removed).await;
+        Ok(())
+    }
+
+    /// Changes the resource limits of this container only. A replacement gets the service's limits.
+    pub async fn update(&self, update: Update) -> Result {
+        self.running().await?;
+        let invalid = |error: &dyn std::error::Error| EngineError::Invalid(error_chain(error));
+        let name = &self.task.spec.container.image;
+        let image = self.image();
+        let image = image.ok_or_else(|| EngineError::NoImage(name.clone()))?;
+        let node = self.agent.description.borrow().clone();
+        let mut next = blueprint::blueprint(&self.task, &image, &node).map_err(|e| invalid(&e))?;
+        next.limits = update.limits.unwrap_or(next.limits);
+        next.reservations = update.reservations.unwrap_or(next.reservations);
+        next.host.limits = update.host.unwrap_or(next.host.limits);
+        let resources = make::resources_of(&next).map_err(|error| invalid(&error))?;
+        let applied = self.runtime().update(self.id.as_str(), &resources).await;
+        applied.map_err(|error| self.error(error))?;
+        let saved = {
+            let mut shown = lock(&self.shown);
+            shown.updated.extend(update.request);
+            let saved = &self.agent.saved;
+            saved.store_updated(&self.task.id, &shown.updated)
+        };
+        saved.map_err(|error| EngineError::Failed(error_chain(&error)))?;
+        self.tell(Happening::Updated);
+        Ok(())
+    }
+
+    /// Returns the exit code once `condition` holds. An ended task never exits again, so its next exit is its removal.
+    pub fn wait(self, condition: WaitFor) -> impl Future<Output = i32> + Send + 'static {
+        let until_removed = condition == WaitFor::Removed
+            || (condition == WaitFor::NextExit && has_ended(&lock(&self.shown)));
+        async move {
+            self.until(|shown| shown.is_removed || (!until_removed && has_ended(shown)))
+                .await;
+            self.exit_code()
+        }
+    }
+
+    /// Fails with a conflict if the container does not run. Resumes a paused container, which could not react otherwise.
+    async fn signal(&self, signal: Signal) -> Result {
+        let _signalling = self.requests.signalling().await;
+        let (runtime, id) = (self.runtime(), self.id.as_str());
+        let paused = self.running().await?.paused;
+        let sent = runtime.signal(id, signal).await;
+        sent.map_err(|error| self.error(error))?;
+        self.tell(Happening::Signalled {
+            signal: signal.as_raw(),
+        });
+        if paused {
+            match runtime.unpause(id).await {
+                // The signal may have ended it already.
+                Ok(()) | Err(OperationError::State(_)) => self.requests.wake(),
+                Err(error) => return Err(self.error(error)),
+            }
+        }
+        Ok(())
+    }
+
+    async fn kill_if_running(&self) -> Result {
+        match self.signal(Signal::KILL).await {
+            Err(EngineError::Conflict(_) | EngineError::NotFound(_)) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Waits until the worker reports `condition`, or has ended.
+    async fn until(&self, condition: impl Fn(&Shown) -> bool) {
+        let mut changed = self.agent.changed.subscribe();
+        loop {
+            let holds = condition(&lock(&self.shown));
+            let is_done = holds || !self.agent.tasks().contains_key(&self.task.id);
+            if is_done || changed.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn state(&self) -> Result<ContainerState> {
+        let state = self.runtime().state(self.id.as_str()).await;
+        let state = state.map_err(|error| self.error(error))?;
+        state.ok_or_else(|| EngineError::NotFound(self.id.to_string()))
+    }
+
+    async fn running(&self) -> Result<ContainerState> {
+        let state = Some(self.state().await?).filter(runs);
+        state.ok_or_else(|| self.not_running())
+    }
+
+    fn exit_code(&self) -> i32 {
+        lock(&self.shown).exit_code()
+    }
+
+    fn runtime(&self) -> &Runtime {
+        &self.agent.tools.engine.runtime
+    }
+
+    fn image(&self) -> Option<Arc<Image>> {
+        let known = lock(&self.shown).image.clone();
+        let images = &self.agent.tools.engine.images;
+        known.or_else(|| images.get(&self.task.spec.container.image).ok())
+    }
+
+    fn tell(&self, what: Happening) {
+        let set = self.agent.assignments.borrow().clone().unwrap_or_default();
+        let node = self.agent.description.borrow().clone();
+        let subject = blueprint::subject(&self.task, self.image().as_deref(), &set, &node);
+        self.agent.tools.engine.events.tell(Event {
+            at: clock::now(),
+            of: Arc::new(subject),
+            what,
+        });
+    }
+
+    fn error(&self, error: OperationError) -> EngineError {
+        match error {
+            OperationError::NotFound(id) => EngineError::NotFound(id),
+            OperationError::State(_) => self.not_running(),
+            other => EngineError::Failed(error_chain(&other)),
+        }
+    }
+
+    fn not_running(&self) -> EngineError {
+        EngineError::Conflict(format!("container {} is not running", self.id))
+    }
+
+    fn cannot_start(&self, reason: &str) -> EngineError {
+        let (name, service) = (self.task.name(), &self.task.service_name);
+        EngineError::Conflict(format!(
+            "cannot start container {name} again: {reason}; use \"service update --force {service}\""
+        ))
+    }
+}
+
+fn runs(state: &ContainerState) -> bool {
+    matches!(state.phase, Phase::Running(_))
+}
+
+fn has_ended(shown: &Shown) -> bool {
+    shown.status.state.is_terminal()
+}
+
+fn parse(text: &str) -> Result<Signal> {
+    let found = signal::number(text).and_then(runtime::signal);
+    found.ok_or_else(|| EngineError::Invalid(format!("Invalid signal: {text}")))
+}

@@ -23,7 +23,7 @@ pub use self::{
     container::image_reference,
     kept::kept_spec,
     mount::{mount, tmpfs_option},
-    possible::check_container,
+    possible::{check_container, for_container},
     service::service_spec,
     service_out::{
         generic_resources, health_check, port_config, service, service_spec_out, task_spec_out,

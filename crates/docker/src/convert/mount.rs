@@ -93,16 +93,11 @@ fn bind(source: String, options: wire::BindOptions, base: &str) -> Result<MountK
             message,
         ));
     }
-    let recursive = "read-only mounts are made read-only as a whole where the kernel can";
+    // Read-only binds are always recursive, so `ReadOnlyForceRecursive` needs no field.
     only_empty(
         &options.read_only_non_recursive,
         &field("BindOptions.ReadOnlyNonRecursive"),
-        recursive,
-    )?;
-    only_empty(
-        &options.read_only_force_recursive,
-        &field("BindOptions.ReadOnlyForceRecursive"),
-        recursive,
+        "a service cannot keep the submounts of a read-only bind writable; mount them separately",
     )?;
     Ok(MountKind::Bind(Bind {
         source: PathBuf::from(source),

@@ -30,9 +30,16 @@ pub(super) fn check(spec: &ContainerSpec) -> Result<()> {
     templates(spec)
 }
 
-/// The same for a user's container, which has no templates, and other names for its fields.
+/// The same for a user's container, which has no templates.
 pub fn check_container(spec: &ContainerSpec) -> Result<()> {
-    const NAMES: [(&str, &str); 12] = [
+    runnable(spec).map_err(for_container)
+}
+
+/// Rewrites an error about a field of a service to name the same field of a container.
+#[must_use]
+pub fn for_container(mut error: SpecError) -> SpecError {
+    const NAMES: [(&str, &str); 13] = [
+        ("OomScoreAdj", "HostConfig.OomScoreAdj"),
         ("Command", "Entrypoint"),
         ("Args", "Cmd"),
         ("Dir", "WorkingDir"),
@@ -46,16 +53,16 @@ pub fn check_container(spec: &ContainerSpec) -> Result<()> {
         ("Ulimits", "HostConfig.Ulimits"),
         ("Sysctls", "HostConfig.Sysctls"),
     ];
-    runnable(spec).map_err(|mut error| {
-        if let SpecError::Invalid { field, .. } = &mut error {
-            let own = &field[FIELD.len() + 1..];
-            let renamed = NAMES
-                .iter()
-                .find_map(|(of_task, name)| Some([name, own.strip_prefix(of_task)?].concat()));
-            *field = renamed.unwrap_or_else(|| own.to_owned());
-        }
-        error
-    })
+    if let SpecError::Invalid { field, message } = &mut error
+        && let Some(own) = field.strip_prefix(&format!("{FIELD}."))
+    {
+        let renamed = NAMES
+            .iter()
+            .find_map(|(of_task, name)| Some([name, own.strip_prefix(of_task)?].concat()));
+        *field = renamed.unwrap_or_else(|| own.to_owned());
+        *message = message.trim_start_matches("ContainerSpec: ").to_owned();
+    }
+    error
 }
 
 fn runnable(spec: &ContainerSpec) -> Result<()> {

@@ -226,6 +226,7 @@ object! {
     ContainerCreate {
         /// Of the first network; before API 1.44.
         mac_address: String = "MacAddress" omitempty;
+        network_disabled: bool = "NetworkDisabled" omitempty;
         host_config: HostConfig = "HostConfig";
         networking_config: NetworkingConfig = "NetworkingConfig";
     }

@@ -39,6 +39,10 @@ pub struct HostOptions {
     pub cdi: Vec<String>,
     pub pid: Share,
     pub ipc: Share,
+    /// The container that `ipc` names does not share its namespace, so every start fails.
+    pub ipc_is_private: bool,
+    /// The name of a container whose network is joined, if it did not exist at creation. Each start looks it up.
+    pub network_owner: String,
     pub uts: Share,
     pub cgroup: Share,
     /// Of `/dev/shm`; 0: 64 MiB.
@@ -48,6 +52,12 @@ pub struct HostOptions {
     pub cgroup_parent: String,
     /// It may change its cgroups.
     pub writable_cgroups: bool,
+    /// Keeps the cgroups of a privileged container read-only.
+    pub read_only_cgroups: bool,
+    /// Targets of read-only binds whose submounts stay writable.
+    pub writable_submounts: Vec<PathBuf>,
+    /// The initial rows and columns of the terminal.
+    pub console_size: Option<[u16; 2]>,
     /// An `AppArmor` profile by its name; empty: the usual one.
     pub apparmor: String,
     pub domainname: String,
@@ -124,6 +134,8 @@ pub enum NetworkMode {
     /// One of its own with nothing but loopback.
     None,
     Of(ContainerId),
+    /// The namespace of [`HostOptions::network_owner`], which does not exist yet.
+    Unresolved,
 }
 
 /// A device of the host, or all below a directory, that appears in the container.
@@ -179,7 +191,7 @@ pub struct ImageUse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeUse {
     pub name: String,
-    /// Made for this container alone.
+    /// Created without a name, for this container or one that it borrows from. `rm --volumes` of its last user removes it.
     pub anonymous: bool,
     pub no_copy: bool,
     /// Of the volume, if it is made for this container.

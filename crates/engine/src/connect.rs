@@ -42,7 +42,7 @@ impl Engine {
             NetworkMode::Host => Some(
                 "container cannot be disconnected from host network or connected to host network",
             ),
-            NetworkMode::Of(_) => Some(
+            NetworkMode::Of(_) | NetworkMode::Unresolved => Some(
                 "container sharing network namespace with another container or host cannot be connected to any other network",
             ),
         };
@@ -50,7 +50,7 @@ impl Engine {
             return Err(EngineError::Invalid(text.to_owned()));
         }
         let is_there = |membership: &Membership| membership.network == id;
-        if wanted.networks.iter().any(is_there) {
+        if entry.seen().status.is_active() && wanted.networks.iter().any(is_there) {
             return Err(EngineError::Forbidden(format!(
                 "endpoint with name {name} already exists in network {network}"
             )));
@@ -67,16 +67,23 @@ impl Engine {
             network.clone(),
         );
         let links = self.find_links(&wish.links, std::slice::from_ref(&next))?;
+        let engine = self.clone();
         let changed = self.inner.change(&entry, move |wanted| {
+            engine.resolve_missing(wanted);
             for link in links {
                 if !wanted.links.contains(&link) {
                     wanted.links.push(link);
                 }
             }
-            let numbers = wanted.networks.iter().map(|membership| membership.number);
-            next.number = numbers.max().map_or(0, |last| last + 1);
-            if !wanted.networks.iter().any(|m| m.network == next.network) {
-                wanted.networks.push(next);
+            let networks = &mut wanted.networks;
+            if let Some(known) = networks.iter_mut().find(|m| m.network == next.network) {
+                // A stopped container gets the new settings.
+                next.number = known.number;
+                *known = next;
+            } else {
+                let numbers = networks.iter().map(|membership| membership.number);
+                next.number = numbers.max().map_or(0, |last| last + 1);
+                networks.push(next);
             }
             if wanted.request.is_object() && asked.is_object() {
                 wanted.request["NetworkingConfig"]["EndpointsConfig"][name] = asked;
@@ -118,7 +125,8 @@ impl Engine {
         let (wanted, seen) = (entry.wanted(), entry.seen());
         let is_it = |membership: &&Membership| {
             let place = seen.run.place(membership);
-            membership.network == id || place.is_some_and(|place| is_in(place, id))
+            [id, network].contains(&membership.network.as_str())
+                || place.is_some_and(|place| is_in(place, id))
         };
         let Some(membership) = wanted.networks.iter().find(is_it) else {
             let name = own.as_ref().map_or(network, |network| &network.name);

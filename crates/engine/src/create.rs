@@ -1,30 +1,35 @@
 //! A new container: everything in the request is looked up once, here, and written down.
 
+mod joins;
+mod mounts;
+
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::{Ipv4Addr, Ipv6Addr},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
 };
 
 use shoal_image::Image;
 use shoal_types::{
     ContainerId,
-    spec::{Bind, ContainerSpec, LogDriver, MountKind, Protocol, Resources},
+    spec::{ContainerSpec, LogDriver, Protocol, Resources},
 };
 
+pub use self::mounts::{NewMount, VolumesFrom, clean_path};
 use crate::{
     Engine, EngineError, Inner,
-    blueprint::{
-        Blueprint, HostOptions, ImageUse, MountPoint, MountSource, NetworkMode, PortBinding, Share,
-        VolumeUse,
-    },
+    blueprint::{Blueprint, HostOptions, NetworkMode, PortBinding},
     clock,
-    container::{apparmor, cdi, make, runtimes::OWN},
+    container::{
+        apparmor, cdi,
+        make::{self, ImageDefaults, SpecError},
+        runtimes::OWN,
+    },
     error_chain, lock, names,
     network::NetworkError,
-    own::{Goal, GoalState, Membership, RestartPolicy, Run, Wanted, entry::Entry},
-    volumes::{ANONYMOUS_LABEL, VolumeError},
+    own::{Goal, GoalState, Lookup, Membership, RestartPolicy, Run, Wanted, entry::Entry},
+    volumes::VolumeError,
 };
 
 /// What a user asks for. Names of other containers, networks and volumes are as the user wrote them.
@@ -34,7 +39,10 @@ pub struct NewContainer {
     pub name: String,
     /// Its mounts are in `mounts`.
     pub spec: ContainerSpec,
+    pub entrypoint: Entrypoint,
     pub mounts: Vec<NewMount>,
+    /// Targets that get an anonymous volume unless something else is mounted there.
+    pub volumes: Vec<PathBuf>,
     pub volumes_from: Vec<VolumesFrom>,
     /// Of volumes that are not in `mounts` with a driver of their own; empty: the only one.
     pub volume_driver: String,
@@ -59,19 +67,33 @@ pub struct NewContainer {
     pub request: serde_json::Value,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewMount {
-    pub kind: MountKind,
-    pub target: PathBuf,
-    pub read_only: bool,
+/// How the request treats the entrypoint of the image.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Entrypoint {
+    /// The image's entrypoint applies unless the spec has a command.
+    #[default]
+    Inherited,
+    /// `[]`: no entrypoint. The image's `Cmd` still applies.
+    Empty,
+    /// `[""]`: no entrypoint, and no `Cmd` from the image.
+    Reset,
 }
 
-/// Mounts of another container.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VolumesFrom {
-    pub container: String,
-    /// `None`: as there.
-    pub read_only: Option<bool>,
+impl Entrypoint {
+    /// Makes `spec` independent of this setting, and checks that it has a command to run.
+    fn apply(self, spec: &mut ContainerSpec, image: &ImageDefaults) -> Result<(), SpecError> {
+        if self == Self::Inherited {
+            return make::command(&spec.command, &spec.args, image).map(drop);
+        }
+        spec.command = std::mem::take(&mut spec.args);
+        if spec.command.is_empty() && self == Self::Empty {
+            spec.command.clone_from(&image.cmd);
+        }
+        if spec.command.is_empty() {
+            return Err(SpecError::NoCommand);
+        }
+        Ok(())
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +110,8 @@ pub struct NetworkWish {
     pub network: String,
     /// The managers are asked for it, by id or name.
     pub of_swarm: bool,
+    /// No such network exists yet. The start looks it up again.
+    pub is_missing: bool,
     /// What the client sent, to be shown as it was.
     pub request: serde_json::Value,
     pub addr: Option<Ipv4Addr>,
@@ -191,22 +215,17 @@ impl Engine {
     /// Looks up everything that the request names.
     async fn write_down(
         &self,
-        new: NewContainer,
+        mut new: NewContainer,
         image: &Image,
         name: String,
     ) -> Result<Wanted, EngineError> {
         let id = ContainerId::from_random(rand::random());
-        let mounts = self.mounts(&new, image)?;
+        let defaults = ImageDefaults::of(image, PathBuf::new());
+        let command = new.entrypoint.apply(&mut new.spec, &defaults);
+        command.map_err(|error| EngineError::Invalid(error.to_string()))?;
+        let mounts = self.mounts(&mut new, image)?;
+        self.resolve_joins(&mut new).await?;
         let mut host = new.host.clone();
-        for (of, share) in [
-            (&new.pid_of, &mut host.pid),
-            (&new.ipc_of, &mut host.ipc),
-            (&new.uts_of, &mut host.uts),
-        ] {
-            if let Some(other) = of {
-                *share = Share::Of(self.to_join(other).await?);
-            }
-        }
         if host.runtime.is_empty() && new.spec.init != Some(true) {
             // It stays what it is when the node has another default.
             host.runtime.clone_from(&self.inner.tools.runtimes.default);
@@ -216,25 +235,13 @@ impl Engine {
         }
         let (network, networks) = self.memberships(&new.network).await?;
         let ports = ports(&new, image);
-        if network != NetworkMode::Own && !ports.is_empty() && matches!(network, NetworkMode::Of(_))
-        {
-            let text = "conflicting options: port publishing and the container type network mode";
-            return Err(EngineError::Invalid(text.to_owned()));
-        }
         let mut links = new.links.clone();
         if let NetworkChoice::Own(wishes) = &new.network {
             links.extend(wishes.iter().flat_map(|wish| wish.links.clone()));
         }
         let links = self.find_links(&links, &networks)?;
         let hostname = match network {
-            NetworkMode::Of(other) => {
-                let file = self.inner.etc_of(other).hostname;
-                String::from_utf8_lossy(&file)
-                    .lines()
-                    .next()
-                    .unwrap_or_default()
-                    .to_owned()
-            }
+            NetworkMode::Of(other) => self.inner.hostname_of(other),
             _ => new.spec.hostname.clone(),
         };
         let wanted = Wanted {
@@ -296,14 +303,6 @@ impl Engine {
         Ok(wanted)
     }
 
-    /// The container whose namespace is to be shared: a user's, or any other that runs, by its whole id.
-    async fn to_join(&self, reference: &str) -> Result<ContainerId, EngineError> {
-        match (self.entry(reference), reference.parse()) {
-            (Err(_), Ok(id)) if self.inner.process_of(id, "a").await.is_ok() => Ok(id),
-            (found, _) => Ok(found?.id),
-        }
-    }
-
     async fn memberships(
         &self,
         choice: &NetworkChoice,
@@ -312,8 +311,9 @@ impl Engine {
             NetworkChoice::Host => return Ok((NetworkMode::Host, Vec::new())),
             NetworkChoice::None => return Ok((NetworkMode::None, Vec::new())),
             NetworkChoice::Of(other) => {
-                let id = self.to_join(other).await?;
-                return Ok((NetworkMode::Of(id), Vec::new()));
+                let id = self.to_join(other).await;
+                let mode = id.map_or(NetworkMode::Unresolved, NetworkMode::Of);
+                return Ok((mode, Vec::new()));
             }
             NetworkChoice::Own(wishes) => wishes,
         };
@@ -325,7 +325,7 @@ impl Engine {
         let mut memberships = Vec::new();
         for (number, wish) in (0..).zip(wishes) {
             wish.check()?;
-            if wish.of_swarm {
+            if wish.of_swarm || wish.is_missing {
                 memberships.push(membership(&wish.network, number, wish));
                 continue;
             }
@@ -344,111 +344,16 @@ impl Engine {
         }
         Ok((NetworkMode::Own, memberships))
     }
-
-    /// The user's mounts, those of other containers, and a volume for each directory that the image keeps apart.
-    fn mounts(&self, new: &NewContainer, image: &Image) -> Result<Vec<MountPoint>, EngineError> {
-        let mut mounts: BTreeMap<PathBuf, MountPoint> = BTreeMap::new();
-        for from in &new.volumes_from {
-            let other = self.entry(&from.container)?.wanted();
-            for mount in &other.blueprint.mounts {
-                let mut mount = mount.clone();
-                mount.read_only = from.read_only.unwrap_or(mount.read_only);
-                if let MountSource::Volume(volume) = &mut mount.source {
-                    // It belongs to the other one.
-                    volume.anonymous = false;
-                }
-                mounts.insert(normal(&mount.target), mount);
-            }
-        }
-        let mut own = BTreeSet::new();
-        for NewMount {
-            kind,
-            target,
-            read_only,
-        } in &new.mounts
-        {
-            let target = normal(target);
-            if !own.insert(target.clone()) {
-                let text = format!("Duplicate mount point: {}", target.display());
-                return Err(EngineError::Invalid(text));
-            }
-            let mount = MountPoint {
-                source: self.source(kind)?,
-                target: target.clone(),
-                read_only: *read_only,
-            };
-            mounts.insert(target, mount);
-        }
-        let config = image.config.oci().config().clone().unwrap_or_default();
-        let driver = &new.volume_driver;
-        let is_volume = |mount: &NewMount| matches!(mount.kind, MountKind::Volume { .. });
-        let of_image = config.volumes().as_ref();
-        let needs_driver =
-            new.mounts.iter().any(is_volume) || of_image.is_some_and(|volumes| !volumes.is_empty());
-        if needs_driver && !matches!(driver.as_str(), "" | "local") {
-            return Err(EngineError::Missing(format!(
-                "error looking up volume plugin {driver}: plugin {driver:?} not found"
-            )));
-        }
-        for target in config.volumes().clone().unwrap_or_default() {
-            let target = normal(Path::new(&target));
-            if !target.is_absolute() {
-                continue;
-            }
-            let fresh = || MountPoint {
-                source: MountSource::Volume(volume(String::new())),
-                target: target.clone(),
-                read_only: false,
-            };
-            mounts.entry(target.clone()).or_insert_with(fresh);
-        }
-        let mut mounts: Vec<MountPoint> = mounts.into_values().collect();
-        // Outer before inner.
-        mounts.sort_by_key(|mount| mount.target.components().count());
-        Ok(mounts)
-    }
-}
-
-impl Engine {
-    fn source(&self, kind: &MountKind) -> Result<MountSource, EngineError> {
-        Ok(match kind {
-            MountKind::Bind(bind) => MountSource::Bind(Bind::clone(bind)),
-            MountKind::Tmpfs(tmpfs) => MountSource::Tmpfs(tmpfs.clone()),
-            MountKind::Image { image, subpath } => {
-                let found = self.inner.tools.images.get(image).map_err(|error| {
-                    let error = error_chain(&error);
-                    EngineError::Invalid(format!(
-                        "{error}: pull the image that is to be mounted first"
-                    ))
-                })?;
-                MountSource::Image(ImageUse {
-                    // What the name stands for later is another matter.
-                    image: found.id.to_string(),
-                    subpath: subpath.clone(),
-                    lower: Vec::new(),
-                })
-            }
-            MountKind::Volume {
-                name,
-                no_copy,
-                labels,
-                driver_options,
-                subpath,
-            } => {
-                let mut volume = volume(name.clone());
-                volume.subpath.clone_from(subpath);
-                volume.no_copy = *no_copy;
-                volume.labels.extend(labels.clone());
-                volume.options.clone_from(driver_options);
-                MountSource::Volume(volume)
-            }
-        })
-    }
 }
 
 pub(crate) fn membership(network: &str, number: u32, wish: &NetworkWish) -> Membership {
     Membership {
         network: network.to_owned(),
+        lookup: match (wish.is_missing, wish.of_swarm) {
+            (false, _) => Lookup::Done,
+            (true, false) => Lookup::Local,
+            (true, true) => Lookup::LocalOrSwarm,
+        },
         number,
         addr: wish.addr,
         addr6: wish.addr6,
@@ -457,29 +362,6 @@ pub(crate) fn membership(network: &str, number: u32, wish: &NetworkWish) -> Memb
         interface: wish.interface.clone(),
         aliases: wish.aliases.clone(),
     }
-}
-
-/// One without a name is the container's own.
-fn volume(name: String) -> VolumeUse {
-    let anonymous = name.is_empty();
-    let labels = anonymous.then(|| (ANONYMOUS_LABEL.to_owned(), String::new()));
-    VolumeUse {
-        name: if anonymous {
-            ContainerId::from_random(rand::random()).to_string()
-        } else {
-            name
-        },
-        anonymous,
-        no_copy: false,
-        labels: labels.into_iter().collect(),
-        options: BTreeMap::new(),
-        subpath: String::new(),
-    }
-}
-
-/// Without a slash at the end, so that paths can be compared.
-fn normal(path: &Path) -> PathBuf {
-    path.components().collect()
 }
 
 /// Those that were asked for, and with `publish_all` one for each that is exposed.
@@ -491,9 +373,9 @@ fn ports(new: &NewContainer, image: &Image) -> Vec<PortBinding> {
     let config = image.config.oci().config().clone().unwrap_or_default();
     let of_image = config.exposed_ports().clone().unwrap_or_default();
     let of_image = of_image.iter().filter_map(|text| exposed(text));
+    let mut known: BTreeSet<_> = ports.iter().map(|p| (p.target, p.protocol)).collect();
     for (target, protocol) in new.exposed.iter().copied().chain(of_image) {
-        let is_there = |port: &PortBinding| port.target == target && port.protocol == protocol;
-        if !ports.iter().any(is_there) {
+        if known.insert((target, protocol)) {
             ports.push(PortBinding {
                 protocol,
                 target,
@@ -520,5 +402,41 @@ fn volume_error(name: &str, error: VolumeError) -> EngineError {
             EngineError::Invalid(format!("create {name}: {}", error_chain(&error)))
         }
         other => EngineError::failed(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_entrypoint_is_not_an_absent_one() {
+        let words = |line: &str| line.split_whitespace().map(str::to_owned).collect();
+        let image = ImageDefaults {
+            entrypoint: words("wrapper"),
+            cmd: words("plain"),
+            ..ImageDefaults::default()
+        };
+        let run = |entrypoint: Entrypoint, args: &str, image: &ImageDefaults| {
+            let mut spec = ContainerSpec::new("image");
+            spec.args = words(args);
+            entrypoint.apply(&mut spec, image).ok()?;
+            Some(
+                make::command(&spec.command, &spec.args, image)
+                    .unwrap()
+                    .join(" "),
+            )
+        };
+        for (entrypoint, args, expected) in [
+            (Entrypoint::Inherited, "", Some("wrapper plain")),
+            (Entrypoint::Inherited, "own", Some("wrapper own")),
+            (Entrypoint::Empty, "", Some("plain")),
+            (Entrypoint::Empty, "own", Some("own")),
+            (Entrypoint::Reset, "", None),
+            (Entrypoint::Reset, "own", Some("own")),
+        ] {
+            assert_eq!(run(entrypoint, args, &image).as_deref(), expected);
+            assert_eq!(run(entrypoint, "", &ImageDefaults::default()), None);
+        }
     }
 }

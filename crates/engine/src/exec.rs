@@ -45,6 +45,10 @@ struct Exec {
     state: ExecState,
     subject: Arc<Subject>,
     running: Option<Arc<RunningExec>>,
+    /// A client has read the exit code.
+    is_reported: bool,
+    /// The container was removed. The exec only remains for its client to read the exit code.
+    is_orphan: bool,
 }
 
 #[derive(Default)]
@@ -55,10 +59,20 @@ impl Execs {
         lock(&self.0)
     }
 
-    /// Drops the execs of a removed container that were never started.
+    /// Drops the finished execs of a container that a user is about to remove.
+    pub(crate) fn forget_ended(&self, container: ContainerId) {
+        self.lock()
+            .retain(|_, Exec { state, .. }| state.container != container || state.code.is_none());
+    }
+
+    /// Drops the execs of a removed container, except those whose clients still need the exit code.
     pub(crate) fn forget(&self, container: ContainerId) {
-        self.lock().retain(|_, Exec { state, .. }| {
-            state.container != container || state.is_running || state.code.is_some()
+        self.lock().retain(|_, exec| {
+            if exec.state.container != container {
+                return true;
+            }
+            exec.is_orphan = true;
+            exec.state.is_running || exec.state.code.is_some() && !exec.is_reported
         });
     }
 }
@@ -91,6 +105,8 @@ impl Engine {
             state,
             subject: Arc::new(subject),
             running: None,
+            is_reported: false,
+            is_orphan: false,
         };
         let subject = exec.subject.clone();
         self.inner.execs.lock().insert(id.clone(), exec);
@@ -108,7 +124,8 @@ impl Engine {
     ) -> Result<ExecStreams, EngineError> {
         let (mut start, container, subject) = {
             let execs = self.inner.execs.lock();
-            let exec = execs.get(id).ok_or_else(|| no_such(id))?;
+            let exec = execs.get(id).filter(|exec| !exec.is_orphan);
+            let exec = exec.ok_or_else(|| no_such(id))?;
             if exec.state.is_running || exec.state.code.is_some() {
                 let text = format!("exec command {id} has already run");
                 return Err(EngineError::Conflict(text));
@@ -137,6 +154,11 @@ impl Engine {
                     message,
                     code: exit_code,
                 });
+            }
+            Err(ExecError::Invalid(message)) => {
+                let (message, code) = (message.to_owned(), 128);
+                self.ended(id, code);
+                return Err(EngineError::Start { message, code });
             }
             Err(error) => return Err(EngineError::Conflict(error_chain(&error))),
         };
@@ -194,6 +216,18 @@ impl Engine {
         let execs = self.inner.execs.lock();
         let exec = execs.get(id).ok_or_else(|| no_such(id))?;
         Ok(exec.state.clone())
+    }
+
+    /// Returns the state for a client. An exec whose container was removed reports its exit code once.
+    pub fn inspect_exec(&self, id: &str) -> Result<ExecState, EngineError> {
+        let mut execs = self.inner.execs.lock();
+        let exec = execs.get_mut(id).ok_or_else(|| no_such(id))?;
+        let state = exec.state.clone();
+        exec.is_reported = state.code.is_some();
+        if exec.is_reported && exec.is_orphan {
+            execs.remove(id);
+        }
+        Ok(state)
     }
 
     pub fn resize_exec(&self, id: &str, size: TerminalSize) -> Result<(), EngineError> {

@@ -61,7 +61,10 @@ use self::{
     volumes::{Mounted, Volumes},
 };
 pub use self::{
-    create::{NetworkChoice, NetworkWish, NewContainer, NewMount, VolumesFrom, exposed},
+    create::{
+        Entrypoint, NetworkChoice, NetworkWish, NewContainer, NewMount, VolumesFrom, clean_path,
+        exposed,
+    },
     ending::Ending,
     error::{EngineError, error_chain},
     exec::ExecState,

@@ -58,7 +58,9 @@ impl Engine {
     async fn begin(&self, entry: &Arc<Entry>) -> Result<(), EngineError> {
         let boot = self.inner.boot().to_owned();
         let mut seen = entry.seen.subscribe();
+        let engine = self.clone();
         let started = self.inner.change_ahead(entry, move |wanted| {
+            engine.resolve_missing(wanted);
             if !matches!(wanted.goal.state, GoalState::Gone { .. }) {
                 let starts = wanted.goal.starts + 1;
                 wanted.goal = Goal::new(GoalState::Running, starts, boot);
@@ -282,6 +284,7 @@ impl Engine {
                 "cannot remove container \"/{name}\": container is {status}: {way} the container before removing or force remove"
             )));
         }
+        self.inner.execs.forget_ended(entry.id);
         let mut gone = entry.seen.subscribe();
         self.inner
             .set_goal(&entry, GoalState::Gone { volumes })

@@ -9,15 +9,15 @@ use std::{
     sync::Arc,
 };
 
-use shoal_types::spec::Protocol;
+use shoal_types::{ContainerId, spec::Protocol};
 
 use crate::{
     Engine, EngineError, Inner,
     blueprint::NetworkMode,
-    container::StepError,
+    container::{StepError, make},
     create::exposed,
     network::BRIDGE,
-    own::{Membership, Placed, Wanted, entry::Entry},
+    own::{Membership, Placed, Wanted, entry::Entry, etc::LinkHost},
 };
 
 /// Another container by its id in `bridge`, and elsewhere by its name, which a successor may take; with the name that this one has for it.
@@ -42,7 +42,7 @@ impl Engine {
         let is_in_bridge = self.inner.is_in_bridge(networks);
         let links = links.iter().map(|(other, alias)| {
             let other = match self.entry(other) {
-                Ok(entry) if is_in_bridge => entry.id.to_string(),
+                Ok(entry) if is_in_bridge => self.network_owner(entry)?.to_string(),
                 Ok(entry) => entry.name(),
                 Err(_) if !is_in_bridge => other.trim_start_matches('/').to_owned(),
                 Err(_) => {
@@ -53,6 +53,28 @@ impl Engine {
             Ok((other, alias.clone()))
         });
         links.collect()
+    }
+
+    /// Follows `--network container:` to the container that has the address.
+    fn network_owner(&self, mut entry: Arc<Entry>) -> Result<ContainerId, EngineError> {
+        let mut visited = BTreeSet::new();
+        while visited.insert(entry.id) {
+            let wanted = entry.wanted();
+            let owner = match wanted.blueprint.network {
+                NetworkMode::Of(owner) => owner.to_string(),
+                NetworkMode::Unresolved => wanted.blueprint.host.network_owner.clone(),
+                NetworkMode::Own | NetworkMode::None => break,
+                NetworkMode::Host => {
+                    return Err(EngineError::Invalid(format!(
+                        "conflicting options: host type networking can't be used with links: {} uses the host's network",
+                        entry.name()
+                    )));
+                }
+            };
+            let missing = |_| EngineError::Invalid(format!("could not get container for {owner}"));
+            entry = self.entry(&owner).map_err(missing)?;
+        }
+        Ok(entry.id)
     }
 }
 
@@ -80,12 +102,35 @@ impl Inner {
             let Some(addr) = address(&entry, wanted) else {
                 continue;
             };
-            let own = [alias.clone(), entry.name(), entry.id.short().to_owned()];
+            let hostname = make::hostname(&entry.wanted().blueprint, &self.tools.hostname);
+            let own = [
+                alias.clone(),
+                entry.name(),
+                entry.id.short().to_owned(),
+                hostname,
+            ];
             for name in BTreeSet::from(own) {
                 names.entry(name).or_default().push(addr);
             }
         }
         names
+    }
+
+    /// The hosts file entries for the links of a container in `bridge`.
+    pub(crate) fn link_hosts(&self, wanted: &Wanted) -> Vec<LinkHost> {
+        if wanted.links.is_empty() || !self.is_in_bridge(&wanted.networks) {
+            return Vec::new();
+        }
+        let host = |(other, alias): &Link| {
+            let entry = self.linked(other)?;
+            Some(LinkHost {
+                addr: address(&entry, wanted)?,
+                alias: alias.clone(),
+                hostname: make::hostname(&entry.wanted().blueprint, &self.tools.hostname),
+                name: entry.name(),
+            })
+        };
+        wanted.links.iter().filter_map(host).collect()
     }
 
     /// The variables by which a container in `bridge` finds those that it is linked to; they must run.

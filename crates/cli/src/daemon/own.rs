@@ -1,6 +1,10 @@
 //! Containers that users made, as the API shows them.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
 
 use shoal_engine::{
     Engine,
@@ -148,7 +152,7 @@ fn networks(container: &Snapshot, engine: &Engine) -> Vec<ContainerNetwork> {
     match wanted.blueprint.network {
         NetworkMode::Host => return vec![bare("host")],
         NetworkMode::None => return vec![bare("none")],
-        NetworkMode::Of(_) => return Vec::new(),
+        NetworkMode::Of(_) | NetworkMode::Unresolved => return Vec::new(),
         NetworkMode::Own => {}
     }
     let shown = |membership: &Membership| {
@@ -194,14 +198,14 @@ fn ports(container: &Snapshot, of_image: Vec<String>) -> Vec<ContainerPort> {
         host: Some((port.host_ip.unwrap_or(any), port.published)),
     };
     let mut ports: Vec<ContainerPort> = published.iter().map(port).collect();
+    let mut known: BTreeSet<_> = published.iter().map(|p| (p.target, p.protocol)).collect();
     let asked = container.wanted.request["ExposedPorts"].as_object();
     let asked = asked.into_iter().flat_map(|ports| ports.keys().cloned());
     for text in asked.chain(of_image) {
         let Some((number, protocol)) = shoal_engine::exposed(&text) else {
             continue;
         };
-        let is_there = |port: &ContainerPort| port.container == number && port.protocol == protocol;
-        if !ports.iter().any(is_there) {
+        if known.insert((number, protocol)) {
             ports.push(ContainerPort {
                 protocol,
                 container: number,

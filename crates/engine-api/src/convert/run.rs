@@ -5,46 +5,55 @@
 mod connections;
 mod cpuset;
 mod devices;
+mod limits;
 mod mounts;
 mod security;
 mod warnings;
 
-use std::{net::IpAddr, time::Duration};
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use shoal_engine::{
-    NetworkChoice, NewContainer,
-    blueprint::{DeviceWeight, HostLimits, HostOptions, Share, Throttle, ThrottleKind},
+    Entrypoint, NetworkChoice, NewContainer,
+    blueprint::{HostOptions, Share},
+    clean_path,
     own::RestartPolicy,
 };
-use shoal_types::spec::{ContainerSpec, DnsConfig, LogDriver, Privileges, Resources};
+use shoal_types::spec::{ContainerSpec, DnsConfig, LogDriver, Privileges};
 
-pub(crate) use self::{connections::wish, warnings::warnings};
+pub(crate) use self::{
+    connections::wish,
+    limits::{check_reservation, limits},
+    warnings::warnings,
+};
 use self::{
     connections::{agree, exposed, links, mac_address, network, ports},
     devices::{device_rules, devices, named_devices},
-    mounts::{mounts, volumes_from},
+    mounts::{mounts, volumes_from, writable_submounts},
     security::Security,
 };
 use super::{
     Result, SpecError, check_container,
     container::{environment, health_check, oom_score, ulimit},
-    only_empty,
+    for_container, only_empty,
 };
 use crate::wire;
-
-/// Docker's least memory for a container.
-const LEAST_MEMORY: i64 = 6 << 20;
 
 /// `config` and `more` are two halves of one body.
 pub(crate) fn new_container(
     name: &str,
     config: wire::ContainerConfig,
-    more: wire::ContainerCreate,
+    mut more: wire::ContainerCreate,
 ) -> Result<NewContainer> {
+    normalize(&mut more.host_config);
     let mut request = document(&config);
     request.extend(document(&more));
     let host = more.host_config;
     refuse(&host)?;
+    check_reservation(&host)?;
     let (limits, reservations, host_limits) = limits(&host)?;
     let restart = restart_policy(&host.restart_policy)?;
     if host.auto_remove && restart != RestartPolicy::No {
@@ -76,9 +85,19 @@ pub(crate) fn new_container(
     {
         first.mac = Some(mac_address(mac, "MacAddress")?);
     }
+    if more.network_disabled {
+        network = NetworkChoice::None;
+    }
     Ok(NewContainer {
         name: name.to_owned(),
-        mounts: mounts(&config, &host)?,
+        entrypoint: entrypoint(&config),
+        mounts: mounts(&host)?,
+        volumes: config
+            .volumes
+            .iter()
+            .flatten()
+            .map(|(target, _)| PathBuf::from(target))
+            .collect(),
         volumes_from: volumes_from(&host)?,
         volume_driver: host.volume_driver.clone(),
         host: HostOptions {
@@ -95,7 +114,10 @@ pub(crate) fn new_container(
             })?,
             without_shm: host.ipc_mode == "none",
             cgroup_parent: cgroup_parent(&host.cgroup_parent)?,
-            writable_cgroups: security.writable_cgroups,
+            writable_cgroups: security.writable_cgroups == Some(true),
+            read_only_cgroups: security.writable_cgroups == Some(false),
+            writable_submounts: writable_submounts(&host),
+            console_size: Some(host.console_size).filter(|size| *size != [0, 0]),
             apparmor: security.apparmor,
             domainname: config.domainname.clone(),
             runtime: host.runtime.clone(),
@@ -104,6 +126,7 @@ pub(crate) fn new_container(
             masked_paths: host.masked_paths.clone(),
             readonly_paths: host.readonly_paths.clone(),
             limits: host_limits,
+            ..HostOptions::default()
         },
         pid_of,
         ipc_of,
@@ -118,9 +141,16 @@ pub(crate) fn new_container(
         network,
         restart,
         auto_remove: host.auto_remove,
-        spec: spec(config, host, security.privileges)?,
+        spec: spec(config, host, security.privileges).map_err(for_container)?,
         request: request.into(),
     })
+}
+
+/// Replaces the values that mean "default" with the form that Docker stores.
+fn normalize(host: &mut wire::HostConfig) {
+    host.pids_limit = host.pids_limit.filter(|limit| *limit > 0);
+    host.memory_swappiness = host.memory_swappiness.filter(|value| *value != -1);
+    host.oom_kill_disable.get_or_insert(false);
 }
 
 /// What tools read back: every field, by Docker's names for them.
@@ -144,7 +174,14 @@ fn spec(
     host: wire::HostConfig,
     privileges: Privileges,
 ) -> Result<ContainerSpec> {
-    let (command, args) = command(config.entrypoint, config.cmd.unwrap_or_default());
+    let command = config.entrypoint.filter(|words| *words != [""]);
+    let dir = if config.working_dir.starts_with('/') {
+        clean_path(Path::new(&config.working_dir))
+            .display()
+            .to_string()
+    } else {
+        config.working_dir
+    };
     if config
         .domainname
         .contains(|c: char| c.is_whitespace() || c.is_control())
@@ -156,11 +193,11 @@ fn spec(
     }
     let spec = ContainerSpec {
         labels: config.labels.unwrap_or_default(),
-        command,
-        args,
+        command: command.unwrap_or_default(),
+        args: config.cmd.unwrap_or_default(),
         hostname: config.hostname,
         env: environment(config.env.unwrap_or_default())?,
-        dir: config.working_dir,
+        dir,
         user: config.user,
         groups: host.group_add.unwrap_or_default(),
         privileges,
@@ -193,12 +230,11 @@ fn spec(
     Ok(spec)
 }
 
-/// An entrypoint of one empty word takes the image's away, and leaves nothing in its place.
-fn command(entrypoint: Option<Vec<String>>, cmd: Vec<String>) -> (Vec<String>, Vec<String>) {
-    match entrypoint {
-        // Given, and nothing: the image's does not count either.
-        Some(words) if words.is_empty() || words == [""] => (cmd, Vec::new()),
-        words => (words.unwrap_or_default(), cmd),
+fn entrypoint(config: &wire::ContainerConfig) -> Entrypoint {
+    match config.entrypoint.as_deref() {
+        Some([]) => Entrypoint::Empty,
+        Some([word]) if word.is_empty() => Entrypoint::Reset,
+        _ => Entrypoint::Inherited,
     }
 }
 
@@ -208,6 +244,10 @@ fn refuse(host: &wire::HostConfig) -> Result<()> {
     if !matches!(host.userns_mode.as_str(), "" | "host") {
         let message = "containers share the users of their host";
         return Err(SpecError::unsupported(field("UsernsMode"), message));
+    }
+    if host.annotations.contains_key("") {
+        let message = "invalid Annotations: the empty string is not permitted as an annotation key";
+        return Err(SpecError::invalid(field("Annotations"), message));
     }
     if !matches!(host.isolation.as_str(), "" | "default") {
         let message = format!("{} is for Windows containers", host.isolation);
@@ -287,136 +327,11 @@ pub(crate) fn restart_policy(policy: &wire::RestartPolicyName) -> Result<Restart
     Ok(found)
 }
 
-/// What a container may use, and what is kept for it.
-pub(crate) fn limits(host: &wire::HostConfig) -> Result<(Resources, Resources, HostLimits)> {
-    let invalid =
-        |name: &str, message: &str| Err(SpecError::invalid(format!("HostConfig.{name}"), message));
-    let count = |value: i64, name: &str| {
-        u64::try_from(value)
-            .map_err(|_| SpecError::invalid(format!("HostConfig.{name}"), "it cannot be negative"))
-    };
-    let (memory, swap) = (host.memory, host.memory_swap);
-    if memory != 0 && memory < LEAST_MEMORY {
-        return invalid("Memory", "Minimum memory limit allowed is 6MB");
-    }
-    if memory > 0 && swap > 0 && swap < memory {
-        let message = "Minimum memoryswap limit should be larger than memory limit, see usage";
-        return invalid("MemorySwap", message);
-    }
-    if memory == 0 && swap > 0 {
-        let message =
-            "You should always set the Memory limit when using Memoryswap limit, see usage";
-        return invalid("MemorySwap", message);
-    }
-    if memory > 0 && host.memory_reservation > memory {
-        let message =
-            "Minimum memory limit can not be less than memory reservation limit, see usage";
-        return invalid("MemoryReservation", message);
-    }
-    let swappiness = host.memory_swappiness.filter(|value| *value != -1);
-    if swappiness.is_some_and(|value| !(0..=100).contains(&value)) {
-        return invalid("MemorySwappiness", "valid memory swappiness range is 0-100");
-    }
-    if host.nano_cpus > 0 && (host.cpu_period > 0 || host.cpu_quota > 0) {
-        let message = "Conflicting options: Nano CPUs and CPU Period or Quota cannot both be set.";
-        return invalid("NanoCpus", message);
-    }
-    let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let most = i64::try_from(processors)
-        .unwrap_or(i64::MAX)
-        .saturating_mul(1_000_000_000);
-    if host.nano_cpus < 0 || host.nano_cpus > most {
-        let message = format!(
-            "range of CPUs is from 0.01 to {processors}.00, as there are only {processors} CPUs available"
-        );
-        return invalid("NanoCpus", &message);
-    }
-    if host.cpu_period != 0 && !(1_000..=1_000_000).contains(&host.cpu_period) {
-        let message =
-            "CPU cfs period can not be less than 1ms (i.e. 1000) or larger than 1s (i.e. 1000000)";
-        return invalid("CpuPeriod", message);
-    }
-    if host.cpu_quota > 0 && host.cpu_quota < 1000 {
-        let message = "CPU cfs quota can not be less than 1ms (i.e. 1000)";
-        return invalid("CpuQuota", message);
-    }
-    if host.blkio_weight != 0 && !(10..=1000).contains(&host.blkio_weight) {
-        return invalid("BlkioWeight", "Range of blkio weight is from 10 to 1000");
-    }
-    cpuset::check(host)?;
-    let limits = Resources {
-        nano_cpus: count(host.nano_cpus, "NanoCpus")?,
-        memory_bytes: count(memory, "Memory")?,
-        // Docker's older and newer words for "no limit".
-        pids: host
-            .pids_limit
-            .and_then(|pids| u64::try_from(pids).ok())
-            .unwrap_or(0),
-        generic: Vec::new(),
-    };
-    let reservations = Resources {
-        memory_bytes: count(host.memory_reservation, "MemoryReservation")?,
-        ..Resources::default()
-    };
-    let host_limits = HostLimits {
-        // As much swap as memory, unless said otherwise.
-        memory_and_swap: if memory > 0 && swap == 0 {
-            memory.saturating_mul(2)
-        } else {
-            swap
-        },
-        swappiness: swappiness.and_then(|value| u64::try_from(value).ok()),
-        never_oom_killed: host.oom_kill_disable.unwrap_or(false),
-        cpu_shares: count(host.cpu_shares, "CpuShares")?,
-        cpu_period: count(host.cpu_period, "CpuPeriod")?,
-        cpu_quota: host.cpu_quota,
-        cpuset_cpus: host.cpuset_cpus.clone(),
-        cpuset_mems: host.cpuset_mems.clone(),
-        blkio_weight: host.blkio_weight,
-        device_weights: weights(host)?,
-        throttles: throttles(host),
-    };
-    Ok((limits, reservations, host_limits))
-}
-
-fn weights(host: &wire::HostConfig) -> Result<Vec<DeviceWeight>> {
-    let all = host.blkio_weight_device.iter().flatten();
-    all.map(|device| {
-        if device.weight != 0 && !(10..=1000).contains(&device.weight) {
-            let message = "Range of blkio weight is from 10 to 1000";
-            return Err(SpecError::invalid("HostConfig.BlkioWeightDevice", message));
-        }
-        Ok(DeviceWeight {
-            device: device.path.clone().into(),
-            weight: device.weight,
-        })
-    })
-    .collect()
-}
-
-fn throttles(host: &wire::HostConfig) -> Vec<Throttle> {
-    let all = [
-        (&host.blkio_read_bps, ThrottleKind::ReadBytes),
-        (&host.blkio_write_bps, ThrottleKind::WriteBytes),
-        (&host.blkio_read_iops, ThrottleKind::ReadOperations),
-        (&host.blkio_write_iops, ThrottleKind::WriteOperations),
-    ];
-    let of = |(devices, kind): (&Option<Vec<wire::ThrottleDevice>>, ThrottleKind)| {
-        let devices = devices.clone().unwrap_or_default().into_iter();
-        devices
-            .map(|device| Throttle {
-                device: device.path.into(),
-                kind,
-                rate: device.rate,
-            })
-            .collect::<Vec<_>>()
-    };
-    all.into_iter().flat_map(of).collect()
-}
-
 /// Whose namespace a mode means; with the name of the container that it names.
 fn share(mode: &str, field: &str) -> Result<(Share, Option<String>)> {
-    if let Some(other) = mode.strip_prefix("container:") {
+    if let Some(other) = mode.strip_prefix("container:")
+        && !other.is_empty()
+    {
         return Ok((Share::Own, Some(other.to_owned())));
     }
     match mode {
@@ -515,7 +430,8 @@ mod tests {
             .iter()
             .map(|m| m.target.to_str().unwrap_or(""))
             .collect();
-        assert_eq!(targets, ["/data", "/cache", "/t", "/own"]);
+        assert_eq!(targets, ["/data", "/cache", "/t"]);
+        assert_eq!(new.volumes, [Path::new("/own")]);
         assert!(new.mounts[0].read_only);
         let NetworkChoice::Own(wishes) = &new.network else {
             panic!("{:?}", new.network)
@@ -555,6 +471,29 @@ mod tests {
             (
                 json!({"PortBindings": {"x/tcp": []}}),
                 "invalid port specification",
+            ),
+            (
+                json!({"Binds": ["name:/d:shared"]}),
+                "propagation applies to binds only",
+            ),
+            (
+                json!({"Binds": ["/dir:/d:nocopy"]}),
+                "nocopy applies to volumes only",
+            ),
+            (json!({"Binds": ["/dir:/d:ro,rw"]}), "invalid mode: ro,rw"),
+            (json!({"VolumesFrom": ["a:nocopy"]}), "invalid mode: nocopy"),
+            (
+                json!({"Annotations": {"": "x"}}),
+                "(HostConfig.Annotations)",
+            ),
+            (
+                json!({"MemoryReservation": 1024}),
+                "Minimum memory reservation",
+            ),
+            (json!({"OomScoreAdj": 1001}), "(HostConfig.OomScoreAdj)"),
+            (
+                json!({"NetworkMode": "container:"}),
+                "(HostConfig.NetworkMode)",
             ),
             (json!({"SecurityOpt": ["fly"]}), "invalid --security-opt"),
             (json!({"ExtraHosts": ["db"]}), "bad format for add-host"),
@@ -607,17 +546,43 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_entrypoint_leaves_the_command_alone() {
-        let words = |words: &[&str]| {
-            words
-                .iter()
-                .map(|word| (*word).to_owned())
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(
-            command(Some(words(&[""])), words(&["a", "b"])),
-            (words(&["a", "b"]), Vec::new())
-        );
-        assert_eq!(command(None, words(&["a"])), (Vec::new(), words(&["a"])));
+    fn empty_and_zero_values_are_not_absent() {
+        for (sent, expected) in [
+            (json!(null), Entrypoint::Inherited),
+            (json!([]), Entrypoint::Empty),
+            (json!([""]), Entrypoint::Reset),
+            (json!(""), Entrypoint::Reset),
+        ] {
+            let new = read(json!({"Image": "busybox", "Entrypoint": sent})).unwrap();
+            assert_eq!((new.entrypoint, new.spec.command), (expected, Vec::new()));
+        }
+        let host = json!({"MemorySwappiness": 0, "MaskedPaths": [], "Init": false});
+        let new = read(json!({"Image": "busybox", "StopTimeout": 0, "HostConfig": host})).unwrap();
+        assert_eq!(new.spec.stop_grace, Duration::ZERO);
+        assert_eq!(new.spec.init, Some(false));
+        assert_eq!(new.host.limits.swappiness, Some(0));
+        assert_eq!(new.host.masked_paths, Some(Vec::new()));
+    }
+
+    #[test]
+    fn network_disabled_leaves_only_loopback() {
+        let new = read(json!({"Image": "busybox", "NetworkDisabled": true})).unwrap();
+        assert_eq!(new.network, NetworkChoice::None);
+    }
+
+    #[test]
+    fn errors_name_the_fields_of_a_container() {
+        for (request, message) in [
+            (
+                json!({"Env": ["=x"]}),
+                "invalid environment variable: \"=x\" (Env[0])",
+            ),
+            (
+                json!({"Healthcheck": {"Retries": -1}}),
+                "Retries in HealthConfig cannot be negative (Healthcheck.Retries)",
+            ),
+        ] {
+            assert_eq!(read(request).unwrap_err().to_string(), message);
+        }
     }
 }

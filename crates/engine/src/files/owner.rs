@@ -4,10 +4,40 @@ use std::{fs::File, io::Read};
 
 use rustix::fs::OFlags;
 
-use super::root::{Root, kind, reopen};
+use super::{
+    Files, blocking,
+    root::{Root, kind, reopen},
+};
+use crate::EngineError;
 
 /// More is no list of users.
 const LIST_MAX: u64 = 16 << 20;
+
+impl Files {
+    /// Checks that the container knows the names in Docker's `user[:group]`.
+    pub async fn check_user(&self, words: &str) -> Result<(), EngineError> {
+        let (user, group) = words.split_once(':').unwrap_or((words, ""));
+        let is_name = |word: &str| !word.bytes().all(|byte| byte.is_ascii_digit());
+        if !is_name(user) && !is_name(group) {
+            return Ok(());
+        }
+        let opened = self.open().await?;
+        let names = [("user", user, "passwd"), ("group", group, "group")];
+        let names = names.map(|(kind, name, file)| (kind, name.to_owned(), file));
+        blocking(move || {
+            for (kind, name, file) in names.iter().filter(|(_, name, _)| is_name(name)) {
+                let list = read(&opened.root, format!("/etc/{file}").as_bytes());
+                if find(&list.unwrap_or_default(), name).is_none() {
+                    return Err(EngineError::Invalid(format!(
+                        "unable to find {kind} {name}: no matching entries in {file} file"
+                    )));
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+}
 
 /// User and group of Docker's `user[:group]`, by name or number; `None`: there is none of that name.
 pub(super) fn owner(root: &Root, user: &str) -> Option<(u32, u32)> {

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, Read as _},
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     path::Path,
 };
 
@@ -49,6 +49,43 @@ pub(crate) fn set_addresses(
         text.push(b'\n');
     }
     text.extend(addresses.iter().flat_map(line));
+    // In place: the file is mounted.
+    fs::write(path, text)
+}
+
+/// The hosts file entry of a linked container.
+pub(crate) struct LinkHost {
+    pub(crate) addr: Ipv4Addr,
+    pub(crate) alias: String,
+    pub(crate) hostname: String,
+    pub(crate) name: String,
+}
+
+/// Adds the entries of linked containers to the hosts file, and replaces those that are out of date.
+pub(crate) fn set_links(directory: &Path, links: &[LinkHost]) -> io::Result<()> {
+    if links.is_empty() {
+        return Ok(());
+    }
+    let path = directory.join("hosts");
+    let before = read(&path)?;
+    let before = String::from_utf8_lossy(&before);
+    let mut lines: Vec<String> = before.lines().map(str::to_owned).collect();
+    for link in links {
+        let names = [link.alias.as_str(), link.hostname.as_str()];
+        let mut line = format!("{}\t{}", link.addr, names.join(" "));
+        if link.name != link.alias {
+            line.extend([" ", link.name.as_str()]);
+        }
+        let is_it = |line: &&mut String| line.split_whitespace().skip(1).take(2).eq(names);
+        match lines.iter_mut().find(is_it) {
+            Some(known) => *known = line,
+            None => lines.push(line),
+        }
+    }
+    let text = lines.join("\n") + "\n";
+    if text == before {
+        return Ok(());
+    }
     // In place: the file is mounted.
     fs::write(path, text)
 }

@@ -45,6 +45,8 @@ pub struct Wanted {
 pub struct Membership {
     /// Id of the network; one of the swarm's may be named.
     pub network: String,
+    #[serde(default)]
+    pub lookup: Lookup,
     /// Tells the container's networks apart for as long as it lives.
     pub number: u32,
     /// Asked for; else a free one is chosen at each start.
@@ -65,10 +67,20 @@ pub struct Membership {
     pub aliases: Vec<String>,
 }
 
+/// Where the next start looks for a network that did not exist when the container was created.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lookup {
+    /// The network was found.
+    #[default]
+    Done,
+    Local,
+    LocalOrSwarm,
+}
+
 impl Membership {
     /// The managers know the network, and give the address.
     pub(crate) fn is_of_swarm(&self) -> bool {
-        self.network.len() != ID_LENGTH
+        self.network.len() != ID_LENGTH && self.lookup != Lookup::Local
     }
 }
 

@@ -161,6 +161,7 @@ mod tests {
     fn membership(network: &str, number: u32, aliases: &[&str]) -> Membership {
         Membership {
             network: network.to_owned(),
+            lookup: crate::own::Lookup::Done,
             number,
             addr: None,
             addr6: None,

@@ -12,6 +12,10 @@ use crate::{
 
 pub(super) fn network(mode: &str, config: wire::NetworkingConfig) -> Result<NetworkChoice> {
     if let Some(other) = mode.strip_prefix("container:") {
+        if other.is_empty() {
+            let message = "invalid network mode: name a container, as in container:NAME";
+            return Err(SpecError::invalid("HostConfig.NetworkMode", message));
+        }
         return Ok(NetworkChoice::Of(other.to_owned()));
     }
     let mut endpoints = config.endpoints_config;
@@ -55,6 +59,7 @@ pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<
             &field("DriverOpts"),
         )?,
         of_swarm: false,
+        is_missing: false,
         request,
         addr: address(&ipam, "IPv4Address", &field)?,
         addr6: address(&ipam, "IPv6Address", &field)?,
@@ -192,7 +197,7 @@ pub(super) fn exposed(config: &wire::ContainerConfig) -> Result<Vec<(u16, Protoc
 
 pub(super) fn ports(host: &wire::HostConfig) -> Result<Vec<PortBinding>> {
     const FIELD: &str = "HostConfig.PortBindings";
-    let mut ports = Vec::new();
+    let (mut ports, mut known) = (Vec::new(), BTreeSet::new());
     for (text, bindings) in host.port_bindings.iter().flatten() {
         let (target, protocol) = port(text, FIELD)?;
         let any = [wire::PortBinding::default()];
@@ -222,7 +227,7 @@ pub(super) fn ports(host: &wire::HostConfig) -> Result<Vec<PortBinding>> {
                 last,
             };
             // 0.0.0.0 and :: are named together, and either stands for all addresses.
-            if published == 0 || !ports.contains(&port) {
+            if published == 0 || known.insert(port.clone()) {
                 ports.push(port);
             }
         }

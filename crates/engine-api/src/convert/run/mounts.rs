@@ -1,8 +1,11 @@
 //! A container's mounts, in each of the forms that Docker's clients send.
 
-use std::path::PathBuf;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
-use shoal_engine::{NewMount, VolumesFrom};
+use shoal_engine::{NewMount, VolumesFrom, clean_path};
 use shoal_types::spec::{Bind, MountKind, Tmpfs};
 
 use crate::{
@@ -10,16 +13,22 @@ use crate::{
     wire,
 };
 
-pub(super) fn mounts(
-    config: &wire::ContainerConfig,
-    host: &wire::HostConfig,
-) -> Result<Vec<NewMount>> {
+pub(super) fn mounts(host: &wire::HostConfig) -> Result<Vec<NewMount>> {
     let mut mounts = Vec::new();
     for text in host.binds.iter().flatten() {
         mounts.push(bind(text)?);
     }
     for (n, given) in host.mounts.iter().enumerate() {
-        let made = mount(&format!("HostConfig.Mounts[{n}]"), given.clone())?;
+        let (field, mut given) = (format!("HostConfig.Mounts[{n}]"), given.clone());
+        // `writable_submounts` reads this option.
+        if let Some(options) = &mut given.bind_options
+            && std::mem::take(&mut options.read_only_non_recursive)
+            && options.read_only_force_recursive
+        {
+            let message = "mount options conflict: set only one of ReadOnlyNonRecursive and ReadOnlyForceRecursive";
+            return Err(SpecError::invalid(format!("{field}.BindOptions"), message));
+        }
+        let made = mount(&field, given)?;
         mounts.push(NewMount {
             kind: made.kind,
             target: made.target,
@@ -29,32 +38,51 @@ pub(super) fn mounts(
     for (target, options) in &host.tmpfs {
         mounts.push(tmpfs(target, options)?);
     }
-    for target in config
-        .volumes
-        .iter()
-        .flat_map(std::collections::BTreeMap::keys)
-    {
-        let target = PathBuf::from(target);
-        // What is mounted there by name needs none of its own.
-        if mounts.iter().any(|mount| mount.target == target) {
-            continue;
-        }
-        mounts.push(NewMount {
-            kind: volume(String::new(), false),
-            target,
-            read_only: false,
-        });
-    }
     Ok(mounts)
 }
 
-fn volume(name: String, no_copy: bool) -> MountKind {
-    MountKind::Volume {
-        name,
-        no_copy,
-        labels: std::collections::BTreeMap::new(),
-        driver_options: std::collections::BTreeMap::new(),
-        subpath: String::new(),
+/// The targets of binds with `bind-recursive=writable`.
+pub(super) fn writable_submounts(host: &wire::HostConfig) -> Vec<PathBuf> {
+    let target = |mount: &wire::Mount| {
+        let is_writable = mount.bind_options.as_ref()?.read_only_non_recursive;
+        is_writable.then(|| clean_path(Path::new(&mount.target)))
+    };
+    host.mounts.iter().filter_map(target).collect()
+}
+
+/// The options after the last colon of `--volume` and `--volumes-from`.
+#[derive(Default)]
+struct Mode<'a> {
+    access: Option<&'a str>,
+    copy: Option<&'a str>,
+    propagation: Option<&'a str>,
+}
+
+impl<'a> Mode<'a> {
+    /// Returns `None` for unknown options and for options that contradict each other.
+    fn parse(text: &'a str) -> Option<Self> {
+        let (mut mode, mut label, mut consistency) = (Self::default(), None, None);
+        for option in text.split(',') {
+            let group = match option {
+                "" | "rbind" => continue,
+                "ro" | "rw" => &mut mode.access,
+                "nocopy" => &mut mode.copy,
+                "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
+                    &mut mode.propagation
+                }
+                "z" | "Z" => &mut label,
+                "consistent" | "cached" | "delegated" => &mut consistency,
+                _ => return None,
+            };
+            if *group.get_or_insert(option) != option {
+                return None;
+            }
+        }
+        Some(mode)
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.access == Some("ro")
     }
 }
 
@@ -76,36 +104,42 @@ fn bind(text: &str) -> Result<NewMount> {
             "invalid mount config: the target must be an absolute path other than /",
         ));
     }
-    let (mut read_only, mut no_copy, mut propagation) = (false, false, String::new());
-    for option in parts.next().unwrap_or_default().split(',') {
-        match option {
-            "" | "rw" | "z" | "Z" | "consistent" | "cached" | "delegated" | "rbind" => {}
-            "ro" => read_only = true,
-            "nocopy" => no_copy = true,
-            "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
-                option.clone_into(&mut propagation);
-            }
-            other => {
-                return Err(invalid(&format!(
-                    "invalid mode: {other}; there are ro, rw, nocopy, z, Z, and propagations such as rshared"
-                )));
-            }
-        }
-    }
+    let options = parts.next().unwrap_or_default();
+    let mode = Mode::parse(options).ok_or_else(|| {
+        invalid(&format!(
+            "invalid mode: {options}; use ro or rw, z or Z, nocopy, and one propagation such as rshared"
+        ))
+    })?;
     let kind = if source.starts_with('/') {
+        if mode.copy.is_some() {
+            return Err(invalid(
+                "invalid mount config: nocopy applies to volumes only; remove it",
+            ));
+        }
         MountKind::Bind(Bind {
             source: source.into(),
-            propagation,
+            propagation: mode.propagation.unwrap_or_default().to_owned(),
             non_recursive: false,
             create_mountpoint: true,
         })
     } else {
-        volume(source.to_owned(), no_copy)
+        if mode.propagation.is_some() {
+            return Err(invalid(
+                "invalid mount config: propagation applies to binds only; remove it",
+            ));
+        }
+        MountKind::Volume {
+            name: source.to_owned(),
+            no_copy: mode.copy.is_some(),
+            labels: BTreeMap::new(),
+            driver_options: BTreeMap::new(),
+            subpath: String::new(),
+        }
     };
     Ok(NewMount {
         kind,
         target: target.into(),
-        read_only,
+        read_only: mode.is_read_only(),
     })
 }
 
@@ -149,19 +183,17 @@ fn bytes(text: &str) -> Option<u64> {
 pub(super) fn volumes_from(host: &wire::HostConfig) -> Result<Vec<VolumesFrom>> {
     let all = host.volumes_from.as_deref().unwrap_or_default().iter();
     all.map(|text| {
-        let (container, mode) = text.split_once(':').unwrap_or((text, ""));
-        let read_only = match mode {
-            "" => None,
-            "ro" => Some(true),
-            "rw" | "z" | "Z" => Some(false),
-            other => {
-                let message = format!("invalid mode: {other}");
-                return Err(SpecError::invalid("HostConfig.VolumesFrom", message));
-            }
-        };
+        let (container, options) = text.split_once(':').unwrap_or((text, ""));
+        let mode = Mode::parse(options);
+        let mode = mode.filter(|mode| mode.copy.is_none() && mode.propagation.is_none());
+        let mode = mode.ok_or_else(|| {
+            let message = format!("invalid mode: {options}; use ro or rw");
+            SpecError::invalid("HostConfig.VolumesFrom", message)
+        })?;
         Ok(VolumesFrom {
             container: container.to_owned(),
-            read_only,
+            read_only: mode.is_read_only(),
+            mounts: None,
         })
     })
     .collect()

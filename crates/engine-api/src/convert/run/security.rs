@@ -10,7 +10,7 @@ pub(super) struct Security {
     pub(super) privileges: Privileges,
     /// A profile by its name.
     pub(super) apparmor: String,
-    pub(super) writable_cgroups: bool,
+    pub(super) writable_cgroups: Option<bool>,
 }
 
 impl Security {
@@ -33,9 +33,9 @@ impl Security {
     fn add(&mut self, key: &str, value: &str) -> Option<()> {
         let privileges = &mut self.privileges;
         match (key, value) {
-            ("no-new-privileges", "" | "true") => privileges.no_new_privileges = true,
-            ("no-new-privileges", "false") => privileges.no_new_privileges = false,
-            ("label", _) | ("seccomp", "builtin") => {}
+            ("no-new-privileges", _) => privileges.no_new_privileges = flag(value)?,
+            ("label", _) | ("disable", "") => {}
+            ("seccomp", "" | "builtin") => privileges.seccomp = SeccompMode::Default,
             ("seccomp", "unconfined") => privileges.seccomp = SeccompMode::Unconfined,
             ("seccomp", profile) => {
                 privileges.seccomp = SeccompMode::Custom(profile.as_bytes().to_vec());
@@ -44,10 +44,19 @@ impl Security {
                 privileges.apparmor_disabled = profile == "unconfined";
                 profile.clone_into(&mut self.apparmor);
             }
-            ("writable-cgroups", "true" | "false") => self.writable_cgroups = value == "true",
+            ("writable-cgroups", _) => self.writable_cgroups = Some(flag(value)?),
             _ => return None,
         }
         Some(())
+    }
+}
+
+/// Parses Go's spellings of a boolean. An option without a value is on.
+fn flag(value: &str) -> Option<bool> {
+    match value {
+        "" | "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
     }
 }
 
@@ -61,6 +70,17 @@ mod tests {
     }
 
     #[test]
+    fn flags_accept_the_spellings_of_go() {
+        for (suffix, is_on) in [("", true), ("=1", true), (":T", true), ("=False", false)] {
+            let options =
+                ["no-new-privileges", "writable-cgroups"].map(|key| format!("{key}{suffix}"));
+            let all = Security::parse(&options).unwrap();
+            assert_eq!(all.privileges.no_new_privileges, is_on);
+            assert_eq!(all.writable_cgroups, Some(is_on));
+        }
+    }
+
+    #[test]
     fn the_last_word_counts() {
         let all = parse(&[
             "apparmor:web",
@@ -68,12 +88,12 @@ mod tests {
             "writable-cgroups=true",
         ])
         .unwrap();
-        assert!(all.privileges.apparmor_disabled && all.writable_cgroups);
+        assert!(all.privileges.apparmor_disabled && all.writable_cgroups == Some(true));
         assert_eq!(all.apparmor, "unconfined");
         let all = parse(&["apparmor=unconfined", "apparmor=web"]).unwrap();
         assert!(!all.privileges.apparmor_disabled);
         assert_eq!(all.apparmor, "web");
-        for wrong in ["fly", "no-new-privileges=maybe", "writable-cgroups"] {
+        for wrong in ["fly", "no-new-privileges=maybe", "writable-cgroups=yes"] {
             let error = parse(&[wrong]).unwrap_err().to_string();
             assert!(error.contains("invalid --security-opt"), "{error}");
         }

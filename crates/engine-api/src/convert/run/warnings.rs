@@ -18,6 +18,10 @@ pub(crate) fn warnings(host: &wire::HostConfig) -> Vec<String> {
         let text = "Published ports are discarded when using host network mode";
         warnings.push(text.to_owned());
     }
+    if host.privileged && host.cap_drop.as_ref().is_some_and(|drop| !drop.is_empty()) {
+        let text = "A privileged container has all capabilities. CapDrop discarded.";
+        warnings.push(text.to_owned());
+    }
     warnings
 }
 

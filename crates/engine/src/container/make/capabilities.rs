@@ -8,25 +8,27 @@ use super::SpecError;
 
 pub(super) type Capabilities = HashSet<Capability>;
 
+/// Applies `--cap-add` and `--cap-drop` to the `defaults` with Docker's precedence.
+///
+/// Adding `ALL` grants everything except the capabilities dropped by name. Otherwise an added capability wins over a drop.
 pub(super) fn capability_set(
-    mut set: Capabilities,
+    defaults: &Capabilities,
     add: &[String],
     drop: &[String],
 ) -> Result<Capabilities, SpecError> {
     let is_all = |name: &String| name.eq_ignore_ascii_case("all");
-    if drop.iter().any(is_all) {
-        set.clear();
-    }
-    for name in drop.iter().filter(|name| !is_all(name)) {
-        set.remove(&capability(name)?);
-    }
-    if add.iter().any(is_all) {
-        set.extend(all_capabilities());
-    }
-    for name in add.iter().filter(|name| !is_all(name)) {
-        set.insert(capability(name)?);
-    }
-    Ok(set)
+    let named = |names: &[String]| -> Result<Capabilities, SpecError> {
+        let names = names.iter().filter(|name| !is_all(name));
+        names.map(|name| capability(name)).collect()
+    };
+    let (added, dropped) = (named(add)?, named(drop)?);
+    Ok(if add.iter().any(is_all) {
+        &all_capabilities().collect::<Capabilities>() - &dropped
+    } else if drop.iter().any(is_all) {
+        added
+    } else {
+        &(defaults - &dropped) | &added
+    })
 }
 
 fn capability(name: &str) -> Result<Capability, SpecError> {

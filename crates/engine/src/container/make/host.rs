@@ -43,7 +43,10 @@ pub(super) fn apply(oci: &mut Spec, blueprint: &Blueprint, joins: &Joins) -> Res
     }
     for (target, is_writable) in [
         ("/sys", host.privileged),
-        ("/sys/fs/cgroup", host.privileged || host.writable_cgroups),
+        (
+            "/sys/fs/cgroup",
+            host.writable_cgroups || host.privileged && !host.read_only_cgroups,
+        ),
     ] {
         if is_writable {
             edit_mount(oci, target, |options| {
@@ -155,7 +158,14 @@ fn set_devices(linux: &mut Linux, host: &HostOptions) -> Result<(), SpecError> {
         devices.extend(all_devices());
     }
     for mapping in &host.devices {
-        for device in mapped(mapping)? {
+        let found = mapped(mapping)?;
+        if found.is_empty() && !host.privileged {
+            return Err(SpecError::Device {
+                path: mapping.on_host.display().to_string(),
+                reason: "not a device node".to_owned(),
+            });
+        }
+        for device in found {
             let (kind, major, minor) = (device.typ(), device.major(), device.minor());
             let kind = if kind == LinuxDeviceType::B { 'b' } else { 'c' };
             rules.push(rule(kind, Some(major), Some(minor), &mapping.access));

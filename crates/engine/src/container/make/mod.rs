@@ -14,22 +14,28 @@ use std::{
     sync::Arc,
 };
 
-use oci_spec::runtime::{Capability, Linux, LinuxNamespaceType, LinuxResources, Spec};
+use oci_spec::runtime::{
+    Capability, Linux, LinuxNamespaceType, LinuxPidsBuilder, LinuxResources, Spec,
+};
 use shoal_image::Image;
 use shoal_runtime::{
     ContainerFile, CreateRequest, EtcFiles, Input, Layer, LogConfig, Rootfs, SeccompFilter,
 };
-use shoal_types::spec::{ContainerSpec, LogDriver, LogDriverError, LogKeeping, SeccompMode};
+use shoal_types::{
+    ContainerId,
+    spec::{ContainerSpec, LogDriver, LogDriverError, LogKeeping, SeccompMode},
+};
 
 use self::capabilities::{Capabilities, capability_mask};
+pub use self::mounts::propagation;
 pub use self::names::NodeFiles;
-pub(crate) use self::names::own_names;
+pub(crate) use self::{names::own_names, process::command};
 use super::{
     cdi::{self, CdiError},
     signal,
 };
 use crate::{
-    blueprint::{Blueprint, NetworkMode},
+    blueprint::{Blueprint, NetworkMode, Share},
     volumes::Volumes,
 };
 
@@ -130,6 +136,13 @@ pub enum SpecError {
     /// Docker's words.
     #[error("error gathering device information while adding custom device \"{path}\": {reason}")]
     Device { path: String, reason: String },
+    #[error("failed to join the network namespace: No such container: {name}")]
+    NetworkOwnerMissing { name: String },
+    /// Clients match "non-shareable IPC".
+    #[error(
+        "failed to join the IPC namespace of container {id}: non-shareable IPC: create that container with --ipc shareable"
+    )]
+    IpcNotShareable { id: ContainerId },
     #[error(transparent)]
     Cdi(#[from] CdiError),
 }
@@ -151,6 +164,19 @@ pub fn check(blueprint: &Blueprint) -> Result<(), SpecError> {
     Ok(())
 }
 
+/// Checks the containers to join. As in Docker, these errors fail the start and not the creation.
+fn check_joins(blueprint: &Blueprint) -> Result<(), SpecError> {
+    let host = &blueprint.host;
+    if blueprint.network == NetworkMode::Unresolved {
+        let name = host.network_owner.clone();
+        return Err(SpecError::NetworkOwnerMissing { name });
+    }
+    match host.ipc {
+        Share::Of(id) if host.ipc_is_private => Err(SpecError::IpcNotShareable { id }),
+        _ => Ok(()),
+    }
+}
+
 /// The container of a blueprint.
 pub fn request(
     blueprint: &Blueprint,
@@ -161,6 +187,7 @@ pub fn request(
     files: Vec<ContainerFile>,
 ) -> Result<CreateRequest, SpecError> {
     check(blueprint)?;
+    check_joins(blueprint)?;
     let spec = &blueprint.spec;
     let hostname = hostname(blueprint, &around.hostname);
     let mut oci = shoal_runtime::default_spec();
@@ -170,7 +197,8 @@ pub fn request(
     resources::set_resources(&mut oci, &blueprint.limits, &blueprint.reservations);
     host::apply(&mut oci, blueprint, &place.joins)?;
     for mount in &blueprint.mounts {
-        mounts::add_mount(&mut oci, mount, volumes)?;
+        let is_recursive = !blueprint.host.writable_submounts.contains(&mount.target);
+        mounts::add_mount(&mut oci, mount, is_recursive, volumes)?;
     }
     let mut groups = spec.groups.clone();
     cdi::apply(&mut oci, &mut groups, &blueprint.host.cdi)?;
@@ -223,14 +251,19 @@ pub fn request(
     })
 }
 
-/// The limits of a blueprint alone.
+/// The limits to apply to a running container after an update.
 pub fn resources_of(blueprint: &Blueprint) -> Result<LinuxResources, SpecError> {
     let mut oci = Spec::default();
     oci.set_linux(Some(Linux::default()));
     resources::set_resources(&mut oci, &blueprint.limits, &blueprint.reservations);
     let mut linux = oci.linux().clone().unwrap_or_default();
     host::set_limits(&mut linux, &blueprint.host.limits)?;
-    Ok(linux.resources().clone().unwrap_or_default())
+    let mut resources = linux.resources().clone().unwrap_or_default();
+    if blueprint.limits.pids == 0 {
+        // An absent limit would leave the current one in place.
+        resources.set_pids(LinuxPidsBuilder::default().limit(-1).build().ok());
+    }
+    Ok(resources)
 }
 
 /// What the container calls its host, which is itself unless it shares the node's network.

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use oci_spec::runtime::{MountBuilder, Spec};
+use shoal_types::spec::Bind;
 
 use super::SpecError;
 use crate::{
@@ -27,23 +28,35 @@ fn invalid(mount: &MountPoint, reason: &'static str) -> SpecError {
     }
 }
 
+/// The propagation of a bind mount.
+///
+/// A bind of the data root, or of a path above or below it, defaults to `rslave`. A private copy would keep the mounts of other
+/// containers and of volumes busy.
+pub fn propagation<'a>(bind: &'a Bind, volumes: &Volumes) -> &'a str {
+    let root = volumes.dir().parent().unwrap_or_else(|| volumes.dir());
+    if !bind.propagation.is_empty() {
+        &bind.propagation
+    } else if root.starts_with(&bind.source) || bind.source.starts_with(root) {
+        "rslave"
+    } else {
+        "rprivate"
+    }
+}
+
+/// With `is_recursive`, a read-only mount makes its submounts read-only too.
 pub(super) fn add_mount(
     oci: &mut Spec,
     mount: &MountPoint,
+    is_recursive: bool,
     volumes: &Volumes,
 ) -> Result<(), SpecError> {
     check(mount)?;
     let access = if mount.read_only { "ro" } else { "rw" };
     let new = match &mount.source {
         MountSource::Bind(bind) => {
-            let propagation = if bind.propagation.is_empty() {
-                "rprivate"
-            } else {
-                bind.propagation.as_str()
-            };
+            let propagation = propagation(bind, volumes);
             let recursion = if bind.non_recursive { "bind" } else { "rbind" };
-            // As Docker since 25: what is mounted below is read-only, too.
-            let access = if mount.read_only && !bind.non_recursive {
+            let access = if mount.read_only && is_recursive && !bind.non_recursive {
                 "rro"
             } else {
                 access
@@ -55,11 +68,12 @@ pub(super) fn add_mount(
                 .options(options)
         }
         MountSource::Tmpfs(tmpfs) => {
-            let mode = if tmpfs.mode == 0 { 0o1777 } else { tmpfs.mode };
             let mut options = ["noexec", "nosuid", "nodev", access]
                 .map(str::to_owned)
                 .to_vec();
-            options.push(format!("mode={mode:o}"));
+            if tmpfs.mode != 0 {
+                options.push(format!("mode={:o}", tmpfs.mode));
+            }
             if tmpfs.size_bytes > 0 {
                 options.push(format!("size={}", tmpfs.size_bytes));
             }

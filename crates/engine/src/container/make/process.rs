@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
 };
 
-use oci_spec::runtime::{PosixRlimit, PosixRlimitBuilder, Spec};
+use oci_spec::runtime::{BoxBuilder, PosixRlimit, PosixRlimitBuilder, Spec};
 use shoal_types::spec::{ContainerSpec, Ulimit};
 
 use super::{
@@ -48,6 +48,10 @@ pub(super) fn set_process(
     };
     process.set_cwd(PathBuf::from(if dir.is_empty() { "/" } else { dir }));
     process.set_terminal(Some(spec.tty));
+    if let Some([rows, columns]) = blueprint.host.console_size.filter(|_| spec.tty) {
+        let size = BoxBuilder::default().height(rows).width(columns);
+        process.set_console_size(size.build().ok());
+    }
     process.set_no_new_privileges(Some(spec.privileges.no_new_privileges));
     process.set_oom_score_adj(Some(spec.oom_score_adj));
     process.set_apparmor_profile(around.apparmor.clone());
@@ -118,15 +122,16 @@ pub(super) fn add_variables(oci: &mut Spec, variables: &[String]) {
     process.set_env(Some(env));
 }
 
-/// What the container may do: everything, if it is privileged.
+/// The capabilities of the container. A privileged container has all of them, whatever it drops.
 pub(super) fn wanted_capabilities(blueprint: &Blueprint) -> Result<Capabilities, SpecError> {
     let spec = &blueprint.spec;
-    let basis = if blueprint.host.privileged {
+    let defaults = super::default_capabilities(&shoal_runtime::default_spec());
+    let set = capability_set(&defaults, &spec.cap_add, &spec.cap_drop)?;
+    Ok(if blueprint.host.privileged {
         all_capabilities().collect()
     } else {
-        super::default_capabilities(&shoal_runtime::default_spec())
-    };
-    capability_set(basis, &spec.cap_add, &spec.cap_drop)
+        set
+    })
 }
 
 pub(super) fn rlimits(spec: &ContainerSpec) -> Result<Vec<PosixRlimit>, SpecError> {
@@ -134,7 +139,7 @@ pub(super) fn rlimits(spec: &ContainerSpec) -> Result<Vec<PosixRlimit>, SpecErro
 }
 
 /// Docker's rules: a command replaces the entrypoint and drops the image's cmd; args replace the cmd.
-pub(super) fn command(
+pub(crate) fn command(
     command: &[String],
     args: &[String],
     image: &ImageDefaults,

@@ -1,13 +1,10 @@
 use std::path::Path;
 
 use oci_spec::runtime::LinuxNamespaceType;
-use shoal_types::{
-    ContainerId,
-    spec::{Resources, Ulimit},
-};
+use shoal_types::spec::{Resources, Ulimit};
 
-use super::{capabilities::capability_set, names::NodeFiles, process::command, *};
-use crate::blueprint::{HostOptions, Share};
+use super::{capabilities::capability_set, names::NodeFiles, *};
+use crate::blueprint::HostOptions;
 
 pub(crate) fn blueprint() -> Blueprint {
     Blueprint {
@@ -159,19 +156,33 @@ fn limits_become_the_cgroups() {
 
 #[test]
 fn capabilities_are_added_and_dropped_by_name() {
-    let base: Capabilities = [Capability::Chown, Capability::Kill].into();
-    let set = capability_set(base.clone(), &words(&["NET_ADMIN"]), &words(&["cap_kill"])).unwrap();
-    assert_eq!(set, [Capability::Chown, Capability::NetAdmin].into());
-    let none = capability_set(base.clone(), &[], &words(&["ALL"])).unwrap();
-    assert!(none.is_empty());
-    let all = capability_set(base.clone(), &words(&["ALL"]), &[]).unwrap();
-    assert_eq!(all.len(), 41);
-    assert_eq!(
-        capability_set(base, &words(&["FLY"]), &[]),
-        Err(SpecError::Capability {
-            name: "FLY".to_owned()
-        })
-    );
+    use Capability::{Chown, Kill, NetAdmin, SysAdmin};
+    let defaults: Capabilities = [Chown, Kill].into();
+    let set = |add: &[&str], drop: &[&str]| capability_set(&defaults, &words(add), &words(drop));
+    let only = |set: &[Capability]| Ok(set.iter().copied().collect());
+    let all_except = |set: &[Capability]| {
+        let all = capabilities::all_capabilities();
+        Ok(all.filter(|known| !set.contains(known)).collect())
+    };
+    assert_eq!(set(&["NET_ADMIN"], &["cap_kill"]), only(&[Chown, NetAdmin]));
+    assert_eq!(set(&["KILL"], &["KILL"]), only(&[Chown, Kill]));
+    assert_eq!(set(&[], &["ALL"]), only(&[]));
+    assert_eq!(set(&["KILL"], &["all", "KILL"]), only(&[Kill]));
+    assert_eq!(set(&["ALL"], &[]), all_except(&[]));
+    assert_eq!(set(&["ALL"], &["ALL"]), all_except(&[]));
+    assert_eq!(set(&["all"], &["SYS_ADMIN"]), all_except(&[SysAdmin]));
+    assert_eq!(set(&["ALL", "KILL"], &["ALL", "KILL"]), all_except(&[Kill]));
+    let unknown = Err(SpecError::Capability {
+        name: "FLY".to_owned(),
+    });
+    assert_eq!(set(&["FLY"], &[]), unknown);
+    assert_eq!(set(&["ALL"], &["FLY"]), unknown);
+}
+
+#[test]
+fn an_update_without_a_pids_limit_lifts_it() {
+    let resources = resources_of(&blueprint()).unwrap();
+    assert_eq!(resources.pids().unwrap().limit(), -1);
 }
 
 #[test]

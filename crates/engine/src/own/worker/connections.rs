@@ -75,6 +75,10 @@ impl Worker {
             return Ok(());
         }
         let group = self.group(wanted).await;
+        let directory = self.engine.tools.runtime.places(self.entry.id.as_str()).etc;
+        if let Err(error) = etc::set_links(&directory, &self.engine.link_hosts(wanted)) {
+            warn!(container.id = %self.entry.id, %error, "failed to write links to the container's hosts file");
+        }
         self.container.attach(group).await?;
         self.container.tell_equipped();
         Ok(())

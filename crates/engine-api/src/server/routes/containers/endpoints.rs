@@ -63,17 +63,33 @@ pub(crate) fn endpoint_id(container: &ContainerInfo, network: &ContainerNetwork)
     format!("{}{}", half(container.id.as_str()), half(&network.id))
 }
 
-/// What others in the network call it; in `bridge` nothing.
+/// Before API 1.45, `Aliases` also lists the short ID and the host name.
+pub(super) fn add_legacy_aliases(
+    networks: &mut BTreeMap<String, wire::EndpointSettings>,
+    container: &ContainerInfo,
+) {
+    for (_, endpoint) in networks.iter_mut().filter(|(name, _)| has_dns(name)) {
+        let aliases = endpoint.aliases.get_or_insert_default();
+        for name in [container.id.short(), container.hostname.as_str()] {
+            if !aliases.iter().any(|alias| alias == name) {
+                aliases.push(name.to_owned());
+            }
+        }
+    }
+}
+
+fn has_dns(network: &str) -> bool {
+    !matches!(network, "bridge" | "host" | "none")
+}
+
+/// The names that resolve to the container in a network.
 fn dns_names(container: &ContainerInfo, network: &ContainerNetwork) -> Vec<String> {
-    if container.task.is_some() || matches!(network.name.as_str(), "bridge" | "host" | "none") {
+    if container.task.is_some() || !has_dns(&network.name) {
         return Vec::new();
     }
-    let own = [container.name.clone(), container.id.short().to_owned()];
-    let mut names: Vec<String> = own
-        .into_iter()
-        .chain(network.aliases.iter().cloned())
-        .chain([container.hostname.clone()])
-        .collect();
+    let mut names = vec![container.name.clone()];
+    names.extend(network.aliases.iter().cloned());
+    names.extend([container.id.short().to_owned(), container.hostname.clone()]);
     let mut seen = std::collections::BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
     names

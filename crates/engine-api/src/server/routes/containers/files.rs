@@ -25,7 +25,7 @@ use crate::{
 const STAT: HeaderName = HeaderName::from_static("x-docker-container-path-stat");
 
 /// The files of any container of this node.
-async fn files(engine: &Engine, reference: &str) -> ApiResult<(Files, ContainerInfo)> {
+pub(super) async fn files(engine: &Engine, reference: &str) -> ApiResult<(Files, ContainerInfo)> {
     let container = engine.any(reference).await?;
     let mount = |mount: &ContainerMount| ContainedMount {
         target: mount.target.clone(),

@@ -2,29 +2,38 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Path, State};
+use axum::{
+    Extension,
+    extract::{Path, State},
+};
+use shoal_engine::{EngineError, runtime::default_spec};
 
 use super::{
-    endpoints::networks,
-    find, mount, network_mode,
-    request::{profile, with_request},
+    endpoints::{add_legacy_aliases, networks},
+    links, mounts, network_mode,
+    request::{is_privileged, profile, with_request},
     signed,
 };
 use crate::{
     convert,
     engine::{ContainerFiles, ContainerInfo, ContainerState, HealthResult},
-    server::{Engine, body::Json, error::ApiResult, query::Query, routes::set},
+    server::{
+        Engine, body::Json, error::ApiResult, query::Query, routes::set, version::ApiVersion,
+    },
     wire,
 };
 
 pub(super) async fn inspect(
     State(engine): State<Engine>,
     Path(id): Path<String>,
+    version: Option<Extension<ApiVersion>>,
     query: Query,
 ) -> ApiResult<Json<serde_json::Value>> {
-    let containers = engine.local.containers().await?;
-    let container = find(&containers, &id)?;
+    let container = &engine.any(&id).await?;
     let mut shown = details(container);
+    if version.is_some_and(|version| version.minor < 45) {
+        add_legacy_aliases(&mut shown.network_settings.networks, container);
+    }
     if query.flag("size") {
         let size = engine.local.container_size(&container.id).await?;
         shown.size_rw = Some(signed(size.own));
@@ -38,6 +47,21 @@ pub(super) async fn inspect(
         shown.exec_ids = Some(execs).filter(|execs| !execs.is_empty());
     }
     Ok(Json(with_request(shown, container)))
+}
+
+/// Inspects a linked container by the name `CONTAINER/ALIAS`.
+pub(super) async fn inspect_link(
+    State(engine): State<Engine>,
+    Path((owner, alias)): Path<(String, String)>,
+    version: Option<Extension<ApiVersion>>,
+    query: Query,
+) -> ApiResult<Json<serde_json::Value>> {
+    let containers = engine.local.containers().await?;
+    let name = format!("/{owner}/{alias}");
+    let mut linked = links::names(&containers).into_iter();
+    let linked = linked.find(|(_, names)| names.contains(&name));
+    let (id, _) = linked.ok_or_else(|| EngineError::NotFound(format!("{owner}/{alias}")))?;
+    inspect(State(engine), Path(id), version, query).await
 }
 
 /// Docker's fields for people and programs that look into the files of a container from outside.
@@ -91,6 +115,11 @@ pub(super) fn details(container: &ContainerInfo) -> wire::ContainerInspect {
     } else {
         &spec.stop_signal
     };
+    let linux = default_spec()
+        .linux()
+        .clone()
+        .filter(|_| !is_privileged(container));
+    let linux = linux.as_ref();
     let ulimits = spec.ulimits.iter().map(convert::ulimit).collect();
     wire::ContainerInspect {
         id: container.id.to_string(),
@@ -132,21 +161,23 @@ pub(super) fn details(container: &ContainerInfo) -> wire::ContainerInspect {
             cap_drop: some(&spec.cap_drop),
             readonly_rootfs: spec.read_only,
             memory: signed(container.memory_bytes),
-            memory_swap: container
-                .request
-                .as_ref()
-                .map_or(0, |_| signed(container.memory_bytes.saturating_mul(2))),
+            memory_swap: match container.task {
+                Some(_) => 0,
+                None => signed(container.memory_bytes.saturating_mul(2)),
+            },
             port_bindings: Some(BTreeMap::new()),
             devices: Some(Vec::new()),
             nano_cpus: signed(container.nano_cpus),
             pids_limit: (container.pids > 0).then(|| signed(container.pids)),
+            masked_paths: linux.and_then(|linux| linux.masked_paths().clone()),
+            readonly_paths: linux.and_then(|linux| linux.readonly_paths().clone()),
             ..wire::HostConfig::default()
         },
         graph_driver: wire::DriverData {
             data: None,
             name: "overlay2".to_owned(),
         },
-        mounts: container.mounts.iter().map(mount).collect(),
+        mounts: mounts(container),
         config: wire::ContainerConfig {
             hostname: container.hostname.clone(),
             user: container.user.clone(),

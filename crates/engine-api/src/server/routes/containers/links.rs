@@ -8,6 +8,7 @@ use crate::engine::ContainerInfo;
 /// `CONTAINER[:ALIAS]`: who is found, and by which name.
 fn parts(link: &str) -> [&str; 2] {
     let (other, alias) = link.split_once(':').unwrap_or((link, link));
+    let alias = alias.rsplit('/').next().unwrap_or(alias);
     [other, alias].map(|name| name.trim_start_matches('/'))
 }
 
@@ -44,5 +45,6 @@ mod tests {
     fn links_are_shown_with_both_names() {
         assert_eq!(shown("db", "web"), "/db:/web/db");
         assert_eq!(shown("/db:/store", "web"), "/db:/web/store");
+        assert_eq!(shown("/db:/old/store", "web"), "/db:/web/store");
     }
 }

@@ -1,11 +1,13 @@
 //! Containers of this node: those of services, and those of its users.
 
 mod endpoints;
+mod exec;
 mod files;
 mod inspect;
 mod last_words;
 mod life;
 mod links;
+mod mounts;
 mod own;
 mod request;
 mod stats;
@@ -23,9 +25,9 @@ use axum::{
 use shoal_types::{Timestamp, spec::Protocol};
 
 pub(crate) use self::endpoints::endpoint_id;
-use self::{endpoints::networks, status::status};
+use self::{endpoints::networks, mounts::mounts, status::status};
 use crate::{
-    engine::{ContainerInfo, ContainerMount, ContainerState, Selection},
+    engine::{ContainerInfo, ContainerState, Selection},
     server::{
         Engine,
         body::Json,
@@ -63,6 +65,7 @@ pub(super) fn routes() -> Router<Engine> {
         .route("/containers/{id}", delete(life::remove))
         .route("/containers/{id}/{link}", delete(life::unlink))
         .route("/containers/{id}/json", get(inspect::inspect))
+        .route("/containers/{id}/{link}/json", get(inspect::inspect_link))
         .route("/containers/{id}/start", post(life::start))
         .route("/containers/{id}/stop", post(life::stop))
         .route("/containers/{id}/restart", post(life::restart))
@@ -76,7 +79,7 @@ pub(super) fn routes() -> Router<Engine> {
         .route("/containers/{id}/attach", post(streams::attach))
         .route("/containers/{id}/attach/ws", get(websocket::attach))
         .route("/containers/{id}/resize", post(streams::resize))
-        .route("/containers/{id}/exec", post(streams::create_exec))
+        .route("/containers/{id}/exec", post(exec::create_exec))
         .route("/containers/{id}/stats", get(stats::stats))
         .route("/containers/{id}/changes", get(files::changes))
         .route("/containers/{id}/export", get(files::export))
@@ -87,7 +90,7 @@ pub(super) fn routes() -> Router<Engine> {
         .route("/commit", post(files::commit))
         .route("/exec/{id}/start", post(streams::start_exec))
         .route("/exec/{id}/resize", post(streams::resize_exec))
-        .route("/exec/{id}/json", get(streams::inspect_exec))
+        .route("/exec/{id}/json", get(exec::inspect_exec))
 }
 
 pub(crate) async fn list(
@@ -345,21 +348,26 @@ pub(crate) fn summary(container: &ContainerInfo) -> wire::ContainerSummary {
         network_settings: wire::SummaryNetworks {
             networks: networks(container),
         },
-        mounts: container.mounts.iter().map(mount).collect(),
+        mounts: mounts(container),
         ..wire::ContainerSummary::default()
     }
 }
 
+/// The mode that the container was created with. Later connects and disconnects do not change it.
 fn network_mode(container: &ContainerInfo) -> String {
-    let sent = container.request.as_ref();
-    let sent = sent.and_then(|request| request["HostConfig"]["NetworkMode"].as_str());
-    if let Some(mode) = sent.filter(|mode| mode.starts_with("container:")) {
-        return mode.to_owned();
-    }
-    container
-        .networks
-        .first()
-        .map_or_else(|| "default".to_owned(), |n| n.name.clone())
+    let sent = container
+        .request
+        .as_ref()
+        .filter(|_| container.task.is_none());
+    let mode = match sent.and_then(|request| request["HostConfig"]["NetworkMode"].as_str()) {
+        Some("" | "default") => "bridge",
+        Some(mode) => mode,
+        None => container
+            .networks
+            .first()
+            .map_or("default", |n| n.name.as_str()),
+    };
+    mode.to_owned()
 }
 
 fn annotations(container: &ContainerInfo) -> wire::Map {
@@ -367,21 +375,4 @@ fn annotations(container: &ContainerInfo) -> wire::Map {
     let sent = sent.map(|request| request["HostConfig"]["Annotations"].clone());
     let sent = sent.and_then(|sent| wire::json::from_value(sent).ok());
     sent.unwrap_or_default()
-}
-
-fn mount(mount: &ContainerMount) -> wire::MountPoint {
-    wire::MountPoint {
-        kind: mount.kind.to_owned(),
-        name: mount.name.clone(),
-        source: mount.source.clone(),
-        destination: mount.target.clone(),
-        driver: if mount.kind == "volume" {
-            "local".to_owned()
-        } else {
-            String::new()
-        },
-        mode: String::new(),
-        rw: !mount.read_only,
-        propagation: mount.propagation.clone(),
-    }
 }

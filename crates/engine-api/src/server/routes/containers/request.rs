@@ -1,5 +1,6 @@
 //! What a client asked for, as it reads it back.
 
+use serde_json::Value;
 use shoal_engine::container::apparmor;
 
 use super::{life::is_nothing, links, network_mode};
@@ -7,10 +8,7 @@ use crate::{engine::ContainerInfo, wire};
 
 /// Shows the fields of the request as the client sent them, since tools recreate containers from them, and adds the
 /// defaults that Docker fills in.
-pub(super) fn with_request(
-    shown: wire::ContainerInspect,
-    container: &ContainerInfo,
-) -> serde_json::Value {
+pub(super) fn with_request(shown: wire::ContainerInspect, container: &ContainerInfo) -> Value {
     let mut shown = serde_json::to_value(shown).expect("plain data");
     let Some(request) = &container.request else {
         return shown;
@@ -46,22 +44,16 @@ pub(super) fn with_request(
             shown["Config"][key] = all.into();
         }
     }
-    // Names alone take a variable away, and belong to what was asked for.
-    if let (Some(env), Some(asked)) = (
-        shown["Config"]["Env"].as_array_mut(),
-        sent["Env"].as_array(),
-    ) {
-        let names = asked
-            .iter()
-            .filter(|entry| entry.as_str().is_some_and(|entry| !entry.contains('=')));
-        env.extend(names.cloned());
-    }
+    restore_process(&mut shown["Config"], &sent, container);
     put(&mut shown["Config"], &sent, &filled);
     put(
         &mut shown["HostConfig"],
         &host.unwrap_or_default(),
         &["NetworkMode", "LogConfig"],
     );
+    if shown["HostConfig"]["MemorySwappiness"] == -1 {
+        shown["HostConfig"]["MemorySwappiness"].take();
+    }
     if network_mode(container) == "bridge"
         && let Some(links) = shown["HostConfig"]["Links"].as_array_mut()
     {
@@ -74,6 +66,31 @@ pub(super) fn with_request(
     shown
 }
 
+/// Restores the parts of `Env` and `Entrypoint` that the running process does not show.
+fn restore_process(config: &mut Value, sent: &Value, container: &ContainerInfo) {
+    if let Some(own) = sent["Env"].as_array() {
+        // The image's variables follow the container's own, which include names without a value.
+        let has_value = |entry: &&Value| entry.as_str().is_some_and(|entry| entry.contains('='));
+        let of_image = container
+            .env
+            .iter()
+            .skip(own.iter().filter(has_value).count());
+        let of_image = of_image.map(|entry| Value::from(entry.as_str()));
+        config["Env"] = own.iter().cloned().chain(of_image).collect();
+    }
+    config["Entrypoint"] = match sent["Entrypoint"].as_array().map(Vec::as_slice) {
+        Some([]) => Value::Array(Vec::new()),
+        Some([word]) if word == "" => Value::Null,
+        _ => return,
+    };
+    config["Cmd"] = container.command.clone().into();
+}
+
+pub(super) fn is_privileged(container: &ContainerInfo) -> bool {
+    let request = container.request.as_ref();
+    request.is_some_and(|sent| sent["HostConfig"]["Privileged"] == true)
+}
+
 /// The profile that confines the container; empty where the kernel has none.
 pub(super) fn profile(container: &ContainerInfo) -> String {
     if !apparmor::is_on() {
@@ -81,29 +98,30 @@ pub(super) fn profile(container: &ContainerInfo) -> String {
     }
     let host = container.request.as_ref().map(|sent| &sent["HostConfig"]);
     let options = host.and_then(|host| host["SecurityOpt"].as_array());
-    let mut options = options
-        .into_iter()
-        .flatten()
-        .filter_map(serde_json::Value::as_str);
+    let mut options = options.into_iter().flatten().filter_map(Value::as_str);
     let named = options.rfind(|option| option.starts_with("apparmor"));
     if let Some((_, named)) = named.and_then(|option| option.split_once(['=', ':'])) {
         return named.to_owned();
     }
-    let is_privileged = host.is_some_and(|host| host["Privileged"] == true);
-    if is_privileged || container.spec.privileges.apparmor_disabled {
+    if is_privileged(container) || container.spec.privileges.apparmor_disabled {
         apparmor::UNCONFINED.to_owned()
     } else {
         apparmor::DEFAULT.to_owned()
     }
 }
 
-fn put(shown: &mut serde_json::Value, sent: &serde_json::Value, but: &[&str]) {
+/// Copies the fields of the request, except those in `skipped` and those that select a default.
+fn put(shown: &mut Value, sent: &Value, skipped: &[&str]) {
     let (Some(shown), Some(sent)) = (shown.as_object_mut(), sent.as_object()) else {
         return;
     };
     for (key, value) in sent {
-        let is_nothing = is_nothing(value) && shown.contains_key(key);
-        if !is_nothing && !but.contains(&key.as_str()) {
+        let is_default = match key.as_str() {
+            // Empty values have a meaning here: no paths, a random host port, an option without a value.
+            "MaskedPaths" | "ReadonlyPaths" | "PortBindings" | "Sysctls" => value.is_null(),
+            _ => is_nothing(value) && shown.get(key).is_some_and(|default| !default.is_null()),
+        };
+        if !is_default && !skipped.contains(&key.as_str()) {
             shown.insert(key.clone(), value.clone());
         }
     }

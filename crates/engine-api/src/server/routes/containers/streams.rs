@@ -11,7 +11,7 @@ use http::{Request, StatusCode, header};
 use shoal_docker::DetachKeys;
 use shoal_engine::{
     Attachment, EngineError, Streams, Wish,
-    runtime::{ExecStart, ExecStreams, TerminalSize},
+    runtime::{ExecStreams, TerminalSize},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy},
@@ -19,12 +19,12 @@ use tokio::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::{last_words::until, own::subject};
+use super::last_words::until;
 use crate::{
     engine::{ContainerInfo, ContainerState},
     server::{
         Engine,
-        body::{Json, read},
+        body::read,
         error::{ApiError, ApiResult},
         hijack::{Client, PIECE, feed, frame, hijack, kind, multiplex, pour},
         logs,
@@ -211,52 +211,9 @@ fn size(query: &Query) -> ApiResult<TerminalSize> {
     })
 }
 
-fn console_size(size: Option<[u16; 2]>) -> Option<TerminalSize> {
+pub(super) fn console_size(size: Option<[u16; 2]>) -> Option<TerminalSize> {
     let given = size.filter(|size| *size != [0, 0]);
     given.map(|[rows, columns]| TerminalSize { rows, columns })
-}
-
-pub(crate) async fn create_exec(
-    State(engine): State<Engine>,
-    Path(id): Path<String>,
-    Json(request): Json<wire::ExecCreate>,
-) -> ApiResult<Response> {
-    let container = engine.any(&id).await?;
-    match container.state {
-        ContainerState::Running => {}
-        ContainerState::Paused => {
-            let message = format!(
-                "Container {} is paused, unpause the container before exec",
-                container.id
-            );
-            return Err(ApiError::new(StatusCode::CONFLICT, message));
-        }
-        _ => {
-            let message = format!("container {} is not running", container.id);
-            return Err(ApiError::new(StatusCode::CONFLICT, message));
-        }
-    }
-    let keys = request.detach_keys;
-    if DetachKeys::parse(&keys).is_none() {
-        let message = format!("Invalid detach keys ({keys}) provided");
-        return Err(ApiError::bad_request(message));
-    }
-    let start = ExecStart {
-        args: request.cmd,
-        env: request.env,
-        user: Some(request.user).filter(|user| !user.is_empty()),
-        cwd: Some(request.working_dir).filter(|dir| !dir.is_empty()),
-        privileged: request.privileged,
-        terminal: request.tty,
-        size: console_size(request.console_size),
-        stdin: request.attach_stdin,
-        stdout: request.attach_stdout,
-        stderr: request.attach_stderr,
-    };
-    let id = engine
-        .own()?
-        .create_exec(subject(&container), start, keys)?;
-    Ok((StatusCode::CREATED, Json(wire::ExecCreated { id })).into_response())
 }
 
 pub(crate) async fn start_exec(
@@ -418,34 +375,4 @@ pub(crate) async fn resize_exec(
 ) -> ApiResult<StatusCode> {
     engine.own()?.resize_exec(&id, size(&query)?)?;
     Ok(StatusCode::OK)
-}
-
-pub(crate) async fn inspect_exec(
-    State(engine): State<Engine>,
-    Path(id): Path<String>,
-) -> ApiResult<Json<wire::ExecInspect>> {
-    let exec = engine.own()?.exec(&id)?;
-    let (program, arguments) = exec.start.args.split_first().map_or_else(
-        || (String::new(), Vec::new()),
-        |(program, arguments)| (program.clone(), arguments.to_vec()),
-    );
-    Ok(Json(wire::ExecInspect {
-        id: exec.id,
-        running: exec.is_running,
-        exit_code: exec.code.map(i64::from),
-        process_config: wire::ExecProcess {
-            tty: exec.start.terminal,
-            entrypoint: program,
-            arguments,
-            privileged: exec.start.privileged,
-            user: exec.start.user.unwrap_or_default(),
-        },
-        open_stdin: exec.start.stdin,
-        open_stderr: exec.start.stderr,
-        open_stdout: exec.start.stdout,
-        can_remove: false,
-        container_id: exec.container.to_string(),
-        detach_keys: exec.detach_keys,
-        pid: exec.pid,
-    }))
 }

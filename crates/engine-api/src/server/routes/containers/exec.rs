@@ -1,0 +1,112 @@
+//! Creates and inspects execs.
+
+use axum::{
+    extract::{Path, State},
+    response::{IntoResponse, Response},
+};
+use http::StatusCode;
+use shoal_docker::DetachKeys;
+use shoal_engine::runtime::ExecStart;
+
+use super::{files::files, own::subject, streams::console_size};
+use crate::{
+    engine::{ContainerInfo, ContainerState},
+    server::{
+        Engine,
+        body::Json,
+        error::{ApiError, ApiResult},
+    },
+    wire,
+};
+
+pub(crate) async fn create_exec(
+    State(engine): State<Engine>,
+    Path(id): Path<String>,
+    Json(request): Json<wire::ExecCreate>,
+) -> ApiResult<Response> {
+    let container = engine.any(&id).await?;
+    match container.state {
+        ContainerState::Running => {}
+        ContainerState::Paused => {
+            let message = format!(
+                "Container {} is paused, unpause the container before exec",
+                container.id
+            );
+            return Err(ApiError::new(StatusCode::CONFLICT, message));
+        }
+        _ => {
+            let message = format!("container {} is not running", container.id);
+            return Err(ApiError::new(StatusCode::CONFLICT, message));
+        }
+    }
+    let keys = request.detach_keys;
+    if DetachKeys::parse(&keys).is_none() {
+        let message = format!("Invalid detach keys ({keys}) provided");
+        return Err(ApiError::bad_request(message));
+    }
+    if !request.user.is_empty() {
+        let (files, _) = files(&engine, container.id.as_str()).await?;
+        files.check_user(&request.user).await?;
+    }
+    let term = term(&container, request.tty).map(str::to_owned);
+    let start = ExecStart {
+        args: request.cmd,
+        env: term.into_iter().chain(request.env).collect(),
+        user: Some(request.user).filter(|user| !user.is_empty()),
+        cwd: Some(request.working_dir).filter(|dir| !dir.is_empty()),
+        privileged: request.privileged,
+        terminal: request.tty,
+        size: console_size(request.console_size),
+        stdin: request.attach_stdin,
+        stdout: request.attach_stdout,
+        stderr: request.attach_stderr,
+    };
+    let id = engine
+        .own()?
+        .create_exec(subject(&container), start, keys)?;
+    Ok((StatusCode::CREATED, Json(wire::ExecCreated { id })).into_response())
+}
+
+/// The change to the container's environment that makes the default `TERM` follow the terminal of the exec.
+fn term(container: &ContainerInfo, has_terminal: bool) -> Option<&'static str> {
+    let mut configured = container.env.iter().chain(&container.spec.env);
+    if configured.any(|variable| variable.split('=').next() == Some("TERM")) {
+        return None;
+    }
+    match (has_terminal, container.spec.tty) {
+        (true, _) => Some("TERM=xterm"),
+        // A name without a value removes the variable.
+        (false, true) => Some("TERM"),
+        (false, false) => None,
+    }
+}
+
+pub(crate) async fn inspect_exec(
+    State(engine): State<Engine>,
+    Path(id): Path<String>,
+) -> ApiResult<Json<wire::ExecInspect>> {
+    let exec = engine.own()?.inspect_exec(&id)?;
+    let (program, arguments) = exec.start.args.split_first().map_or_else(
+        || (String::new(), Vec::new()),
+        |(program, arguments)| (program.clone(), arguments.to_vec()),
+    );
+    Ok(Json(wire::ExecInspect {
+        id: exec.id,
+        running: exec.is_running,
+        exit_code: exec.code.map(i64::from),
+        process_config: wire::ExecProcess {
+            tty: exec.start.terminal,
+            entrypoint: program,
+            arguments,
+            privileged: exec.start.privileged,
+            user: exec.start.user.unwrap_or_default(),
+        },
+        open_stdin: exec.start.stdin,
+        open_stderr: exec.start.stderr,
+        open_stdout: exec.start.stdout,
+        can_remove: false,
+        container_id: exec.container.to_string(),
+        detach_keys: exec.detach_keys,
+        pid: exec.pid,
+    }))
+}

@@ -1,0 +1,211 @@
+//! The mounts of a new container.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Component, Path, PathBuf},
+};
+
+use shoal_image::Image;
+use shoal_types::{
+    ContainerId,
+    spec::{Bind, MountKind},
+};
+
+use super::NewContainer;
+use crate::{
+    Engine, EngineError,
+    blueprint::{ImageUse, MountPoint, MountSource, VolumeUse},
+    container::make,
+    error_chain,
+    volumes::ANONYMOUS_LABEL,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewMount {
+    pub kind: MountKind,
+    pub target: PathBuf,
+    pub read_only: bool,
+}
+
+/// Borrows the mounts of another container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumesFrom {
+    pub container: String,
+    /// Makes all borrowed mounts read-only. A read-only mount never becomes writable.
+    pub read_only: bool,
+    /// The mounts of a container that the engine has no record of.
+    pub mounts: Option<Vec<MountPoint>>,
+}
+
+impl VolumesFrom {
+    /// Returns the borrower's copy of a mount. A tmpfs cannot be shared.
+    fn borrow(&self, mut mount: MountPoint) -> Option<MountPoint> {
+        mount.read_only |= self.read_only;
+        match &mut mount.source {
+            MountSource::Tmpfs(_) => return None,
+            MountSource::Volume(volume) => volume.no_copy = true,
+            MountSource::Bind(_) | MountSource::Image(_) => {}
+        }
+        Some(mount)
+    }
+}
+
+impl Engine {
+    /// Resolves the mounts. At one target, an explicit mount wins over a borrowed one, and both win over an anonymous volume.
+    pub(super) fn mounts(
+        &self,
+        new: &mut NewContainer,
+        image: &Image,
+    ) -> Result<Vec<MountPoint>, EngineError> {
+        let mut mounts: BTreeMap<PathBuf, MountPoint> = BTreeMap::new();
+        let mut own = BTreeSet::new();
+        for mount in &new.mounts {
+            let target = clean_path(&mount.target);
+            if !own.insert(target.clone()) {
+                let text = format!("Duplicate mount point: {}", target.display());
+                return Err(EngineError::Invalid(text));
+            }
+            let mount = MountPoint {
+                source: self.source(&mount.kind)?,
+                target: target.clone(),
+                read_only: mount.read_only,
+            };
+            mounts.insert(target, mount);
+        }
+        // Of two containers with the same target, the last one wins.
+        for from in new.volumes_from.iter().rev() {
+            let (theirs, writable_submounts) = if let Some(theirs) = &from.mounts {
+                (theirs.clone(), Vec::new())
+            } else {
+                let other = self.entry(&from.container)?.wanted();
+                let other = &other.blueprint;
+                (other.mounts.clone(), other.host.writable_submounts.clone())
+            };
+            for mount in theirs.into_iter().filter_map(|mount| from.borrow(mount)) {
+                let target = clean_path(&mount.target);
+                if mounts.contains_key(&target) {
+                    continue;
+                }
+                if !from.read_only && writable_submounts.contains(&target) {
+                    new.host.writable_submounts.push(target.clone());
+                }
+                mounts.insert(target, mount);
+            }
+        }
+        let config = image.config.oci().config().clone().unwrap_or_default();
+        let of_image = config.volumes().iter().flatten().map(PathBuf::from);
+        let of_image = of_image.filter(|target| target.is_absolute());
+        let anonymous: Vec<PathBuf> = new.volumes.iter().cloned().chain(of_image).collect();
+        let driver = &new.volume_driver;
+        let is_volume = |mount: &NewMount| matches!(mount.kind, MountKind::Volume { .. });
+        let needs_driver = new.mounts.iter().any(is_volume) || !anonymous.is_empty();
+        if needs_driver && !matches!(driver.as_str(), "" | "local") {
+            return Err(EngineError::Missing(format!(
+                "error looking up volume plugin {driver}: plugin {driver:?} not found"
+            )));
+        }
+        for target in anonymous.iter().map(|target| clean_path(target)) {
+            mounts.entry(target.clone()).or_insert_with(|| MountPoint {
+                source: MountSource::Volume(volume(String::new())),
+                target,
+                read_only: false,
+            });
+        }
+        let mut mounts: Vec<MountPoint> = mounts.into_values().collect();
+        // Outer before inner.
+        mounts.sort_by_key(|mount| mount.target.components().count());
+        Ok(mounts)
+    }
+
+    fn source(&self, kind: &MountKind) -> Result<MountSource, EngineError> {
+        let tools = &self.inner.tools;
+        Ok(match kind {
+            MountKind::Bind(bind) => {
+                let mut bind = Bind {
+                    source: clean_path(&bind.source),
+                    ..bind.clone()
+                };
+                bind.propagation = make::propagation(&bind, &tools.volumes).to_owned();
+                MountSource::Bind(bind)
+            }
+            MountKind::Tmpfs(tmpfs) => MountSource::Tmpfs(tmpfs.clone()),
+            MountKind::Image { image, subpath } => {
+                let found = tools.images.get(image).map_err(|error| {
+                    let error = error_chain(&error);
+                    EngineError::Invalid(format!(
+                        "{error}: pull the image that is to be mounted first"
+                    ))
+                })?;
+                MountSource::Image(ImageUse {
+                    // The name may refer to another image later.
+                    image: found.id.to_string(),
+                    subpath: subpath.clone(),
+                    lower: Vec::new(),
+                })
+            }
+            MountKind::Volume {
+                name,
+                no_copy,
+                labels,
+                driver_options,
+                subpath,
+            } => {
+                let mut volume = volume(name.clone());
+                volume.subpath.clone_from(subpath);
+                volume.no_copy = *no_copy;
+                volume.labels.extend(labels.clone());
+                volume.options.clone_from(driver_options);
+                MountSource::Volume(volume)
+            }
+        })
+    }
+}
+
+/// An empty name creates an anonymous volume.
+fn volume(name: String) -> VolumeUse {
+    let anonymous = name.is_empty();
+    let labels = anonymous.then(|| (ANONYMOUS_LABEL.to_owned(), String::new()));
+    VolumeUse {
+        name: if anonymous {
+            ContainerId::from_random(rand::random()).to_string()
+        } else {
+            name
+        },
+        anonymous,
+        no_copy: false,
+        labels: labels.into_iter().collect(),
+        options: BTreeMap::new(),
+        subpath: String::new(),
+    }
+}
+
+/// Removes `.`, `..` and extra slashes from a path without reading the file system.
+pub fn clean_path(path: &Path) -> PathBuf {
+    let mut clean = PathBuf::new();
+    for component in path.components() {
+        if component == Component::ParentDir {
+            clean.pop();
+        } else {
+            clean.push(component);
+        }
+    }
+    clean
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_cleaned() {
+        for (path, clean) in [
+            ("", ""),
+            ("/", "/"),
+            ("/a/", "/a"),
+            ("//a/./b/../c", "/a/c"),
+            ("/a/../..", "/"),
+        ] {
+            assert_eq!(clean_path(Path::new(path)).to_str(), Some(clean));
+        }
+    }
+}

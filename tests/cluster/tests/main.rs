@@ -18,6 +18,7 @@ mod certificates;
 mod confinement;
 mod container_files;
 mod container_networks;
+mod container_settings;
 mod containers;
 mod crashes;
 mod deciding;

@@ -3,20 +3,20 @@
 //! Every value starts with a format byte, then JSON. Configurations are not here: they are blobs.
 
 use std::{
+    collections::BTreeSet,
     fs::File,
     io::{self, Read as _},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
-use redb::{
-    Database, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction,
-};
+use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    catalog::{Change, ImageRecord, LayerRecord},
-    digest::ImageId,
+    catalog::{Catalog, Change, ImageRecord, LayerRecord},
+    digest::{Digest, ImageId},
+    steps,
 };
 
 type Table = TableDefinition<'static, &'static str, &'static [u8]>;
@@ -29,6 +29,10 @@ const META: Table = Table::new("meta");
 const NEXT_LAYER: &str = "next_layer";
 /// The only format so far.
 const FORMAT: u8 = 1;
+/// The key of a row in `LAYERS` that makes release 0.1.0 refuse the store and print this text. Releases 0.1.0 and 0.2.0
+/// both accept only format byte 1, so the row is a layer without a `mediaType`: 0.1.0 requires that field, while 0.2.0
+/// reads the row and skips the missing layer (decision 24).
+const FENCE: &str = "this image store needs Shoal 0.2.0 or later";
 
 /// The index file cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -49,9 +53,82 @@ pub(crate) struct Contents {
     pub(crate) next_layer: u64,
 }
 
+/// The key of a row.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    Layer(Digest),
+    Image(ImageId),
+    Tag(String),
+    Digest(String),
+    NextLayer,
+    Fence,
+}
+
+impl Key {
+    fn of(change: &Change) -> Self {
+        match change {
+            Change::PutLayer(LayerRecord { diff_id, .. }) | Change::DropLayer(diff_id) => {
+                Self::Layer(diff_id.clone())
+            }
+            Change::PutImage(ImageRecord { id, .. }, _) | Change::DropImage(id) => {
+                Self::Image(id.clone())
+            }
+            Change::SetTag(key, _) | Change::DropTag(key) => Self::Tag(key.clone()),
+            Change::SetDigest(key, _) | Change::DropDigest(key) => Self::Digest(key.clone()),
+            Change::SetNextLayer(_) => Self::NextLayer,
+        }
+    }
+
+    /// The table, the key and the value that the row has for `catalog`; no value if the row must not exist.
+    fn row(&self, catalog: &Catalog) -> (Table, &str, Option<Vec<u8>>) {
+        match self {
+            Self::Layer(id) => (
+                LAYERS,
+                id.as_str(),
+                catalog.layer(id).map(|layer| encode(&**layer)),
+            ),
+            Self::Image(id) => (
+                IMAGES,
+                id.as_str(),
+                catalog.stored(id).map(|image| encode(&image.record)),
+            ),
+            Self::Tag(key) => (TAGS, key, catalog.tag(key).map(encode)),
+            Self::Digest(key) => (DIGESTS, key, catalog.digest(key).map(encode)),
+            Self::NextLayer => (META, NEXT_LAYER, Some(encode(&catalog.next_layer()))),
+            Self::Fence => (LAYERS, FENCE, needs_fence(catalog).then(fence)),
+        }
+    }
+}
+
+/// Whether release 0.1.0 would misread the store: it knows neither patch layers, covers nor cached build steps.
+fn needs_fence(catalog: &Catalog) -> bool {
+    catalog.layers().any(|layer| layer.base.is_some())
+        || catalog
+            .stored_images()
+            .any(|image| image.record.cover.is_some())
+        || !steps::step_ids(catalog).is_empty()
+}
+
+fn fence() -> Vec<u8> {
+    let digest = Digest::of(FENCE.as_bytes());
+    let blob = serde_json::json!({"digest": digest, "size": 0});
+    encode(&serde_json::json!({"diff_id": digest, "short": "format-2", "size": 0, "blob": blob}))
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![FORMAT];
+    serde_json::to_writer(&mut bytes, value)
+        .expect("records have string keys and no failing parts");
+    bytes
+}
+
 /// The open index. Its file lock keeps a second daemon out.
 pub(crate) struct Index {
-    database: Database,
+    path: PathBuf,
+    /// `None` after a failed write, until the file can be opened again.
+    database: Option<Database>,
+    /// Rows that may differ from the catalog. A failed commit may still have reached the disk, so its rows stay here.
+    dirty: BTreeSet<Key>,
 }
 
 impl Index {
@@ -68,10 +145,14 @@ impl Index {
             transaction.open_table(table).map_err(wrap)?;
         }
         transaction.commit().map_err(wrap)?;
-        Ok(Self { database })
+        Ok(Self {
+            path: path.to_owned(),
+            database: Some(database),
+            dirty: BTreeSet::new(),
+        })
     }
 
-    pub(crate) fn read(&self) -> Result<Contents, IndexError> {
+    pub(crate) fn read(&mut self) -> Result<Contents, IndexError> {
         let next_layer: Vec<(String, u64)> = self.table(META)?;
         Ok(Contents {
             layers: self
@@ -93,34 +174,66 @@ impl Index {
         })
     }
 
-    /// Writes all changes or none; durable when this returns.
-    pub(crate) fn write(&self, changes: &[Change]) -> Result<(), IndexError> {
-        let transaction = self.database.begin_write().map_err(wrap)?;
-        for change in changes {
-            match change {
-                Change::PutLayer(layer) => {
-                    put(&transaction, LAYERS, layer.diff_id.as_str(), layer)?;
-                }
-                Change::DropLayer(id) => remove(&transaction, LAYERS, id.as_str())?,
-                Change::PutImage(image, _) => put(&transaction, IMAGES, image.id.as_str(), image)?,
-                Change::DropImage(id) => remove(&transaction, IMAGES, id.as_str())?,
-                Change::SetTag(key, id) => put(&transaction, TAGS, key, id)?,
-                Change::DropTag(key) => remove(&transaction, TAGS, key)?,
-                Change::SetDigest(key, id) => put(&transaction, DIGESTS, key, id)?,
-                Change::DropDigest(key) => remove(&transaction, DIGESTS, key)?,
-                Change::SetNextLayer(next) => put(&transaction, META, NEXT_LAYER, next)?,
+    /// Applies `changes` to a copy of `catalog`, writes all of them or none, and returns the copy. They are durable when
+    /// this returns.
+    pub(crate) fn write(
+        &mut self,
+        catalog: &Catalog,
+        changes: Vec<Change>,
+    ) -> Result<Catalog, IndexError> {
+        self.dirty.extend(changes.iter().map(Key::of));
+        self.dirty.insert(Key::Fence);
+        let mut next = catalog.clone();
+        next.apply(changes);
+        if let Err(error) = self.flush(&next) {
+            // redb refuses all work after an I/O error until it is opened again. If that fails too, the next write retries.
+            self.database = None;
+            self.database = Database::open(&self.path).ok();
+            return Err(error);
+        }
+        self.dirty.clear();
+        Ok(next)
+    }
+
+    fn flush(&mut self, catalog: &Catalog) -> Result<(), IndexError> {
+        let transaction = self.database()?.begin_write().map_err(wrap)?;
+        for key in &self.dirty {
+            let (table, key, value) = key.row(catalog);
+            let mut table = transaction.open_table(table).map_err(wrap)?;
+            let stored = table
+                .get(key)
+                .map_err(wrap)?
+                .map(|row| row.value().to_vec());
+            // An unchanged row must not need disk space.
+            if stored == value {
+                continue;
             }
+            match value {
+                Some(value) => table.insert(key, value.as_slice()).map_err(wrap)?,
+                None => table.remove(key).map_err(wrap)?,
+            };
         }
         transaction.commit().map_err(wrap)
     }
 
-    fn table<T: DeserializeOwned>(&self, table: Table) -> Result<Vec<(String, T)>, IndexError> {
-        let transaction = self.database.begin_read().map_err(wrap)?;
+    fn database(&mut self) -> Result<&Database, IndexError> {
+        let database = match self.database.take() {
+            Some(database) => database,
+            None => Database::open(&self.path).map_err(wrap)?,
+        };
+        Ok(self.database.insert(database))
+    }
+
+    fn table<T: DeserializeOwned>(&mut self, table: Table) -> Result<Vec<(String, T)>, IndexError> {
+        let transaction = self.database()?.begin_read().map_err(wrap)?;
         let table = transaction.open_table(table).map_err(wrap)?;
         let mut rows = Vec::new();
         for row in table.iter().map_err(wrap)? {
             let (key, value) = row.map_err(wrap)?;
             let key = key.value().to_owned();
+            if key == FENCE {
+                continue;
+            }
             let value = match value.value().split_first() {
                 Some((&FORMAT, json)) => serde_json::from_slice(json).ok(),
                 _ => None,
@@ -173,29 +286,6 @@ fn cut_short(path: &Path) -> io::Result<bool> {
     }
 }
 
-fn put(
-    transaction: &WriteTransaction,
-    table: Table,
-    key: &str,
-    value: &impl Serialize,
-) -> Result<(), IndexError> {
-    let mut bytes = vec![FORMAT];
-    serde_json::to_writer(&mut bytes, value)
-        .expect("records have string keys and no failing parts");
-    let mut table = transaction.open_table(table).map_err(wrap)?;
-    table.insert(key, bytes.as_slice()).map_err(wrap)?;
-    Ok(())
-}
-
-fn remove(transaction: &WriteTransaction, table: Table, key: &str) -> Result<(), IndexError> {
-    transaction
-        .open_table(table)
-        .map_err(wrap)?
-        .remove(key)
-        .map_err(wrap)?;
-    Ok(())
-}
-
 fn wrap(error: impl Into<redb::Error>) -> IndexError {
     IndexError::Database(Box::new(error.into()))
 }
@@ -221,5 +311,37 @@ mod tests {
         std::fs::write(&path, [0; 4096]).unwrap();
         assert!(Index::open(&path).is_err());
         assert_eq!(std::fs::read(&path).unwrap(), [0; 4096]);
+    }
+
+    #[test]
+    fn a_store_is_closed_to_the_first_release_only_while_it_would_be_misread() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut index = Index::open(&dir.path().join("index.redb")).unwrap();
+        let fence_of = |index: &mut Index| {
+            let transaction = index.database().unwrap().begin_read().unwrap();
+            let row = transaction.open_table(LAYERS).unwrap().get(FENCE).unwrap();
+            row.map(|row| row.value().to_vec())
+        };
+        // Release 0.2.0 reads layers with this type; release 0.1.0 also requires `mediaType`.
+        let layer: LayerRecord = serde_json::from_slice(&fence()[1..]).unwrap();
+        assert_eq!(layer.blob.media_type, "");
+        let patch = LayerRecord {
+            diff_id: Digest::of(b"patch"),
+            base: Some(layer.diff_id.clone()),
+            ..layer.clone()
+        };
+        let catalog = index
+            .write(&Catalog::default(), vec![Change::PutLayer(layer)])
+            .unwrap();
+        assert_eq!(fence_of(&mut index), None);
+        let catalog = index
+            .write(&catalog, vec![Change::PutLayer(patch.clone())])
+            .unwrap();
+        assert_eq!(fence_of(&mut index), Some(fence()));
+        assert_eq!(index.read().unwrap().layers.len(), 2);
+        index
+            .write(&catalog, vec![Change::DropLayer(patch.diff_id)])
+            .unwrap();
+        assert_eq!(fence_of(&mut index), None);
     }
 }

@@ -93,11 +93,16 @@ impl Inner {
             unpacked,
             base,
         } = pending;
-        let named = self.update(|catalog| {
+        let mut renamed = None;
+        let recorded = self.update(|catalog| {
             if catalog.layer(&unpacked.diff_id).is_some() {
-                return Ok::<_, LayerError>((Vec::new(), None));
+                return Ok::<_, LayerError>((Vec::new(), ()));
             }
-            let number = catalog.next_layer();
+            let mut number = catalog.next_layer();
+            // A layer whose record could not be written may still have its directory.
+            while self.layers_dir.join(base36(number)).exists() {
+                number += 1;
+            }
             let short = base36(number);
             let target = self.layers_dir.join(&short);
             let io_error = |source| LayerError::Io {
@@ -107,6 +112,7 @@ impl Inner {
             };
             // A crash between this and the index leaves a directory that the next start deletes.
             std::fs::rename(directory.path(), &target).map_err(io_error)?;
+            renamed = Some(target);
             File::open(&self.layers_dir)
                 .and_then(|d| d.sync_all())
                 .map_err(io_error)?;
@@ -121,13 +127,16 @@ impl Inner {
             };
             Ok((
                 vec![Change::PutLayer(layer), Change::SetNextLayer(number + 1)],
-                Some(target),
+                (),
             ))
-        })?;
-        if named.is_some() {
-            directory.forget();
+        });
+        match renamed {
+            Some(_) if recorded.is_ok() => directory.forget(),
+            // Back at its temporary path, it is deleted with `directory`.
+            Some(target) => drop(std::fs::rename(target, directory.path())),
+            None => {}
         }
-        Ok(())
+        recorded
     }
 }
 

@@ -143,13 +143,14 @@ impl ImageStore {
             .filter(|image| !kept.contains(&image.record.id))
             .filter_map(|image| catalog.image(&image.record.id))
             .collect();
-        images.sort_by(|a, b| b.created.cmp(&a.created).then_with(|| a.id.cmp(&b.id)));
+        // Reproducible builds share a creation time.
+        images.sort_by_key(|image| std::cmp::Reverse((image.created, image.tagged_at)));
         images
     }
 
     /// Gives the image `source` the name `target`, taking it from any other image.
     pub async fn tag(&self, source: &str, target: &str) -> Result<(), TagError> {
-        let target = Reference::parse(target)?;
+        let target = Reference::parse_target(target)?;
         if target.digest().is_some() {
             return Err(TagError::Digest);
         }
@@ -198,7 +199,7 @@ impl ImageStore {
         std::fs::create_dir_all(&layers_dir).map_err(|e| io_error("make", &layers_dir, e))?;
         private(&root).map_err(|e| io_error("close to others", &root, e))?;
         // First of all, since it locks out a second daemon.
-        let index = Index::open(&root.join("index.redb")).map_err(index_error)?;
+        let mut index = Index::open(&root.join("index.redb")).map_err(index_error)?;
         let contents = index.read().map_err(index_error)?;
         let blobs = Blobs::open(&root).map_err(|e| io_error("make", &root, e))?;
         empty_directory(blobs.temporary()).map_err(|e| io_error("empty", blobs.temporary(), e))?;
@@ -224,7 +225,6 @@ impl ImageStore {
                 lost.push(Change::DropImage(record.id));
             }
         }
-        index.write(&lost).map_err(index_error)?;
         changes.extend(
             contents
                 .tags
@@ -238,6 +238,12 @@ impl ImageStore {
                 .map(|(key, id)| Change::SetDigest(key, id)),
         );
         catalog.apply(changes);
+        // This also updates the format of an older store. The daemon must start on a full disk, so a failure is left
+        // to the next write.
+        if let Err(error) = index.write(&catalog, lost) {
+            let error = &error as &dyn std::error::Error;
+            tracing::warn!(error, "failed to update the image index");
+        }
 
         let unpackers = std::thread::available_parallelism().map_or(2, usize::from);
         let inner = Arc::new(Inner {
@@ -272,13 +278,11 @@ impl Inner {
         &self,
         decide: impl FnOnce(&Catalog) -> Result<(Vec<Change>, T), E>,
     ) -> Result<T, E> {
-        let index = lock(&self.index);
+        let mut index = lock(&self.index);
         let current = self.catalog();
         let (changes, answer) = decide(&current)?;
         if !changes.is_empty() {
-            index.write(&changes)?;
-            let mut next = (*current).clone();
-            next.apply(changes);
+            let next = index.write(&current, changes)?;
             *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
         }
         Ok(answer)
@@ -342,6 +346,7 @@ pub(crate) fn tag_changes(catalog: &Catalog, id: &ImageId, key: String) -> Vec<C
     if let Some(stored) = catalog.stored(id) {
         let mut record = stored.record.clone();
         record.tagged_at = now_nanos();
+        record.removed = false;
         changes.push(Change::PutImage(record, stored.document.clone()));
     }
     changes
@@ -395,7 +400,7 @@ impl Drop for Operation {
 /// Layers hold set-id programs and hostile names; only root looks at them from outside.
 fn private(root: &Path) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
-    std::fs::set_permissions(root, std::fs::Permissions::from_mode(0o711))
+    std::fs::set_permissions(root, std::fs::Permissions::from_mode(0o700))
 }
 
 fn empty_directory(path: &Path) -> io::Result<()> {

@@ -17,7 +17,7 @@ use crate::{
     reference::{ParseReferenceError, Reference},
     registry::{
         Asker, Found, Manifest, ManifestError, Platform, RegistryAuth, RegistryError, Resolved,
-        Session, choose,
+        Session, choose, mirror_failed,
     },
     store::{ImageStore, Operation, TagError, tag_changes},
 };
@@ -69,6 +69,23 @@ pub enum PullError {
         #[source]
         source: TagError,
     },
+}
+
+impl PullError {
+    /// Whether this node failed, so that another endpoint would not help.
+    fn is_local(&self) -> bool {
+        matches!(
+            self,
+            Self::Registry(RegistryError::Disk { .. })
+                | Self::Io { .. }
+                | Self::Record { .. }
+                | Self::Tag { .. }
+                | Self::Layer {
+                    source: LayerError::Io { .. } | LayerError::Index(_),
+                    ..
+                }
+        )
+    }
 }
 
 /// The manifest of one image, found by way of an index or directly.
@@ -148,18 +165,37 @@ impl Pull {
             progress: self.progress.clone(),
         };
         let is_known = |digest: &Digest| self.stored(digest).is_some();
-        let found = registry.find(asker.clone(), &is_known).await?;
-        self.progress
-            .item(named, format!("Pulling from {}", self.reference.path()));
-        let resolved = match found {
-            Found::New(resolved) => *resolved,
-            Found::Known(digest) => match self.known(&digest).await? {
-                Some(image) => return Ok(image),
-                // Removed meanwhile.
-                None => registry.resolve(asker).await?,
-            },
-        };
+        let mut first_mirror = 0;
+        loop {
+            let found = registry
+                .find(asker.clone(), first_mirror, &is_known)
+                .await?;
+            if first_mirror == 0 {
+                self.progress
+                    .item(named, format!("Pulling from {}", self.reference.path()));
+            }
+            let resolved = match found {
+                Found::New(resolved) => *resolved,
+                Found::Known(digest) => match self.known(&digest).await? {
+                    Some(image) => return Ok(image),
+                    // Removed meanwhile, so it is not known the next time.
+                    None => continue,
+                },
+            };
+            // A mirror that has the manifest may still lack a blob, or serve a damaged one.
+            let mirror = resolved.session.mirror();
+            match (self.fetch(resolved).await, mirror) {
+                (Err(error), Some(position)) if !error.is_local() => {
+                    mirror_failed(&error);
+                    first_mirror = position + 1;
+                }
+                (result, _) => return result,
+            }
+        }
+    }
 
+    /// Fetches the image from the endpoint that its manifest came from.
+    async fn fetch(&self, resolved: Resolved) -> Result<Arc<Image>, PullError> {
         let digest = resolved.descriptor.digest.clone();
         if let Some(image) = self.known(&digest).await? {
             return Ok(image);

@@ -1,45 +1,69 @@
-//! TLS to servers of others: who may have signed their certificates, and what those are shown that ask who is there.
+//! TLS to third-party servers: trusted certificates, their verification, and client certificates.
+//!
+//! Verification follows Go's `crypto/x509` where that accepts more than webpki, because registries and log servers are
+//! set up to work with Docker.
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, aws_lc_rs},
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+    },
+    crypto::{WebPkiSupportedAlgorithms, aws_lc_rs},
     pki_types::{
         CertificateDer, PrivateKeyDer, ServerName, UnixTime,
         pem::{self, PemObject as _},
     },
+    server::ParsedCertificate,
 };
+use x509_parser::{certificate::X509Certificate, prelude::FromDer as _};
 
-/// A certificate with those that it stands on, and its key.
+/// Where distributions put their bundle of certificate authorities. The first one that exists is used.
+const BUNDLES: [&str; 5] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+/// The default of `SSL_CERT_DIR`.
+const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
+
+/// A client certificate with its chain, and its key.
 pub type Own = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// Without `roots`, any certificate will do.
-pub fn config(
-    roots: Option<RootCertStore>,
-    own: Option<Own>,
-) -> Result<ClientConfig, rustls::Error> {
+/// Trusted certificates, in DER.
+#[derive(Debug, Default)]
+pub struct Roots(BTreeSet<Vec<u8>>);
+
+impl Roots {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// Without `roots`, any certificate is accepted.
+pub fn config(roots: Option<Roots>, own: Option<Own>) -> Result<ClientConfig, rustls::Error> {
     // Named explicitly, so that nothing depends on who installed a process-wide default.
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?;
-    let builder = match roots {
-        Some(roots) => builder.with_root_certificates(roots),
-        None => builder
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Unchecked(provider))),
-    };
+    let verifier = Verifier::new(roots, provider.signature_verification_algorithms);
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
     match own {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key),
         None => Ok(builder.with_no_client_auth()),
     }
 }
 
-/// From files in PEM; an error comes with the file that it is about.
+/// Reads PEM files. An error comes with the path of its file.
 pub fn own(certificate: &Path, key: &Path) -> Result<Own, (PathBuf, pem::Error)> {
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
     let chain = chain.map_err(|error| (certificate.to_owned(), error))?;
@@ -47,48 +71,138 @@ pub fn own(certificate: &Path, key: &Path) -> Result<Own, (PathBuf, pem::Error)>
     Ok((chain, secret))
 }
 
-/// The system's authorities, from where distributions put them (as Go's `crypto/x509`). None is
-/// no error here: then every checked connection fails and says why.
-pub fn system_roots() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-    let usual = [
-        "/etc/ssl/certs/ca-certificates.crt",
-        "/etc/pki/tls/certs/ca-bundle.crt",
-        "/etc/ssl/ca-bundle.pem",
-        "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-        "/etc/ssl/cert.pem",
-    ];
-    for path in named.into_iter().chain(usual.map(PathBuf::from)) {
+/// The system's certificate authorities: one bundle (`SSL_CERT_FILE`) and every file of some directories
+/// (`SSL_CERT_DIR`). If there are none, each verified connection fails and says why.
+pub fn system_roots() -> Roots {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    let named = variable("SSL_CERT_FILE").map(PathBuf::from);
+    let directories = variable("SSL_CERT_DIR").unwrap_or_else(|| DIRECTORIES.into());
+    read_roots(
+        named.into_iter().chain(BUNDLES.map(PathBuf::from)),
+        std::env::split_paths(&directories),
+    )
+}
+
+fn read_roots(
+    bundles: impl IntoIterator<Item = PathBuf>,
+    directories: impl IntoIterator<Item = PathBuf>,
+) -> Roots {
+    let mut roots = Roots::default();
+    for path in bundles {
         add_file(&mut roots, &path);
         if !roots.is_empty() {
             break;
         }
     }
+    let entries = directories.into_iter().flat_map(std::fs::read_dir);
+    for entry in entries.flatten().flatten() {
+        if entry.path().is_file() {
+            add_file(&mut roots, &entry.path());
+        }
+    }
     roots
 }
 
-/// Adds the certificates of a file in PEM, as far as there are any.
-pub fn add_file(roots: &mut RootCertStore, path: &Path) {
-    let Ok(certificates) = CertificateDer::pem_file_iter(path) else {
+/// Adds the certificates of a PEM file, if it has any.
+pub fn add_file(roots: &mut Roots, path: &Path) {
+    let Ok(text) = std::fs::read(path) else {
         return;
     };
-    roots.add_parsable_certificates(certificates.flatten());
+    let certificates = CertificateDer::pem_slice_iter(&text).flatten();
+    roots.0.extend(certificates.map(|der| der.to_vec()));
 }
 
-/// Takes any certificate: for servers that the user calls insecure.
 #[derive(Debug)]
-struct Unchecked(Arc<CryptoProvider>);
+struct Verifier {
+    /// `None` for a server that the user declared insecure. Its certificate is not even parsed, since it may be of
+    /// version 1. Its handshake signature would prove nothing: any key is accepted.
+    trust: Option<(Roots, RootCertStore)>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
 
-impl ServerCertVerifier for Unchecked {
+impl Verifier {
+    fn new(roots: Option<Roots>, algorithms: WebPkiSupportedAlgorithms) -> Self {
+        let trust = roots.map(|roots| {
+            let mut anchors = RootCertStore::empty();
+            anchors.add_parsable_certificates(roots.0.iter().map(|der| der.as_slice().into()));
+            (roots, anchors)
+        });
+        Self { trust, algorithms }
+    }
+
+    /// Whether an authority in `roots` signed `leaf` directly. Authorities with name constraints are left to webpki.
+    fn is_signed_by_root(&self, leaf: &X509Certificate<'_>, roots: &Roots) -> bool {
+        let roots = roots
+            .0
+            .iter()
+            .flat_map(|der| X509Certificate::from_der(der));
+        let mut issuers = roots.map(|(_, root)| root).filter(|root| {
+            root.subject().as_raw() == leaf.issuer().as_raw()
+                && root.is_ca()
+                && matches!(root.name_constraints(), Ok(None))
+        });
+        issuers.any(|root| {
+            let key = &root.public_key().subject_public_key.data;
+            let (signed, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
+            let mut algorithms = self.algorithms.all.iter();
+            algorithms.any(|algorithm| algorithm.verify_signature(key, signed, signature).is_ok())
+        })
+    }
+}
+
+/// The checks of a server certificate that do not depend on its issuer or the server's name.
+fn check_leaf(leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    if now < leaf.validity().not_before.timestamp() {
+        return Err(CertificateError::NotValidYet);
+    }
+    if now > leaf.validity().not_after.timestamp() {
+        return Err(CertificateError::Expired);
+    }
+    match leaf.extended_key_usage() {
+        Ok(None) => Ok(()),
+        Ok(Some(usage)) if usage.value.server_auth || usage.value.any => Ok(()),
+        _ => Err(CertificateError::InvalidPurpose),
+    }
+}
+
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
-        _now: UnixTime,
+        now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        let Some((roots, anchors)) = &self.trust else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let algorithms = self.algorithms.all;
+        let chained = verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            anchors,
+            intermediates,
+            now,
+            algorithms,
+        );
+        if let Err(error) = chained {
+            // Unlike webpki, Go accepts a certificate that is itself trusted, and one that says CA:TRUE, as those of
+            // `openssl req -x509` do.
+            let Ok((_, leaf)) = X509Certificate::from_der(end_entity) else {
+                return Err(error);
+            };
+            let is_root = roots.0.contains(end_entity.as_ref());
+            if !is_root && !leaf.is_ca() {
+                return Err(error);
+            }
+            if !is_root && !self.is_signed_by_root(&leaf, roots) {
+                return Err(CertificateError::UnknownIssuer.into());
+            }
+            check_leaf(&leaf, now)?;
+        }
+        verify_server_name(&parsed, server_name)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -98,8 +212,10 @@ impl ServerCertVerifier for Unchecked {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, cert, dss, algorithms)
+        match self.trust {
+            Some(_) => rustls::crypto::verify_tls12_signature(message, cert, dss, &self.algorithms),
+            None => Ok(HandshakeSignatureValid::assertion()),
+        }
     }
 
     fn verify_tls13_signature(
@@ -108,11 +224,83 @@ impl ServerCertVerifier for Unchecked {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, cert, dss, algorithms)
+        match self.trust {
+            Some(_) => rustls::crypto::verify_tls13_signature(message, cert, dss, &self.algorithms),
+            None => Ok(HandshakeSignatureValid::assertion()),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{process::Command, time::Duration};
+
+    use super::*;
+
+    /// Creates `NAME.crt` for `registry.test` with CA:TRUE, self-signed unless `more` names an issuer.
+    fn create(dir: &Path, name: &str, subject: &str, more: &str) -> PathBuf {
+        let words = format!(
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN={subject} \
+             -addext subjectAltName=DNS:registry.test -keyout {name}.key -out {name}.crt {more}"
+        );
+        let mut openssl = Command::new("openssl");
+        let output = openssl
+            .args(words.split_whitespace())
+            .current_dir(dir)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        dir.join(format!("{name}.crt"))
+    }
+
+    fn verify(leaf: &Path, root: &Path, name: &str, days: u64) -> Result<(), CertificateError> {
+        let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+        let verifier = Verifier::new(Some(read_roots([root.to_owned()], [])), algorithms);
+        let leaf = CertificateDer::from_pem_file(leaf).unwrap();
+        let time = Duration::from_secs(UnixTime::now().as_secs() + days * 86_400);
+        let name = ServerName::try_from(name).unwrap();
+        match verifier.verify_server_cert(&leaf, &[], &name, &[], UnixTime::since_unix_epoch(time))
+        {
+            Ok(_) => Ok(()),
+            Err(rustls::Error::InvalidCertificate(problem)) => Err(problem),
+            Err(other) => panic!("{other}"),
+        }
+    }
+
+    #[test]
+    fn a_certificate_of_an_authority_may_serve_if_it_is_trusted_and_otherwise_valid() {
+        let dir = tempfile::tempdir().unwrap();
+        let create = |name, subject, more| create(dir.path(), name, subject, more);
+        let root = create("root", "root", "");
+        let namesake = create("namesake", "root", "");
+        let signed = create("signed", "signed", "-CA root.crt -CAkey root.key");
+        let client = create("client", "client", "-addext extendedKeyUsage=clientAuth");
+        for leaf in [&root, &signed] {
+            assert_eq!(verify(leaf, &root, "registry.test", 0), Ok(()));
+            assert_eq!(
+                verify(leaf, &namesake, "registry.test", 0),
+                Err(CertificateError::UnknownIssuer)
+            );
+            assert_eq!(
+                verify(leaf, &root, "registry.test", 3),
+                Err(CertificateError::Expired)
+            );
+            assert!(matches!(
+                verify(leaf, &root, "other.test", 0),
+                Err(CertificateError::NotValidForNameContext { .. })
+            ));
+        }
+        assert_eq!(
+            verify(&client, &client, "registry.test", 0),
+            Err(CertificateError::InvalidPurpose)
+        );
+
+        let bundles = [dir.path().join("missing"), root, namesake];
+        assert_eq!(read_roots(bundles.clone(), []).0.len(), 1);
+        assert_eq!(read_roots(bundles, [dir.path().to_owned()]).0.len(), 4);
     }
 }

@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::{
     digest::{Digest, Hasher},
-    registry::{RegistryConfigError, page_client},
+    registry::RegistryConfigError,
     store::ImageStore,
 };
 
@@ -25,6 +25,11 @@ pub enum DownloadError {
     Client(#[from] RegistryConfigError),
     #[error("download")]
     Request(#[from] reqwest::Error),
+    #[error("failed to connect through the proxy {proxy}")]
+    Proxy {
+        proxy: String,
+        source: reqwest::Error,
+    },
     #[error("store the download")]
     Io(#[from] io::Error),
 }
@@ -42,10 +47,21 @@ pub struct Download {
 }
 
 impl ImageStore {
-    /// Fetches a file. Redirects are followed, and proxies are those of the environment.
+    /// Fetches a file. Redirects are followed, and the proxies are those for registries.
     pub async fn download(&self, url: &str) -> Result<Download, DownloadError> {
         let url = Url::parse(url).map_err(|error| DownloadError::Url(error.to_string()))?;
-        let answer = page_client(&url)?.get(url.clone()).send().await?;
+        let client = self.inner.registry.page_client()?;
+        let answer = client.get(url.clone()).send().await.map_err(|source| {
+            match self
+                .inner
+                .registry
+                .proxies()
+                .shown_for(source.url().unwrap_or(&url))
+            {
+                Some(proxy) if source.is_connect() => DownloadError::Proxy { proxy, source },
+                _ => DownloadError::Request(source),
+            }
+        })?;
         if !answer.status().is_success() {
             return Err(DownloadError::Refused(answer.status()));
         }
@@ -72,8 +88,13 @@ impl ImageStore {
     }
 }
 
-/// Without the escapes of a URL.
+/// The file name for one part of a URL's path.
 fn decoded(text: &str) -> String {
+    unescape(text).replace(['/', '\0'], "_")
+}
+
+/// Decodes the percent escapes of a URL.
+pub(crate) fn unescape(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
@@ -87,8 +108,7 @@ fn decoded(text: &str) -> String {
             after
         };
     }
-    // A name is one part of a path.
-    String::from_utf8_lossy(&out).replace(['/', '\0'], "_")
+    String::from_utf8_lossy(&out).into_owned()
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@
 
 mod archives;
 mod common;
+mod endpoints;
+mod full_disk;
 mod hello;
 mod killed;
 mod layers;

@@ -25,7 +25,7 @@ fn has_credentials(server: &Scripted) -> bool {
 }
 
 #[tokio::test]
-async fn what_another_host_asks_for_is_no_question() {
+async fn another_host_that_asks_for_a_login_gets_no_credentials() {
     let images = canned(&layer("x", 1000));
     let blob = images.blob.clone();
     let thief = Scripted::start(|asked, address| {
@@ -55,12 +55,6 @@ async fn what_another_host_asks_for_is_no_question() {
     let text = chain(&error.unwrap_err());
     assert!(text.contains("unauthorized"), "{text}");
     assert!(!thief.asked().is_empty() && !has_credentials(&thief));
-    assert!(
-        thief
-            .asked()
-            .iter()
-            .all(|a| !a.target.starts_with("/token"))
-    );
 }
 
 #[tokio::test]

@@ -14,10 +14,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpStream, UdpSocket, UnixDatagram, UnixStream, lookup_host},
 };
-use tokio_rustls::{
-    TlsConnector,
-    rustls::{RootCertStore, pki_types::ServerName},
-};
+use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 use super::format::Load;
 
@@ -129,7 +126,7 @@ fn config(files: &LogTls) -> io::Result<tokio_rustls::rustls::ClientConfig> {
         _ if files.unchecked => None,
         None => Some(tls::system_roots()),
         Some(ca) => {
-            let mut roots = RootCertStore::empty();
+            let mut roots = tls::Roots::default();
             tls::add_file(&mut roots, ca);
             if roots.is_empty() {
                 let text = format!("no certificate is in {}", ca.display());

@@ -38,7 +38,7 @@ pub enum ParseAuthError {
     #[error("registry credentials are not base64url")]
     Encoding(#[from] base64::DecodeError),
     #[error("registry credentials are not the expected JSON")]
-    Json(#[from] serde_json::Error),
+    Json(#[from] shoal_go_json::ReadError),
 }
 
 /// Credentials for one registry, as Docker's `AuthConfig`.
@@ -79,7 +79,7 @@ impl RegistryAuth {
             // Some SDKs send the other alphabet.
             Err(error) => general_purpose::STANDARD.decode(value).map_err(|_| error)?,
         };
-        let mut auth: Self = serde_json::from_slice(&json)?;
+        let mut auth: Self = shoal_go_json::from_slice(&json)?;
         if auth.username.is_empty()
             && let Some((username, password)) = STANDARD.decode(&auth.auth).ok().and_then(|bytes| {
                 let text = String::from_utf8(bytes).ok()?;
@@ -144,6 +144,7 @@ pub(super) enum Challenge {
     Bearer {
         realm: String,
         service: Option<String>,
+        scope: Option<String>,
     },
 }
 
@@ -180,6 +181,7 @@ impl Challenge {
         Some(Self::Bearer {
             realm: get("realm")?,
             service: get("service"),
+            scope: get("scope"),
         })
     }
 }
@@ -311,7 +313,8 @@ mod tests {
             Challenge::parse(text),
             Some(Challenge::Bearer {
                 realm: "https://auth.docker.io/token".into(),
-                service: Some("registry.docker.io".into())
+                service: Some("registry.docker.io".into()),
+                scope: Some("repository:a:pull,push".into()),
             })
         );
         assert_eq!(

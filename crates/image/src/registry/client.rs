@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
-use reqwest::{Client, ClientBuilder, Url, redirect::Policy};
+use reqwest::{Client, Proxy, redirect::Policy};
 
-use super::{RegistryConfigError, endpoint::is_loopback};
+use super::{Proxies, RegistryConfigError};
 use crate::tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -21,8 +21,6 @@ pub(super) enum Trust {
     /// The system's authorities and those of a folder.
     Folder(PathBuf),
     Nobody,
-    /// Unchecked, and never through a proxy.
-    Loopback,
 }
 
 /// What a client is for.
@@ -34,27 +32,13 @@ pub(super) enum Use {
     Pages,
 }
 
-pub(super) fn build(trust: &Trust, purpose: Use) -> Result<Client, RegistryConfigError> {
-    let client = builder(trust, purpose)?.build();
-    client.map_err(RegistryConfigError::Client)
-}
-
-/// A client for whatever a URL leads to.
-pub(crate) fn page_client(url: &Url) -> Result<Client, RegistryConfigError> {
-    let client = builder(&Trust::System, Use::Pages)?;
-    let host = url.host_str().unwrap_or_default();
-    let client = if is_loopback(host) {
-        client.no_proxy()
-    } else {
-        client
-    };
-    client.build().map_err(RegistryConfigError::Client)
-}
-
-/// A registry's redirects are followed by who sends the request, since they decide who sees its credentials.
-fn builder(trust: &Trust, purpose: Use) -> Result<ClientBuilder, RegistryConfigError> {
-    let checked = !matches!(trust, Trust::Nobody | Trust::Loopback);
-    let mut roots = checked.then(tls::system_roots);
+/// The caller follows a registry's redirects itself, since they decide who sees the credentials.
+pub(super) fn build(
+    trust: &Trust,
+    purpose: Use,
+    proxies: &Proxies,
+) -> Result<Client, RegistryConfigError> {
+    let mut roots = (*trust != Trust::Nobody).then(tls::system_roots);
     let mut own = None;
     if let (Some(roots), Trust::Folder(folder)) = (&mut roots, trust) {
         for path in files(folder, "crt") {
@@ -63,7 +47,9 @@ fn builder(trust: &Trust, purpose: Use) -> Result<ClientBuilder, RegistryConfigE
         own = client_certificate(folder)?;
     }
     let tls = tls::config(roots, own).map_err(RegistryConfigError::Tls)?;
+    let proxies = proxies.clone();
     let mut client = Client::builder()
+        .proxy(Proxy::custom(move |url| proxies.for_url(url)))
         .tls_backend_preconfigured(tls)
         .redirect(match purpose {
             Use::Pages => Policy::default(),
@@ -75,10 +61,7 @@ fn builder(trust: &Trust, purpose: Use) -> Result<ClientBuilder, RegistryConfigE
     if purpose != Use::Uploads {
         client = client.read_timeout(READ_TIMEOUT);
     }
-    if *trust == Trust::Loopback {
-        client = client.no_proxy();
-    }
-    Ok(client)
+    client.build().map_err(RegistryConfigError::Client)
 }
 
 /// The files of a folder that end like this, in the order of their names.

@@ -1,11 +1,22 @@
 //! Where a registry is reached.
 
-use std::{collections::HashMap, net::IpAddr, path::PathBuf, sync::Mutex, time::Duration};
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
+use http::Method;
 use reqwest::{Client, Url};
 
-use super::client::{self, Trust, Use};
-use crate::{locks::lock, reference::HUB};
+use super::{
+    Proxies, RegistryAuth, RegistryError,
+    client::{self, Trust, Use},
+    exchange::shown,
+};
+use crate::{locks::lock, reference::HUB, web::unescape};
 
 /// The host behind `docker.io`.
 const HUB_HOST: &str = "registry-1.docker.io";
@@ -15,7 +26,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How registries are reached.
 #[derive(Debug, Clone)]
 pub struct RegistryConfig {
-    /// Base URLs tried before Docker Hub, in order (dockerd's `registry-mirrors`).
+    /// Base URLs tried before Docker Hub, in order (dockerd's `registry-mirrors`). A URL may have a path and a login.
     pub mirrors: Vec<String>,
     /// Registries whose certificate is not checked and that may speak plain HTTP: `host`,
     /// `host:port`, or an address range such as `10.0.0.0/8` (dockerd's `insecure-registries`).
@@ -24,6 +35,14 @@ pub struct RegistryConfig {
     /// For each registry `host[:port]` a folder with `*.crt` files of authorities to trust as
     /// well, and a `*.cert` and `*.key` to show to it (`/etc/docker/certs.d`).
     pub certs_dir: Option<PathBuf>,
+    pub proxies: Proxies,
+}
+
+impl RegistryConfig {
+    /// Checks the settings without using them.
+    pub fn validate(&self) -> Result<(), RegistryConfigError> {
+        Endpoints::new(self.clone()).map(drop)
+    }
 }
 
 impl Default for RegistryConfig {
@@ -32,6 +51,7 @@ impl Default for RegistryConfig {
             mirrors: Vec::new(),
             insecure: Vec::new(),
             certs_dir: Some(PathBuf::from("/etc/docker/certs.d")),
+            proxies: Proxies::from_env(),
         }
     }
 }
@@ -39,7 +59,7 @@ impl Default for RegistryConfig {
 /// The settings make no sense.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryConfigError {
-    #[error("invalid mirror {0:?}: expected http://host[:port] or https://host[:port]")]
+    #[error("invalid mirror {0:?}: expected http[s]://host[:port][/path]")]
     Mirror(String),
     #[error("invalid insecure registry {0:?}: expected host, host:port or address/bits")]
     Insecure(String),
@@ -64,22 +84,69 @@ pub enum RegistryConfigError {
 /// One way to reach a registry.
 #[derive(Clone)]
 pub(super) struct Endpoint {
-    /// Scheme, host and port.
+    /// Scheme, host and port; for a mirror also a path that ends with a slash.
     pub(super) base: Url,
     pub(super) client: Client,
     /// For bodies whose answer may take its time.
     pub(super) uploader: Client,
-    /// It stands in for another, so what it does not have may still exist.
-    pub(super) is_mirror: bool,
+    /// The position among the mirrors; `None` for the registry itself.
+    pub(super) mirror: Option<usize>,
+    /// The credentials in a mirror's URL.
+    pub(super) login: Option<RegistryAuth>,
     /// Secrets may travel in the clear to and for it.
     pub(super) allows_http: bool,
+    proxies: Arc<Proxies>,
+}
+
+impl Endpoint {
+    /// The URL of `path` below `/v2/`.
+    pub(super) fn api(&self, path: &str) -> Url {
+        let mut url = self.base.clone();
+        url.set_path(&format!("{}v2/{path}", self.base.path()));
+        url
+    }
+
+    /// Whether nobody on the network can read what is sent to it.
+    pub(super) fn is_confidential(&self) -> bool {
+        !self.allows_http || is_loopback(self.base.host_str().unwrap_or_default())
+    }
+
+    /// The error for a request that got no response.
+    pub(super) fn failure(
+        &self,
+        method: Method,
+        url: &Url,
+        source: reqwest::Error,
+    ) -> RegistryError {
+        RegistryError::Connection {
+            method,
+            url: shown(url),
+            proxy: self.proxies.shown_for(url).filter(|_| source.is_connect()),
+            failure: source.without_url(),
+        }
+    }
+}
+
+/// Splits a mirror's URL into its base and its login.
+fn parse_mirror(text: &str) -> Option<(Url, Option<RegistryAuth>)> {
+    let mut url = Url::parse(text).ok()?;
+    if !matches!(url.scheme(), "http" | "https") || url.query().is_some() {
+        return None;
+    }
+    let (user, password) = (url.username(), url.password().unwrap_or_default());
+    let login = (!user.is_empty()).then(|| RegistryAuth::basic(unescape(user), unescape(password)));
+    url.set_username("").ok()?;
+    url.set_password(None).ok()?;
+    url.set_path(&format!("{}/", url.path().trim_end_matches('/')));
+    Some((url, login))
 }
 
 /// What names were looked up, and where they lead.
 type Addresses = HashMap<String, Vec<IpAddr>>;
 
 pub(super) struct Endpoints {
-    mirrors: Vec<Url>,
+    mirrors: Vec<(Url, Option<RegistryAuth>)>,
+    pub(super) proxies: Arc<Proxies>,
     insecure_hosts: Vec<String>,
     insecure_ranges: Vec<(IpAddr, u8)>,
     certs_dir: Option<PathBuf>,
@@ -90,17 +157,23 @@ impl Endpoints {
     pub(super) fn new(config: RegistryConfig) -> Result<Self, RegistryConfigError> {
         let mut mirrors = Vec::new();
         for text in &config.mirrors {
-            let url = Url::parse(text).ok().filter(|url| {
-                matches!(url.scheme(), "http" | "https")
-                    && url.has_host()
-                    && url.query().is_none()
-                    && url.path() == "/"
-            });
-            mirrors.push(url.ok_or_else(|| RegistryConfigError::Mirror(text.clone()))?);
+            mirrors
+                .push(parse_mirror(text).ok_or_else(|| RegistryConfigError::Mirror(text.clone()))?);
+        }
+        for proxy in config.proxies.invalid() {
+            tracing::warn!(
+                proxy,
+                "ignoring an invalid proxy: expected an http, https or socks5 URL"
+            );
         }
         let (mut hosts, mut ranges) = (Vec::new(), Vec::new());
-        for text in config.insecure {
-            let bad = || RegistryConfigError::Insecure(text.clone());
+        for given in &config.insecure {
+            let bad = || RegistryConfigError::Insecure(given.clone());
+            // dockerd ignores these two schemes.
+            let bare = given
+                .strip_prefix("http://")
+                .or_else(|| given.strip_prefix("https://"));
+            let text = bare.unwrap_or(given);
             if text.is_empty() || text.contains("://") {
                 return Err(bad());
             }
@@ -118,6 +191,7 @@ impl Endpoints {
         }
         Ok(Self {
             mirrors,
+            proxies: Arc::new(config.proxies),
             insecure_hosts: hosts,
             insecure_ranges: ranges,
             certs_dir: config.certs_dir,
@@ -142,8 +216,8 @@ impl Endpoints {
         let host = if domain == HUB { HUB_HOST } else { domain };
         let own = Url::parse(&format!("https://{host}/"));
         let own = own.expect("a parsed reference has a valid domain");
-        let mirrors = self.mirrors.iter().filter(|_| domain == HUB).cloned();
-        mirrors.chain([own]).collect()
+        let mirrors = self.mirrors.iter().filter(|_| domain == HUB);
+        mirrors.map(|(base, _)| base.clone()).chain([own]).collect()
     }
 
     fn decide(
@@ -154,21 +228,21 @@ impl Endpoints {
         let mut endpoints = Vec::new();
         let mut bases = self.bases(domain);
         let own = bases.pop().expect("a registry comes after its mirrors");
-        for mirror in bases {
+        for (position, mirror) in bases.into_iter().enumerate() {
             let host = authority(&mirror);
             let insecure = mirror.scheme() == "http" || self.is_insecure(&host, addresses);
-            endpoints.push(self.endpoint(mirror, &host, insecure, true)?);
+            endpoints.push(self.endpoint(mirror, &host, insecure, Some(position))?);
         }
         let host = authority(&own);
         let insecure = self.is_insecure(&host, addresses);
-        endpoints.push(self.endpoint(own.clone(), &host, insecure, false)?);
+        endpoints.push(self.endpoint(own.clone(), &host, insecure, None)?);
         if insecure {
             let mut plain = own;
             // The port stays as it was written: none is 80 here.
             plain
                 .set_scheme("http")
                 .expect("both schemes are of the web");
-            endpoints.push(self.endpoint(plain, &host, insecure, false)?);
+            endpoints.push(self.endpoint(plain, &host, insecure, None)?);
         }
         Ok(endpoints)
     }
@@ -178,24 +252,25 @@ impl Endpoints {
         base: Url,
         host: &str,
         insecure: bool,
-        is_mirror: bool,
+        mirror: Option<usize>,
     ) -> Result<Endpoint, RegistryConfigError> {
         let folder = self
             .certs_dir
             .as_ref()
             .map(|dir| dir.join(host))
             .filter(|dir| dir.is_dir());
-        let trust = match (is_loopback(host_of(host)), insecure, folder) {
-            (true, _, _) => Trust::Loopback,
-            (_, true, _) => Trust::Nobody,
-            (_, _, Some(folder)) => Trust::Folder(folder),
-            _ => Trust::System,
+        let trust = if insecure {
+            Trust::Nobody
+        } else {
+            folder.map_or(Trust::System, Trust::Folder)
         };
         Ok(Endpoint {
             base,
             client: self.client(&trust, Use::Requests)?,
             uploader: self.client(&trust, Use::Uploads)?,
-            is_mirror,
+            mirror,
+            login: mirror.and_then(|position| self.mirrors[position].1.clone()),
+            proxies: Arc::clone(&self.proxies),
             allows_http: insecure,
         })
     }
@@ -203,13 +278,13 @@ impl Endpoints {
     fn client(&self, trust: &Trust, purpose: Use) -> Result<Client, RegistryConfigError> {
         // A folder may have changed since; as with Docker, no restart is needed.
         if matches!(trust, Trust::Folder(_)) {
-            return client::build(trust, purpose);
+            return client::build(trust, purpose, &self.proxies);
         }
         let key = (trust.clone(), purpose);
         if let Some(client) = lock(&self.clients).get(&key) {
             return Ok(client.clone());
         }
-        let client = client::build(trust, purpose)?;
+        let client = client::build(trust, purpose, &self.proxies)?;
         lock(&self.clients).insert(key, client.clone());
         Ok(client)
     }
@@ -267,13 +342,14 @@ pub(super) fn is_loopback(host: &str) -> bool {
             .is_ok_and(|address| address.is_loopback())
 }
 
-fn in_range(address: IpAddr, range: IpAddr, bits: u8) -> bool {
+/// False if `bits` is longer than the address.
+pub(super) fn in_range(address: IpAddr, range: IpAddr, bits: u8) -> bool {
     match (address, range) {
-        (IpAddr::V4(a), IpAddr::V4(r)) => {
+        (IpAddr::V4(a), IpAddr::V4(r)) if bits <= 32 => {
             let mask = u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0);
             a.to_bits() & mask == r.to_bits() & mask
         }
-        (IpAddr::V6(a), IpAddr::V6(r)) => {
+        (IpAddr::V6(a), IpAddr::V6(r)) if bits <= 128 => {
             let mask = u128::MAX.checked_shl(128 - u32::from(bits)).unwrap_or(0);
             a.to_bits() & mask == r.to_bits() & mask
         }
@@ -302,8 +378,9 @@ mod tests {
     fn only_loopback_and_listed_registries_may_be_plain() {
         let config = RegistryConfig {
             mirrors: vec!["http://127.0.0.1:1".into()],
-            insecure: vec!["reg.lan:5000".into(), "10.1.0.0/16".into()],
+            insecure: vec!["http://reg.lan:5000".into(), "10.1.0.0/16".into()],
             certs_dir: None,
+            proxies: Proxies::default(),
         };
         let endpoints = Endpoints::new(config).unwrap();
         assert_eq!(
@@ -340,13 +417,14 @@ mod tests {
                 mirrors: mirror.iter().map(|&text| text.to_owned()).collect(),
                 insecure: insecure.iter().map(|&text| text.to_owned()).collect(),
                 certs_dir: None,
+                proxies: Proxies::default(),
             })
             .map(|_| ())
         };
         assert!(with(&["ftp://x"], &[]).is_err());
-        assert!(with(&["https://x/path"], &[]).is_err());
-        assert!(with(&[], &["http://x"]).is_err());
+        assert!(with(&["https://x/path?query"], &[]).is_err());
+        assert!(with(&[], &["ftp://x"]).is_err());
         assert!(with(&[], &["10.0.0.0/33"]).is_err());
-        assert!(with(&["https://x"], &["x:1", "::1/128"]).is_ok());
+        assert!(with(&["https://x", "https://x/path"], &["x:1", "::1/128"]).is_ok());
     }
 }

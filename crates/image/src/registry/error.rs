@@ -35,12 +35,17 @@ pub enum RegistryError {
         status: StatusCode,
         cause: String,
     },
-    #[error("{} {url:?}: {}", title(.method), cause(.failure, .url))]
+    #[error("{} {url:?}: {}", title(.method), connection_cause(.failure, .url, .proxy.as_deref()))]
     Connection {
         method: Method,
         url: String,
+        /// The proxy through which the connection could not be established.
+        proxy: Option<String>,
         failure: reqwest::Error,
     },
+    /// An insecure registry failed over both protocols.
+    #[error("{https}; and without TLS: {http}")]
+    BothSchemes { https: Box<Self>, http: Box<Self> },
     /// The connection broke again and again.
     #[error("{url}: broken off after {received} of {size} bytes")]
     Interrupted {
@@ -96,6 +101,26 @@ impl RegistryError {
         matches!(self, Self::Connection { .. })
     }
 
+    /// Combines the failure over HTTPS (`self`) with the result of the plain HTTP attempt after it. An answer of the
+    /// registry replaces it; but a TLS server, too, answers a plain request with status 400.
+    pub(super) fn then_without_tls(self, http: Self) -> Self {
+        let is_plain_server = matches!(&self, Self::Connection { failure, .. } if matches!(
+            root_cause(failure).downcast_ref::<rustls::Error>(),
+            Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType))
+        ));
+        let is_answer = match &http {
+            Self::Status { status, .. } => *status != StatusCode::BAD_REQUEST,
+            http => !http.is_connection(),
+        };
+        if is_plain_server || is_answer {
+            return http;
+        }
+        Self::BothSchemes {
+            https: Box::new(self),
+            http: Box::new(http),
+        }
+    }
+
     /// The other end could not even be reached.
     pub(super) fn never_connected(&self) -> bool {
         matches!(self, Self::Connection { failure, .. } if failure.is_connect() || failure.is_builder())
@@ -110,16 +135,32 @@ impl RegistryError {
     }
 }
 
+fn connection_cause(error: &reqwest::Error, url: &str, proxy: Option<&str>) -> String {
+    match proxy {
+        // Go's first word, which people search for.
+        Some(proxy) => format!(
+            "proxyconnect: failed to connect through the proxy {proxy}: {}",
+            cause(error, url)
+        ),
+        None => cause(error, url),
+    }
+}
+
 /// Why a connection failed, without the sentences around it that say where in the client that was noticed.
 fn cause(error: &reqwest::Error, url: &str) -> String {
+    let cause = root_cause(error);
+    let host = url.split('/').nth(2).unwrap_or("HOST");
+    let way_out = cause.downcast_ref().and_then(|tls| tls_trouble(tls, host));
+    way_out.unwrap_or_else(|| cause.to_string())
+}
+
+fn root_cause(error: &reqwest::Error) -> &(dyn std::error::Error + 'static) {
     let mut cause: &(dyn std::error::Error + 'static) = error;
     // An `io::Error` gives the source of what it holds, not that itself.
     while let Some(inner) = held(cause).or_else(|| cause.source()) {
         cause = inner;
     }
-    let host = url.split('/').nth(2).unwrap_or("HOST");
-    let way_out = cause.downcast_ref().and_then(|tls| tls_trouble(tls, host));
-    way_out.unwrap_or_else(|| cause.to_string())
+    cause
 }
 
 fn held<'a>(
@@ -184,7 +225,7 @@ struct ErrorItem {
 
 impl ErrorBody {
     pub(super) fn parse(body: &[u8]) -> Self {
-        serde_json::from_slice(body).unwrap_or_default()
+        shoal_go_json::from_slice(body).unwrap_or_default()
     }
 
     pub(super) fn code(&self) -> &str {
@@ -224,7 +265,7 @@ mod tests {
                 .unwrap();
             let _ = client.read_to_end(&mut Vec::new());
         });
-        let tls = crate::tls::config(Some(rustls::RootCertStore::empty()), None).unwrap();
+        let tls = crate::tls::config(Some(crate::tls::Roots::default()), None).unwrap();
         let client = reqwest::Client::builder()
             .no_proxy()
             .use_preconfigured_tls(tls);

@@ -1,10 +1,11 @@
 //! A request to a registry until it has its answer: credentials, redirects, tokens and patience.
 //!
 //! Here alone is decided who sees credentials. They go to the registry's own origin and to the token
-//! server that its `/v2/` names, never along a redirect to somewhere else, and what another host asks
-//! for is no question to us.
+//! server that its `/v2/` names, never along a redirect to another host. If that host asks for a token, it
+//! gets an anonymous one.
 
 use std::{
+    collections::HashMap,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -67,6 +68,8 @@ pub(super) struct Exchange {
     auth: Option<RegistryAuth>,
     tokens: Arc<TokenCache>,
     authorization: Mutex<Option<HeaderValue>>,
+    /// Anonymous tokens for the hosts that the registry redirects to, by origin.
+    foreign_tokens: Mutex<HashMap<String, HeaderValue>>,
     /// What `/v2/` asks for.
     challenge: OnceCell<Option<Challenge>>,
     /// Nothing else can be tried when this one does not answer, so it is worth waiting for.
@@ -95,6 +98,7 @@ impl Exchange {
             auth,
             tokens,
             authorization: Mutex::new(authorization),
+            foreign_tokens: Mutex::default(),
             challenge: OnceCell::new(),
             is_last,
             has_answered: AtomicBool::new(false),
@@ -104,10 +108,8 @@ impl Exchange {
 
     /// The address of something in the repository.
     pub(super) fn url(&self, rest: &str) -> Url {
-        let mut url = self.endpoint.base.clone();
-        let repository = &self.purpose.repository;
-        url.set_path(&format!("/v2/{repository}/{rest}"));
-        url
+        self.endpoint
+            .api(&format!("{}/{rest}", self.purpose.repository))
     }
 
     pub(super) async fn get(
@@ -127,7 +129,8 @@ impl Exchange {
         body: Bytes,
     ) -> Result<Response, RegistryError> {
         let mut attempt = 0;
-        let mut has_authorized = false;
+        // Each origin on the way may ask for authorization once.
+        let mut challengers = Vec::new();
         loop {
             let authorization = self.authorization();
             let sent = self
@@ -148,8 +151,12 @@ impl Exchange {
                 }
             };
             self.has_answered.store(true, Ordering::Relaxed);
-            if response.status() == StatusCode::UNAUTHORIZED && !has_authorized {
-                has_authorized = true;
+            let origin = response.url().origin();
+            if response.status() == StatusCode::UNAUTHORIZED
+                && !challengers.contains(&origin)
+                && challengers.len() <= REDIRECTS_MAX
+            {
+                challengers.push(origin);
                 if self.authorize(&response).await? {
                     continue;
                 }
@@ -180,7 +187,7 @@ impl Exchange {
     /// Waits if the answer says to come again; false when it is to be taken as it is.
     pub(super) async fn waits(&self, response: &Response, attempt: u32) -> bool {
         // Where there is another endpoint, that one is asked instead.
-        if self.endpoint.is_mirror {
+        if self.endpoint.mirror.is_some() {
             return false;
         }
         let asked = patience::retry_after(response.headers(), jiff::Timestamp::now());
@@ -209,27 +216,28 @@ impl Exchange {
         body: &Bytes,
         authorization: Option<HeaderValue>,
     ) -> Result<Response, RegistryError> {
-        let failed = |url: &Url, source: reqwest::Error| RegistryError::Connection {
-            method: method.clone(),
-            url: shown(url),
-            failure: source.without_url(),
-        };
         let mut at = url.clone();
         for _ in 0..=REDIRECTS_MAX {
             let client = &self.endpoint.client;
             let mut request = client
                 .request(method.clone(), at.clone())
                 .headers(headers.clone());
-            if let Some(value) = authorization
-                .clone()
-                .filter(|_| at.origin() == url.origin())
-            {
+            let authorization = if at.origin() == url.origin() {
+                authorization.clone()
+            } else {
+                lock(&self.foreign_tokens)
+                    .get(&at.origin().ascii_serialization())
+                    .cloned()
+            };
+            if let Some(value) = authorization {
                 request = request.header(header::AUTHORIZATION, value);
             }
             if !body.is_empty() || *method == Method::PUT || *method == Method::POST {
                 request = request.body(body.clone());
             }
-            let response = request.send().await.map_err(|error| failed(&at, error))?;
+            let response = request.send().await;
+            let response =
+                response.map_err(|error| self.endpoint.failure(method.clone(), &at, error))?;
             let may_follow = *method == Method::GET || *method == Method::HEAD;
             let Some(next) = redirect(&response).filter(|_| may_follow) else {
                 return Ok(response);
@@ -267,7 +275,7 @@ impl Exchange {
     /// Gets what `refused` asks for; false when there is nothing to answer it with.
     pub(super) async fn authorize(&self, refused: &Response) -> Result<bool, RegistryError> {
         if !self.is_own(refused.url()) {
-            return Ok(false);
+            return self.authorize_anonymously(refused).await;
         }
         let challenge = self
             .challenge
@@ -289,10 +297,34 @@ impl Exchange {
         self.answer(&challenge, auth).await
     }
 
+    /// Fetches a token without credentials for another host than the registry.
+    async fn authorize_anonymously(&self, refused: &Response) -> Result<bool, RegistryError> {
+        let Some(Challenge::Bearer {
+            realm,
+            service,
+            scope,
+        }) = Challenge::of(refused.headers())
+        else {
+            return Ok(false);
+        };
+        // The repository may have another name there.
+        let scopes = match scope {
+            Some(scope) => scope.split(' ').map(str::to_owned).collect(),
+            None => self.scopes.clone(),
+        };
+        let service = service.unwrap_or_default();
+        let answer = self.fetch_token(&realm, &service, &scopes, None).await?;
+        let Some(token) = answer.header() else {
+            return Ok(false);
+        };
+        let origin = refused.url().origin().ascii_serialization();
+        lock(&self.foreign_tokens).insert(origin, token);
+        Ok(true)
+    }
+
     /// What the registry as a whole asks for; nothing when it lets everybody in.
     async fn ask_challenge(&self, refused: &Response) -> Result<Option<Challenge>, RegistryError> {
-        let mut url = self.endpoint.base.clone();
-        url.set_path("/v2/");
+        let url = self.endpoint.api("");
         if *refused.url() == url {
             return Ok(Challenge::of(refused.headers()));
         }
@@ -316,9 +348,9 @@ impl Exchange {
                 *lock(&self.authorization) = header;
                 Ok(can)
             }
-            Challenge::Bearer { realm, service } => {
+            Challenge::Bearer { realm, service, .. } => {
                 let service = service.as_deref().unwrap_or_default();
-                let answer = self.fetch_token(realm, service, auth).await?;
+                let answer = self.fetch_token(realm, service, &self.scopes, auth).await?;
                 let token = answer.header().ok_or_else(|| RegistryError::NoToken {
                     url: self.endpoint.base.to_string(),
                 })?;
@@ -333,6 +365,7 @@ impl Exchange {
         &self,
         realm: &str,
         service: &str,
+        scopes: &[String],
         auth: Option<&RegistryAuth>,
     ) -> Result<TokenAnswer, RegistryError> {
         let insecure = || RegistryError::InsecureRealm {
@@ -352,7 +385,7 @@ impl Exchange {
                 .append_pair("grant_type", "refresh_token")
                 .append_pair("service", service)
                 .append_pair("client_id", "shoal")
-                .append_pair("scope", &self.scopes.join(" "))
+                .append_pair("scope", &scopes.join(" "))
                 .append_pair("refresh_token", refresh);
             let kind = HeaderValue::from_static("application/x-www-form-urlencoded");
             headers.insert(header::CONTENT_TYPE, kind);
@@ -364,7 +397,7 @@ impl Exchange {
             let pairs = [("service", service)]
                 .into_iter()
                 .filter(|(_, service)| !service.is_empty())
-                .chain(self.scopes.iter().map(|scope| ("scope", scope.as_str())))
+                .chain(scopes.iter().map(|scope| ("scope", scope.as_str())))
                 .chain(account.map(|auth| ("account", auth.username.as_str())));
             for (key, value) in pairs {
                 url.query_pairs_mut().append_pair(key, value);
@@ -385,7 +418,7 @@ impl Exchange {
             return Err(self.refusal(response, |cause, _| self.denied(cause)).await);
         }
         let body = read_body(response, &url, MANIFEST_MAX).await?;
-        serde_json::from_slice(&body).map_err(|_| RegistryError::NoToken {
+        shoal_go_json::from_slice(&body).map_err(|_| RegistryError::NoToken {
             url: self.endpoint.base.to_string(),
         })
     }
@@ -466,6 +499,7 @@ pub(super) async fn read_body(
             RegistryError::Connection {
                 method,
                 url,
+                proxy: None,
                 failure,
             }
         })? {

@@ -34,7 +34,7 @@ pub(crate) const MANIFEST_MAX: u64 = 4 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     #[error("manifest is not valid JSON of the expected shape")]
-    Parse(#[from] serde_json::Error),
+    Parse(#[from] shoal_go_json::ReadError),
     #[error(
         "Docker Image Format v1 and Docker Image manifest version 2, schema 1 support has been removed: push the image again with a current client"
     )]
@@ -61,16 +61,28 @@ pub(crate) enum Manifest {
     Index(Vec<IndexEntry>),
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug)]
 pub(crate) struct IndexEntry {
-    #[serde(flatten)]
     pub(crate) descriptor: Descriptor,
     pub(crate) platform: Option<Platform>,
-    #[serde(default)]
     pub(crate) annotations: BTreeMap<String, String>,
 }
 
 impl IndexEntry {
+    fn parse(entry: Value) -> Option<Self> {
+        #[derive(Deserialize)]
+        struct Rest {
+            platform: Option<Platform>,
+            annotations: BTreeMap<String, String>,
+        }
+        let rest: Rest = shoal_go_json::from_value(entry.clone()).ok()?;
+        Some(Self {
+            descriptor: shoal_go_json::from_value(entry).ok()?,
+            platform: rest.platform,
+            annotations: rest.annotations,
+        })
+    }
+
     /// It says something of an image, and is none.
     pub(crate) fn is_attestation(&self) -> bool {
         self.annotations.contains_key(REFERENCE_TYPE)
@@ -92,7 +104,7 @@ struct Wire {
 impl Manifest {
     /// `header` is the content type that the registry gave; the document's own type wins.
     pub(crate) fn parse(header: Option<&str>, raw: &[u8]) -> Result<(Self, String), ManifestError> {
-        let wire: Wire = serde_json::from_slice(raw)?;
+        let wire: Wire = shoal_go_json::from_slice(raw)?;
         if wire.schema_version == 1 || wire.fs_layers.is_some() {
             return Err(ManifestError::Schema1);
         }
@@ -104,7 +116,8 @@ impl Manifest {
             .to_owned();
         match (wire.config, wire.layers, wire.manifests) {
             (_, Some(_), Some(_)) | (Some(_), _, Some(_)) => Err(ManifestError::Ambiguous),
-            (Some(config), Some(layers), None) => {
+            (Some(config), layers, None) => {
+                let layers = layers.unwrap_or_default();
                 if !CONFIGS.contains(&config.media_type.as_str()) {
                     return Err(ManifestError::MediaType(config.media_type));
                 }
@@ -122,8 +135,8 @@ impl Manifest {
                     OCI_INDEX
                 };
                 // What is unknown about one entry is no reason to refuse another.
-                let entries = entries.into_iter().map(serde_json::from_value);
-                Ok((Self::Index(entries.flatten().collect()), kind.to_owned()))
+                let entries = entries.into_iter().filter_map(IndexEntry::parse);
+                Ok((Self::Index(entries.collect()), kind.to_owned()))
             }
             _ => Err(ManifestError::MediaType(said)),
         }
@@ -147,7 +160,7 @@ pub(crate) fn links(raw: &[u8]) -> Option<Links> {
         #[serde(default)]
         layers: Vec<Descriptor>,
     }
-    let document: Document = serde_json::from_slice(raw).ok()?;
+    let document: Document = shoal_go_json::from_slice(raw).ok()?;
     Some(Links {
         manifests: document.manifests,
         blobs: document.config.into_iter().chain(document.layers).collect(),
@@ -300,5 +313,20 @@ mod tests {
         let good = format!(r#"{{"schemaVersion":2,"config":{descriptor},"layers":[]}}"#);
         let (_, kind) = Manifest::parse(Some(DOCKER_MANIFEST), good.as_bytes()).unwrap();
         assert_eq!(kind, DOCKER_MANIFEST);
+    }
+
+    #[test]
+    fn manifests_are_read_by_the_rules_of_go() {
+        let digest = Digest::of(b"c");
+        let parse = |manifest: Value| Manifest::parse(None, manifest.to_string().as_bytes());
+        let image = parse(json!({"Config": {"Digest": digest, "Size": 1}, "layers": null}));
+        assert!(matches!(image, Ok((Manifest::Image { layers, .. }, _)) if layers.is_empty()));
+        let entry = json!({"DIGEST": digest, "Platform": {"OS": "linux"}, "annotations": null});
+        let Ok((Manifest::Index(entries), _)) = parse(json!({"Manifests": [entry]})) else {
+            panic!("an index")
+        };
+        assert_eq!(entries[0].platform.as_ref().unwrap().os, "linux");
+        let both = parse(json!({"LAYERS": [], "manifests": []}));
+        assert!(matches!(both, Err(ManifestError::Ambiguous)));
     }
 }

@@ -12,16 +12,17 @@ mod exchange;
 mod manifest;
 mod patience;
 mod platform;
+mod proxy;
 mod search;
 mod session;
 mod upload;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use auth::TokenCache;
 pub use auth::{ParseAuthError, RegistryAuth};
 use bytes::Bytes;
-pub(crate) use client::page_client;
+use client::{Trust, Use};
 use endpoint::{Endpoint, Endpoints};
 pub use endpoint::{RegistryConfig, RegistryConfigError};
 pub use error::{RegistryError, ResolveError};
@@ -34,6 +35,7 @@ pub(crate) use manifest::{
 };
 pub(crate) use platform::host_architecture;
 pub use platform::{ParsePlatformError, Platform};
+pub use proxy::Proxies;
 pub use search::FoundRepository;
 pub(crate) use session::{Found, Resolved, Session};
 pub(crate) use upload::Offer;
@@ -43,6 +45,7 @@ use crate::{
     digest::Digest,
     document::ImageDocument,
     hello,
+    locks::lock,
     progress::ProgressSink,
     reference::{HUB, HUB_LEGACY, ParseReferenceError, Reference},
     store::ImageStore,
@@ -56,7 +59,8 @@ pub struct DistributionInfo {
 }
 
 pub(crate) struct Registry {
-    endpoints: Endpoints,
+    /// Replaced when the settings are reloaded.
+    endpoints: Mutex<Arc<Endpoints>>,
     tokens: Arc<TokenCache>,
 }
 
@@ -71,9 +75,22 @@ pub(crate) struct Asker<'a> {
 impl Registry {
     pub(crate) fn new(config: RegistryConfig) -> Result<Self, RegistryConfigError> {
         Ok(Self {
-            endpoints: Endpoints::new(config)?,
+            endpoints: Mutex::new(Arc::new(Endpoints::new(config)?)),
             tokens: Arc::default(),
         })
+    }
+
+    fn endpoints(&self) -> Arc<Endpoints> {
+        Arc::clone(&lock(&self.endpoints))
+    }
+
+    pub(crate) fn proxies(&self) -> Arc<Proxies> {
+        Arc::clone(&self.endpoints().proxies)
+    }
+
+    /// A client for any URL, which follows redirects.
+    pub(crate) fn page_client(&self) -> Result<reqwest::Client, RegistryConfigError> {
+        client::build(&Trust::System, Use::Pages, &self.proxies())
     }
 
     async fn login(&self, server: &Reference, auth: RegistryAuth) -> Result<(), RegistryError> {
@@ -83,36 +100,37 @@ impl Registry {
             pushes: false,
             sources: Vec::new(),
         };
-        let mut last_error = None;
-        for endpoint in self.own_endpoints(server).await? {
+        https_then_http(self.own_endpoints(server).await?, |endpoint, _| {
             // Tokens that were given to others tell nothing.
             let (auth, tokens) = (Some(auth.clone()), Arc::default());
             let (purpose, progress) = (purpose.clone(), ProgressSink::none());
-            let exchange = Exchange::new(endpoint, purpose, auth, tokens, true, progress);
-            match Session::new(exchange).login().await {
-                Err(error) if error.is_connection() => last_error = Some(error),
-                answered => return answered,
-            }
-        }
-        Err(last_error.expect("every domain has an endpoint that is no mirror"))
+            Session::new(Exchange::new(
+                endpoint, purpose, auth, tokens, true, progress,
+            ))
+            .login()
+        })
+        .await
     }
 
     async fn own_endpoints(&self, reference: &Reference) -> Result<Vec<Endpoint>, RegistryError> {
-        let mut endpoints = self.endpoints.of(reference.domain()).await?;
-        endpoints.retain(|endpoint| !endpoint.is_mirror);
+        let mut endpoints = self.endpoints().of(reference.domain()).await?;
+        endpoints.retain(|endpoint| endpoint.mirror.is_none());
         Ok(endpoints)
     }
 
     /// Fetches the manifest that the reference names, from the first endpoint that has it, unless it is `known`. The
-    /// session in the answer stays with that endpoint.
+    /// session in the answer stays with that endpoint. Mirrors before `first_mirror` are skipped.
     pub(crate) async fn find(
         &self,
         asker: Asker<'_>,
+        first_mirror: usize,
         known: &(dyn Fn(&Digest) -> bool + Sync),
     ) -> Result<Found, RegistryError> {
         let reference = asker.reference;
-        self.ask(asker, |session| session.find(reference, known))
-            .await
+        self.ask_from(first_mirror, asker, |session| {
+            session.find(reference, known)
+        })
+        .await
     }
 
     /// Fetches the manifest that the reference names.
@@ -133,19 +151,14 @@ impl Registry {
             pushes: true,
             sources,
         };
-        let mut last_error = None;
-        for endpoint in self.own_endpoints(asker.reference).await? {
+        https_then_http(self.own_endpoints(asker.reference).await?, |endpoint, _| {
             let (auth, tokens) = (asker.auth.clone(), Arc::clone(&self.tokens));
             let progress = asker.progress.clone();
             let exchange = Exchange::new(endpoint, purpose.clone(), auth, tokens, true, progress);
             let session = Session::new(exchange);
-            match session.greet().await {
-                Ok(()) => return Ok(session),
-                Err(error) if error.is_connection() => last_error = Some(error),
-                Err(error) => return Err(error),
-            }
-        }
-        Err(last_error.expect("every domain has an endpoint that is no mirror"))
+            async move { session.greet().await.map(|()| session) }
+        })
+        .await
     }
 
     /// Fetches a manifest of any kind from another repository of the same registry.
@@ -174,6 +187,15 @@ impl Registry {
         asker: Asker<'_>,
         question: impl Fn(Session) -> F,
     ) -> Result<T, RegistryError> {
+        self.ask_from(0, asker, question).await
+    }
+
+    async fn ask_from<T, F: Future<Output = Result<T, RegistryError>>>(
+        &self,
+        first_mirror: usize,
+        asker: Asker<'_>,
+        question: impl Fn(Session) -> F,
+    ) -> Result<T, RegistryError> {
         let Asker {
             reference,
             auth,
@@ -185,36 +207,67 @@ impl Registry {
             pushes: false,
             sources: Vec::new(),
         };
-        let endpoints = self.endpoints.of(reference.domain()).await?;
-        let mut last_error = None;
-        let count = endpoints.len();
-        for (at, endpoint) in endpoints.into_iter().enumerate() {
-            let is_last = at + 1 == count;
-            let is_mirror = endpoint.is_mirror;
-            // A mirror is another party: the registry's credentials are not for it.
-            let auth = auth.clone().filter(|_| !is_mirror);
-            let exchange = Exchange::new(
+        let session = |endpoint, auth, is_last| {
+            let (purpose, tokens) = (purpose.clone(), Arc::clone(&self.tokens));
+            Session::new(Exchange::new(
                 endpoint,
-                purpose.clone(),
+                purpose,
                 auth,
-                Arc::clone(&self.tokens),
+                tokens,
                 is_last,
                 progress.clone(),
-            );
-            match question(Session::new(exchange)).await {
+            ))
+        };
+        let mut mirrors = self.endpoints().of(reference.domain()).await?;
+        let own = mirrors.split_off(mirrors.partition_point(|endpoint| endpoint.mirror.is_some()));
+        for mirror in mirrors.into_iter().skip(first_mirror) {
+            let open = |auth| session(mirror.clone(), auth, false);
+            let mut answer = question(open(mirror.login.clone())).await;
+            // Docker logs in to a mirror with the credentials for Docker Hub. A mirror is another party, so it gets
+            // them only if it admits nobody without a login.
+            if matches!(answer, Err(RegistryError::Denied { .. }))
+                && auth.is_some()
+                && mirror.login.is_none()
+                && mirror.is_confidential()
+                && matches!(
+                    open(None).login().await,
+                    Err(RegistryError::Unauthorized { .. })
+                )
+            {
+                answer = question(open(auth.clone())).await;
+            }
+            match answer {
                 Ok(answer) => return Ok(answer),
-                Err(error) if is_mirror => {
-                    tracing::warn!(
-                        error = &error as &dyn std::error::Error,
-                        "mirror passed over"
-                    );
-                }
-                // Only "it does not speak TLS here" leads on to plain HTTP, not an answer.
-                Err(error) if !error.is_connection() => return Err(error),
-                Err(error) => last_error = Some(error),
+                Err(error) => mirror_failed(&error),
             }
         }
-        Err(last_error.expect("every domain has an endpoint that is no mirror"))
+        https_then_http(own, |endpoint, is_last| {
+            question(session(endpoint, auth.clone(), is_last))
+        })
+        .await
+    }
+}
+
+pub(crate) fn mirror_failed(error: &(dyn std::error::Error + 'static)) {
+    tracing::warn!(error, "registry mirror failed; trying the next endpoint");
+}
+
+/// Tries a registry's own endpoints: HTTPS, and then plain HTTP if that is allowed and HTTPS got no response. The second
+/// argument of `attempt` is true for the last endpoint.
+async fn https_then_http<T, F: Future<Output = Result<T, RegistryError>>>(
+    endpoints: Vec<Endpoint>,
+    attempt: impl Fn(Endpoint, bool) -> F,
+) -> Result<T, RegistryError> {
+    let mut endpoints = endpoints.into_iter();
+    let https = endpoints.next().expect("every registry has an endpoint");
+    let http = endpoints.next();
+    let first = attempt(https, http.is_none()).await;
+    match (first, http) {
+        (Err(first), Some(http)) if first.is_connection() => {
+            let second = attempt(http, true).await;
+            second.map_err(|second| first.then_without_tls(second))
+        }
+        (answer, _) => answer,
     }
 }
 
@@ -250,6 +303,12 @@ impl Manifests {
 }
 
 impl ImageStore {
+    /// Replaces the registry settings. Running transfers keep their connections.
+    pub fn set_registries(&self, config: RegistryConfig) -> Result<(), RegistryConfigError> {
+        *lock(&self.inner.registry.endpoints) = Arc::new(Endpoints::new(config)?);
+        Ok(())
+    }
+
     /// The tags of a repository, in the registry's order.
     pub fn tags<'a>(
         &'a self,

@@ -54,14 +54,11 @@ impl Registry {
         term: &str,
         limit: usize,
     ) -> Result<Vec<FoundRepository>, RegistryError> {
-        let mut last_error = None;
-        for endpoint in self.own_endpoints(server).await? {
-            match self.search_at(endpoint, server, term, limit).await {
-                Err(error) if error.is_connection() => last_error = Some(error),
-                answered => return answered,
-            }
-        }
-        Err(last_error.expect("every domain has an endpoint that is no mirror"))
+        let endpoints = self.own_endpoints(server).await?;
+        super::https_then_http(endpoints, |endpoint, _| {
+            self.search_at(endpoint, server, term, limit)
+        })
+        .await
     }
 
     async fn search_at(
@@ -96,7 +93,7 @@ impl Registry {
         }
         let body = read_body(response, &url, MANIFEST_MAX).await?;
         let answer: Answer =
-            serde_json::from_slice(&body).map_err(|_| RegistryError::NoSearch { url: shown })?;
+            shoal_go_json::from_slice(&body).map_err(|_| RegistryError::NoSearch { url: shown })?;
         let found = answer.results.into_iter().take(limit);
         Ok(found.collect())
     }

@@ -54,10 +54,14 @@ impl Session {
         Self { exchange }
     }
 
+    /// The position of the endpoint among the mirrors; `None` for the registry itself.
+    pub(crate) fn mirror(&self) -> Option<usize> {
+        self.exchange.endpoint.mirror
+    }
+
     /// Whether the registry lets its users in.
     pub(super) async fn login(self) -> Result<(), RegistryError> {
-        let mut url = self.exchange.endpoint.base.clone();
-        url.set_path("/v2/");
+        let url = self.exchange.endpoint.api("");
         let refused = |error| match error {
             RegistryError::Denied { cause, .. } => RegistryError::Unauthorized {
                 url: url.to_string(),
@@ -129,8 +133,7 @@ impl Session {
     pub(super) async fn tags(self) -> Result<Vec<String>, RegistryError> {
         #[derive(serde::Deserialize)]
         struct Page {
-            // Registries write null for a repository whose tags were all deleted.
-            tags: Option<Vec<String>>,
+            tags: Vec<String>,
         }
         let mut tags = Vec::new();
         let mut next = Some(self.exchange.url("tags/list"));
@@ -145,10 +148,10 @@ impl Session {
             }
             next = next_page(&url, response.headers());
             let body = read_body(response, &url, MANIFEST_MAX).await?;
-            let page: Page = serde_json::from_slice(&body)
+            let page: Page = shoal_go_json::from_slice(&body)
                 .map_err(|_| RegistryError::NoTags { url: shown(&url) })?;
             let before = tags.len();
-            tags.extend(page.tags.unwrap_or_default());
+            tags.extend(page.tags);
             if tags.len() == before || tags.len() > TAGS_MAX {
                 break;
             }

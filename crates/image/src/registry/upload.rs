@@ -43,8 +43,7 @@ pub(crate) enum Offer {
 impl Session {
     /// Finds out whether the registry answers, and gets a token.
     pub(super) async fn greet(&self) -> Result<(), RegistryError> {
-        let mut url = self.exchange.endpoint.base.clone();
-        url.set_path("/v2/");
+        let url = self.exchange.endpoint.api("");
         // Whatever it says, what is asked of it next says it better.
         self.exchange.get(&url, &HeaderMap::new()).await.map(drop)
     }
@@ -194,11 +193,7 @@ impl Session {
         let request = self.exchange.stream(Method::PUT, &url, headers, body);
         // Cancel-safe: an upload that is given up is resumed from what the registry has.
         tokio::select! {
-            answer = request => answer.map_err(|source| RegistryError::Connection {
-                method: Method::PUT,
-                url: shown(place),
-                failure: source.without_url(),
-            }),
+            answer = request => answer.map_err(|source| self.exchange.endpoint.failure(Method::PUT, place, source)),
             () = stalled(&sent, blob.size) => Err(RegistryError::TooSlow { url: shown(place) }),
         }
     }

@@ -67,6 +67,7 @@ pub(crate) fn config(root: &Path) -> ImageConfig {
     // The tests do not pull the plug, and the disk is shared.
     config.sync_layers = false;
     config.registry.certs_dir = None;
+    config.registry.proxies = shoal_image::Proxies::default();
     config
 }
 

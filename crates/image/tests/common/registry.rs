@@ -184,7 +184,7 @@ impl Drop for RealRegistry {
 /// Takes this thread, and whatever it starts from now on, to a network of its own where 10.99.0.1 is the
 /// machine itself: certificates of loopback are never checked.
 pub(crate) fn enter_own_network() -> &'static str {
-    let name = format!("shoal-image-{}", std::process::id());
+    let name = format!("shoal-image-{}", rustix::thread::gettid().as_raw_nonzero());
     let ip = |words: &str| {
         let done = Command::new("ip").args(words.split(' ')).status().unwrap();
         assert!(done.success(), "ip {words}");

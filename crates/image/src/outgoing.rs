@@ -53,7 +53,7 @@ impl Document {
             #[serde(default)]
             manifests: Option<serde::de::IgnoredAny>,
         }
-        let typed: Option<Typed> = serde_json::from_slice(&raw).ok();
+        let typed: Option<Typed> = shoal_go_json::from_slice(&raw).ok();
         let is_index = typed
             .as_ref()
             .is_some_and(|typed| typed.manifests.is_some());
@@ -121,9 +121,7 @@ impl View {
             })
         };
         let known = self.documents.values().find(is_ours);
-        let raw = known
-            .cloned()
-            .unwrap_or_else(|| build(&self.config, &self.layers).into());
+        let raw = known.map_or_else(|| oci_manifest(&self.config, &self.layers), repaired);
         Plan {
             blobs: links(&raw).map(|links| links.blobs).unwrap_or_default(),
             documents: vec![Document::new(raw)],
@@ -174,6 +172,33 @@ impl View {
         plan.blobs.sort_by(|a, b| a.digest.cmp(&b.digest));
         plan.blobs.dedup_by(|a, b| a.digest == b.digest);
         Some(plan)
+    }
+}
+
+/// Builds a manifest with OCI media types only: tools refuse to convert one that mixes them with Docker's.
+fn oci_manifest(config: &Descriptor, layers: &[Descriptor]) -> Bytes {
+    let convert = |layer: &Descriptor| {
+        let format = layer.media_type.strip_prefix("application/vnd.docker.");
+        let compression = match format.and_then(|format| format.rsplit('.').next()) {
+            Some("tar") => "",
+            Some("gzip") => "+gzip",
+            Some("zstd") => "+zstd",
+            _ => return layer.clone(),
+        };
+        Descriptor {
+            media_type: format!("application/vnd.oci.image.layer.v1.tar{compression}"),
+            ..layer.clone()
+        }
+    };
+    build(config, &layers.iter().map(convert).collect::<Vec<_>>()).into()
+}
+
+/// Release 0.2.0 built manifests with mixed media types and stored them on push. Those are built again; any other
+/// manifest is returned unchanged, so that the image keeps its digest.
+fn repaired(raw: &Bytes) -> Bytes {
+    match links(raw).unwrap_or_default().blobs.split_first() {
+        Some((config, layers)) if build(config, layers) == *raw => oci_manifest(config, layers),
+        _ => raw.clone(),
     }
 }
 
@@ -252,5 +277,32 @@ mod tests {
         assert_eq!(view(&all, "other").whole(), None);
         assert_eq!(view(&[&outer, &ours], "nothing").whole(), None);
         assert_eq!(view(&[&ours], "nothing").whole(), None);
+    }
+
+    #[test]
+    fn a_manifest_built_here_has_one_family_of_media_types() {
+        let typed = |media_type: &str| Descriptor {
+            media_type: format!("application/vnd.{media_type}"),
+            ..blob(media_type)
+        };
+        let layers = [
+            "docker.image.rootfs.diff.tar.gzip",
+            "docker.image.rootfs.foreign.diff.tar.gzip",
+            "docker.image.rootfs.diff.tar",
+            "oci.image.layer.v1.tar+zstd",
+        ]
+        .map(typed);
+        let mut fresh = view(&[], "nothing");
+        fresh.layers = layers.to_vec();
+        let pushed_before = view(&[&build(&blob("config"), &layers).into()], "nothing");
+        for view in [fresh, pushed_before] {
+            let blobs = view.single().blobs;
+            let suffixes = blobs[1..].iter().map(|layer| {
+                let media_type = layer.media_type.as_str();
+                media_type.strip_prefix("application/vnd.oci.image.layer.v1.tar")
+            });
+            let expected = ["+gzip", "+gzip", "", "+zstd"].map(Some);
+            assert_eq!(suffixes.collect::<Vec<_>>(), expected);
+        }
     }
 }

@@ -9,6 +9,7 @@ use std::{
 use base64::Engine;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
+use shoal_go_json::{Document, ReadError, Schema};
 
 use crate::{
     credentials,
@@ -16,6 +17,21 @@ use crate::{
     json::text,
     output,
 };
+
+#[rustfmt::skip]
+const KEYS: &[&str] = &[
+    "auths", "credHelpers", "credsStore", "detachKeys", "HttpHeaders", "proxies", "configFormat", "imagesFormat",
+    "networksFormat", "nodesFormat", "psFormat", "secretFormat", "servicesFormat", "statsFormat", "tasksFormat",
+    "volumesFormat",
+];
+const LOGIN_KEYS: &[&str] = &[
+    "auth",
+    "identitytoken",
+    "password",
+    "registrytoken",
+    "username",
+];
+const PROXY_KEYS: &[&str] = &["allProxy", "ftpProxy", "httpProxy", "httpsProxy", "noProxy"];
 
 /// What the file says; nothing when there is none.
 #[derive(Debug, Clone, Default)]
@@ -44,7 +60,7 @@ impl Config {
             }
         };
         let given = std::env::var("DOCKER_AUTH_CONFIG").unwrap_or_default();
-        let environment = match serde_json::from_str(&given) {
+        let environment = match parse(given.as_bytes()) {
             Err(error) if !given.is_empty() => {
                 output::note(format!("WARNING: DOCKER_AUTH_CONFIG: {error}"));
                 Value::Null
@@ -213,7 +229,23 @@ fn read(path: &Path) -> Result<Value, String> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Value::Null),
         Err(error) => return Err(format!("{}: {error}", path.display())),
     };
-    serde_json::from_slice(&bytes).map_err(|error| format!("{}: {error}", path.display()))
+    parse(&bytes).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// Parses a configuration, and spells the keys that are used here in the standard way: Docker reads them in any case.
+fn parse(text: &[u8]) -> Result<Value, ReadError> {
+    let flat = |fields| Schema {
+        fields,
+        nested: &[],
+    };
+    let mut file = Document::parse(text)?.canonical(&flat(KEYS));
+    for (map, keys) in [("auths", LOGIN_KEYS), ("proxies", PROXY_KEYS)] {
+        let entries = file.get_mut(map).and_then(Value::as_object_mut);
+        for entry in entries.into_iter().flat_map(Map::values_mut) {
+            *entry = Document::from(entry.take()).canonical(&flat(keys));
+        }
+    }
+    Ok(file)
 }
 
 #[cfg(test)]
@@ -274,5 +306,14 @@ mod tests {
         std::fs::write(&path, "{").unwrap();
         assert!(load().keep_login("r.io", "u", "p", "").is_err());
         assert_eq!(std::fs::read(&path).unwrap(), b"{");
+    }
+
+    #[test]
+    fn keys_match_in_any_case() {
+        let text = br#"{"Auths":{"R.io":{"Auth":"dTpw"}},"credsstore":"x","Proxies":{"default":{"HTTPProxy":"p"}},"Own":1}"#;
+        let expected = json!({
+            "auths": {"R.io": {"auth": "dTpw"}}, "credsStore": "x", "proxies": {"default": {"httpProxy": "p"}}, "Own": 1,
+        });
+        assert_eq!(parse(text).unwrap(), expected);
     }
 }

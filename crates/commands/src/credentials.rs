@@ -7,6 +7,7 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
+use shoal_go_json::{Document, Schema};
 
 use crate::{
     error::{CliError, Result},
@@ -17,6 +18,10 @@ use crate::{
 
 /// What a helper calls a user whose secret is a token.
 const TOKEN_USER: &str = "<token>";
+const HELPER_ANSWER: Schema = Schema {
+    fields: &["Username", "Secret"],
+    nested: &[],
+};
 
 /// The entry of a registry: under its own key, else under one that names the same host. Old clients wrote addresses such as
 /// `https://r.io/v1/`.
@@ -91,7 +96,8 @@ pub(crate) fn ask(helper: &str, registry: &str) -> Result<Option<Value>> {
     if !answer.status.success() {
         return Ok(None);
     }
-    let answer: Value = serde_json::from_slice(&answer.stdout)
+    let answer = Document::parse(&answer.stdout)
+        .map(|answer| answer.canonical(&HELPER_ANSWER))
         .map_err(|error| CliError::message(format!("{program}: {error}")))?;
     let (user, secret) = (text(&answer, "/Username"), text(&answer, "/Secret"));
     Ok(Some(if user == TOKEN_USER {

@@ -43,7 +43,7 @@ pub fn from_slice<T: DeserializeOwned>(text: &[u8]) -> Result<T, ReadError> {
 
 /// Reads a parsed value. A `Value` has lost the order of its keys, so prefer [`from_slice`] or [`Document`] for input.
 pub fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, ReadError> {
-    Document(value.into()).read()
+    Document::from(value).read()
 }
 
 /// A parsed document that keeps the order of its keys and their duplicates. The default is `null`.
@@ -57,6 +57,12 @@ pub struct Schema {
     pub fields: &'static [&'static str],
     /// Fields that hold a struct or a list of structs.
     pub nested: &'static [(&'static str, Self)],
+}
+
+impl From<Value> for Document {
+    fn from(value: Value) -> Self {
+        Self(value.into())
+    }
 }
 
 impl Document {

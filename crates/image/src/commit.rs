@@ -65,7 +65,7 @@ impl ImageStore {
         let tag = match &commit.reference {
             None => None,
             Some(text) => {
-                let reference = Reference::parse(text)?;
+                let reference = Reference::parse_target(text)?;
                 if reference.digest().is_some() {
                     return Err(CommitError::DigestReference);
                 }
@@ -142,13 +142,19 @@ pub(crate) fn add_layer(
 }
 
 fn document(parent: &Image, commit: &Commit, diff_id: Option<&Digest>) -> Vec<u8> {
-    let mut document: Value =
-        serde_json::from_slice(parent.config.raw()).expect("it was read before");
+    let mut document = parent.config.to_value();
     let created = jiff::Timestamp::now().to_string();
+    if let Some(fields) = document.as_object_mut() {
+        // These describe the parent, and the container that it was committed from.
+        for key in ["author", "comment", "container", "container_config"] {
+            fields.remove(key);
+        }
+    }
     let mut step = json!({"created": created, "created_by": commit.created_by});
     for (key, text) in [("author", &commit.author), ("comment", &commit.comment)] {
         if !text.is_empty() {
             step[key] = json!(text);
+            document[key] = json!(text);
         }
     }
     match diff_id {
@@ -158,15 +164,6 @@ fn document(parent: &Image, commit: &Commit, diff_id: Option<&Digest>) -> Vec<u8
     push(&mut document["history"], step);
     document["created"] = json!(created);
     document["config"] = Value::Object(commit.config.clone());
-    if let Some(fields) = document.as_object_mut() {
-        fields.remove("author");
-        // Of the container that the parent was made from.
-        fields.remove("container");
-        fields.remove("container_config");
-    }
-    if !commit.author.is_empty() {
-        document["author"] = json!(commit.author);
-    }
     serde_json::to_vec(&document).expect("a JSON value prints")
 }
 

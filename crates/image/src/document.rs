@@ -3,8 +3,9 @@
 use std::{ops::Deref, sync::Arc, time::Duration};
 
 use oci_spec::image::ImageConfiguration;
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
+use shoal_go_json::{Document, ReadError, Schema};
 
 use crate::{
     digest::{Digest, ImageId},
@@ -15,7 +16,9 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub enum DocumentError {
     #[error("image configuration is not valid JSON of the expected shape")]
-    Parse(#[from] serde_json::Error),
+    Parse(#[from] ReadError),
+    #[error("image configuration has no rootfs")]
+    NoRootFs,
     #[error("image configuration names {count} layers; overlay stacks at most {max}", max = MAX_LAYERS)]
     TooManyLayers { count: usize },
     #[error("image configuration")]
@@ -26,6 +29,32 @@ pub enum DocumentError {
 
 /// `OVL_MAX_STACK` of the kernel's fs/overlayfs.
 const MAX_LAYERS: usize = 500;
+
+/// The fields of an image's `config` object.
+#[rustfmt::skip]
+pub const CONFIG_SCHEMA: Schema = Schema {
+    fields: &[
+        "ArgsEscaped", "Cmd", "Entrypoint", "Env", "ExposedPorts", "Labels", "OnBuild", "Shell", "StopSignal",
+        "StopTimeout", "User", "Volumes", "WorkingDir",
+    ],
+    nested: &[("Healthcheck", Schema {
+        fields: &["Interval", "Retries", "StartInterval", "StartPeriod", "Test", "Timeout"],
+        nested: &[],
+    })],
+};
+
+#[rustfmt::skip]
+const SCHEMA: Schema = Schema {
+    fields: &[
+        "architecture", "author", "comment", "container", "container_config", "created", "docker_version", "os",
+        "os.features", "os.version", "variant",
+    ],
+    nested: &[
+        ("config", CONFIG_SCHEMA),
+        ("history", Schema { fields: &["author", "comment", "created", "created_by", "empty_layer"], nested: &[] }),
+        ("rootfs", Schema { fields: &["diff_ids", "type"], nested: &[] }),
+    ],
+};
 
 /// What Docker keeps in a configuration beyond the OCI specification
 /// (moby `api/types/container/config.go`).
@@ -64,12 +93,13 @@ pub struct ImageDocument {
 
 impl ImageDocument {
     pub fn parse(raw: &[u8]) -> Result<Self, DocumentError> {
-        let mut value: Value = serde_json::from_slice(raw)?;
-        // Go writes empty maps and lists as null; to the OCI types null and absent must be one.
-        strip_nulls(&mut value);
-        name_platform(&mut value);
-        let wire: DockerDocument = DockerDocument::deserialize(&value)?;
-        let oci: ImageConfiguration = serde_json::from_value(value)?;
+        let document = Document::parse(raw)?;
+        let wire: DockerDocument = document.read()?;
+        if wire.rootfs.is_none() {
+            return Err(DocumentError::NoRootFs);
+        }
+        let mut oci: ImageConfiguration = document.read()?;
+        default_platform(&mut oci);
         let os = oci.os().to_string();
         if os != "linux" {
             return Err(DocumentError::OperatingSystem(os));
@@ -85,9 +115,13 @@ impl ImageDocument {
                 count: diff_ids.len(),
             });
         }
+        let mut docker = DockerFields::from(wire);
+        // Docker shows the comment of the last step for an image without a comment of its own.
+        let last_step = oci.history().as_deref().and_then(<[_]>::last);
+        docker.comment = docker.comment.or_else(|| last_step?.comment().clone());
         Ok(Self {
             raw: raw.into(),
-            docker: wire.into(),
+            docker,
             oci,
             diff_ids,
         })
@@ -96,6 +130,13 @@ impl ImageDocument {
     /// The bytes whose digest is the image's id.
     pub fn raw(&self) -> &[u8] {
         &self.raw
+    }
+
+    /// Returns the document for editing, with the known keys in their standard spelling. Use this instead of parsing
+    /// [`raw`](Self::raw), whose keys may be in any case.
+    pub fn to_value(&self) -> Value {
+        let document = Document::parse(&self.raw).expect("the bytes were parsed before");
+        document.canonical(&SCHEMA)
     }
 
     pub fn oci(&self) -> &ImageConfiguration {
@@ -133,26 +174,13 @@ impl Deref for ImageDocument {
     }
 }
 
-/// Images of old name no system and processor: they are for whoever has them, as in Docker.
-fn name_platform(value: &mut Value) {
-    let (architecture, _) = host_architecture();
-    let Value::Object(map) = value else { return };
-    for (key, usual) in [("os", "linux"), ("architecture", architecture)] {
-        let named = map.entry(key).or_insert_with(|| usual.into());
-        if named.as_str() == Some("") {
-            *named = usual.into();
-        }
+/// Old images name no operating system or architecture. As in Docker, they are for the host.
+fn default_platform(oci: &mut ImageConfiguration) {
+    if oci.os().to_string().is_empty() {
+        oci.set_os("linux".into());
     }
-}
-
-fn strip_nulls(value: &mut Value) {
-    match value {
-        Value::Object(map) => {
-            map.retain(|_, value| !value.is_null());
-            map.values_mut().for_each(strip_nulls);
-        }
-        Value::Array(list) => list.iter_mut().for_each(strip_nulls),
-        _ => {}
+    if oci.architecture().to_string().is_empty() {
+        oci.set_architecture(host_architecture().0.into());
     }
 }
 
@@ -160,6 +188,7 @@ fn strip_nulls(value: &mut Value) {
 struct DockerDocument {
     #[serde(default)]
     config: DockerConfig,
+    rootfs: Option<IgnoredAny>,
     docker_version: Option<String>,
     comment: Option<String>,
 }
@@ -258,5 +287,26 @@ mod tests {
             ImageDocument::parse(raw),
             Err(DocumentError::OperatingSystem(_))
         ));
+    }
+
+    #[test]
+    fn keys_match_in_any_case_and_the_last_duplicate_wins() {
+        let raw = br#"{"Config":{"User":"root","user":"1000","ENV":["A=1"],"volumes":{"/v":null},
+            "healthcheck":{"test":["NONE"]},"Custom":1},"RootFS":{"Diff_IDs":null}}"#;
+        let document = ImageDocument::parse(raw).unwrap();
+        let config = document.config().as_ref().unwrap();
+        assert_eq!(config.user().as_deref(), Some("1000"));
+        assert_eq!(config.env().as_ref().unwrap(), &["A=1"]);
+        assert_eq!(config.volumes().as_ref().unwrap(), &["/v"]);
+        assert!(document.docker().healthcheck.is_some() && document.diff_ids().is_empty());
+        let expected = serde_json::json!({
+            "config": {
+                "User": "1000", "Env": ["A=1"], "Volumes": {"/v": null}, "Healthcheck": {"Test": ["NONE"]}, "Custom": 1,
+            },
+            "rootfs": {"diff_ids": null},
+        });
+        assert_eq!(document.to_value(), expected);
+        let no_image = ImageDocument::parse(b"{}");
+        assert!(matches!(no_image, Err(DocumentError::NoRootFs)));
     }
 }

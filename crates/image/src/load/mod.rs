@@ -71,7 +71,7 @@ pub enum LoadError {
     Json {
         file: String,
         #[source]
-        source: serde_json::Error,
+        source: shoal_go_json::ReadError,
     },
     #[error("load: {file} does not have the content its name promises: {actual}")]
     WrongContent { file: String, actual: Digest },
@@ -180,7 +180,7 @@ impl Loader<'_> {
     fn docker(&self) -> Result<Vec<Loaded>, LoadError> {
         let file = "manifest.json";
         let items: Vec<DockerItem> =
-            serde_json::from_slice(&self.archive.read(file)?).map_err(|source| {
+            shoal_go_json::from_slice(&self.archive.read(file)?).map_err(|source| {
                 LoadError::Json {
                     file: file.to_owned(),
                     source,

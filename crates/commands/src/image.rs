@@ -221,7 +221,9 @@ pub(crate) async fn run(session: &Session, command: ImageCommand) -> Result {
 
 pub(crate) fn parse(name: &str) -> Result<Reference> {
     Reference::parse(name).ok_or_else(|| {
-        CliError::message(if name.chars().any(char::is_uppercase) {
+        CliError::message(if let Some(limit) = Reference::too_long(name) {
+            limit
+        } else if name.chars().any(char::is_uppercase) {
             format!("invalid reference format: repository name ({name}) must be lowercase")
         } else {
             "invalid reference format".into()

@@ -70,6 +70,9 @@ pub(crate) struct ImageRecord {
     /// The layer on top that sets directories right, if it needs one (see `cover`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cover: Option<Digest>,
+    /// It was removed by force, and is kept for its stopped containers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) removed: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -292,6 +295,7 @@ impl Catalog {
             history: HistoryEntry::of(&document, &sizes),
             layer_sizes: sizes,
             parent: stored.record.parent.clone(),
+            is_removed: stored.record.removed,
             tagged_at: jiff::Timestamp::from_nanosecond(stored.record.tagged_at.into()).ok(),
             config: document,
         }))

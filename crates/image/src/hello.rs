@@ -14,7 +14,7 @@ use crate::{
     image::Image,
     import::{ImportError, document, import_archive},
     reference::Reference,
-    registry::{DistributionInfo, RegistryError},
+    registry::{DistributionInfo, Platform, RegistryError},
     store::{ImageStore, Inner},
 };
 
@@ -27,7 +27,7 @@ const REPOSITORY: &str = "docker.io/shoal/hello";
 /// Built by `build.rs`: static, so that it runs in an otherwise empty root.
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/hello"));
 /// Marks the image as ours to replace when a new release brings another program.
-const LABEL: &str = "shoal.builtin";
+pub const HELLO_LABEL: &str = "shoal.builtin";
 /// A fixed date: the same program gives the same image on every node.
 const CREATED: &str = "2026-01-01T00:00:00Z";
 const MTIME: u64 = 1_767_225_600;
@@ -83,7 +83,13 @@ pub(crate) fn ensure(inner: &Arc<Inner>) -> Result<(), ImportError> {
         action: "build archive",
         source,
     })?;
-    let expected = document(&config, CREATED, "built into shoal", &Digest::of(&archive));
+    let expected = document(
+        &Platform::host(),
+        &config,
+        CREATED,
+        "built into shoal",
+        &Digest::of(&archive),
+    );
     let expected = serde_json::to_vec(&expected).expect("a JSON value prints");
     let id = crate::ImageId(Digest::of(&expected));
 
@@ -93,7 +99,7 @@ pub(crate) fn ensure(inner: &Arc<Inner>) -> Result<(), ImportError> {
             image
                 .config
                 .labels_of_config()
-                .is_some_and(|labels| labels.contains_key(LABEL))
+                .is_some_and(|labels| labels.contains_key(HELLO_LABEL))
         });
         if *current == id || !is_builtin {
             return Ok(());
@@ -120,7 +126,7 @@ fn config() -> serde_json::Map<String, serde_json::Value> {
             "SHOAL_NODE_HOSTNAME=",
         ],
         "ExposedPorts": {"80/tcp": {}},
-        "Labels": {LABEL: "hello"},
+        "Labels": {HELLO_LABEL: "hello"},
         "StopSignal": "SIGTERM",
         "WorkingDir": "/",
     });

@@ -30,6 +30,8 @@ pub struct Image {
     pub parent: Option<ImageId>,
     /// When a name was last given to it.
     pub tagged_at: Option<Timestamp>,
+    /// It was removed by force, and is kept for its stopped containers.
+    pub is_removed: bool,
 }
 
 impl Image {

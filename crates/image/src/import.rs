@@ -14,16 +14,17 @@ use crate::{
     bridge::bridge,
     changes::{self, ChangeError},
     digest::{Digest, ImageId},
+    document::DocumentError,
     image::Image,
     layers::LayerError,
     record::{Names, RecordError, add_archive, record_image},
     reference::{ParseReferenceError, Reference},
-    registry::host_architecture,
+    registry::Platform,
     store::{ImageStore, Inner, Operation},
     unpack::begins_an_archive,
 };
 
-/// So much is received of what may be a disk or have no end. An empty archive, which is all zeros, is shorter.
+/// Input that is no archive, such as a disk image, is refused after this many bytes.
 const LOOKED_AT: usize = 4 << 20;
 
 /// Nothing was imported.
@@ -61,10 +62,26 @@ impl ImageStore {
         message: &str,
         changes: &[String],
     ) -> Result<Arc<Image>, ImportError> {
+        self.import_for(reader, Platform::host(), reference, message, changes)
+            .await
+    }
+
+    /// As [`ImageStore::import`], for a root filesystem of the given platform.
+    pub async fn import_for(
+        &self,
+        reader: impl AsyncRead + Send + Unpin + 'static,
+        platform: Platform,
+        reference: Option<&str>,
+        message: &str,
+        changes: &[String],
+    ) -> Result<Arc<Image>, ImportError> {
+        if platform.os != "linux" {
+            return Err(RecordError::from(DocumentError::OperatingSystem(platform.os)).into());
+        }
         let tag = match reference {
             None => None,
             Some(text) => {
-                let reference = Reference::parse(text)?;
+                let reference = Reference::parse_target(text)?;
                 if reference.digest().is_some() {
                     return Err(ImportError::DigestReference);
                 }
@@ -84,7 +101,7 @@ impl ImageStore {
         let work = self.blocking(move |inner| {
             let spooled = spool(inner, &mut archive)?;
             import_archive(inner, spooled, tag, |diff_id| {
-                let mut document = document(&config, &created, &comment, diff_id);
+                let mut document = document(&platform, &config, &created, &comment, diff_id);
                 document["comment"] = json!(comment);
                 serde_json::to_vec(&document).expect("a JSON value prints")
             })
@@ -101,21 +118,21 @@ impl ImageStore {
 
 /// Builds the configuration; the same input gives the same bytes and so the same id.
 pub(crate) fn document(
+    platform: &Platform,
     config: &Map<String, Value>,
     created: &str,
     comment: &str,
     diff_id: &Digest,
 ) -> Value {
-    let (architecture, variant) = host_architecture();
     let mut document = json!({
-        "architecture": architecture,
+        "architecture": platform.architecture,
         "os": "linux",
         "created": created,
         "config": config,
         "rootfs": {"type": "layers", "diff_ids": [diff_id]},
         "history": [{"created": created, "comment": comment}],
     });
-    if let Some(variant) = variant {
+    if let Some(variant) = &platform.variant {
         document["variant"] = json!(variant);
     }
     document
@@ -153,7 +170,16 @@ fn spool(inner: &Inner, input: &mut impl Read) -> Result<TemporaryPath, ImportEr
     let mut start = Vec::new();
     let looked = input.take(LOOKED_AT as u64).read_to_end(&mut start);
     if looked.map_err(io_error)? == LOOKED_AT && !begins_an_archive(&start) {
-        return Err(ImportError::NoArchive);
+        // An empty archive is all zeros, with padding of any length. The padding is not stored.
+        let mut padded = start.as_slice().chain(&mut *input).take(limit + 1);
+        if !is_all_zeros(&mut padded).map_err(io_error)? {
+            return Err(ImportError::NoArchive);
+        }
+        if padded.limit() == 0 {
+            return Err(ImportError::TooLarge { limit });
+        }
+        file.set_len(1024).map_err(io_error)?;
+        return Ok(spooled);
     }
     let mut whole = start.as_slice().chain(input).take(limit + 1);
     let copied = io::copy(&mut whole, &mut file).map_err(io_error)?;
@@ -161,4 +187,15 @@ fn spool(inner: &Inner, input: &mut impl Read) -> Result<TemporaryPath, ImportEr
         return Err(ImportError::TooLarge { limit });
     }
     Ok(spooled)
+}
+
+fn is_all_zeros(input: &mut dyn Read) -> io::Result<bool> {
+    let zeros = vec![0; 1 << 16];
+    let mut buffer = zeros.clone();
+    while let count @ 1.. = input.read(&mut buffer)? {
+        if buffer[..count] != zeros[..count] {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

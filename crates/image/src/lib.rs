@@ -66,8 +66,8 @@ pub use catalog::{Descriptor, LookupError};
 pub use changes::ChangeError;
 pub use commit::{Commit, CommitError};
 pub use digest::{Digest, ImageId, ParseDigestError};
-pub use document::{DockerFields, DocumentError, Healthcheck, ImageDocument};
-pub use hello::HELLO_REFERENCE;
+pub use document::{CONFIG_SCHEMA, DockerFields, DocumentError, Healthcheck, ImageDocument};
+pub use hello::{HELLO_LABEL, HELLO_REFERENCE};
 pub use image::{HistoryEntry, Image};
 pub use import::ImportError;
 pub use index::IndexError;
@@ -80,10 +80,10 @@ pub use record::RecordError;
 pub use reference::{ParseReferenceError, Reference};
 pub use registry::{
     DistributionInfo, FoundRepository, ManifestError, Manifests, ParseAuthError,
-    ParsePlatformError, Platform, RegistryAuth, RegistryConfig, RegistryConfigError, RegistryError,
-    ResolveError,
+    ParsePlatformError, Platform, Proxies, RegistryAuth, RegistryConfig, RegistryConfigError,
+    RegistryError, ResolveError,
 };
-pub use remove::{Removal, RemoveError, Removed};
+pub use remove::{ImageUser, Removal, RemoveError, Removed};
 pub use save::SaveError;
 pub use steps::{AssembleError, Scratch, Workshop, host_platform};
 pub use store::{ImageConfig, ImageStore, OpenError, TagError};

@@ -146,10 +146,12 @@ fn image_changes(
             parent: names.parent.clone(),
             tagged_at: now_nanos(),
             cover: None,
+            removed: false,
         },
         |stored| stored.record.clone(),
     );
     record.cover = cover;
+    record.removed = false;
     for manifest in names.manifests {
         if !record.manifests.contains(&manifest) {
             record.manifests.push(manifest);

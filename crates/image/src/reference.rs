@@ -26,6 +26,10 @@ pub enum ParseReferenceError {
     Uppercase(String),
     #[error("repository name must not be more than {NAME_MAX} characters")]
     TooLong,
+    #[error("invalid reference format: tag must not be more than {TAG_MAX} characters")]
+    TagTooLong,
+    #[error("refusing to create an ambiguous tag using digest algorithm as name")]
+    AmbiguousName,
     #[error("invalid repository name ({0}), cannot specify 64-byte hexadecimal strings")]
     LooksLikeId(String),
     #[error("invalid reference format: tag {0:?}")]
@@ -92,6 +96,15 @@ impl Reference {
             tag: tag.map(str::to_owned),
             digest,
         })
+    }
+
+    /// Parses a name that an image is to get. `sha256:…` is refused, because it would be read as an image ID.
+    pub fn parse_target(text: &str) -> Result<Self, ParseReferenceError> {
+        let reference = Self::parse(text)?;
+        if reference.familiar_name() == "sha256" {
+            return Err(ParseReferenceError::AmbiguousName);
+        }
+        Ok(reference)
     }
 
     /// The registry's host, with its port if it names one; `docker.io` for Docker Hub.
@@ -247,9 +260,11 @@ fn is_path_component(component: &str) -> bool {
 }
 
 fn check_tag(tag: &str) -> Result<(), ParseReferenceError> {
+    if tag.len() > TAG_MAX {
+        return Err(ParseReferenceError::TagTooLong);
+    }
     let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    let ok = tag.len() <= TAG_MAX
-        && tag.bytes().next().is_some_and(word)
+    let ok = tag.bytes().next().is_some_and(word)
         && tag.bytes().all(|b| word(b) || b == b'.' || b == b'-');
     if ok {
         Ok(())

@@ -1,8 +1,8 @@
 //! Removing images, by Docker's rules (moby `daemon/images/image_delete.go`).
 //!
 //! A name is removed first; the image goes with its last name, and untagged parents that only
-//! it kept go after it. Docker distinguishes running containers from stopped ones; here any
-//! container keeps its image's layers, because its root filesystem lies on them.
+//! it kept go after it. An image that only stopped containers use can be removed by force. They
+//! still need its layers and configuration, so it stays in the catalog without names, marked as removed.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +21,13 @@ pub enum Removed {
     Untagged(String),
     /// This image is gone, and its content as far as nothing else needs it.
     Deleted(ImageId),
+}
+
+/// A container that uses an image.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImageUser {
+    pub container: String,
+    pub is_running: bool,
 }
 
 /// How far a removal goes.
@@ -46,9 +53,13 @@ pub enum RemoveError {
         image: String,
     },
     #[error(
-        "conflict: unable to delete {image} (cannot be forced) - image is being used by container {container}"
+        "conflict: unable to delete {image} (cannot be forced) - image is being used by running container {container}"
     )]
     InUse { image: String, container: String },
+    #[error(
+        "conflict: unable to delete {image} (must be forced) - image is being used by stopped container {container}"
+    )]
+    InUseByStopped { image: String, container: String },
     #[error(
         "conflict: unable to delete {image} (must be forced) - image is referenced in multiple repositories"
     )]
@@ -62,13 +73,13 @@ pub enum RemoveError {
 }
 
 impl ImageStore {
-    /// Removes a name or an image. `used_by` gives the ids of the containers of an image; it is
+    /// Removes a name or an image. `used_by` returns the containers of an image; it is
     /// asked before anything changes, about the image and its parents.
     pub async fn remove(
         &self,
         name_or_id: &str,
         how: Removal,
-        used_by: &(dyn Fn(&ImageId) -> Vec<String> + Sync),
+        used_by: &(dyn Fn(&ImageId) -> Vec<ImageUser> + Sync),
     ) -> Result<Vec<Removed>, RemoveError> {
         let users = {
             let catalog = self.inner.catalog();
@@ -95,7 +106,7 @@ impl ImageStore {
     }
 }
 
-type Users = BTreeMap<ImageId, Vec<String>>;
+type Users = BTreeMap<ImageId, Vec<ImageUser>>;
 
 /// Works on a copy of the catalog, so that each step sees what the ones before it left.
 struct Plan<'a> {
@@ -124,7 +135,7 @@ fn decide(
         removed: Vec::new(),
     };
     let is_single = plan.has_single_reference(&id);
-    let user = plan.user(&id);
+    let user = plan.user(&id, true);
     let key = named_key(catalog, name, &id);
     if let Some(key) = key {
         if !force
@@ -143,11 +154,11 @@ fn decide(
             return Ok((plan.changes, plan.removed));
         }
         // The name is gone in any case; the image goes if nothing holds it.
-        plan.delete(&id);
+        plan.delete(&id, force);
         return Ok((plan.changes, plan.removed));
     }
     let image = || id.short().to_owned();
-    if let Some(container) = user {
+    if let Some(container) = plan.user(&id, false) {
         return Err(RemoveError::InUse {
             image: image(),
             container,
@@ -156,10 +167,16 @@ fn decide(
     if plan.catalog.children_of(&id).next().is_some() {
         return Err(RemoveError::HasChildren { image: image() });
     }
+    if let Some(container) = user.filter(|_| !force) {
+        return Err(RemoveError::InUseByStopped {
+            image: image(),
+            container,
+        });
+    }
     if !is_single && !force {
         return Err(RemoveError::SeveralReferences { image: image() });
     }
-    plan.delete(&id);
+    plan.delete(&id, force);
     Ok((plan.changes, plan.removed))
 }
 
@@ -180,14 +197,11 @@ impl Plan<'_> {
         self.changes.push(change);
     }
 
-    fn user(&self, id: &ImageId) -> Option<String> {
-        self.users
-            .get(id)
-            .and_then(|containers| containers.first())
-            .map(|container| {
-                // Container ids are 64 characters; Docker shows twelve.
-                container.chars().take(12).collect()
-            })
+    /// The short ID of a container that uses the image.
+    fn user(&self, id: &ImageId, include_stopped: bool) -> Option<String> {
+        let mut users = self.users.get(id)?.iter();
+        let user = users.find(|user| user.is_running || include_stopped)?;
+        Some(user.container.chars().take(12).collect())
     }
 
     fn has_names(&self, id: &ImageId) -> bool {
@@ -236,8 +250,8 @@ impl Plan<'_> {
     }
 
     /// Deletes `id` unless it is used, then parents that nothing else keeps.
-    fn delete(&mut self, id: &ImageId) {
-        if self.user(id).is_some() || self.catalog.children_of(id).next().is_some() {
+    fn delete(&mut self, id: &ImageId, force: bool) {
+        if self.user(id, !force).is_some() || self.catalog.children_of(id).next().is_some() {
             return;
         }
         let names: Vec<String> = self
@@ -249,17 +263,23 @@ impl Plan<'_> {
         for name in &names {
             self.untag(name);
         }
-        let parent = self
-            .catalog
-            .stored(id)
-            .and_then(|image| image.record.parent.clone());
-        self.step(Change::DropImage(id.clone()));
+        let Some(stored) = self.catalog.stored(id).cloned() else {
+            return;
+        };
+        let mut record = stored.record.clone();
+        let parent = record.parent.take();
+        self.step(if self.user(id, true).is_some() {
+            record.removed = true;
+            Change::PutImage(record, stored.document.clone())
+        } else {
+            Change::DropImage(id.clone())
+        });
         self.removed.push(Removed::Deleted(id.clone()));
         if let Some(parent) = parent.filter(|_| !self.keep_parents)
             && self.catalog.stored(&parent).is_some()
             && !self.has_names(&parent)
         {
-            self.delete(&parent);
+            self.delete(&parent, false);
         }
     }
 }
@@ -290,6 +310,7 @@ mod tests {
             parent: parent.cloned(),
             tagged_at: 0,
             cover: None,
+            removed: false,
         };
         catalog.apply(vec![Change::PutImage(record, document)]);
         id
@@ -297,6 +318,17 @@ mod tests {
 
     fn tag(catalog: &mut Catalog, key: &str, id: &ImageId) {
         catalog.apply(vec![Change::SetTag(key.to_owned(), id.clone())]);
+    }
+
+    fn used(id: &ImageId, is_running: bool) -> Users {
+        let container = "0123456789abcdef".to_owned();
+        Users::from([(
+            id.clone(),
+            vec![ImageUser {
+                container,
+                is_running,
+            }],
+        )])
     }
 
     fn untagged(name: &str) -> Removed {
@@ -356,7 +388,7 @@ mod tests {
         let mut catalog = Catalog::default();
         let id = put(&mut catalog, "a", None);
         tag(&mut catalog, "docker.io/library/a:1", &id);
-        let users = Users::from([(id.clone(), vec!["0123456789abcdef".to_owned()])]);
+        let users = used(&id, true);
         let error = decide(&catalog, "a:1", Removal::default(), &users)
             .unwrap_err()
             .to_string();
@@ -399,5 +431,28 @@ mod tests {
         };
         let (_, removed) = decide(&catalog, "top:1", alone, &Users::new()).unwrap();
         assert_eq!(removed, [untagged("top:1"), Removed::Deleted(top)]);
+    }
+
+    #[test]
+    fn the_image_of_a_stopped_container_is_removed_by_force_and_kept_for_it() {
+        let mut catalog = Catalog::default();
+        let id = put(&mut catalog, "a", None);
+        tag(&mut catalog, "docker.io/library/a:1", &id);
+        let users = used(&id, false);
+        assert!(matches!(
+            decide(&catalog, id.as_str(), Removal::default(), &users),
+            Err(RemoveError::InUseByStopped { .. })
+        ));
+        for name in ["a:1", id.as_str()] {
+            let (changes, removed) = decide(&catalog, name, FORCE, &users).unwrap();
+            assert_eq!(removed, [untagged("a:1"), Removed::Deleted(id.clone())]);
+            let mut after = catalog.clone();
+            after.apply(changes);
+            assert!(after.image(&id).unwrap().is_removed);
+            let (changes, _) =
+                decide(&after, id.as_str(), Removal::default(), &Users::new()).unwrap();
+            after.apply(changes);
+            assert!(after.stored(&id).is_none());
+        }
     }
 }

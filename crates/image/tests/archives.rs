@@ -14,7 +14,7 @@ use shoal_image::{
     RemoveError, Removed,
 };
 
-fn nobody(_: &ImageId) -> Vec<String> {
+fn nobody(_: &ImageId) -> Vec<shoal_image::ImageUser> {
     Vec::new()
 }
 
@@ -24,16 +24,18 @@ fn text(list: &[&str]) -> Vec<String> {
 
 #[tokio::test]
 async fn what_has_no_end_and_is_no_archive_is_not_imported() {
-    let t = TestStore::new().await;
-    for byte in [0, b'y'] {
+    let t = TestStore::with(|config| config.limits.bytes = 64 << 20).await;
+    for (byte, expected) in [(0, "is larger than"), (b'y', "not a tar archive")] {
         let imported = t.store.import(tokio::io::repeat(byte), None, "", &[]);
         let error = imported.await.unwrap_err().to_string();
-        assert!(error.contains("not a tar archive"), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
     t.assert_clean();
-    let empty = Cursor::new(vec![0; 10240]);
-    let image = t.store.import(empty, None, "", &[]).await.unwrap();
-    assert_eq!(image.size, 0);
+    for padded_length in [0, 10240, 20 << 20] {
+        let empty = Cursor::new(vec![0; padded_length]);
+        let image = t.store.import(empty, None, "", &[]).await.unwrap();
+        assert_eq!(image.size, 0);
+    }
 }
 
 #[tokio::test]
@@ -368,7 +370,10 @@ async fn removing_frees_only_what_nobody_needs() {
 
     let used = |id: &ImageId| {
         if *id == first.id {
-            vec!["c".repeat(64)]
+            vec![shoal_image::ImageUser {
+                container: "c".repeat(64),
+                is_running: true,
+            }]
         } else {
             Vec::new()
         }

@@ -13,7 +13,7 @@ use crate::common::{config, gzip, image_config, listing, registry::RealRegistry}
 const DIRECTORY: &str = "SHOAL_TEST_STORE";
 const REGISTRY: &str = "SHOAL_TEST_REGISTRY";
 
-fn nobody(_: &ImageId) -> Vec<String> {
+fn nobody(_: &ImageId) -> Vec<shoal_image::ImageUser> {
     Vec::new()
 }
 
@@ -39,7 +39,7 @@ async fn work(root: &Path, registry: &str) {
 }
 
 /// What a store that was dropped still does in the background keeps it open for a moment.
-async fn open(root: &Path) -> ImageStore {
+pub(crate) async fn open(root: &Path) -> ImageStore {
     for _ in 0..500 {
         if let Ok(store) = ImageStore::open(config(root)).await {
             return store;

@@ -117,3 +117,65 @@ fn what_nobody_uses_is_pruned() {
         |pruned| pruned.contains("untagged: busybox:1\ndeleted: sha256:"),
     );
 }
+
+#[test]
+fn image_commands_give_the_results_of_docker() {
+    let host = Host::local();
+    let usage = host.api("GET", "/system/df", None);
+    assert_eq!(usage["Images"], serde_json::json!([]));
+    assert_eq!(
+        docker(&host, "image prune --all --force"),
+        "Total reclaimed space: 0B\n"
+    );
+    let field = |image: &str, field: &str| {
+        docker_json(&host, &format!("image inspect {image}"))[0][field].clone()
+    };
+
+    let tar = busybox_tar(host.dir()).unwrap();
+    let tar = tar.display();
+    docker(&host, &format!("import --message imported {tar} base"));
+    docker(
+        &host,
+        &format!("import --platform linux/s390x {tar} foreign"),
+    );
+    assert_eq!(field("foreign", "Architecture"), "s390x");
+    docker(&host, "create --name source base true");
+    docker(&host, "commit --message committed source app");
+    assert_eq!(field("app", "Comment"), "committed");
+
+    assert_eq!(docker(&host, "images -q -f until=0s -f until=1000"), "");
+    let between =
+        "images --format {{.Repository}} -f since=shoal/hello -f since=base -f before=app";
+    assert_eq!(docker(&host, between), "foreign\n");
+
+    refused(
+        &try_docker(&host, "tag app docker.io/library/sha256:word"),
+        "ambiguous tag",
+    );
+    refused(
+        &host.try_shoal(&["tag", "app", &"a".repeat(256)]),
+        "255 characters",
+    );
+    refused(
+        &host.try_shoal(&["tag", "app", &format!("a:{}", "t".repeat(129))]),
+        "128 characters",
+    );
+
+    // A stopped container outlives the forced removal of its image.
+    let id = field("app", "Id");
+    let id = id.as_str().unwrap();
+    docker(&host, "create --name stopped --network none app echo alive");
+    refused(&try_docker(&host, &format!("rmi {id}")), "(must be forced)");
+    assert_eq!(
+        docker(&host, &format!("rmi --force {id}")),
+        format!("Untagged: app:latest\nDeleted: {id}\n")
+    );
+    refused(
+        &try_docker(&host, &format!("image inspect {id}")),
+        "No such image",
+    );
+    assert!(!docker(&host, "images --all --quiet --no-trunc").contains(id));
+    assert_eq!(docker(&host, "start --attach stopped"), "alive\n");
+    docker(&host, "rm stopped");
+    contains_all(&docker(&host, "image prune --force"), &[id]);
+}

@@ -222,14 +222,20 @@ impl LocalEngine for Engine {
         let images = Self::images(self).list();
         let infos = images
             .iter()
+            .filter(|image| !image.is_removed || count(image) == 0)
             .map(|image| translate::image_info(image, count(image)));
         std::future::ready(Ok(infos.collect())).boxed()
     }
 
     fn image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<ImageDetails>> {
-        let image = Self::images(self)
-            .get(reference)
-            .map_err(translate::lookup_error);
+        let image = Self::images(self).get(reference).and_then(|image| {
+            // An image that was removed by force is hidden while its containers exist. Then it is a dangling image.
+            if image.is_removed && self.image_users().contains_key(image.id.as_str()) {
+                return Err(image::LookupError::NotFound(reference.to_owned()));
+            }
+            Ok(image)
+        });
+        let image = image.map_err(translate::lookup_error);
         std::future::ready(image.map(|image| translate::image_details(&image))).boxed()
     }
 
@@ -337,9 +343,17 @@ impl LocalEngine for Engine {
         prune: bool,
     ) -> BoxFuture<'a, Result<Vec<Removed>>> {
         async move {
-            let users = |image: &ImageId| -> Vec<String> {
+            let user = |id: ContainerId| {
+                // A container that the engine does not know belongs to a task that has not ended.
+                let own = self.node.agent().engine().find(id.as_str()).ok();
+                image::ImageUser {
+                    container: id.to_string(),
+                    is_running: own.is_none_or(|own| own.seen.status.is_active()),
+                }
+            };
+            let users = |image: &ImageId| -> Vec<image::ImageUser> {
                 let users = self.image_users().remove(&image.to_string());
-                users.iter().flatten().map(ToString::to_string).collect()
+                users.into_iter().flatten().map(user).collect()
             };
             let how = image::Removal {
                 force,

@@ -69,6 +69,16 @@ impl Reference {
         })
     }
 
+    /// The error message for a text that [`Reference::parse`] refuses, if it is over a length limit.
+    pub(crate) fn too_long(text: &str) -> Option<String> {
+        use shoal_engine::image::{
+            self,
+            ParseReferenceError::{TagTooLong, TooLong},
+        };
+        let error = image::Reference::parse(text).err()?;
+        matches!(error, TooLong | TagTooLong).then(|| error.to_string())
+    }
+
     /// With `latest` when it has neither tag nor digest.
     pub(crate) fn with_default_tag(mut self) -> Self {
         if self.tag.is_none() && self.digest.is_none() {

@@ -161,8 +161,10 @@ pub(crate) fn registry_auth(
         return Ok(None);
     }
     let image = text(spec, "/TaskTemplate/ContainerSpec/Image");
-    let reference = Reference::parse(image)
-        .ok_or_else(|| CliError::message(format!("invalid reference format: {image}")))?;
+    let reference = Reference::parse(image).ok_or_else(|| {
+        let limit = Reference::too_long(image);
+        CliError::message(limit.unwrap_or_else(|| format!("invalid reference format: {image}")))
+    })?;
     session.config.registry_auth(reference.registry()).map(Some)
 }
 

@@ -131,7 +131,7 @@ fn image_fault(service: &Service) -> Option<String> {
                 .to_owned(),
         ),
         "" => Some("no image specified".to_owned()),
-        image if Reference::parse(image).is_none() => Some("invalid reference format".to_owned()),
+        image if Reference::parse(image).is_none() => Reference::too_long(image).or_else(|| Some("invalid reference format".to_owned())),
         _ => None,
     }
 }

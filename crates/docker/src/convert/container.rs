@@ -119,10 +119,15 @@ pub fn image_reference(image: &str) -> Result<()> {
         None => (name, None),
         Some((end, tag)) => (&name[..last + end.len()], Some(tag)),
     };
+    if path.len() > 255 || tag.is_some_and(|tag| tag.len() > 128) {
+        let message = format!(
+            "ContainerSpec: \"{image}\" is not a valid repository/tag: a name has at most 255 characters, a tag 128"
+        );
+        return Err(SpecError::invalid(&field, message));
+    }
     let word = |b: &u8| b.is_ascii_alphanumeric() || *b == b'_';
     if let Some(tag) = tag {
         let valid = tag.as_bytes().first().is_some_and(word)
-            && tag.len() <= 128
             && tag.bytes().all(|b| word(&b) || b".-".contains(&b));
         if !valid {
             return Err(invalid());
@@ -152,7 +157,7 @@ pub fn image_reference(image: &str) -> Result<()> {
     };
     // 64 hexadecimal digits would be taken for an id.
     let ambiguous = path.len() == 64 && hex(path);
-    if components.peek().is_some() && components.all(component) && !ambiguous && path.len() <= 255 {
+    if components.peek().is_some() && components.all(component) && !ambiguous {
         Ok(())
     } else {
         Err(invalid())

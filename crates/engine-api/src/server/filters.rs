@@ -96,15 +96,16 @@ impl Filters {
 
     /// The one time of `until`: seconds since the epoch, a date, or how long before `now` (`24h`, `1h30m`).
     pub(crate) fn until(&self, now: Timestamp) -> ApiResult<Option<Timestamp>> {
-        let text = match self.get("until") {
-            [] => return Ok(None),
-            [text] => text,
-            [..] => {
-                return Err(ApiError::bad_request(
-                    "more than one until filter specified",
-                ));
-            }
-        };
+        if self.get("until").len() > 1 {
+            return Err(ApiError::bad_request(
+                "more than one until filter specified",
+            ));
+        }
+        self.earliest_until(now)
+    }
+
+    /// The earliest of any number of `until` values.
+    pub(crate) fn earliest_until(&self, now: Timestamp) -> ApiResult<Option<Timestamp>> {
         let ago = |text: &str| {
             let ago: SignedDuration = text.parse().ok()?;
             Some(Timestamp(
@@ -116,12 +117,15 @@ impl Filters {
             let at = date.to_zoned(TimeZone::system()).ok()?.timestamp();
             Some(Timestamp(i64::try_from(at.as_nanosecond()).ok()?))
         };
-        let at = moment(text).or_else(|| ago(text)).or_else(|| date(text));
-        at.map(Some).ok_or_else(|| {
-            ApiError::bad_request(format!(
-                "failed to parse value as time or duration: {text:?} (until)"
-            ))
-        })
+        let times = self.get("until").iter().map(|text| {
+            let at = moment(text).or_else(|| ago(text)).or_else(|| date(text));
+            at.ok_or_else(|| {
+                ApiError::bad_request(format!(
+                    "failed to parse value as time or duration: {text:?} (until)"
+                ))
+            })
+        });
+        Ok(times.collect::<ApiResult<Vec<_>>>()?.into_iter().min())
     }
 
     /// The one boolean of `key`; `None` when it was not given.

@@ -11,6 +11,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{HeaderMap, StatusCode};
+use shoal_engine::image::{HELLO_LABEL, HELLO_REFERENCE, ParseReferenceError, Reference};
 use shoal_types::Timestamp;
 
 use self::transfer::{push, save, with_tag};
@@ -49,11 +50,12 @@ pub(crate) async fn list(
     query: Query,
 ) -> ApiResult<Json<Vec<wire::ImageSummary>>> {
     let filters = query.filters(FILTERS)?;
-    let until = filters.until(now())?;
-    let (before, since) = (
-        made(&engine, &filters, "before").await?,
-        made(&engine, &filters, "since").await?,
-    );
+    let until = filters.earliest_until(now())?;
+    let before = created(&engine, &filters, "before")
+        .await?
+        .into_iter()
+        .min();
+    let since = created(&engine, &filters, "since").await?.into_iter().max();
     let dangling = filters.flag("dangling")?;
     let mut images = engine.local.images().await?;
     images.retain_mut(|image| {
@@ -67,7 +69,7 @@ pub(crate) async fn list(
             && keep_references(&filters, image)
     });
     // Newest first, as Docker's client prints them.
-    images.sort_by(|a, b| b.created.cmp(&a.created).then_with(|| a.id.cmp(&b.id)));
+    images.sort_by_key(|image| std::cmp::Reverse(image.created));
     let mut images: Vec<_> = images.into_iter().map(summary).collect();
     if has_virtual_size(version) {
         for image in &mut images {
@@ -82,13 +84,42 @@ fn has_virtual_size(version: Option<Extension<ApiVersion>>) -> bool {
     version.is_some_and(|Extension(version)| version.minor < 44)
 }
 
-/// When the image was made that `key` names.
-async fn made(engine: &Engine, filters: &Filters, key: &str) -> ApiResult<Option<Timestamp>> {
-    match filters.get(key) {
-        [] => Ok(None),
-        [image] => Ok(Some(engine.local.image(image).await?.info.created)),
-        [..] => Err(ApiError::bad_request(format!("invalid filter '{key}'"))),
+/// The creation times of the images that the filter `key` names.
+async fn created(engine: &Engine, filters: &Filters, key: &str) -> ApiResult<Vec<Timestamp>> {
+    let mut times = Vec::new();
+    for image in filters.get(key) {
+        times.push(engine.local.image(image).await?.info.created);
     }
+    Ok(times)
+}
+
+/// The built-in image is part of the program: while no container uses it, it is neither counted as disk usage nor pruned.
+fn is_idle_builtin(image: &ImageInfo) -> bool {
+    image.containers == 0
+        && image.repo_tags == [HELLO_REFERENCE]
+        && image.labels.contains_key(HELLO_LABEL)
+}
+
+/// Refuses a malformed reference. The error for one that is too long states the limit.
+fn check_reference(text: &str) -> ApiResult<()> {
+    if convert::image_reference(text).is_ok() {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(match Reference::parse(text) {
+        Err(error @ (ParseReferenceError::TooLong | ParseReferenceError::TagTooLong)) => {
+            error.to_string()
+        }
+        _ => format!("invalid reference format: {text:?}"),
+    }))
+}
+
+/// Refuses a name that no image can get.
+fn check_target(text: &str) -> ApiResult<()> {
+    check_reference(text)?;
+    let target = Reference::parse_target(text);
+    target
+        .map(drop)
+        .map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
 /// Keeps the names that are asked for, by shell patterns on the familiar name with its tag or digest or without:
@@ -143,7 +174,8 @@ pub(crate) fn summary(image: ImageInfo) -> wire::ImageSummary {
 }
 
 /// What each takes on the disk, and all together: layers that several have are there once.
-pub(crate) fn usage(images: Vec<ImageInfo>) -> (Vec<wire::ImageSummary>, i64) {
+pub(crate) fn usage(mut images: Vec<ImageInfo>) -> (Vec<wire::ImageSummary>, i64) {
+    images.retain(|image| !is_idle_builtin(image));
     let mut layers: BTreeMap<String, (u64, bool)> = BTreeMap::new();
     for (digest, size) in images.iter().flat_map(|image| &image.layer_sizes) {
         let known = layers.entry(digest.clone());
@@ -298,13 +330,12 @@ pub(crate) async fn post(
     }
     let (repository, tag) = (query.text("repo"), query.text("tag"));
     let target = with_tag(repository, tag);
-    let is_digest = repository == "sha256" || target.contains('@');
-    let well_formed = convert::image_reference(&target).is_ok() && !is_digest;
-    if repository.is_empty() || !well_formed {
+    if repository.is_empty() || target.contains('@') {
         return Err(ApiError::bad_request(format!(
             "invalid reference format: {target:?}"
         )));
     }
+    check_target(&target)?;
     engine.local.tag_image(name, &target).await?;
     let id = engine.local.image(&target).await?.info.id;
     let attributes = [("name", familiar(&target))];
@@ -383,6 +414,7 @@ pub(crate) async fn prune(
         // What services pulled by digest has no tag, and nothing else would ever remove it.
         let is_dangling = image.repo_tags.is_empty();
         if image.containers != 0
+            || is_idle_builtin(&image)
             || dangling && !is_dangling
             || !filters.labels("label", &image.labels)
             || filters.spares("label!", &image.labels)

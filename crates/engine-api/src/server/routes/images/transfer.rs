@@ -11,9 +11,10 @@ use shoal_engine::image::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::{check_platform, familiar, repository as name_of, split};
+use super::{
+    check_platform, check_reference, check_target, familiar, repository as name_of, split,
+};
 use crate::{
-    convert,
     engine::{EngineError, ImportRequest, Progress, ProgressSink, progress},
     server::{
         Engine,
@@ -56,8 +57,7 @@ async fn pull(
 ) -> ApiResult<Response> {
     let tag = query.text("tag");
     let reference = with_tag(image, tag);
-    convert::image_reference(&reference)
-        .map_err(|_| ApiError::bad_request(format!("invalid reference format: {reference:?}")))?;
+    check_reference(&reference)?;
     // As in Docker a name alone stands for everything that the repository has.
     let all_tags_of = (tag.is_empty() && reference != image).then(|| image.to_owned());
     let (header, auth) = credentials(headers);
@@ -105,16 +105,18 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
     } else {
         with_tag(repository, query.text("tag"))
     };
-    if !reference.is_empty() && convert::image_reference(&reference).is_err() {
-        return Err(ApiError::bad_request(format!(
-            "invalid reference format: {reference:?}"
-        )));
+    if !reference.is_empty() {
+        check_target(&reference)?;
     }
+    let foreign = match platform(query)?.filter(|platform| *platform != Platform::host()) {
+        Some(platform) => Some((engine.images("images of other platforms")?, platform)),
+        None => None,
+    };
     let request = ImportRequest {
         reference,
         message: query.text("message").to_owned(),
         changes: query.all("changes").map(str::to_owned).collect(),
-        platform: platform(query)?.map_or_else(String::new, |platform| platform.to_string()),
+        platform: String::new(),
     };
     let (sink, lines) = progress();
     let archive = match query.text("fromSrc") {
@@ -130,7 +132,17 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
     };
     let work = async move {
         let named = request.reference.clone();
-        let id = engine.local.import_image(archive, request, sink).await?;
+        let id = if let Some((images, platform)) = foreign {
+            let name = Some(named.as_str()).filter(|name| !name.is_empty());
+            let (message, changes) = (&request.message, &request.changes);
+            let imported = images
+                .import_for(archive, platform, name, message, changes)
+                .await;
+            let image = imported.map_err(|error| ApiError::bad_request(with_causes(&error)))?;
+            image.id.to_string()
+        } else {
+            engine.local.import_image(archive, request, sink).await?
+        };
         if !named.is_empty() {
             let name = [("name", familiar(&named))];
             engine.journal.note("image", "tag", &id, name);
@@ -249,8 +261,7 @@ pub(crate) async fn distribution(
     headers: HeaderMap,
 ) -> ApiResult<Json<wire::Distribution>> {
     let (name, _) = split(&path, &["json"])?;
-    convert::image_reference(name)
-        .map_err(|_| ApiError::bad_request(format!("invalid reference format: {name:?}")))?;
+    check_reference(name)?;
     let (auth, _) = credentials(&headers);
     let found = engine.local.distribution(name, auth.as_deref()).await?;
     let platforms = found.platforms.into_iter().map(|p| wire::OciPlatform {
@@ -299,7 +310,7 @@ pub(super) fn platform(query: &Query) -> ApiResult<Option<Platform>> {
         return Ok(None);
     }
     // Newer routes have it as an object.
-    let parts = serde_json::from_str::<wire::OciPlatform>(text)
+    let parts = wire::json::from_slice::<wire::OciPlatform>(text.as_bytes())
         .ok()
         .map(|platform| {
             let parts = [platform.os, platform.architecture, platform.variant];
@@ -331,8 +342,7 @@ pub(super) async fn push(
     headers: &HeaderMap,
 ) -> ApiResult<Response> {
     let tag = query.text("tag");
-    convert::image_reference(name)
-        .map_err(|_| ApiError::bad_request(format!("invalid reference format: {name:?}")))?;
+    check_reference(name)?;
     let images = engine.images("pushing images")?;
     let (_, auth) = credentials(headers);
     let is_named = name_of(name) != name;

@@ -6,6 +6,7 @@ use std::{
     io::{self, Write},
     path::Path,
     process::{Command, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use tracing::warn;
@@ -23,7 +24,13 @@ const PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
 /// Compiles a profile, and loads it (`apparmor_parser(8)`).
 const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
 
-/// What the default profile keeps from programs that have the capabilities for it: the kernel's own settings, and mounts.
+/// The policy version of the default profile, if the parser is new enough to have it. Without it, AppArmor 4.1 does not count
+/// Unix sockets as `network`.
+const ABI: &str = "/etc/apparmor.d/abi/3.0";
+/// An administrator's own version of the default profile.
+const CUSTOM_PROFILE: &str = "/etc/apparmor.d/docker-default";
+
+/// The default profile. It denies mounts and changes to kernel settings, even to programs that have the capabilities.
 const PROFILE: &str = "
 profile docker-default flags=(attach_disconnected, mediate_deleted) {
   file,
@@ -31,18 +38,26 @@ profile docker-default flags=(attach_disconnected, mediate_deleted) {
   capability,
   umount,
   signal (receive) peer=unconfined,
+  signal (receive) peer=runc,
+  signal (receive) peer=crun,
   signal (send, receive) peer=docker-default,
   ptrace (trace, tracedby, read, readby) peer=docker-default,
 
+  deny network alg,
+  deny network vsock,
   deny mount,
-  deny /proc/sys/** wkl,
+  deny /proc/* w,
+  deny /proc/{acpi,asound,bus,driver,fs,irq,scsi,sys}/** wkl,
   deny /proc/sysrq-trigger rwklx,
   deny /proc/kcore rwklx,
-  deny /sys/{block,bus,class,dev,devices,hypervisor,module,power}/** wklx,
-  deny /sys/{firmware,kernel}/** rwklx,
+  deny /sys/{block,bus,class,dev,devices,hypervisor,kernel,module,power}/** wklx,
+  deny /sys/{firmware,kernel/security,devices/virtual/powercap}/** rwklx,
   deny /sys/fs/{bpf,btrfs,ext4,f2fs,fuse,pstore,resctrl,selinux,smackfs,xfs}/** wklx,
 }
 ";
+
+/// Whether this process has loaded the default profile. One that was loaded earlier may be from an older release.
+static IS_CURRENT: AtomicBool = AtomicBool::new(false);
 
 /// Whether the kernel confines programs by profiles.
 pub fn is_on() -> bool {
@@ -89,7 +104,12 @@ pub(super) fn provide(blueprint: &Blueprint) -> Result<Option<String>, StepError
     let wanted = wanted(blueprint);
     // Without the file system of security modules the profiles cannot be listed.
     let loaded = fs::read_to_string(PROFILES).unwrap_or_default();
-    if wanted == UNCONFINED || has(&loaded, wanted) {
+    let is_loaded = has(&loaded, wanted);
+    let may_be_stale = wanted == DEFAULT
+        && !IS_CURRENT.load(Ordering::Relaxed)
+        && parser().is_some()
+        && !Path::new(CUSTOM_PROFILE).exists();
+    if wanted == UNCONFINED || (is_loaded && !may_be_stale) {
         return Ok(Some(wanted.to_owned()));
     }
     if wanted != DEFAULT {
@@ -102,11 +122,18 @@ pub(super) fn provide(blueprint: &Blueprint) -> Result<Option<String>, StepError
         return Ok(None);
     };
     match load(parser) {
-        Ok(()) => Ok(Some(DEFAULT.to_owned())),
-        Err(error) => Err(StepError::Passing(format!(
-            "AppArmor is enabled, but the profile {DEFAULT} could not be loaded: {error}"
-        ))),
+        Ok(()) => {}
+        Err(error) if is_loaded => {
+            warn!(%error, "failed to replace the AppArmor profile {DEFAULT}; using the loaded one");
+        }
+        Err(error) => {
+            return Err(StepError::Passing(format!(
+                "AppArmor is enabled, but the profile {DEFAULT} could not be loaded: {error}"
+            )));
+        }
     }
+    IS_CURRENT.store(true, Ordering::Relaxed);
+    Ok(Some(DEFAULT.to_owned()))
 }
 
 fn has(loaded: &str, profile: &str) -> bool {
@@ -122,6 +149,9 @@ fn load(parser: &str) -> io::Result<()> {
         .stderr(Stdio::piped())
         .spawn()?;
     if let Some(mut input) = child.stdin.take() {
+        if Path::new(ABI).exists() {
+            writeln!(input, "abi \"{ABI}\",")?;
+        }
         input.write_all(PROFILE.as_bytes())?;
     }
     let output = child.wait_with_output()?;

@@ -210,9 +210,13 @@ fn read(directories: &[&Path]) -> Files {
 
 fn parse(kind: &str, text: &str) -> Result<Vendor, String> {
     if kind == "json" {
-        return serde_json::from_str(text).map_err(|error| error.to_string());
+        return shoal_go_json::from_slice(text.as_bytes()).map_err(|error| error.to_string());
     }
-    serde_saphyr::from_str(text).map_err(|error| error.to_string())
+    // Go programs convert YAML to JSON first.
+    let value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    // They also accept an unquoted number for a string, as in `name: 0`.
+    shoal_go_json::from_value(value)
+        .or_else(|error| serde_saphyr::from_str(text).map_err(|_| error.to_string()))
 }
 
 impl Edits {
@@ -357,6 +361,22 @@ impl DeviceNode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn files_are_read_as_go_reads_them() {
+        let json =
+            r#"{"Kind": "a.b/c", "devices": [{"NAME": "0", "containerEdits": {"env": null}}]}"#;
+        for (kind, text) in [
+            ("json", json),
+            ("yaml", json),
+            ("yaml", "kind: a.b/c\ndevices:\n- name: 0\n"),
+        ] {
+            let vendor = parse(kind, text).unwrap();
+            assert_eq!((&*vendor.kind, &*vendor.devices[0].name), ("a.b/c", "0"));
+        }
+        let error = parse("json", r#"{"devices": [{"name": []}]}"#).unwrap_err();
+        assert!(error.contains("devices[0].name"), "{error}");
+    }
 
     const CAMERA: &str = r#"
 cdiVersion: "0.6.0"

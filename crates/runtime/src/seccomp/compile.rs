@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use oci_spec::runtime::LinuxSeccompOperator as Operator;
 
-use super::{Action, Condition, Rule, Rules, table::Programs};
+use super::table::{PRIVATE_START, Programs};
+use super::{Action, Condition, Rule, Rules};
 
 /// Instruction codes (`<linux/bpf_common.h>`).
 const LOAD: u16 = 0x20; // BPF_LD | BPF_W | BPF_ABS
@@ -78,6 +79,7 @@ fn segments(
                 .push((rule.conditions.clone(), rule.action));
         }
     }
+    let private = calls.split_off(&PRIVATE_START);
     let newest = calls.keys().next_back().copied();
     let mut segments: Vec<(u32, Behaviour)> = vec![(0, plain(default))];
     let mut push = |start: u32, behaviour: Behaviour| {
@@ -95,6 +97,10 @@ fn segments(
     // A segment whose start was overwritten may now equal its predecessor; that costs an instruction, not correctness.
     if let (Some(newest), true) = (newest, default != Action::ALLOW) {
         push(newest + 1, plain(beyond));
+    }
+    for (number, behaviour) in private {
+        push(number, behaviour);
+        push(number + 1, plain(default));
     }
     if cfg!(target_arch = "x86_64") && programs == Programs::Own {
         // The same calls under other numbers: rules name the usual ones, so nothing may pass by these, whatever the default.
@@ -324,7 +330,7 @@ pub(super) mod tests {
                 .or_else(|| of_call().find(|rule| rule.conditions.iter().all(|c| holds(c, args))))
                 .map_or(if number > newest { Action::errno(38) } else { default }, |rule| rule.action);
             let own = Rules(vec![(Programs::Own, rules.clone())]);
-            let other = Rules(vec![(Programs::Older, rules)]);
+            let other = Rules(vec![(Programs::OLDER, rules)]);
             for rules in [own, other] {
                 let arch = rules.0[0].0.audit_arch();
                 prop_assert_eq!(run(&compile(&rules, default), arch, number, args), expected.0);
@@ -355,9 +361,9 @@ pub(super) mod tests {
 
     #[test]
     fn programs_without_rules_get_enosys_and_others_their_own() {
-        let (own, older) = (Programs::Own.audit_arch(), Programs::Older.audit_arch());
+        let (own, older) = (Programs::Own.audit_arch(), Programs::OLDER.audit_arch());
         let answer = |program: &[u64], arch| run(program, arch, 1, [0; 6]);
-        let alone = compile(&Rules::none(false), Action::ALLOW);
+        let alone = compile(&Rules::none(None), Action::ALLOW);
         assert_eq!(answer(&alone, own), Action::ALLOW.0);
         assert_eq!(answer(&alone, older), Action::errno(38).0);
         let rule = |errno| Rule {
@@ -367,7 +373,7 @@ pub(super) mod tests {
         };
         let both = [
             (Programs::Own, vec![rule(5)]),
-            (Programs::Older, vec![rule(6)]),
+            (Programs::OLDER, vec![rule(6)]),
         ];
         let both = compile(&Rules(both.to_vec()), Action::ALLOW);
         assert_eq!(answer(&both, own), Action::errno(5).0);

@@ -18,8 +18,8 @@ pivot_root putpmsg query_module request_key security swapoff swapon sysfs tuxcal
 
 /// The same among what only programs of 32 bits have: calls that newer ones have replaced.
 const NEVER_OLDER: &str = "\
-bdflush break ftime gtty idle lock mpx nice oldfstat oldlstat oldolduname oldstat olduname prof profil readdir sgetmask \
-sigaction signal sigpending sigsuspend ssetmask stty ulimit vm86 vm86old";
+bdflush break ftime gtty idle lock mpx nice oldfstat oldlstat oldolduname oldstat olduname pciconfig_iobase \
+pciconfig_read pciconfig_write prof profil readdir sgetmask sigaction signal sigpending sigsuspend ssetmask stty ulimit vm86 vm86old";
 
 /// Calls allowed to a container that has the capability (numbers: `<linux/capability.h>`).
 const WITH_CAPABILITY: &[(u32, &str)] = &[
@@ -76,7 +76,7 @@ fn has(capabilities: u64, capability: u32) -> bool {
 
 /// Calls allowed to a container with these capabilities whatever the arguments. ptrace(2) and `process_vm`_*(2) are allowed as
 /// on every kernel since 4.8, where seccomp is checked after ptrace.
-fn allowed(capabilities: u64) -> Vec<&'static str> {
+fn allowed(capabilities: u64, older: Programs) -> Vec<&'static str> {
     let listed = |list: &str, name: &str| list.split_whitespace().any(|word| word == name);
     let withheld = |name: &str| {
         listed(NEVER, name)
@@ -84,7 +84,7 @@ fn allowed(capabilities: u64) -> Vec<&'static str> {
             || listed(BY_ARGUMENT, name)
             || WITH_CAPABILITY.iter().any(|(_, list)| listed(list, name))
     };
-    let names = Programs::ALL.iter().flat_map(|programs| programs.calls());
+    let names = Programs::Own.calls().chain(older.calls());
     let open = names.map(|(name, _)| name).filter(|name| !withheld(name));
     let lists = WITH_CAPABILITY.iter();
     let given = lists.filter(|(capability, _)| has(capabilities, *capability));
@@ -94,9 +94,9 @@ fn allowed(capabilities: u64) -> Vec<&'static str> {
 }
 
 /// The profile's rules for a container with these capabilities.
-pub(super) fn rules(capabilities: u64) -> Rules {
-    let mut rules = Rules::none(true);
-    rules.push(&allowed(capabilities), Action::ALLOW, &[]);
+pub(super) fn rules(capabilities: u64, older: Programs) -> Rules {
+    let mut rules = Rules::none(Some(older));
+    rules.push(&allowed(capabilities, older), Action::ALLOW, &[]);
     let argument = |operator, value, masked| Condition {
         argument: 0,
         operator,
@@ -139,7 +139,7 @@ pub(super) fn section(capabilities: u64) -> Vec<Value> {
         let argument = json!({"index": 0, "value": value, "valueTwo": 0, "op": op});
         json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": [argument]})
     };
-    let mut calls = vec![allow(&allowed(capabilities))];
+    let mut calls = vec![allow(&allowed(capabilities, Programs::OLDER))];
     if !has(capabilities, SYS_ADMIN) {
         calls.push(allow_for("clone", "SCMP_CMP_MASKED_EQ", NAMESPACE_FLAGS));
         calls.push(
@@ -176,7 +176,11 @@ mod tests {
     }
 
     fn answer_to(programs: Programs, capabilities: u64, name: &str, first: u64) -> u32 {
-        let program = compile(&rules(capabilities), Action::errno(1));
+        let older = match programs {
+            Programs::Own => Programs::OLDER,
+            other => other,
+        };
+        let program = compile(&rules(capabilities, older), Action::errno(1));
         let number = programs.number(name).expect("a known call");
         let args = [first, 0, 0, 0, 0, 0];
         run(&program, programs.audit_arch(), number, args)
@@ -198,9 +202,33 @@ mod tests {
             ("socket", 40, EPERM),
             ("personality", 8, ALLOW),
         ] {
-            let found = answer_to(Programs::Older, DEFAULT, name, first);
+            let found = answer_to(Programs::I386, DEFAULT, name, first);
             assert_eq!(found, expected, "{name}({first:#x})");
         }
+    }
+
+    #[test]
+    fn arm_programs_get_their_own_calls_and_the_same_refusals() {
+        let program = compile(&rules(DEFAULT, Programs::Arm), Action::errno(1));
+        for (name, number, expected) in [
+            ("read", 3, ALLOW),
+            ("mount", 21, EPERM),
+            ("mmap2", 192, ALLOW),
+            ("pciconfig_write", 273, EPERM),
+            ("openat", 322, ALLOW),
+            ("clock_gettime64", 403, ALLOW),
+            ("clone3", 435, ENOSYS),
+            ("cacheflush", 0xf_0002, ALLOW),
+            ("set_tls", 0xf_0005, ALLOW),
+        ] {
+            assert_eq!(Programs::Arm.number(name), Some(number), "{name}");
+            assert_eq!(
+                run(&program, 0x4000_0028, number, [0; 6]),
+                expected,
+                "{name}"
+            );
+        }
+        assert_eq!(run(&program, 0x4000_0028, 5000, [0; 6]), ENOSYS);
     }
 
     #[test]
@@ -241,7 +269,7 @@ mod tests {
 
     #[test]
     fn calls_newer_than_the_profile_and_x32_calls_get_enosys() {
-        let program = compile(&rules(DEFAULT), Action::errno(1));
+        let program = compile(&rules(DEFAULT, Programs::OLDER), Action::errno(1));
         for number in [5000, 0x4000_0000, u32::MAX] {
             let own = Programs::Own.audit_arch();
             assert_eq!(run(&program, own, number, [0; 6]), ENOSYS);
@@ -258,7 +286,7 @@ mod tests {
                 BY_ARGUMENT,
             ]);
             let is_call = |name: &str| {
-                let mut all = Programs::ALL.iter();
+                let mut all = [Programs::Own, Programs::I386, Programs::Arm].into_iter();
                 all.any(|programs| programs.number(name).is_some())
             };
             let unknown: Vec<&str> = lists

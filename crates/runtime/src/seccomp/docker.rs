@@ -5,15 +5,15 @@ use serde_json::{Value, json};
 
 use oci_spec::runtime::{Arch, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompFilterFlag};
 
-use super::{Action, Condition, Rules, SeccompError, action, argument_index, flags};
+use super::{Action, Programs, Rules, SeccompError, action, flags};
 use crate::plan::capability_number;
 
 /// Why a custom seccomp profile cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
     /// It is not JSON of Docker's shape.
-    #[error("decoding seccomp profile failed")]
-    Decode(#[source] serde_json::Error),
+    #[error("decoding seccomp profile failed: {0}")]
+    Decode(shoal_go_json::ReadError),
     /// A rule names what does not exist.
     #[error("seccomp profile: {0}")]
     Invalid(String),
@@ -27,13 +27,10 @@ pub enum ProfileError {
 struct Profile {
     default_action: LinuxSeccompAction,
     default_errno_ret: Option<u32>,
-    #[serde(default)]
     syscalls: Vec<Syscall>,
-    #[serde(default)]
     flags: Vec<LinuxSeccompFilterFlag>,
-    #[serde(default)]
-    architectures: Vec<Arch>,
-    #[serde(default)]
+    /// Names, because a profile may list architectures that this release does not know.
+    architectures: Vec<String>,
     arch_map: Vec<Sisters>,
 }
 
@@ -41,15 +38,15 @@ struct Profile {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Sisters {
-    architecture: Arch,
-    #[serde(default)]
-    sub_architectures: Vec<Arch>,
+    architecture: String,
+    sub_architectures: Vec<String>,
 }
 
 impl Profile {
     /// Whether it is also for programs of 32 bits.
     fn is_for_older(&self) -> bool {
-        let (own, older) = (Arch::ScmpArchX86_64, Arch::ScmpArchX86);
+        let name = |arch| json!(arch).as_str().unwrap_or_default().to_owned();
+        let [own, older] = ARCHITECTURES.map(name);
         let mut sisters = self.arch_map.iter();
         self.architectures.contains(&older)
             || sisters.any(|of| of.architecture == own && of.sub_architectures.contains(&older))
@@ -59,38 +56,44 @@ impl Profile {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Syscall {
-    name: Option<String>,
-    #[serde(default)]
+    name: String,
     names: Vec<String>,
     action: LinuxSeccompAction,
     errno_ret: Option<u32>,
-    args: Option<Vec<LinuxSeccompArg>>,
-    #[serde(default)]
+    args: Vec<LinuxSeccompArg>,
     includes: Filter,
-    #[serde(default)]
     excludes: Filter,
 }
 
-#[derive(Default, Deserialize)]
+impl Syscall {
+    fn names(&self) -> &[String] {
+        if self.name.is_empty() {
+            &self.names
+        } else {
+            std::slice::from_ref(&self.name)
+        }
+    }
+}
+
+#[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Filter {
-    #[serde(default)]
     caps: Vec<String>,
-    #[serde(default)]
     arches: Vec<String>,
-    min_kernel: Option<String>,
+    min_kernel: String,
 }
 
 /// The rules of a profile for a container with these capabilities on this machine, its default action, and its flags.
 pub(super) fn rules(json: &str, capabilities: u64) -> Result<(Rules, Action, u32), ProfileError> {
-    let profile: Profile = serde_json::from_str(json).map_err(ProfileError::Decode)?;
+    let profile: Profile =
+        shoal_go_json::from_slice(json.as_bytes()).map_err(ProfileError::Decode)?;
     let default =
         action(profile.default_action, profile.default_errno_ret).map_err(ProfileError::Seccomp)?;
     let flags = flags(Some(&profile.flags)).map_err(ProfileError::Seccomp)?;
     let kernel = running_kernel();
-    let mut rules = Rules::none(profile.is_for_older());
+    let mut rules = Rules::none(profile.is_for_older().then_some(Programs::OLDER));
     for syscall in profile.syscalls {
-        if syscall.name.is_some() && !syscall.names.is_empty() {
+        if !syscall.name.is_empty() && !syscall.names.is_empty() {
             return Err(ProfileError::Invalid(
                 "use either 'name' or 'names' in a rule".to_owned(),
             ));
@@ -98,18 +101,9 @@ pub(super) fn rules(json: &str, capabilities: u64) -> Result<(Rules, Action, u32
         if !applies(&syscall, capabilities, kernel)? {
             continue;
         }
-        let mut conditions = Vec::new();
-        for argument in syscall.args.iter().flatten() {
-            conditions.push(Condition {
-                argument: argument_index(argument.index()).map_err(ProfileError::Seccomp)?,
-                operator: argument.op(),
-                value: argument.value(),
-                masked: argument.value_two().unwrap_or(0),
-            });
-        }
-        let names: Vec<String> = syscall.name.into_iter().chain(syscall.names).collect();
         let action = action(syscall.action, syscall.errno_ret).map_err(ProfileError::Seccomp)?;
-        rules.push(&names, action, &conditions);
+        let pushed = rules.push_rule(syscall.names(), action, &syscall.args);
+        pushed.map_err(ProfileError::Seccomp)?;
     }
     Ok((rules, default, flags))
 }
@@ -118,14 +112,14 @@ pub(super) fn rules(json: &str, capabilities: u64) -> Result<(Rules, Action, u32
 pub(super) fn section(json: &str, capabilities: u64) -> Result<Value, ProfileError> {
     // It says what is wrong with it.
     rules(json, capabilities)?;
-    let profile: Profile = serde_json::from_str(json).map_err(ProfileError::Decode)?;
+    let profile: Profile =
+        shoal_go_json::from_slice(json.as_bytes()).map_err(ProfileError::Decode)?;
     let kernel = running_kernel();
     let mut calls = Vec::new();
     for syscall in &profile.syscalls {
         if applies(syscall, capabilities, kernel)? {
-            let names: Vec<&String> = syscall.name.iter().chain(&syscall.names).collect();
             calls.push(json!({
-                "names": names,
+                "names": syscall.names(),
                 "action": syscall.action,
                 "errnoRet": syscall.errno_ret,
                 "args": syscall.args,
@@ -142,13 +136,18 @@ pub(super) fn section(json: &str, capabilities: u64) -> Result<Value, ProfileErr
 }
 
 /// This machine's architecture, and the one whose older programs it runs, too.
+pub(super) const ARCHITECTURES: [Arch; 2] = if cfg!(target_arch = "aarch64") {
+    [Arch::ScmpArchAarch64, Arch::ScmpArchArm]
+} else {
+    [Arch::ScmpArchX86_64, Arch::ScmpArchX86]
+};
+
 pub(super) fn architectures(older: bool) -> &'static [Arch] {
-    const ALL: [Arch; 2] = if cfg!(target_arch = "aarch64") {
-        [Arch::ScmpArchAarch64, Arch::ScmpArchArm]
+    if older {
+        &ARCHITECTURES
     } else {
-        [Arch::ScmpArchX86_64, Arch::ScmpArchX86]
-    };
-    if older { &ALL } else { &ALL[..1] }
+        &ARCHITECTURES[..1]
+    }
 }
 
 fn applies(rule: &Syscall, capabilities: u64, kernel: (u32, u32)) -> Result<bool, ProfileError> {
@@ -157,28 +156,20 @@ fn applies(rule: &Syscall, capabilities: u64, kernel: (u32, u32)) -> Result<bool
     } else {
         "amd64"
     };
+    // No container has a capability that this release does not know.
     let has = |name: &String| {
-        capability_number(name)
-            .map(|number| capabilities & (1 << number) != 0)
-            .ok_or_else(|| ProfileError::Invalid(format!("unknown capability {name}")))
+        capability_number(name).is_some_and(|number| capabilities & (1 << number) != 0)
     };
-    let newer = |filter: &Filter| match &filter.min_kernel {
-        None => Ok(None),
-        Some(text) => parse_version(text)
+    let newer = |filter: &Filter| match filter.min_kernel.as_str() {
+        "" => Ok(None),
+        text => parse_version(text)
             .map(|wanted| Some(kernel >= wanted))
             .ok_or_else(|| {
                 ProfileError::Invalid(format!("minKernel {text} is not <major>.<minor>"))
             }),
     };
-    for name in &rule.excludes.caps {
-        if has(name)? {
-            return Ok(false);
-        }
-    }
-    for name in &rule.includes.caps {
-        if !has(name)? {
-            return Ok(false);
-        }
+    if rule.excludes.caps.iter().any(has) || !rule.includes.caps.iter().all(has) {
+        return Ok(false);
     }
     let listed = |filter: &Filter| filter.arches.iter().any(|name| name == arch);
     Ok(!listed(&rule.excludes)
@@ -238,9 +229,27 @@ mod tests {
     }
 
     #[test]
+    fn profiles_are_read_as_go_reads_them() {
+        let profile = r#"{
+            "DefaultAction": "SCMP_ACT_ALLOW", "flags": null, "architectures": null,
+            "archMap": [{"architecture": "SCMP_ARCH_FUTURE", "subArchitectures": null}],
+            "SYSCALLS": [
+                {"name": "", "Names": ["mkdirat"], "action": "SCMP_ACT_ERRNO", "args": null, "includes": null,
+                 "excludes": {"caps": ["CAP_FUTURE"], "arches": null, "minKernel": ""}},
+                {"names": ["chdir"], "action": "SCMP_ACT_ERRNO", "includes": {"caps": ["CAP_FUTURE"]}}
+            ]}"#;
+        let (rules, default, _) = rules(profile, u64::MAX).expect("a valid profile");
+        assert!(!rules.allow("mkdirat", default) && rules.allow("chdir", default));
+        crate::section_of_profile(profile, 0).expect("a section for another runtime");
+    }
+
+    #[test]
     fn broken_profiles_say_what_is_broken() {
-        let error = rules("{", 0).expect_err("not JSON");
-        assert_eq!(error.to_string(), "decoding seccomp profile failed");
+        let message = |json| rules(json, 0).expect_err(json).to_string();
+        assert!(message("{").starts_with("decoding seccomp profile failed: "));
+        assert!(message("{}").contains("defaultAction"));
+        let wrong = r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":7}]}"#;
+        assert!(message(wrong).contains("syscalls[0].names"));
         let both = r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"name":"a","names":["b"],"action":"SCMP_ACT_ALLOW"}]}"#;
         assert!(
             rules(both, 0)

@@ -16,7 +16,7 @@ mod table;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use oci_spec::runtime::{
-    Arch, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompFilterFlag, LinuxSeccompOperator,
+    LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompFilterFlag, LinuxSeccompOperator,
 };
 
 pub use docker::ProfileError;
@@ -76,11 +76,39 @@ struct Rule {
 struct Rules(Vec<(Programs, Vec<Rule>)>);
 
 impl Rules {
-    /// None yet, for programs of this architecture and for those of the `older` one where there is one.
-    fn none(older: bool) -> Self {
-        let all = Programs::ALL.iter().copied();
-        let wanted = all.filter(|programs| older || *programs == Programs::Own);
-        Self(wanted.map(|programs| (programs, Vec::new())).collect())
+    /// No rules yet, for programs of this architecture and for `older` ones.
+    fn none(older: Option<Programs>) -> Self {
+        let all = [Programs::Own].into_iter().chain(older);
+        Self(all.map(|programs| (programs, Vec::new())).collect())
+    }
+
+    /// Adds a rule of a profile. As in runc, its conditions are alternatives if two of them test the same argument.
+    fn push_rule(
+        &mut self,
+        names: &[String],
+        action: Action,
+        arguments: &[LinuxSeccompArg],
+    ) -> Result<(), SeccompError> {
+        let mut conditions: Vec<Condition> = Vec::new();
+        let mut are_alternatives = false;
+        for argument in arguments {
+            let index = argument_index(argument.index())?;
+            are_alternatives |= conditions.iter().any(|known| known.argument == index);
+            conditions.push(Condition {
+                argument: index,
+                operator: argument.op(),
+                value: argument.value(),
+                masked: argument.value_two().unwrap_or(0),
+            });
+        }
+        if are_alternatives {
+            for condition in conditions {
+                self.push(names, action, &[condition]);
+            }
+        } else {
+            self.push(names, action, &conditions);
+        }
+        Ok(())
     }
 
     /// Adds a rule for each name; names that an architecture does not have are skipped there, as libseccomp's users do.
@@ -137,7 +165,10 @@ pub fn default_seccomp(capabilities: u64) -> Arc<SeccompFilter> {
     if let Some((_, filter)) = built.iter().find(|(key, _)| *key == relevant) {
         return Arc::clone(filter);
     }
-    let (rules, refused) = (default::rules(relevant), Action::errno(libc::EPERM as u32));
+    let (rules, refused) = (
+        default::rules(relevant, Programs::OLDER),
+        Action::errno(libc::EPERM as u32),
+    );
     let filter = Arc::new(SeccompFilter {
         program: compile::compile(&rules, refused),
         flags: 0,
@@ -166,29 +197,26 @@ pub fn section_of_default(capabilities: u64) -> LinuxSeccomp {
 
 /// A custom profile in Docker's JSON format, the same way.
 pub fn section_of_profile(json: &str, capabilities: u64) -> Result<LinuxSeccomp, ProfileError> {
-    serde_json::from_value(docker::section(json, capabilities)?).map_err(ProfileError::Decode)
+    shoal_go_json::from_value(docker::section(json, capabilities)?).map_err(ProfileError::Decode)
 }
 
 /// Compiles the seccomp section of an OCI spec.
 pub(crate) fn from_oci(section: &LinuxSeccomp) -> Result<SeccompFilter, SeccompError> {
-    if section.listener_path().is_some() {
+    if section
+        .listener_path()
+        .as_ref()
+        .is_some_and(|path| !path.as_os_str().is_empty())
+    {
         return Err(SeccompError::Unsupported("listenerPath"));
     }
     let flags = flags(section.flags().as_deref())?;
     let architectures = section.architectures().as_deref();
-    let mut rules = Rules::none(architectures.is_some_and(|all| all.contains(&Arch::ScmpArchX86)));
+    let is_for_older = architectures.is_some_and(|all| all.contains(&docker::ARCHITECTURES[1]));
+    let mut rules = Rules::none(is_for_older.then_some(Programs::OLDER));
     for syscall in section.syscalls().iter().flatten() {
         let action = action(syscall.action(), syscall.errno_ret())?;
-        let mut conditions = Vec::new();
-        for argument in syscall.args().iter().flatten() {
-            conditions.push(Condition {
-                argument: argument_index(argument.index())?,
-                operator: argument.op(),
-                value: argument.value(),
-                masked: argument.value_two().unwrap_or(0),
-            });
-        }
-        rules.push(syscall.names(), action, &conditions);
+        let arguments = syscall.args().as_deref().unwrap_or_default();
+        rules.push_rule(syscall.names(), action, arguments)?;
     }
     finish(
         &rules,
@@ -236,12 +264,35 @@ fn action(action: LinuxSeccompAction, errno: Option<u32>) -> Result<Action, Secc
     if action == LinuxSeccompAction::ScmpActNotify {
         return Err(SeccompError::Unsupported("syscalls.action SCMP_ACT_NOTIFY"));
     }
-    Ok(Action(action.as_u32(errno)))
+    // The bits above the error number hold the action.
+    Ok(Action(action.as_u32(errno.map(|errno| errno & 0xffff))))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn conditions_on_the_same_argument_are_alternatives() {
+        let profile = r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{
+            "names": ["socket"], "action": "SCMP_ACT_ERRNO",
+            "args": [{"value": 38, "op": "SCMP_CMP_EQ"}, {"value": 40, "op": "SCMP_CMP_EQ"}]}]}"#;
+        let program = docker_profile(profile, 0).expect("a profile").program;
+        let (arch, socket) = (
+            Programs::Own.audit_arch(),
+            Programs::Own.number("socket").unwrap(),
+        );
+        let answer = |family| {
+            Action(compile::tests::run(
+                &program,
+                arch,
+                socket,
+                [family, 0, 0, 0, 0, 0],
+            ))
+        };
+        let denied = Action::errno(1);
+        assert_eq!([2, 38, 40].map(answer), [Action::ALLOW, denied, denied]);
+    }
 
     #[test]
     fn a_filter_says_whether_its_process_may_wait() {

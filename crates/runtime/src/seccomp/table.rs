@@ -1,8 +1,8 @@
 //! System call names and numbers of the architectures a filter can be made for.
 //!
 //! A name's place in its list is its number; `-` marks a number without a call. Source: the kernel's system call
-//! tables (`arch/x86/entry/syscalls/syscall_64.tbl`, `syscall_32.tbl`, `scripts/syscall.tbl`), up to Linux 6.17. Numbers
-//! from 424 on are the same everywhere.
+//! tables (`arch/x86/entry/syscalls/syscall_64.tbl`, `syscall_32.tbl`, `arch/arm/tools/syscall.tbl`, `scripts/syscall.tbl`),
+//! up to Linux 6.17. Numbers from 424 on are the same everywhere.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -45,8 +45,7 @@ kexec_file_load bpf execveat userfaultfd membarrier mlock2 copy_file_range pread
 pkey_alloc pkey_free statx io_pgetevents rseq uretprobe";
 
 /// Calls 0 to 423 of i386, whose programs x86-64 runs, too.
-#[cfg(target_arch = "x86_64")]
-const OLDER: &str = "\
+const I386: &str = "\
 restart_syscall exit fork read write open close waitpid creat link unlink execve chdir time mknod chmod \
 lchown break oldstat lseek getpid mount umount setuid getuid stime ptrace alarm oldfstat pause utime stty \
 gtty access nice ftime sync kill rename mkdir rmdir dup pipe times prof brk setgid getgid signal geteuid \
@@ -122,6 +121,53 @@ process_vm_writev kcmp finit_module sched_setattr sched_getattr renameat2 seccom
 bpf execveat userfaultfd membarrier mlock2 copy_file_range preadv2 pwritev2 pkey_mprotect pkey_alloc \
 pkey_free statx io_pgetevents rseq kexec_file_load";
 
+/// Calls 0 to 423 of 32-bit ARM (EABI), whose programs many arm64 CPUs run, too.
+const ARM: &str = "\
+restart_syscall exit fork read write open close - creat link unlink execve chdir - mknod chmod lchown - - \
+lseek getpid mount - setuid getuid - ptrace - - pause - - - access nice - sync kill rename mkdir rmdir \
+dup pipe times - brk setgid getgid - geteuid getegid acct umount2 - ioctl fcntl - setpgid - - umask \
+chroot ustat dup2 getppid getpgrp setsid sigaction - - setreuid setregid sigsuspend sigpending \
+sethostname setrlimit - getrusage gettimeofday settimeofday getgroups setgroups - symlink - readlink \
+uselib swapon reboot - - munmap truncate ftruncate fchmod fchown getpriority setpriority - statfs fstatfs \
+- - syslog setitimer getitimer stat lstat fstat - - vhangup - - wait4 swapoff sysinfo - fsync sigreturn \
+clone setdomainname uname - adjtimex mprotect sigprocmask - init_module delete_module - quotactl getpgid \
+fchdir bdflush sysfs personality - setfsuid setfsgid _llseek getdents _newselect flock msync readv writev \
+getsid fdatasync _sysctl mlock munlock mlockall munlockall sched_setparam sched_getparam \
+sched_setscheduler sched_getscheduler sched_yield sched_get_priority_max sched_get_priority_min \
+sched_rr_get_interval nanosleep mremap setresuid getresuid - - poll nfsservctl setresgid getresgid prctl \
+rt_sigreturn rt_sigaction rt_sigprocmask rt_sigpending rt_sigtimedwait rt_sigqueueinfo rt_sigsuspend \
+pread64 pwrite64 chown getcwd capget capset sigaltstack sendfile - - vfork ugetrlimit mmap2 truncate64 \
+ftruncate64 stat64 lstat64 fstat64 lchown32 getuid32 getgid32 geteuid32 getegid32 setreuid32 setregid32 \
+getgroups32 setgroups32 fchown32 setresuid32 getresuid32 setresgid32 getresgid32 chown32 setuid32 \
+setgid32 setfsuid32 setfsgid32 getdents64 pivot_root mincore madvise fcntl64 - - gettid readahead \
+setxattr lsetxattr fsetxattr getxattr lgetxattr fgetxattr listxattr llistxattr flistxattr removexattr \
+lremovexattr fremovexattr tkill sendfile64 futex sched_setaffinity sched_getaffinity io_setup io_destroy \
+io_getevents io_submit io_cancel exit_group lookup_dcookie epoll_create epoll_ctl epoll_wait \
+remap_file_pages - - set_tid_address timer_create timer_settime timer_gettime timer_getoverrun \
+timer_delete clock_settime clock_gettime clock_getres clock_nanosleep statfs64 fstatfs64 tgkill utimes \
+arm_fadvise64_64 pciconfig_iobase pciconfig_read pciconfig_write mq_open mq_unlink mq_timedsend \
+mq_timedreceive mq_notify mq_getsetattr waitid socket bind connect listen accept getsockname getpeername \
+socketpair send sendto recv recvfrom shutdown setsockopt getsockopt sendmsg recvmsg semop semget semctl \
+msgsnd msgrcv msgget msgctl shmat shmdt shmget shmctl add_key request_key keyctl semtimedop vserver \
+ioprio_set ioprio_get inotify_init inotify_add_watch inotify_rm_watch mbind get_mempolicy set_mempolicy \
+openat mkdirat mknodat fchownat futimesat fstatat64 unlinkat renameat linkat symlinkat readlinkat \
+fchmodat faccessat pselect6 ppoll unshare set_robust_list get_robust_list splice arm_sync_file_range tee \
+vmsplice move_pages getcpu epoll_pwait kexec_load utimensat signalfd timerfd_create eventfd fallocate \
+timerfd_settime timerfd_gettime signalfd4 eventfd2 epoll_create1 dup3 pipe2 inotify_init1 preadv pwritev \
+rt_tgsigqueueinfo perf_event_open recvmmsg accept4 fanotify_init fanotify_mark prlimit64 \
+name_to_handle_at open_by_handle_at clock_adjtime syncfs sendmmsg setns process_vm_readv \
+process_vm_writev kcmp finit_module sched_setattr sched_getattr renameat2 seccomp getrandom memfd_create \
+bpf execveat userfaultfd membarrier mlock2 copy_file_range preadv2 pwritev2 pkey_mprotect pkey_alloc \
+pkey_free statx rseq io_pgetevents migrate_pages kexec_file_load - clock_gettime64 clock_settime64 \
+clock_adjtime64 clock_getres_time64 clock_nanosleep_time64 timer_gettime64 timer_settime64 \
+timerfd_gettime64 timerfd_settime64 utimensat_time64 pselect6_time64 ppoll_time64 - io_pgetevents_time64 \
+recvmmsg_time64 mq_timedsend_time64 mq_timedreceive_time64 semtimedop_time64 rt_sigtimedwait_time64 \
+futex_time64 sched_rr_get_interval_time64";
+
+/// ARM's private calls, from [`PRIVATE_START`] on. Every program with a C library needs `set_tls`.
+const ARM_PRIVATE: &str = "- breakpoint cacheflush - - set_tls";
+pub(super) const PRIVATE_START: u32 = 0xf_0000;
+
 /// Calls from [`COMMON_START`] on, on every architecture.
 const COMMON: &str = "\
 pidfd_send_signal io_uring_setup io_uring_enter io_uring_register open_tree move_mount fsopen fsconfig \
@@ -143,43 +189,48 @@ pub(super) const AUDIT_ARCH: u32 = 0xC000_00B7;
 pub(super) enum Programs {
     /// Those of its own architecture.
     Own,
-    /// Those of the architecture with 32 bits that came before it.
-    Older,
+    /// 32-bit programs on x86-64.
+    I386,
+    /// 32-bit programs on arm64.
+    Arm,
 }
 
 impl Programs {
-    /// Those that this machine runs. The few arm64 processors that still run programs of 32 bits run them outside of containers.
-    #[cfg(target_arch = "x86_64")]
-    pub(super) const ALL: &[Self] = &[Self::Own, Self::Older];
-    #[cfg(target_arch = "aarch64")]
-    pub(super) const ALL: &[Self] = &[Self::Own];
+    /// The 32-bit programs that this machine runs.
+    pub(super) const OLDER: Self = if cfg!(target_arch = "aarch64") {
+        Self::Arm
+    } else {
+        Self::I386
+    };
 
     /// The value of `seccomp_data.arch` for them (`<linux/audit.h>`).
     pub(super) fn audit_arch(self) -> u32 {
         match self {
             Self::Own => AUDIT_ARCH,
-            Self::Older => 0x4000_0003,
+            Self::I386 => 0x4000_0003,
+            Self::Arm => 0x4000_0028,
         }
     }
 
     /// All their calls as (name, number), by number.
     pub(super) fn calls(self) -> impl Iterator<Item = (&'static str, u32)> {
-        let names = match self {
-            Self::Own => OWN,
-            #[cfg(target_arch = "x86_64")]
-            Self::Older => OLDER,
-            #[cfg(target_arch = "aarch64")]
-            Self::Older => "",
+        let (names, private) = match self {
+            Self::Own => (OWN, ""),
+            Self::I386 => (I386, ""),
+            Self::Arm => (ARM, ARM_PRIVATE),
         };
+        let private = private.split_ascii_whitespace().zip(PRIVATE_START..);
         let own = names.split_ascii_whitespace().zip(0..);
         let common = COMMON.split_ascii_whitespace().zip(COMMON_START..);
-        own.chain(common).filter(|(name, _)| *name != "-")
+        own.chain(common)
+            .chain(private)
+            .filter(|(name, _)| *name != "-")
     }
 
     /// The number of the call `name`, if they have it.
     pub(super) fn number(self, name: &str) -> Option<u32> {
         // A profile asks for hundreds of names.
-        static NUMBERS: [OnceLock<HashMap<&str, u32>>; 2] = [OnceLock::new(), OnceLock::new()];
+        static NUMBERS: [OnceLock<HashMap<&str, u32>>; 3] = [const { OnceLock::new() }; 3];
         let numbers = NUMBERS[self as usize].get_or_init(|| self.calls().collect());
         numbers.get(name).copied()
     }
@@ -208,7 +259,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_arch = "x86_64")]
     fn numbers_of_i386_are_those_of_its_table() {
         for (name, expected) in [
             ("exit", 1),
@@ -221,7 +271,7 @@ mod tests {
             ("sched_rr_get_interval_time64", 423),
             ("clone3", 435),
         ] {
-            assert_eq!(Programs::Older.number(name), Some(expected), "{name}");
+            assert_eq!(Programs::I386.number(name), Some(expected), "{name}");
         }
     }
 }

@@ -181,9 +181,19 @@ impl ContainerPaths {
         self.bundle.join(format!("{}.partial", stream.name()))
     }
 
-    /// The container's own files of `/etc`. It may append to them, so they are where its layer is, and fill no tmpfs of the
-    /// host's.
+    /// The directory with the container's `hostname`, `hosts` and `resolv.conf`. Programs find their container's id by
+    /// `/containers/ID/hostname` in their mount table. It is on disk, because the container may append to the files.
     pub(crate) fn etc(&self) -> PathBuf {
+        let legacy = self.legacy_etc();
+        if legacy.is_dir() {
+            legacy
+        } else {
+            self.state.clone()
+        }
+    }
+
+    /// Where a container that was started by release 0.2.0 or earlier has these files.
+    pub(crate) fn legacy_etc(&self) -> PathBuf {
         self.state.join("etc")
     }
 

@@ -239,7 +239,6 @@ async fn what_a_container_writes_to_its_etc_files_is_not_in_the_hosts_run() {
     request.etc.hosts = b"x".to_vec();
     let id = node.run(request).await;
     let etc = node.config.state_root.join("containers").join(&id);
-    let etc = etc.join("etc");
     let length = |name: &str| std::fs::metadata(etc.join(name)).map_or(0, |data| data.len());
     support::wait_for("the appended bytes", || length("resolv.conf") > 1_000_000).await;
     assert_eq!(length("hosts"), 1_000_001);

@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod adoption;
+mod environment;
 mod exec;
+mod hostile_images;
 mod isolation;
 mod kept_layers;
 mod lifecycle;

@@ -22,7 +22,7 @@ use rustix::mount as rmount;
 use rustix::mount::OpenTreeFlags;
 
 use super::sources::{self, Source};
-use super::{ChildFailure, Doing, READY, confine, exec, join_v1, names, open_fifo, sysctls};
+use super::{ChildFailure, Doing, READY, confine, exec, join_v1, names, open_fifo, sysctl};
 use super::{devices, fail, places, rootfs, terminal, user};
 use crate::cgroup::Cgroup;
 use crate::oci::hooks::{self, HookState};
@@ -131,7 +131,10 @@ fn build(
     }
     names(container)?;
     let root = places::open_directory(Path::new(".")).doing(|| "open the root".to_owned())?;
-    let own_dev = rootfs::mount_all(root.as_fd(), &container.mounts, &sources, &groups)?;
+    rootfs::mount_all(root.as_fd(), &container.mounts, &sources, &groups, &|_| {
+        false
+    })?;
+    let own_dev = devices::are_needed(&container.mounts);
     if let Some(devices) = &devices {
         show_devices(root.as_fd(), own_dev, devices)?;
     } else {
@@ -206,7 +209,8 @@ fn settle(
     own_keyring: bool,
 ) -> Result<user::User, ChildFailure> {
     let container = &plan.container;
-    sysctls(container, None)?;
+    // The caller attaches networks before this point.
+    sysctl::write(&container.sysctls, None)?.map_or(Ok(()), sysctl::Deferred::write)?;
     if container.namespaces.owns(libc::CLONE_NEWNET) {
         process::loopback_up().doing(|| "bring lo up".to_owned())?;
     }
@@ -214,7 +218,7 @@ fn settle(
     let made = fs::create_dir_all(cwd);
     let user = user::of_numbers(&plan.process.plan);
     if let Some(console) = console {
-        terminal::make_for_caller(console, plan.process.size, true)?;
+        terminal::make_for_caller(console, plan.process.plan.terminal_size, true)?;
         give_terminal(&user)?;
     }
     rootfs::hide(&container.readonly_paths, &container.masked_paths)?;
@@ -291,28 +295,7 @@ pub(super) fn become_program(
     report: &mut fs::File,
     user: &user::User,
 ) -> Result<Infallible, ChildFailure> {
-    if let Some(profile) = &process.apparmor {
-        enter_profile(profile)?;
-    }
     let plan: &ProcessPlan = &process.plan;
     confine(plan, seccomp, user, kept)?;
     exec::become_program(plan, user, report)
-}
-
-/// Has AppArmor confine the next program (apparmor(7)).
-fn enter_profile(profile: &str) -> Result<(), ChildFailure> {
-    let what = || format!("enter the AppArmor profile {profile:?}");
-    let directory = places::open_directory(Path::new("/proc/thread-self/attr")).doing(what)?;
-    // A container may have something else there, which would take the word and do nothing.
-    let is_proc = rustix::fs::fstatfs(&directory)
-        .is_ok_and(|status| status.f_type == rustix::fs::PROC_SUPER_MAGIC);
-    if !is_proc {
-        let message = format!("{}: /proc is not that of the kernel", what());
-        return Err(ChildFailure::new(message));
-    }
-    let order = format!("exec {profile}");
-    super::write_below(directory.as_fd(), "apparmor/exec", &order)
-        // Before Linux 5.1 the file is that of whichever module the system has.
-        .or_else(|_| super::write_below(directory.as_fd(), "exec", &order))
-        .doing(what)
 }

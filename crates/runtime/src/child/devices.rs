@@ -6,10 +6,10 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Gid, Mode, Uid};
 use rustix::io::Errno;
 
-use super::places::{ensure, open_in_root, split};
+use super::places::{ensure_directory, split};
 use super::sources::{Source, clone_source, own_mount};
 use super::{ChildFailure, Doing};
-use crate::plan::DeviceNode;
+use crate::plan::{DeviceNode, MountPlan};
 
 /// Devices every container has (OCI runtime spec, "default devices"), as (name, major, minor).
 const DEFAULT_DEVICES: [(&str, u32, u32); 6] = [
@@ -30,18 +30,34 @@ const DEV_LINKS: [(&str, &str); 5] = [
     ("ptmx", "pts/ptmx"),
 ];
 
+/// Whether the default devices must be created: always, unless `/dev` is a bind mount.
+pub(super) fn are_needed(mounts: &[MountPlan]) -> bool {
+    let dev = mounts
+        .iter()
+        .rfind(|mount| Path::new(&mount.target) == Path::new("/dev"));
+    dev.is_none_or(|mount| !mount.kind.is_bind())
+}
+
+/// A `/dev` that is not a new tmpfs may already have an entry.
+fn unless_existing(result: rustix::io::Result<()>) -> rustix::io::Result<()> {
+    match result {
+        Err(Errno::EXIST) => Ok(()),
+        other => other,
+    }
+}
+
 pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
-    let dev = open_in_root(root, "/dev").doing(|| "open /dev".to_owned())?;
+    let dev = ensure_directory(root, "/dev").doing(|| "open /dev".to_owned())?;
     let umask = rustix::process::umask(Mode::empty());
     for (name, major, minor) in DEFAULT_DEVICES {
         let mode = Mode::from_raw_mode(0o666);
-        rustix::fs::mknodat(
+        unless_existing(rustix::fs::mknodat(
             &dev,
             name,
             rustix::fs::FileType::CharacterDevice,
             mode,
             rustix::fs::makedev(major, minor),
-        )
+        ))
         .doing(|| format!("make /dev/{name}"))?;
     }
     rustix::process::umask(umask);
@@ -50,9 +66,10 @@ pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> 
 
 /// Makes the links of a `/dev`.
 pub(super) fn link_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
-    let dev = open_in_root(root, "/dev").doing(|| "open /dev".to_owned())?;
+    let dev = ensure_directory(root, "/dev").doing(|| "open /dev".to_owned())?;
     for (name, to) in DEV_LINKS {
-        rustix::fs::symlinkat(to, &dev, name).doing(|| format!("link /dev/{name}"))?;
+        unless_existing(rustix::fs::symlinkat(to, &dev, name))
+            .doing(|| format!("link /dev/{name}"))?;
     }
     Ok(())
 }
@@ -81,7 +98,7 @@ pub(super) fn host_devices(
 pub(super) fn make_device(root: BorrowedFd<'_>, device: &DeviceNode) -> Result<(), ChildFailure> {
     let what = || format!("make device {}", device.path);
     let (parent, name) = split(&device.path);
-    let parent = ensure(root, parent, true).doing(what)?;
+    let parent = ensure_directory(root, parent).doing(what)?;
     let kind = rustix::fs::FileType::from_raw_mode(device.mode);
     let mode = Mode::from_raw_mode(device.mode & 0o7777);
     let number = rustix::fs::makedev(device.major, device.minor);

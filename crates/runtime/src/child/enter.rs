@@ -77,6 +77,10 @@ pub(crate) fn enter(entry: Entry<'_>) -> ! {
             &streams,
             report.as_fd(),
         )
+        .map_err(|failure| ChildFailure {
+            exit_code: 126,
+            ..failure
+        })
         .and_then(|user| exec::become_program(entry.process, &user, &mut report))
     });
     let text = serde_json::to_vec(&failure).unwrap_or_default();

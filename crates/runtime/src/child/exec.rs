@@ -17,6 +17,8 @@ pub(super) fn become_program(
     report: &mut fs::File,
 ) -> Result<Infallible, ChildFailure> {
     let mut env = plan.env.clone();
+    // As in runc, an empty value counts as unset.
+    env.retain(|entry| entry != "HOME=");
     if !env.iter().any(|entry| entry.starts_with("HOME=")) {
         env.push(format!("HOME={}", user.home));
     }
@@ -32,7 +34,7 @@ pub(super) fn become_program(
 
     process::block_signals();
     if plan.init {
-        init::start(&env).map_err(|error| {
+        init::start(&args, &env).map_err(|error| {
             ChildFailure::new(format!("fork the program from init: {}", describe(&error)))
         })?;
     }

@@ -13,28 +13,43 @@ use std::os::fd::AsFd;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use rustix::process::{Pid, WaitOptions, kill_process, wait};
 
+use crate::plan::ContainerFile;
 use crate::sys::process;
 
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
 
+/// Where Docker mounts its init. Scripts look for it there, and some run it.
+pub(super) const PATH: &str = "/sbin/docker-init";
+
+/// The init program as a file of the container.
+pub(super) fn file() -> ContainerFile {
+    ContainerFile {
+        target: PATH.to_owned(),
+        uid: 0,
+        gid: 0,
+        mode: 0o755,
+        data: PROGRAM.to_vec(),
+    }
+}
+
 /// Forks, and returns in the child once the parent is init. Called with all signals blocked.
-pub(super) fn start(env: &[CString]) -> io::Result<()> {
+pub(super) fn start(args: &[CString], env: &[CString]) -> io::Result<()> {
     // Before there is a program that could look. An exec makes a process dumpable again.
     process::set_not_dumpable()?;
     // Else it shows the supervisor's arguments, which name paths of the node. Without /proc they cannot be read.
-    let _ = process::show_as(b"shoal-init");
+    let _ = process::show_as(PATH.as_bytes());
     let (mut reader, writer) = io::pipe()?;
     let Some(program) = process::fork()? else {
         drop(writer);
         return reader.read(&mut [0]).map(drop);
     };
     if rustix::stdio::dup2_stdin(&writer).is_ok() {
-        let _refused = execute(program, env);
+        let _refused = execute(program, args, env);
     }
     run(program)
 }
 
-fn execute(program: i32, env: &[CString]) -> io::Result<Infallible> {
+fn execute(program: i32, args: &[CString], env: &[CString]) -> io::Result<Infallible> {
     let flags = MemfdFlags::ALLOW_SEALING | MemfdFlags::CLOEXEC;
     // Before Linux 6.3 there is no such flag, and every one can be executed.
     let made = memfd_create("init", flags | MemfdFlags::EXEC);
@@ -44,8 +59,9 @@ fn execute(program: i32, env: &[CString]) -> io::Result<Infallible> {
         &file,
         SealFlags::WRITE | SealFlags::GROW | SealFlags::SHRINK,
     )?;
-    let args = [c"shoal-init".to_owned(), CString::new(program.to_string())?];
-    Err(process::execute(file.as_fd(), &args, env))
+    let args = [&[CString::new(PATH)?, c"--".to_owned()], args].concat();
+    let env = [&[CString::new(format!("SHOAL_INIT_CHILD={program}"))?], env].concat();
+    Err(process::execute(file.as_fd(), &args, &env))
 }
 
 /// Waits for `program` to end.

@@ -100,7 +100,7 @@ fn go_in(
     }
     let user = user::of_numbers(&process.plan);
     if let Some(console) = console {
-        terminal::make_for_caller(console, process.size, false)?;
+        terminal::make_for_caller(console, process.plan.terminal_size, false)?;
         give_terminal(&user)?;
     }
     process::new_session_keyring("_ses.exec").doing(|| "make a session keyring".to_owned())?;

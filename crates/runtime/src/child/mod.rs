@@ -26,9 +26,12 @@ mod loader;
 mod other;
 mod overlay;
 mod places;
+mod procfs;
 mod rootfs;
 mod sources;
 mod stage;
+mod sysctl;
+mod target;
 mod terminal;
 mod user;
 
@@ -38,7 +41,6 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use nix::sched::{CloneFlags, setns, unshare};
-use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
 use crate::Stream;
@@ -104,21 +106,22 @@ impl<T, E: Into<io::Error>> Doing<T> for Result<T, E> {
 
 /// Whether an OS error speaks of what was wanted, and not of what the machine has left.
 fn is_lasting(error: &io::Error) -> bool {
-    matches!(
-        error.raw_os_error(),
-        Some(
-            libc::EINVAL
-                | libc::ENOTDIR
-                | libc::EISDIR
-                | libc::EEXIST
-                | libc::ENAMETOOLONG
-                | libc::ELOOP
-                | libc::EROFS
-                | libc::EPERM
-                | libc::EACCES
-                | libc::ERANGE
+    error.kind() == io::ErrorKind::InvalidData
+        || matches!(
+            error.raw_os_error(),
+            Some(
+                libc::EINVAL
+                    | libc::ENOTDIR
+                    | libc::EISDIR
+                    | libc::EEXIST
+                    | libc::ENAMETOOLONG
+                    | libc::ELOOP
+                    | libc::EROFS
+                    | libc::EPERM
+                    | libc::EACCES
+                    | libc::ERANGE
+            )
         )
-    )
 }
 
 /// The text of an OS error as C libraries and Go print it: lower case, without its number.
@@ -254,17 +257,17 @@ fn complete(
     }
     names(plan)?;
     rootfs::enter(plan, view, cgroup, stage.as_ref())?;
-    sysctls(plan, stage.as_ref())?;
-    if plan.namespaces.owns(libc::CLONE_NEWNET) && stage.is_none() {
+    let is_staged = stage.is_some();
+    // The rest of the stage is dropped here: nothing of the host is to be left in reach.
+    let deferred = sysctl::write(&plan.sysctls, stage.map(|stage| stage.sysctls))?;
+    if plan.namespaces.owns(libc::CLONE_NEWNET) && !is_staged {
         process::loopback_up().doing(|| "bring lo up".to_owned())?;
     }
     // Docker makes a missing working directory, as root, with the umask of the daemon.
     let made = fs::create_dir_all(&plan.process.cwd);
-    if stage.is_none() {
+    if !is_staged {
         rootfs::hide(&plan.readonly_paths, &plan.masked_paths)?;
     }
-    // Nothing of the host is to be left in reach.
-    drop(stage);
     if plan.readonly_root {
         rootfs::protect_root()?;
     }
@@ -282,7 +285,7 @@ fn complete(
         set_rlimit(limit.resource, limit.soft, limit.hard)?;
     }
     let terminal = match &pipes.relay {
-        Some(relay) => Some(terminal::make(relay.as_fd())?),
+        Some(relay) => Some(terminal::make(relay.as_fd(), plan.process.terminal_size)?),
         None => None,
     };
     // A pipe without a name: to open a FIFO again as /dev/stdin would wait for a writer that may have gone. The daemon gets its
@@ -319,12 +322,12 @@ fn complete(
     let filter = plan.seccomp.as_ref();
     // Whoever made the container may take a while to start it, but then nobody shall wait for this. What goes wrong with
     // it is for the start to tell.
-    let confined = filter
-        .is_none_or(|filter| filter.lets_wait)
+    let confined = (deferred.is_none() && filter.is_none_or(|filter| filter.lets_wait))
         .then(|| confine(&plan.process, filter, &user, 0));
     (&pipes.start)
         .read_exact(&mut [0])
         .doing(|| "wait for the start".to_owned())?;
+    deferred.map_or(Ok(()), sysctl::Deferred::write)?;
     confined.unwrap_or_else(|| confine(&plan.process, filter, &user, 0))?;
     exec::become_program(&plan.process, &user, report)
 }
@@ -353,33 +356,6 @@ fn names(plan: &Plan) -> Result<(), ChildFailure> {
     Ok(())
 }
 
-fn sysctls(plan: &Plan, stage: Option<&Stage>) -> Result<(), ChildFailure> {
-    for (key, value) in &plan.sysctls {
-        let written = match stage {
-            Some(stage) => write_below(stage.sysctls.as_fd(), key, value),
-            None => fs::write(Path::new("/proc/sys").join(key), value),
-        };
-        let name = key.replace('/', ".");
-        if written
-            .as_ref()
-            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-        {
-            // Not in the system's words, by which clients tell that the program is missing.
-            let text =
-                format!("write sysctl {name}: the kernel has none of that name for containers");
-            return Err(ChildFailure::new(text));
-        }
-        written.doing(|| format!("write sysctl {name}"))?;
-    }
-    Ok(())
-}
-
-fn write_below(directory: BorrowedFd<'_>, path: &str, text: &str) -> io::Result<()> {
-    let flags = OFlags::WRONLY | OFlags::CLOEXEC;
-    let file = rustix::fs::openat(directory, path, flags, Mode::empty())?;
-    fs::File::from(file).write_all(text.as_bytes())
-}
-
 /// Sets a limit; one above our own hard limit is lowered to it where the kernel lets us raise nothing.
 fn set_rlimit(resource: u32, soft: u64, hard: u64) -> Result<(), ChildFailure> {
     let result = match process::set_rlimit(resource, soft, hard) {
@@ -388,18 +364,6 @@ fn set_rlimit(resource: u32, soft: u64, hard: u64) -> Result<(), ChildFailure> {
         other => other,
     };
     result.doing(|| format!("set resource limit {resource}"))
-}
-
-/// Has the kernel confine the program that this process is to become (`aa_change_onexec(2)`).
-fn set_profile(profile: &str) -> io::Result<()> {
-    let text = format!("exec {profile}");
-    // The second is shared with other security modules, and all that older kernels have.
-    match fs::write("/proc/self/attr/apparmor/exec", &text) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            fs::write("/proc/self/attr/exec", &text)
-        }
-        done => done,
-    }
 }
 
 /// Gives up everything the program is not to have. It keeps so many descriptors after the standard ones.
@@ -416,7 +380,8 @@ fn confine(
     };
     if let Some(profile) = &process.apparmor {
         // While the file is still ours, and no filter is in the way. It counts from the exec on.
-        set_profile(profile).doing(|| format!("apply the AppArmor profile {profile:?}"))?;
+        procfs::set_apparmor_profile(profile)
+            .doing(|| format!("apply the AppArmor profile {profile:?}"))?;
     }
     // A filter need not allow it.
     process::cloexec_from(3 + kept).doing(|| "close what is open on exec".to_owned())?;

@@ -166,7 +166,7 @@ fn own_files(plan: &Plan, view: &View) -> Vec<OwnFile> {
         Some(OwnFile {
             source: view.etc.join(name),
             target,
-            read_only: false,
+            read_only: plan.readonly_root,
         })
     });
     let given = plan.files.iter().enumerate();

@@ -1,8 +1,10 @@
 //! Places below the container's root. Links of an image never lead out of it.
 
+use std::ffi::OsString;
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
-use std::path::Path;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
@@ -30,51 +32,71 @@ pub(super) fn attach(tree: BorrowedFd<'_>, at: BorrowedFd<'_>, path: &str) -> io
 }
 
 pub(super) fn open_in_root(root: BorrowedFd<'_>, path: &str) -> io::Result<OwnedFd> {
-    let flags = OFlags::PATH | OFlags::CLOEXEC;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    loop {
-        match rustix::fs::openat2(root, path, flags, Mode::empty(), resolve) {
+    open_with(root, Path::new(path), OFlags::PATH, resolve)
+}
+
+/// Calls openat2(2).
+pub(super) fn open_with(
+    root: BorrowedFd<'_>,
+    path: &Path,
+    flags: OFlags,
+    resolve: ResolveFlags,
+) -> io::Result<OwnedFd> {
+    // A lease on a file gives `EAGAIN` as well, for as long as its holder likes.
+    const ATTEMPTS: u32 = 10_000;
+    for _ in 0..ATTEMPTS {
+        match rustix::fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
             // The kernel could not rule out a race with a rename or mount somewhere (openat2(2)); ask again.
             Err(Errno::AGAIN | Errno::INTR) => {}
             opened => return Ok(opened?),
         }
     }
+    Err(Errno::AGAIN.into())
 }
 
-/// Opens a mount point below `root`, making it and its parents where they are missing.
-pub(super) fn ensure(root: BorrowedFd<'_>, path: &str, directory: bool) -> io::Result<OwnedFd> {
-    const LINKS: u32 = 40; // as many as the kernel follows
-    ensure_following(root, path, directory, LINKS)
+/// Returns the absolute path, without links, that `path` leads to below `root`. Its last components need not exist.
+pub(super) fn resolve(root: BorrowedFd<'_>, path: &str) -> io::Result<PathBuf> {
+    const MAX_LINKS: u32 = 40; // as many as the kernel follows
+    let reversed = |path: &Path| -> Vec<OsString> { path.iter().rev().map(Into::into).collect() };
+    let mut pending = reversed(Path::new(path));
+    let (mut resolved, mut links) = (PathBuf::new(), 0);
+    while let Some(name) = pending.pop() {
+        match name.as_encoded_bytes() {
+            b"/" => resolved.clear(),
+            b"." => {}
+            b".." => {
+                resolved.pop();
+            }
+            _ => match rustix::fs::readlinkat(root, resolved.join(&name), Vec::new()) {
+                Ok(_) if links == MAX_LINKS => return Err(Errno::LOOP.into()),
+                Ok(target) => {
+                    links += 1;
+                    pending.extend(reversed(Path::new(&OsString::from_vec(
+                        target.into_bytes(),
+                    ))));
+                }
+                Err(Errno::INVAL | Errno::NOENT) => resolved.push(name),
+                Err(errno) => return Err(errno.into()),
+            },
+        }
+    }
+    Ok(Path::new("/").join(resolved))
 }
 
-fn ensure_following(
-    root: BorrowedFd<'_>,
-    path: &str,
-    directory: bool,
-    links: u32,
-) -> io::Result<OwnedFd> {
-    match open_in_root(root, path) {
+/// Opens a result of [`resolve`], creating it and its parents if they are missing. It fails if a link has appeared in the
+/// path since, so a check of the path also holds for the descriptor.
+pub(super) fn create(root: BorrowedFd<'_>, path: &Path, directory: bool) -> io::Result<OwnedFd> {
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
+    let open = || open_with(root, path, OFlags::PATH, resolve);
+    match open() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         other => return other,
     }
-    if links == 0 {
-        return Err(io::Error::from_raw_os_error(libc::ELOOP));
-    }
-    let (parent_path, name) = split(path);
-    if name.is_empty() {
-        return Err(io::Error::from_raw_os_error(libc::EINVAL));
-    }
-    let parent = ensure_following(root, parent_path, true, links - 1)?;
-    // A link whose target is missing, as /etc/resolv.conf is in many images: make what it points to.
-    if let Ok(target) = rustix::fs::readlinkat(&parent, name, Vec::new()) {
-        let target = target.to_string_lossy().into_owned();
-        let target = if target.starts_with('/') {
-            target
-        } else {
-            format!("{parent_path}/{target}")
-        };
-        return ensure_following(root, &target, directory, links - 1);
-    }
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+        return Err(Errno::INVAL.into());
+    };
+    let parent = create(root, parent, true)?;
     let made = if directory {
         rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755))
     } else {
@@ -86,7 +108,12 @@ fn ensure_following(
     if !matches!(made, Err(Errno::EXIST)) {
         made?;
     }
-    open_in_root(root, path)
+    open()
+}
+
+/// Opens a directory below `root`, creating it and its parents if they are missing.
+pub(super) fn ensure_directory(root: BorrowedFd<'_>, path: &str) -> io::Result<OwnedFd> {
+    create(root, &resolve(root, path)?, true)
 }
 
 /// The parent and the last component of an absolute path.

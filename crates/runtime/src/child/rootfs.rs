@@ -7,22 +7,22 @@
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount as rmount;
-use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags};
 
-use super::devices::{default_devices, make_device};
-use super::places::{attach, attach_to, ensure, open_directory, open_in_root};
+use super::devices::{self, default_devices, make_device};
+use super::places::{attach, attach_to, open_directory, open_in_root, resolve};
 use super::sources::{Source, clone_source, complete_sources, own_mount, place, sources};
 use super::stage::Stage;
-use super::{ChildFailure, Doing, copy, overlay};
+use super::{ChildFailure, Doing, copy, init, overlay, target};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
-use crate::plan::{MountKind, MountPlan, Namespaces, Plan, Rootfs, STAGED};
+use crate::plan::{ContainerFile, MountKind, MountPlan, Namespaces, Plan, Rootfs, STAGED};
 use crate::sys::mount::{self as attribute, MountAttributes, set_attributes};
 
 /// Files of [`crate::EtcFiles`], as they are named in the state directory and in `/etc`.
@@ -36,7 +36,7 @@ pub(super) struct View {
     pub(super) work: PathBuf,
     /// See [`ContainerPaths::trial`].
     pub(super) trial: PathBuf,
-    /// Files of [`crate::EtcFiles`].
+    /// The directory with the files of [`crate::EtcFiles`].
     pub(super) etc: PathBuf,
     /// The lowest layer; see [`make_base`].
     pub(super) base: PathBuf,
@@ -54,7 +54,7 @@ impl View {
             upper: paths.upper(),
             work: paths.work(),
             trial: paths.trial(),
-            etc: paths.etc(),
+            etc: paths.state.clone(),
             base: paths.base.clone(),
             root: paths.rootfs(),
             files: paths.files(),
@@ -65,12 +65,17 @@ impl View {
 /// Makes the layer below every image's, if there is none: a directory with what every container has something mounted on.
 /// What is missing in it is made in the container's own layer.
 pub(crate) fn make_base(base: &Path) -> io::Result<()> {
+    fs::create_dir_all(base.join("etc"))?;
+    // A base layer from release 0.2.0 or earlier has the marker, but not this link.
+    match symlink("/proc/mounts", base.join("etc/mtab")) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        other => other?,
+    }
     // Scripts look for it to know that they are in a container. Made last.
     let marker = base.join(".dockerenv");
     if marker.exists() {
         return Ok(());
     }
-    fs::create_dir_all(base.join("etc"))?;
     for name in ETC {
         fs::write(base.join("etc").join(name), "")?;
     }
@@ -99,14 +104,19 @@ pub(super) fn enter(
         let Some(target) = own_etc(plan, name) else {
             continue;
         };
-        let own = own_mount(&target);
+        let mut own = own_mount(&target);
+        if plan.readonly_root {
+            own.attributes.set = attribute::RDONLY;
+        }
         etc.push((clone_source(&view.etc.join(name), false, &own)?, own.target));
     }
     let groups = clone_cgroups(mounts, cgroup, &plan.namespaces)?;
     if stage.is_none() {
         make_private()?;
     }
-    let files = super::files::make(&plan.files, &view.files)?;
+    let init = (plan.process.init && !is_taken(plan, init::PATH)).then(init::file);
+    let files: Vec<ContainerFile> = plan.files.iter().cloned().chain(init).collect();
+    let mut files = super::files::make(&files, &view.files)?.into_iter();
     match stage.and_then(|stage| stage.overlay.as_ref()) {
         Some(mounted) => mounted.become_of(&plan.rootfs.lower, view, plan.layer)?,
         None => overlay::mount(&plan.rootfs.lower, view, plan.layer)?,
@@ -116,21 +126,29 @@ pub(super) fn enter(
     if stage.is_some() {
         for top in STAGED {
             let what = || format!("mount {top}");
-            let target = ensure(root.as_fd(), top, true).doing(what)?;
-            let flags = MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
-            rmount::move_mount(CWD, top, target.as_fd(), "", flags).doing(what)?;
+            let tree = open_directory(Path::new(top)).doing(what)?;
+            let target = target::open(root.as_fd(), top, tree.as_fd())?;
+            attach_to(tree.as_fd(), target.as_fd()).doing(what)?;
         }
     }
-    let own_dev = mount_all(root.as_fd(), mounts, &sources, &groups)?;
-    for (tree, file) in files.iter().zip(&plan.files) {
-        let what = || format!("mount the file {}", file.target);
-        let target = ensure(root.as_fd(), &file.target, false).doing(what)?;
-        attach_to(tree.as_fd(), target.as_fd()).doing(what)?;
+    let is_leftover = |path: &Path| is_leftover(path, &plan.rootfs, view);
+    mount_all(root.as_fd(), mounts, &sources, &groups, &is_leftover)?;
+    for (file, tree) in plan.files.iter().zip(&mut files) {
+        mount_file(root.as_fd(), tree.as_fd(), &file.target)?;
     }
-    for (source, target) in &etc {
-        place(root.as_fd(), source, target)?;
+    if let Some(init) = files.next() {
+        // Process 1 does not run from this file, so the container can start without it, as with a read-only `/sbin`.
+        let _ = mount_file(root.as_fd(), init.as_fd(), init::PATH);
     }
-    if own_dev {
+    for (source, path) in &etc {
+        match target::open_link_into_proc(root.as_fd(), path) {
+            Some(link) => source
+                .attach_to(link.as_fd())
+                .doing(|| format!("bind mount on {path}"))?,
+            None => place(root.as_fd(), source, path)?,
+        }
+    }
+    if stage.is_none() && devices::are_needed(mounts) {
         default_devices(root.as_fd())?;
     }
     for device in &plan.devices {
@@ -143,9 +161,25 @@ pub(super) fn enter(
 /// Where one of [`ETC`] is mounted; `None`: a mount or file of the user's own is there.
 pub(super) fn own_etc(plan: &Plan, name: &str) -> Option<String> {
     let target = format!("/etc/{name}");
-    let is_taken = plan.mounts.iter().any(|mount| mount.target == target)
-        || plan.files.iter().any(|file| file.target == target);
-    (!is_taken).then_some(target)
+    (!is_taken(plan, &target)).then_some(target)
+}
+
+/// Whether the user mounts something at `target`.
+fn is_taken(plan: &Plan, target: &str) -> bool {
+    plan.mounts.iter().any(|mount| mount.target == target)
+        || plan.files.iter().any(|file| file.target == target)
+}
+
+/// Whether a directory is only in the writable layer, as a mount point from an earlier start is.
+fn is_leftover(path: &Path, rootfs: &Rootfs, view: &View) -> bool {
+    let path = path.strip_prefix("/").unwrap_or(path);
+    let mut layers = rootfs.lower.iter().map(|name| view.layers.join(name));
+    view.upper.join(path).is_dir() && !layers.any(|layer| layer.join(path).is_dir())
+}
+
+fn mount_file(root: BorrowedFd<'_>, tree: BorrowedFd<'_>, path: &str) -> Result<(), ChildFailure> {
+    let target = target::open(root, path, tree)?;
+    attach_to(tree, target.as_fd()).doing(|| format!("mount the file {path}"))
 }
 
 /// Makes what is mounted everywhere in this mount namespace its own affair.
@@ -164,19 +198,25 @@ pub(super) fn pivot(root: &Path) -> Result<(), ChildFailure> {
     rustix::process::chdir("/").doing(|| "enter the new root".to_owned())
 }
 
-/// Mounts in their order. Whether a `/dev` of our own was among them, which wants devices.
+/// Mounts in their order. A tmpfs takes the mode of the directory that it covers, unless that `is_leftover`.
 pub(super) fn mount_all(
     root: BorrowedFd<'_>,
     mounts: &[MountPlan],
     sources: &[Option<Source>],
     groups: &[(String, OwnedFd)],
-) -> Result<bool, ChildFailure> {
-    let mut own_dev = false;
+    is_leftover: &dyn Fn(&Path) -> bool,
+) -> Result<(), ChildFailure> {
     for (mount, source) in mounts.iter().zip(sources) {
         match (&mount.kind, source) {
             (MountKind::Filesystem { kind, source, data }, _) => {
-                own_dev |= mount.target == "/dev" && kind == "tmpfs";
-                mount_filesystem(root, mount, kind, source, data)?;
+                let is_tmpfs = kind == "tmpfs";
+                let mode = is_tmpfs.then(|| covered_mode(root, &mount.target, is_leftover));
+                // The last `mode` option counts.
+                let data = match mode.flatten() {
+                    Some(mode) => format!("mode={mode:o},{data}"),
+                    None => data.clone(),
+                };
+                mount_filesystem(root, mount, kind, source, &data)?;
             }
             (MountKind::Cgroup, _) => mount_cgroups(root, mount, groups)?,
             (
@@ -189,7 +229,18 @@ pub(super) fn mount_all(
             }
         }
     }
-    Ok(own_dev)
+    Ok(())
+}
+
+fn covered_mode(
+    root: BorrowedFd<'_>,
+    target: &str,
+    is_leftover: &dyn Fn(&Path) -> bool,
+) -> Option<u32> {
+    let mode = rustix::fs::fstat(open_in_root(root, target).ok()?)
+        .ok()?
+        .st_mode;
+    (!is_leftover(&resolve(root, target).ok()?)).then_some(mode & 0o7777)
 }
 
 /// Mounts what a sandbox has of its shape into a root that waits for a container's.
@@ -199,10 +250,8 @@ pub(super) fn mount_staged(
     groups: &[(String, OwnedFd)],
 ) -> Result<(), ChildFailure> {
     let none: Vec<Option<Source>> = mounts.iter().map(|_| None).collect();
-    if mount_all(root, mounts, &none, groups)? {
-        default_devices(root)?;
-    }
-    Ok(())
+    mount_all(root, mounts, &none, groups, &|_| false)?;
+    default_devices(root)
 }
 
 /// Makes a directory of the host's visible below a root.
@@ -222,7 +271,7 @@ pub(super) fn hide(readonly: &[String], masked: &[String]) -> Result<(), ChildFa
             | OpenTreeFlags::OPEN_TREE_CLOEXEC
             | OpenTreeFlags::AT_RECURSIVE;
         let tree = match rmount::open_tree(CWD, path.as_str(), flags) {
-            Err(Errno::NOENT) => continue,
+            Err(Errno::NOENT | Errno::NOTDIR) => continue,
             other => other.doing(what)?,
         };
         let attributes = MountAttributes {
@@ -255,7 +304,9 @@ pub(super) fn protect_root() -> Result<(), ChildFailure> {
 fn mask(path: &str, empty: &mut Option<OwnedFd>) -> io::Result<()> {
     let is_dir = match fs::metadata(path) {
         Ok(metadata) => metadata.is_dir(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR)) => {
+            return Ok(());
+        }
         Err(error) => return Err(error),
     };
     let clone_flags = OpenTreeFlags::OPEN_TREE_CLONE
@@ -319,7 +370,7 @@ fn mount_filesystem(
         Ok(tree)
     };
     let tree = make().doing(what)?;
-    let target = ensure(root, &mount.target, true).doing(what)?;
+    let target = target::open(root, &mount.target, tree.as_fd())?;
     if mount.copy_up {
         copy::tree(target.as_fd(), tree.as_fd())
             .doing(|| format!("copy the image's files to {}", mount.target))?;
@@ -374,7 +425,7 @@ fn mount_cgroups(
     {
         let what = || format!("mount cgroup on {}", mount.target);
         set_attributes(tree.as_fd(), mount.attributes, false).doing(what)?;
-        let target = ensure(root, &mount.target, true).doing(what)?;
+        let target = target::open(root, &mount.target, tree.as_fd())?;
         return attach_to(tree.as_fd(), target.as_fd()).doing(what);
     }
     let writable = MountPlan {
@@ -385,15 +436,16 @@ fn mount_cgroups(
     };
     mount_filesystem(root, &writable, "tmpfs", "tmpfs", "mode=755")?;
     for (name, tree) in groups {
+        let name = name.strip_prefix("name=").unwrap_or(name);
         let target = format!("{}/{name}", mount.target);
         let what = || format!("mount cgroup on {target}");
         set_attributes(tree.as_fd(), mount.attributes, false).doing(what)?;
-        let directory = ensure(root, &target, true).doing(what)?;
+        let directory = target::open(root, &target, tree.as_fd())?;
         attach_to(tree.as_fd(), directory.as_fd()).doing(what)?;
         // Programs look for `cpu` where the hierarchy is `cpu,cpuacct`.
-        for alias in name.split(',').filter(|alias| alias != name) {
+        for alias in name.split(',').filter(|alias| *alias != name) {
             let parent = open_in_root(root, &mount.target).doing(what)?;
-            let _ = rustix::fs::symlinkat(name.as_str(), &parent, alias);
+            let _ = rustix::fs::symlinkat(name, &parent, alias);
         }
     }
     let what = || format!("protect {}", mount.target);
@@ -402,10 +454,10 @@ fn mount_cgroups(
 }
 
 /// Shows a terminal of the container, which is the root, as its console.
-pub(super) fn show_as_console(terminal: &str) -> io::Result<()> {
+pub(super) fn show_as_console(terminal: &str) -> Result<(), ChildFailure> {
+    let what = || "mount /dev/console".to_owned();
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    let tree = rmount::open_tree(CWD, terminal, flags)?;
-    let root = open_directory(Path::new("/"))?;
-    let console = ensure(root.as_fd(), "/dev/console", false)?;
-    attach_to(tree.as_fd(), console.as_fd())
+    let tree = rmount::open_tree(CWD, terminal, flags).doing(what)?;
+    let root = open_directory(Path::new("/")).doing(what)?;
+    mount_file(root.as_fd(), tree.as_fd(), "/dev/console")
 }

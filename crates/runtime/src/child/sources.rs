@@ -10,9 +10,9 @@ use rustix::fs::{CWD, Mode, OFlags};
 use rustix::mount as rmount;
 use rustix::mount::OpenTreeFlags;
 
-use super::places::{attach_to, ensure, open_directory, open_in_root};
+use super::places::{attach_to, open_directory, open_in_root};
 use super::rootfs::View;
-use super::{ChildFailure, Doing, copy, layers};
+use super::{ChildFailure, Doing, copy, layers, target};
 use crate::plan::{MountKind, MountPlan};
 use crate::sys::mount::{MountAttributes, set_attributes};
 
@@ -25,6 +25,10 @@ pub(super) struct Source {
 }
 
 impl Source {
+    pub(super) fn attach_to(&self, target: BorrowedFd<'_>) -> io::Result<()> {
+        attach_to(self.tree.as_fd(), target)
+    }
+
     /// Mounts it at a path where nothing is yet.
     pub(super) fn attach_at(&self, path: &Path) -> io::Result<()> {
         if self.is_dir {
@@ -161,8 +165,16 @@ pub(super) fn set_up(tree: OwnedFd, mount: &MountPlan) -> Result<Source, ChildFa
     };
     attributes.propagation = 0;
     set_attributes(tree.as_fd(), propagation, true).doing(what)?;
+    if mount.recursive_attributes {
+        let below = MountAttributes {
+            set: attributes.set & !mount.top_only,
+            clear: attributes.clear & !mount.top_only,
+            ..attributes
+        };
+        set_attributes(tree.as_fd(), below, true).doing(what)?;
+    }
     if !attributes.is_empty() {
-        set_attributes(tree.as_fd(), attributes, mount.recursive_attributes).doing(what)?;
+        set_attributes(tree.as_fd(), attributes, false).doing(what)?;
     }
     Ok(Source {
         tree,
@@ -178,6 +190,7 @@ pub(super) fn own_mount(target: &str) -> MountPlan {
         kind: MountKind::Cgroup,
         attributes: MountAttributes::default(),
         recursive_attributes: false,
+        top_only: 0,
         copy_up: false,
     }
 }
@@ -189,9 +202,8 @@ pub(super) fn place(
     target: &str,
 ) -> Result<(), ChildFailure> {
     let what = || format!("bind mount on {target}");
-    let directory = ensure(root, target, source.is_dir).doing(what)?;
-    let mode = rustix::fs::fstat(&directory).doing(what)?.st_mode;
-    let is_alike = rustix::fs::FileType::from_raw_mode(mode).is_dir() == source.is_dir;
+    let directory = target::open(root, target, source.tree.as_fd())?;
+    let is_alike = target::is_directory(&directory).doing(what)? == source.is_dir;
     let hint = if is_alike {
         ""
     } else {

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 
 use nix::sched::{CloneFlags, setns};
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::fs::{Mode, OFlags};
 
 use super::overlay::Mounted;
+use super::procfs::Procfs;
 use super::rootfs::{self, View};
 use super::{ChildFailure, Doing, Pipes, fail, open_fifo, places};
 use crate::cgroup::Cgroup;
@@ -54,7 +54,7 @@ pub(super) struct Stage {
     /// How many of the plan's mounts: the first ones.
     pub(super) mounts: usize,
     /// `/proc/sys` from before it was write-protected.
-    pub(super) sysctls: OwnedFd,
+    pub(super) sysctls: Procfs,
     host: OwnedFd,
     own: OwnedFd,
     /// The container's root, if it could be mounted ahead.
@@ -119,7 +119,7 @@ fn view(paths: &ContainerPaths, name: &Path) -> View {
         upper: of_state(paths.upper()),
         work: of_state(paths.work()),
         trial: of_state(paths.trial()),
-        etc: of_state(paths.etc()),
+        etc: state.clone(),
         base: BASE.into(),
         root: ROOT.into(),
         files: "/files".into(),
@@ -153,12 +153,9 @@ fn build(waiting: &Waiting<'_>, states: &Path) -> Result<Stage, ChildFailure> {
     rootfs::mount_staged(root.as_fd(), &shape.mounts, &groups)?;
     rootfs::pivot(&place)?;
     fs::create_dir(ROOT).doing(|| format!("make {ROOT}"))?;
-    let open = |path: &str, flags| {
-        let flags = flags | OFlags::CLOEXEC;
-        rustix::fs::open(path, flags, Mode::empty()).doing(|| format!("open {path}"))
-    };
-    let sysctls = open("/proc/sys", OFlags::PATH | OFlags::DIRECTORY)?;
-    let own = open("/proc/self/ns/mnt", OFlags::RDONLY)?;
+    let sysctls = Procfs::sysctls().doing(|| "open /proc/sys".to_owned())?;
+    let own =
+        fs::File::open("/proc/self/ns/mnt").doing(|| "open the mount namespace".to_owned())?;
     rootfs::hide(&shape.readonly_paths, &shape.masked_paths)?;
     process::loopback_up().doing(|| "bring lo up".to_owned())?;
     let host = waiting
@@ -171,7 +168,7 @@ fn build(waiting: &Waiting<'_>, states: &Path) -> Result<Stage, ChildFailure> {
         mounts: shape.mounts.len(),
         sysctls,
         host,
-        own,
+        own: own.into(),
         overlay: Mounted::ahead(waiting.lower, &view)?,
     })
 }

@@ -10,20 +10,28 @@ use super::{ChildFailure, Doing, rootfs};
 use crate::TerminalSize;
 use crate::sys::{fdpass, terminal};
 
-/// Makes a terminal in the container's own devpts: the session's, and `/dev/console` too, as in Docker. It has no size until
-/// somebody gives it one. Its other end goes to `relay`.
-pub(super) fn make(relay: BorrowedFd<'_>) -> Result<fs::File, ChildFailure> {
+/// Makes a terminal in the container's own devpts: the session's, and `/dev/console` too, as in Docker. Its other end goes to
+/// `relay`.
+pub(super) fn make(
+    relay: BorrowedFd<'_>,
+    size: Option<TerminalSize>,
+) -> Result<fs::File, ChildFailure> {
     let master = open_master()?;
-    let make = || -> io::Result<fs::File> {
+    let make = || -> io::Result<(OwnedFd, String)> {
         // Open before the relay reads: a terminal that nobody has open is at its end.
         let own = terminal::open_peer(master.as_fd())?;
         terminal::control(own.as_fd())?;
+        if let Some(size) = size {
+            terminal::set_size(master.as_fd(), size)?;
+        }
         let name = format!("/dev/pts/{}", terminal::number(master.as_fd())?);
-        rootfs::show_as_console(&name)?;
-        fdpass::send(relay, &[0], &[master.as_fd()])?;
-        Ok(own.into())
+        Ok((own, name))
     };
-    make().doing(|| "make a terminal".to_owned())
+    let what = || "make a terminal".to_owned();
+    let (own, name) = make().doing(what)?;
+    rootfs::show_as_console(&name)?;
+    fdpass::send(relay, &[0], &[master.as_fd()]).doing(what)?;
+    Ok(own.into())
 }
 
 /// Makes a terminal, has it be the standard streams of this process, and sends its other end to a caller of the OCI runtime,
@@ -34,14 +42,14 @@ pub(super) fn make_for_caller(
     is_first: bool,
 ) -> Result<(), ChildFailure> {
     let master = open_master()?;
-    let make = || -> io::Result<()> {
-        let name = become_terminal(master.as_fd(), size)?;
-        if is_first {
-            rootfs::show_as_console(&name)?;
-        }
-        fdpass::send(caller, name.as_bytes(), &[master.as_fd()]).map(drop)
-    };
-    make().doing(|| "make a terminal".to_owned())
+    let what = || "make a terminal".to_owned();
+    let name = become_terminal(master.as_fd(), size).doing(what)?;
+    if is_first {
+        rootfs::show_as_console(&name)?;
+    }
+    fdpass::send(caller, name.as_bytes(), &[master.as_fd()])
+        .map(drop)
+        .doing(what)
 }
 
 /// Has the terminal behind a master be the standard streams of this process; its name.

@@ -1,11 +1,18 @@
 //! Docker's `user` words, resolved in the container's own `/etc/passwd` and `/etc/group`.
 
-use std::fs;
-use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
 
-use super::{ChildFailure, places};
+use rustix::fs::{OFlags, ResolveFlags};
+
+use super::{ChildFailure, Doing, places};
 use crate::plan::ProcessPlan;
+
+/// The largest `/etc/passwd` or `/etc/group` that is read, as in Docker.
+const MAX_FILE_SIZE: u64 = 10 << 20;
 
 /// Who the program runs as.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,13 +25,8 @@ pub(super) struct User {
 }
 
 pub(super) fn resolve(process: &ProcessPlan) -> Result<User, ChildFailure> {
-    // An image without these files knows numbers only.
-    let read = |path| {
-        fs::read(path)
-            .map(|b| String::from_utf8_lossy(&b).into_owned())
-            .unwrap_or_default()
-    };
-    resolve_in(process, &read("/etc/passwd"), &read("/etc/group"))
+    let root = places::open_directory(Path::new("/")).doing(|| "open the root".to_owned())?;
+    resolve_below(process, root.as_fd())
 }
 
 /// The same in a root that is not ours.
@@ -32,20 +34,44 @@ pub(super) fn resolve_below(
     process: &ProcessPlan,
     root: BorrowedFd<'_>,
 ) -> Result<User, ChildFailure> {
-    let read = |path| -> io::Result<String> {
-        let file = places::open_in_root(root, path)?;
-        // What was found may be read, wherever links led to.
-        let text = fs::read(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-        Ok(String::from_utf8_lossy(&text).into_owned())
+    let read = |path: &str| read(root, path).doing(|| format!("read {path}"));
+    resolve_in(process, &read("/etc/passwd")?, &read("/etc/group")?)
+}
+
+/// Reads a user database without blocking. A missing file is empty: such an image has numeric ids only.
+fn read(root: BorrowedFd<'_>, path: &str) -> io::Result<String> {
+    // Opening a pipe or device for reading has side effects, so its type is checked first.
+    let Ok(found) = places::open_in_root(root, path) else {
+        return Ok(String::new());
     };
-    let [passwd, group] = ["/etc/passwd", "/etc/group"].map(|path| read(path).unwrap_or_default());
-    resolve_in(process, &passwd, &group)
+    let found = File::from(found).metadata()?;
+    if found.file_type().is_char_device() && found.rdev() == rustix::fs::makedev(1, 3) {
+        return Ok(String::new());
+    }
+    let invalid = |reason| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    if !found.is_file() {
+        return invalid("not a regular file");
+    }
+    if found.len() > MAX_FILE_SIZE {
+        return invalid("the file is larger than 10 MiB");
+    }
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+    let file = File::from(places::open_with(root, Path::new(path), flags, resolve)?);
+    if !file.metadata()?.is_file() {
+        return invalid("not a regular file");
+    }
+    // Kernel files such as /proc/kmsg report no size, so nothing is read from them.
+    let mut text = Vec::new();
+    file.take(found.len()).read_to_end(&mut text)?;
+    Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Who a caller of the OCI runtime wants: the numbers are what they are, whatever the container's files say of them.
 pub(super) fn of_numbers(process: &ProcessPlan) -> User {
-    let passwd = fs::read("/etc/passwd").unwrap_or_default();
-    let passwd = String::from_utf8_lossy(&passwd);
+    let root = places::open_directory(Path::new("/"));
+    let passwd = root.and_then(|root| read(root.as_fd(), "/etc/passwd"));
+    let passwd = passwd.unwrap_or_default();
     let uid = process.uid.to_string();
     let mut entries = passwd.lines().map(fields);
     let entry = entries.find(|entry| entry.get(2) == Some(&uid.as_str()));
@@ -187,6 +213,7 @@ mod tests {
             oom_score_adj: None,
             init: false,
             terminal: false,
+            terminal_size: None,
             input: Input::Nothing,
         }
     }
@@ -211,6 +238,29 @@ mod tests {
             .expect("resolves")
             .home;
         assert_eq!(home, "/var/www");
+    }
+
+    #[test]
+    fn only_regular_files_of_bounded_size_are_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = places::open_directory(directory.path()).unwrap();
+        let create = |name, size| {
+            File::create(directory.path().join(name))
+                .unwrap()
+                .set_len(size)
+                .unwrap()
+        };
+        create("largest", MAX_FILE_SIZE);
+        create("larger", MAX_FILE_SIZE + 1);
+        let fifo = rustix::fs::FileType::Fifo;
+        rustix::fs::mknodat(&root, "pipe", fifo, rustix::fs::Mode::RUSR, 0).unwrap();
+        let read = |path| read(root.as_fd(), path).map_err(|error| error.to_string());
+        assert_eq!(read("/largest").unwrap().len() as u64, MAX_FILE_SIZE);
+        assert_eq!(read("/missing").unwrap(), "");
+        assert!(read("/larger").unwrap_err().contains("10 MiB"));
+        for path in ["/pipe", "/"] {
+            assert_eq!(read(path).unwrap_err(), "not a regular file");
+        }
     }
 
     #[test]

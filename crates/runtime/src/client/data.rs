@@ -136,7 +136,7 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
         put_aside(state, &aside.join("state")).map_err(failed(state))?;
     } else {
         let layer = ["upper", "work"].iter().filter(|_| !keep.layer);
-        for name in layer.chain(&["etc"]) {
+        for name in layer.chain(&["etc"]).chain(&crate::child::ETC) {
             let path = state.join(name);
             put_aside(&path, &aside.join(name)).map_err(failed(&path))?;
         }

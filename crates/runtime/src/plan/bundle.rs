@@ -1,5 +1,6 @@
 //! A bundle's `config.json` as a plan: what containers of the engine have, and what only callers of an OCI runtime ask for.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use oci_spec::runtime::{
@@ -9,9 +10,9 @@ use oci_spec::runtime::{
 use super::prepare::{self, InvalidSpec};
 use super::{
     EtcFiles, Input, Layer, LogConfig, MountPlan, Namespaces, Plan, ProcessPlan, Rootfs, default,
-    limits, mounts,
+    limits, mounts, sysctl,
 };
-use crate::{CreateRequest, TerminalSize};
+use crate::CreateRequest;
 
 /// A container whose root is a directory of the caller's.
 #[derive(Debug)]
@@ -33,10 +34,6 @@ pub(crate) struct BundlePlan {
 #[derive(Clone, Debug)]
 pub(crate) struct BundleProcess {
     pub(crate) plan: ProcessPlan,
-    /// The AppArmor profile that it gets with its program.
-    pub(crate) apparmor: Option<String>,
-    /// Of its terminal.
-    pub(crate) size: Option<TerminalSize>,
 }
 
 /// Which users and groups of the host those of a user namespace are.
@@ -53,10 +50,9 @@ impl BundlePlan {
         let missing = |field| InvalidSpec::invalid(field, "is missing".to_owned());
         let root = spec.root().as_ref().ok_or_else(|| missing("root"))?;
         let root = bundle.join(root.path());
-        let process = spec.process_mut().as_mut();
+        let process = spec.process().as_ref();
         let process = process.ok_or_else(|| missing("process"))?;
         let own = BundleProcess::new(process)?;
-        process.set_apparmor_profile(None);
         let hooks = spec.hooks_mut().take().unwrap_or_default();
         check_hooks(&hooks)?;
         let mut plan_mounts = Vec::new();
@@ -85,7 +81,7 @@ impl BundlePlan {
         (container.hostname, container.domainname) = (hostname, domainname);
         let mut asked = Linux::default();
         asked.set_sysctl(sysctls);
-        container.sysctls = prepare::sysctls(&asked, &reached)?;
+        container.sysctls = sysctl::plan(&asked, &reached)?;
         Ok(Self {
             container,
             process: own,
@@ -103,25 +99,12 @@ impl BundlePlan {
 
 impl BundleProcess {
     pub(crate) fn new(process: &Process) -> Result<Self, InvalidSpec> {
-        let mut known = process.clone();
-        known.set_apparmor_profile(None);
-        let mut plan = prepare::process_plan(&known, String::new(), Vec::new())?;
+        let mut plan = prepare::process_plan(process, String::new(), Vec::new())?;
         // The kernel takes no others, and the spec that runc writes has some.
         let sets = &mut plan.capabilities;
         sets.ambient &= sets.permitted & sets.inheritable;
-        let characters = |count: u64| u16::try_from(count).unwrap_or(u16::MAX);
-        let size = process.console_size().filter(|size| size.height() > 0);
-        Ok(Self {
-            plan,
-            apparmor: process
-                .apparmor_profile()
-                .clone()
-                .filter(|profile| !profile.is_empty()),
-            size: size.map(|size| TerminalSize {
-                rows: characters(size.height()),
-                columns: characters(size.width()),
-            }),
-        })
+        plan.env = without_duplicates(&plan.env);
+        Ok(Self { plan })
     }
 }
 
@@ -142,6 +125,18 @@ impl Mappings {
         };
         ranges.iter().map(line).collect()
     }
+}
+
+/// Keeps the last value of each variable, as runc does. getenv(3) would return the first.
+fn without_duplicates(env: &[String]) -> Vec<String> {
+    let mut seen = HashSet::new();
+    let last = env
+        .iter()
+        .rev()
+        .filter(|entry| seen.insert(entry.split('=').next()));
+    let mut env: Vec<String> = last.cloned().collect();
+    env.reverse();
+    env
 }
 
 /// Later versions of the same major one ask for what is refused by name, if it is not known.
@@ -193,6 +188,7 @@ fn mount_plan(mut mount: Mount, bundle: &Path) -> Result<MountPlan, InvalidSpec>
     if let Some(source) = mount.source().clone().filter(|_| is_bind) {
         mount.set_source(Some(bundle.join(source)));
     }
+    mount.set_destination(Path::new("/").join(mount.destination()));
     let no_mappings = |list: &Option<Vec<_>>| list.as_ref().is_none_or(Vec::is_empty);
     if no_mappings(mount.uid_mappings()) && no_mappings(mount.gid_mappings()) {
         mount.set_uid_mappings(None);
@@ -319,11 +315,12 @@ mod tests {
         let mut spec = spec();
         spec["mounts"] = json!([
             {"destination": "/a", "source": "data", "options": ["bind"]},
-            {"destination": "/b", "source": "/srv", "type": "bind", "options": []},
+            {"destination": "b", "source": "/srv", "type": "bind", "options": []},
             {"destination": "/c", "source": "overlay", "type": "overlay", "options": ["lowerdir=/x:/y"]},
         ]);
         let plan = plan(spec).expect("valid");
         assert_eq!(plan.root, Path::new("/bundle/rootfs"));
+        assert_eq!(plan.container.mounts[1].target, "/b");
         let sources = plan.container.mounts.iter().map(|mount| match &mount.kind {
             MountKind::Bind { source, .. } => source.display().to_string(),
             MountKind::Filesystem { kind, data, .. } => format!("{kind} {data}"),
@@ -394,6 +391,9 @@ mod tests {
         linux["personality"] = json!({"domain": "LINUX32"});
         let text = refusal("/linux", linux);
         assert_eq!(text, "linux.personality is not supported");
+        let twice = json!([{"type": "mount"}, {"type": "pid"}, {"type": "pid", "path": "/x"}]);
+        let text = refusal("/linux/namespaces", twice);
+        assert_eq!(text, "linux.namespaces: the pid namespace is listed twice");
         let mut process = spec()["process"].clone();
         process["selinuxLabel"] = json!("system_u:system_r:container_t:s0");
         let text = refusal("/process", process);

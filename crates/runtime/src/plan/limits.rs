@@ -21,14 +21,10 @@ pub(crate) fn change(resources: &LinuxResources) -> Result<Limits, InvalidSpec> 
 
 pub(super) fn limits(resources: &LinuxResources) -> Result<Limits, InvalidSpec> {
     let unsupported = |field| Err(InvalidSpec::unsupported(field));
-    if resources
-        .hugepage_limits()
-        .as_ref()
-        .is_some_and(|limits| !limits.is_empty())
-    {
-        return unsupported("linux.resources.hugepageLimits");
-    }
-    if resources.network().is_some() {
+    if resources.network().as_ref().is_some_and(|network| {
+        let has_class = network.class_id().is_some_and(|class| class != 0);
+        has_class || network.priorities().iter().flatten().next().is_some()
+    }) {
         return unsupported("linux.resources.network");
     }
     if resources
@@ -39,14 +35,26 @@ pub(super) fn limits(resources: &LinuxResources) -> Result<Limits, InvalidSpec> 
         return unsupported("linux.resources.rdma");
     }
     let mut limits = Limits::default();
+    for entry in resources.hugepage_limits().iter().flatten() {
+        let size = entry.page_size();
+        let is_size = !size.is_empty() && size.chars().all(|letter| letter.is_ascii_alphanumeric());
+        let (true, Ok(bytes)) = (is_size, u64::try_from(entry.limit())) else {
+            return Err(InvalidSpec::invalid(
+                "linux.resources.hugepageLimits",
+                format!("{size:?}: expected a page size such as \"2MB\" and a limit of 0 or more"),
+            ));
+        };
+        limits.huge_pages.push((size.clone(), bytes));
+    }
     if let Some(memory) = resources.memory() {
-        if memory.kernel_tcp().is_some() {
+        if memory.kernel_tcp().is_some_and(|bytes| bytes > 0) {
             return unsupported("linux.resources.memory.kernelTCP");
         }
         limits.memory = memory.limit().filter(|bytes| *bytes != 0);
         limits.memory_reservation = memory.reservation().filter(|bytes| *bytes != 0);
         limits.swap = memory.swap().filter(|bytes| *bytes != 0);
-        limits.swappiness = memory.swappiness();
+        // Callers write -1 into the unsigned field to keep the default.
+        limits.swappiness = memory.swappiness().filter(|value| *value != u64::MAX);
         limits.disable_oom_killer = memory.disable_oom_killer() == Some(true);
         if let (Some(memory), Some(swap)) = (limits.memory, limits.swap)
             && swap != -1
@@ -72,9 +80,7 @@ pub(super) fn limits(resources: &LinuxResources) -> Result<Limits, InvalidSpec> 
         {
             return unsupported("linux.resources.cpu.realtimePeriod/realtimeRuntime");
         }
-        if cpu.idle().is_some() || cpu.burst().is_some() {
-            return unsupported("linux.resources.cpu.idle/burst");
-        }
+        (limits.cpu_burst, limits.cpu_idle) = (cpu.burst(), cpu.idle());
         limits.cpu_shares = cpu.shares().filter(|value| *value != 0);
         limits.cpu_quota = cpu.quota().filter(|value| *value != 0);
         limits.cpu_period = cpu.period().filter(|value| *value != 0);
@@ -87,12 +93,16 @@ pub(super) fn limits(resources: &LinuxResources) -> Result<Limits, InvalidSpec> 
         .filter(|limit| *limit != 0);
     if let Some(block_io) = resources.block_io() {
         let weights = block_io.weight_device().iter().flatten();
-        let mut leaves = weights.clone().filter_map(LinuxWeightDevice::leaf_weight);
-        if block_io.leaf_weight().is_some() || leaves.next().is_some() {
+        let leaves = weights.clone().filter_map(LinuxWeightDevice::leaf_weight);
+        if leaves
+            .chain(block_io.leaf_weight())
+            .any(|weight| weight != 0)
+        {
             return unsupported("linux.resources.blockIO.leafWeight");
         }
         limits.device_weights = weights
             .filter_map(|device| Some((device.major(), device.minor(), device.weight()?)))
+            .filter(|(.., weight)| *weight != 0)
             .collect();
         limits.blkio_weight = block_io.weight().filter(|weight| *weight != 0);
         for (list, kind) in [
@@ -135,6 +145,16 @@ pub(super) fn limits(resources: &LinuxResources) -> Result<Limits, InvalidSpec> 
     Ok(limits)
 }
 
+/// The rules of `linux.resources.devices`.
+pub(crate) fn device_rules(resources: &LinuxResources) -> Result<Vec<DeviceRule>, InvalidSpec> {
+    resources
+        .devices()
+        .iter()
+        .flatten()
+        .map(device_rule)
+        .collect()
+}
+
 pub(super) fn device_rule(rule: &LinuxDeviceCgroup) -> Result<DeviceRule, InvalidSpec> {
     let invalid = |why: String| InvalidSpec::invalid("linux.resources.devices", why);
     let kind = match rule.typ() {
@@ -166,4 +186,38 @@ pub(super) fn device_rule(rule: &LinuxDeviceCgroup) -> Result<DeviceRule, Invali
         write: access.contains('w'),
         mknod: access.contains('m'),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn read(resources: Value) -> Result<Limits, InvalidSpec> {
+        limits(&serde_json::from_value(resources).expect("resources"))
+    }
+
+    #[test]
+    fn unsupported_limits_are_accepted_only_if_they_ask_for_nothing() {
+        let nothing = json!({
+            "memory": {"kernelTCP": 0, "swappiness": u64::MAX},
+            "blockIO": {"leafWeight": 0, "weightDevice": [{"major": 8, "weight": 0, "leafWeight": 0}]},
+            "network": {"classID": 0, "priorities": []},
+            "rdma": {},
+        });
+        assert_eq!(read(nothing).expect("valid"), Limits::default());
+        for (resources, field) in [
+            (json!({"memory": {"kernelTCP": 1}}), "kernelTCP"),
+            (json!({"blockIO": {"leafWeight": 10}}), "leafWeight"),
+            (json!({"network": {"classID": 1}}), "network"),
+            (
+                json!({"hugepageLimits": [{"pageSize": "../x"}]}),
+                "hugepageLimits",
+            ),
+        ] {
+            let message = read(resources).expect_err(field).to_string();
+            assert!(message.contains(field), "{message}");
+        }
+    }
 }

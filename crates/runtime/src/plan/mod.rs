@@ -12,6 +12,7 @@ mod mounts;
 mod other;
 mod prepare;
 mod shape;
+mod sysctl;
 
 use std::path::PathBuf;
 
@@ -26,7 +27,7 @@ pub(crate) use bundle::{BundlePlan, BundleProcess, Mappings};
 pub use default::default_spec;
 pub use file::ContainerFile;
 pub(crate) use hooks::HookPlan;
-pub(crate) use limits::change;
+pub(crate) use limits::{change, device_rules};
 pub use mounts::KNOWN_OPTIONS;
 pub(crate) use other::{OtherRuntime, OwnFile, Place};
 pub use prepare::InvalidSpec;
@@ -172,6 +173,9 @@ pub(crate) struct ProcessPlan {
     /// Has a terminal of its own.
     #[serde(default)]
     pub(crate) terminal: bool,
+    /// The initial size of the terminal.
+    #[serde(default)]
+    pub(crate) terminal_size: Option<TerminalSize>,
     /// What it reads without one.
     #[serde(default)]
     pub(crate) input: Input,
@@ -224,7 +228,10 @@ impl Confinement {
             let key = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
             let own = key(entry);
             process.env.retain(|known| key(known) != own);
-            process.env.push(entry.clone());
+            // A name without a value only removes the variable.
+            if entry.contains('=') {
+                process.env.push(entry.clone());
+            }
         }
         if let Some(user) = &plan.user {
             process.user.clone_from(user);
@@ -251,6 +258,9 @@ pub(crate) struct MountPlan {
     pub(crate) attributes: MountAttributes,
     /// Attributes apply to everything below too (`rro` and its like).
     pub(crate) recursive_attributes: bool,
+    /// The attribute bits that apply to the top mount only, even if `recursive_attributes` is set.
+    #[serde(default)]
+    pub(crate) top_only: u64,
     /// Copy what the image has at the target into a fresh tmpfs, or into the empty directory that is mounted.
     pub(crate) copy_up: bool,
 }
@@ -334,6 +344,10 @@ pub(crate) struct Limits {
     /// Microseconds of processor time in each period; -1 is unlimited.
     pub(crate) cpu_quota: Option<i64>,
     pub(crate) cpu_period: Option<u64>,
+    #[serde(default)]
+    pub(crate) cpu_burst: Option<u64>,
+    #[serde(default)]
+    pub(crate) cpu_idle: Option<i64>,
     pub(crate) cpuset_cpus: Option<String>,
     pub(crate) cpuset_mems: Option<String>,
     /// Processes; -1 is unlimited.
@@ -344,6 +358,9 @@ pub(crate) struct Limits {
     #[serde(default)]
     pub(crate) device_weights: Vec<(i64, i64, u16)>,
     pub(crate) throttles: Vec<Throttle>,
+    /// Limits in bytes by page size, such as `2MB`.
+    #[serde(default)]
+    pub(crate) huge_pages: Vec<(String, u64)>,
     /// Files of the v2 cgroup and what to write into them.
     pub(crate) unified: Vec<(String, String)>,
 }

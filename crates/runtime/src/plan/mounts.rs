@@ -6,7 +6,7 @@ use oci_spec::runtime::Mount;
 
 use super::prepare::InvalidSpec;
 use super::{MountKind, MountPlan};
-use crate::sys::mount as attribute;
+use crate::sys::mount::{self as attribute, MountAttributes};
 
 /// File systems a container of the engine may ask for; everything else would be a way to read the host's disks or kernel state.
 pub(super) const FILESYSTEMS: [&str; 5] = ["proc", "sysfs", "tmpfs", "devpts", "mqueue"];
@@ -27,6 +27,13 @@ pub(super) fn mount_plan(
         return Err(InvalidSpec::unsupported("mounts.uidMappings/gidMappings"));
     }
     let words = Words::parse(mount.options().iter().flatten());
+    if words
+        .data
+        .iter()
+        .any(|word| word == "idmap" || word == "ridmap")
+    {
+        return Err(InvalidSpec::unsupported("mounts.options idmap/ridmap"));
+    }
     let kind = mount.typ().as_deref().unwrap_or("");
     let source = mount.source().as_deref();
     let kind = match kind {
@@ -50,9 +57,7 @@ pub(super) fn mount_plan(
             let source = source
                 .filter(|source| source.is_absolute())
                 .ok_or_else(|| invalid("a bind mount needs an absolute source path".to_owned()))?;
-            if let Some(unknown) = words.data.first() {
-                return Err(invalid(format!("unknown bind option {unknown:?}")));
-            }
+            // As in mount(2), file system options have no effect on a bind mount.
             match words.subpath.clone() {
                 Some(path) => MountKind::Within {
                     directory: source.to_path_buf(),
@@ -71,7 +76,7 @@ pub(super) fn mount_plan(
                 .unwrap_or_else(|| Path::new(kind))
                 .to_string_lossy()
                 .into_owned(),
-            data: words.data.join(","),
+            data: [&words.superblock[..], &words.data].concat().join(","),
         },
         other => {
             return Err(InvalidSpec::unsupported_text(format!(
@@ -89,49 +94,82 @@ pub(super) fn mount_plan(
     if words.subpath.is_some() && !kind.is_bind() {
         return Err(invalid("subpath is for bind mounts only".to_owned()));
     }
+    // A recursive option overrides the plain one, whatever their order.
+    let (top, recursive) = (words.top, words.recursive);
+    let top_only = (top.set | top.clear) & !(recursive.set | recursive.clear);
     Ok(MountPlan {
         target,
         kind,
-        attributes: words.attributes,
-        recursive_attributes: words.recursive_attributes,
+        attributes: MountAttributes {
+            set: top.set & top_only | recursive.set,
+            clear: top.clear & top_only | recursive.clear,
+            ..top
+        },
+        recursive_attributes: !recursive.is_empty(),
+        top_only,
         copy_up: words.tmpfs_copy_up || words.bind_copy_up,
     })
 }
 
 /// The option words that mean something whatever is mounted; the others are for its file system.
-pub const KNOWN_OPTIONS: [&str; 34] = [
+pub const KNOWN_OPTIONS: [&str; 59] = [
     "async",
     "atime",
     "bind",
     "defaults",
     "dev",
     "diratime",
+    "dirsync",
     "exec",
+    "iversion",
+    "lazytime",
+    "loud",
+    "mand",
     "noatime",
     "nodev",
     "nodiratime",
     "noexec",
+    "noiversion",
+    "nolazytime",
+    "nomand",
     "norelatime",
     "nostrictatime",
     "nosuid",
     "nosymfollow",
     "private",
+    "ratime",
     "rbind",
+    "rdev",
+    "rdiratime",
     "relatime",
+    "rexec",
+    "rnoatime",
     "rnodev",
+    "rnodiratime",
     "rnoexec",
+    "rnorelatime",
+    "rnostrictatime",
     "rnosuid",
+    "rnosymfollow",
     "ro",
     "rprivate",
+    "rrelatime",
     "rro",
+    "rrw",
     "rshared",
     "rslave",
+    "rstrictatime",
+    "rsuid",
+    "rsymfollow",
     "runbindable",
     "rw",
     "shared",
+    "silent",
     "slave",
     "strictatime",
     "suid",
+    "symfollow",
+    "sync",
     "tmpcopyup",
     "unbindable",
 ];
@@ -146,8 +184,12 @@ struct Words {
     bind_copy_up: bool,
     /// Another one.
     subpath: Option<String>,
-    recursive_attributes: bool,
-    attributes: attribute::MountAttributes,
+    /// Attributes of the top mount.
+    top: MountAttributes,
+    /// Attributes of the top mount and all mounts below it.
+    recursive: MountAttributes,
+    /// Flags that every file system accepts.
+    superblock: Vec<String>,
     data: Vec<String>,
 }
 
@@ -166,55 +208,58 @@ impl Words {
             "rbind" => (self.bind, self.recursive_bind) = (true, true),
             "tmpcopyup" => self.tmpfs_copy_up = true,
             "copyup" => self.bind_copy_up = true,
-            "defaults" | "rw" | "async" | "relatime" | "z" | "Z" | "nocopy" => {}
-            "ro" => self.set(attribute::RDONLY),
-            "suid" => self.clear(attribute::NOSUID),
-            "nosuid" => self.set(attribute::NOSUID),
-            "dev" => self.clear(attribute::NODEV),
-            "nodev" => self.set(attribute::NODEV),
-            "exec" => self.clear(attribute::NOEXEC),
-            "noexec" => self.set(attribute::NOEXEC),
-            "diratime" => self.clear(attribute::NODIRATIME),
-            "nodiratime" => self.set(attribute::NODIRATIME),
-            "nosymfollow" => self.set(attribute::NOSYMFOLLOW),
-            "atime" | "norelatime" | "nostrictatime" => self.access_time(0),
-            "noatime" => self.access_time(attribute::NOATIME),
-            "strictatime" => self.access_time(attribute::STRICTATIME),
-            "rro" => self.recursively(attribute::RDONLY),
-            "rnosuid" => self.recursively(attribute::NOSUID),
-            "rnodev" => self.recursively(attribute::NODEV),
-            "rnoexec" => self.recursively(attribute::NOEXEC),
-            "private" | "rprivate" => self.attributes.propagation = libc::MS_PRIVATE,
-            "slave" | "rslave" => self.attributes.propagation = libc::MS_SLAVE,
-            "shared" | "rshared" => self.attributes.propagation = libc::MS_SHARED,
-            "unbindable" | "runbindable" => self.attributes.propagation = libc::MS_UNBINDABLE,
-            other => match other.strip_prefix("subpath=") {
-                Some(path) => self.subpath = Some(path.to_owned()),
-                None => self.data.push(other.to_owned()),
-            },
+            "defaults" | "z" | "Z" | "nocopy" | "silent" | "loud" | "iversion" | "noiversion" => {}
+            "sync" | "async" | "dirsync" | "lazytime" | "nolazytime" | "mand" | "nomand" => {
+                self.superblock.push(option.to_owned());
+            }
+            // This cancels an earlier `ro`. It does not make a read-only source writable.
+            "rw" => self.top.set &= !attribute::RDONLY,
+            "private" | "rprivate" => self.top.propagation = libc::MS_PRIVATE,
+            "slave" | "rslave" => self.top.propagation = libc::MS_SLAVE,
+            "shared" | "rshared" => self.top.propagation = libc::MS_SHARED,
+            "unbindable" | "runbindable" => self.top.propagation = libc::MS_UNBINDABLE,
+            _ => {
+                if let Some(change) = attribute_change(option) {
+                    apply(&mut self.top, change);
+                } else if let Some(change) = option.strip_prefix('r').and_then(attribute_change) {
+                    apply(&mut self.recursive, change);
+                } else if let Some(path) = option.strip_prefix("subpath=") {
+                    self.subpath = Some(path.to_owned());
+                } else {
+                    self.data.push(option.to_owned());
+                }
+            }
         }
     }
+}
 
-    fn set(&mut self, bit: u64) {
-        self.attributes.set |= bit;
-        self.attributes.clear &= !bit;
+/// The attribute bits that an option controls, and the value that it gives them.
+fn attribute_change(option: &str) -> Option<(u64, u64)> {
+    let flags = [
+        ("ro", "rw", attribute::RDONLY),
+        ("nosuid", "suid", attribute::NOSUID),
+        ("nodev", "dev", attribute::NODEV),
+        ("noexec", "exec", attribute::NOEXEC),
+        ("nodiratime", "diratime", attribute::NODIRATIME),
+        ("nosymfollow", "symfollow", attribute::NOSYMFOLLOW),
+    ];
+    match option {
+        "atime" | "relatime" | "norelatime" | "nostrictatime" => Some((attribute::ATIME_MASK, 0)),
+        "noatime" => Some((attribute::ATIME_MASK, attribute::NOATIME)),
+        "strictatime" => Some((attribute::ATIME_MASK, attribute::STRICTATIME)),
+        _ => flags.into_iter().find_map(|(on, off, bit)| match option {
+            _ if option == on => Some((bit, bit)),
+            _ if option == off => Some((bit, 0)),
+            _ => None,
+        }),
     }
+}
 
-    fn clear(&mut self, bit: u64) {
-        self.attributes.clear |= bit;
-        self.attributes.set &= !bit;
-    }
-
-    /// The access time modes are a field, not bits: it must be cleared whole to be set.
-    fn access_time(&mut self, mode: u64) {
-        self.attributes.clear |= attribute::ATIME_MASK;
-        self.attributes.set = self.attributes.set & !attribute::ATIME_MASK | mode;
-    }
-
-    fn recursively(&mut self, bit: u64) {
-        self.recursive_attributes = true;
-        self.set(bit);
-    }
+fn apply(attributes: &mut MountAttributes, (mask, value): (u64, u64)) {
+    attributes.set = attributes.set & !mask | value;
+    // The access time mode is a field, which must be cleared whole to be set.
+    let cleared = if value == mask { 0 } else { mask };
+    attributes.clear = attributes.clear & !mask | cleared;
 }
 
 #[cfg(test)]
@@ -274,6 +319,29 @@ mod tests {
     }
 
     #[test]
+    fn the_last_option_counts_and_recursive_ones_override() {
+        use attribute::{ATIME_MASK, NOATIME, NOSUID, RDONLY};
+        for (options, expected) in [
+            (&["ro", "rw"][..], (0, 0, false, 0)),
+            (
+                &["rw", "ro", "mode=755", "lazytime"],
+                (RDONLY, 0, false, RDONLY),
+            ),
+            (&["rro", "rw"], (RDONLY, 0, true, 0)),
+            (&["rrw", "ro"], (0, RDONLY, true, 0)),
+            (
+                &["nosuid", "rnoatime"],
+                (NOSUID | NOATIME, ATIME_MASK, true, NOSUID),
+            ),
+        ] {
+            let plan = plan(&mount("bind", "/srv", options)).expect("valid");
+            let MountAttributes { set, clear, .. } = plan.attributes;
+            let found = (set, clear, plan.recursive_attributes, plan.top_only);
+            assert_eq!(found, expected, "{options:?}");
+        }
+    }
+
+    #[test]
     fn tmpfs_keeps_its_own_options_as_data() {
         let plan = plan(&mount(
             "tmpfs",
@@ -298,7 +366,7 @@ mod tests {
         };
         assert!(text("ext4", "/dev/vda", &[]).contains("mounts.type \"ext4\""));
         assert!(text("bind", "relative", &["bind"]).contains("absolute source"));
-        assert!(text("bind", "/srv", &["bind", "bogus"]).contains("bogus"));
+        assert!(text("bind", "/srv", &["bind", "idmap"]).contains("idmap"));
         assert!(text("bind", "/srv", &["bind", "tmpcopyup"]).contains("tmpfs only"));
         assert!(text("tmpfs", "tmpfs", &["copyup"]).contains("bind mounts only"));
         assert!(text("tmpfs", "tmpfs", &["subpath=x"]).contains("bind mounts only"));

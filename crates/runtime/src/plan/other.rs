@@ -121,6 +121,7 @@ fn bind(source: &Path, target: &str, read_only: bool, mut words: Vec<String>) ->
 fn settle(process: &mut Process, user: User, home: &str, descriptors: &Rlimit) {
     process.set_user(user);
     let mut env = process.env().clone().unwrap_or_default();
+    env.retain(|entry| entry != "HOME=");
     if !env.iter().any(|entry| entry.starts_with("HOME=")) {
         env.push(format!("HOME={home}"));
         process.set_env(Some(env));

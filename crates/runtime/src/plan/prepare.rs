@@ -4,16 +4,16 @@ use std::path::Component;
 
 use oci_spec::runtime::{
     Capabilities, Linux, LinuxCapabilities, LinuxDevice, LinuxDeviceType, LinuxNamespaceType,
-    PosixRlimitType, Process, Spec,
+    LinuxPersonalityDomain, PosixRlimitType, Process, Spec,
 };
 
 use super::{
     DeviceNode, Input, Namespaces, OtherRuntime, Plan, ProcessPlan, Rlimit, file, hooks, limits,
-    mounts,
+    mounts, sysctl,
 };
-use crate::CreateRequest;
 use crate::seccomp::{self, SeccompError};
 use crate::sys::process::CapabilitySets;
+use crate::{CreateRequest, TerminalSize};
 
 /// What in a request cannot be done.
 #[derive(Debug, thiserror::Error)]
@@ -77,10 +77,7 @@ impl Plan {
         let linux = spec.linux().as_ref().unwrap_or(&none);
         refuse_linux(linux)?;
         let resources = linux.resources().clone().unwrap_or_default();
-        let mut device_rules = Vec::new();
-        for rule in resources.devices().iter().flatten() {
-            device_rules.push(limits::device_rule(rule)?);
-        }
+        let device_rules = limits::device_rules(&resources)?;
         let mut plan_mounts = Vec::new();
         for mount in spec.mounts().iter().flatten() {
             plan_mounts.push(mounts::mount_plan(mount, |kind| {
@@ -139,7 +136,7 @@ impl Plan {
                 .as_ref()
                 .and_then(oci_spec::runtime::Root::readonly)
                 .unwrap_or(false),
-            sysctls: sysctls(linux, &namespaces)?,
+            sysctls: sysctl::plan(linux, &namespaces)?,
             namespaces,
             hostname,
             domainname,
@@ -233,7 +230,13 @@ fn refuse_linux(linux: &Linux) -> Result<(), InvalidSpec> {
         ),
         ("linux.intelRdt", linux.intel_rdt().is_some()),
         ("linux.memoryPolicy", linux.memory_policy().is_some()),
-        ("linux.personality", linux.personality().is_some()),
+        (
+            "linux.personality",
+            linux.personality().as_ref().is_some_and(|personality| {
+                let has_flags = personality.flags().iter().flatten().next().is_some();
+                has_flags || personality.domain() != LinuxPersonalityDomain::PerLinux
+            }),
+        ),
         (
             "linux.timeOffsets",
             linux
@@ -278,7 +281,13 @@ fn namespaces(linux: &Linux) -> Result<Namespaces, InvalidSpec> {
         joined: Vec::new(),
         pids_of: None,
     };
+    let mut seen = Vec::new();
     for namespace in linux.namespaces().iter().flatten() {
+        if seen.contains(&namespace.typ()) {
+            let reason = format!("the {} namespace is listed twice", namespace.typ());
+            return Err(InvalidSpec::invalid("linux.namespaces", reason));
+        }
+        seen.push(namespace.typ());
         let path = namespace
             .path()
             .clone()
@@ -311,34 +320,6 @@ fn namespaces(linux: &Linux) -> Result<Namespaces, InvalidSpec> {
         return Err(InvalidSpec::unsupported("linux.namespaces without mount"));
     }
     Ok(namespaces)
-}
-
-pub(super) fn sysctls(
-    linux: &Linux,
-    namespaces: &Namespaces,
-) -> Result<Vec<(String, String)>, InvalidSpec> {
-    let of_ipc = ["fs.mqueue.", "kernel.shm", "kernel.msg", "kernel.sem"];
-    let of_uts = ["kernel.domainname", "kernel.hostname"];
-    let mut sysctls = Vec::new();
-    for (key, value) in linux.sysctl().iter().flatten() {
-        // Those that belong to a namespace of the container's own; any other would change the host or another container.
-        let owner = match key.as_str() {
-            key if key.starts_with("net.") => libc::CLONE_NEWNET,
-            key if of_ipc.iter().any(|start| key.starts_with(start)) => libc::CLONE_NEWIPC,
-            key if of_uts.contains(&key) => libc::CLONE_NEWUTS,
-            _ => 0,
-        };
-        let namespaced = namespaces.owns(owner);
-        if !namespaced || key.contains("..") || key.contains('/') {
-            return Err(InvalidSpec::invalid(
-                "linux.sysctl",
-                format!("sysctl {key:?} is not in a separate kernel namespace"),
-            ));
-        }
-        sysctls.push((key.replace('.', "/"), value.clone()));
-    }
-    sysctls.sort();
-    Ok(sysctls)
 }
 
 fn device_node(device: &LinuxDevice) -> Result<DeviceNode, InvalidSpec> {
@@ -383,7 +364,13 @@ pub(super) fn process_plan(
             "process.execCPUAffinity",
             process.exec_cpu_affinity().is_some(),
         ),
-        ("process.commandLine", process.command_line().is_some()),
+        (
+            "process.commandLine",
+            process
+                .command_line()
+                .as_ref()
+                .is_some_and(|line| !line.is_empty()),
+        ),
     ])?;
     let args = process.args().clone().unwrap_or_default();
     if args.first().is_none_or(String::is_empty) {
@@ -433,6 +420,8 @@ pub(super) fn process_plan(
             hard: limit.hard(),
         });
     }
+    let characters = |count: u64| u16::try_from(count).unwrap_or(u16::MAX);
+    let size = process.console_size().filter(|size| size.height() > 0);
     let identity = process.user();
     let extra = identity
         .additional_gids()
@@ -462,6 +451,10 @@ pub(super) fn process_plan(
         oom_score_adj: process.oom_score_adj(),
         init: false,
         terminal: process.terminal() == Some(true),
+        terminal_size: size.map(|size| TerminalSize {
+            rows: characters(size.height()),
+            columns: characters(size.width()),
+        }),
         input: Input::Nothing,
     })
 }

@@ -32,11 +32,12 @@ impl Shape {
         if namespaces.clone_flags != OWN || !namespaces.joined.is_empty() {
             return None;
         }
-        // A group cannot be moved, and hooks need the host's files.
-        if plan.group.is_some() || !plan.hooks.is_empty() {
+        // A group cannot be moved or renamed, and hooks need the host's files. In the host's cgroup namespace, programs
+        // read their container's id from the name of the group.
+        if plan.group.is_some() || !namespaces.cgroup || !plan.hooks.is_empty() {
             return None;
         }
-        // Groups of these controllers are made only for who asks for them.
+        // A sandbox lacks the groups of these controllers if their hierarchies are read-only.
         let limits = &plan.limits;
         if limits.cpuset_cpus.is_some()
             || limits.cpuset_mems.is_some()
@@ -140,6 +141,7 @@ mod tests {
             },
             attributes: crate::sys::mount::MountAttributes::default(),
             recursive_attributes: false,
+            top_only: 0,
             copy_up: false,
         }
     }
@@ -173,7 +175,8 @@ mod tests {
 
     #[test]
     fn what_would_come_out_differently_has_no_shape() {
-        let changes: [fn(&mut Plan); 11] = [
+        let changes: [fn(&mut Plan); 12] = [
+            |plan| plan.namespaces.cgroup = false,
             |plan| plan.namespaces.joined.push((0, "/run/netns/x".into())),
             |plan| plan.namespaces.clone_flags &= !(libc::CLONE_NEWPID as u64),
             |plan| plan.limits.cpuset_cpus = Some("0".to_owned()),

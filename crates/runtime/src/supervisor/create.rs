@@ -259,19 +259,29 @@ fn make_state(
 }
 
 fn fill_state(plan: &Plan, own: &ContainerPaths, made: bool) -> Result<(), Failure> {
-    // Those of an earlier container whose layer was kept may be as large, and of such a mode, as it has left them.
-    match fs::remove_dir_all(own.etc()) {
-        _ if made => {}
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(step("remove", &own.etc())(error));
-        }
-        _ => {}
-    }
     if !made {
+        remove_etc(own)?;
         renew_layer(own, plan.layer)?;
     }
     make_directories(own)?;
     write_etc(plan, own)
+}
+
+/// Removes the `/etc` files of an earlier start, which may have any size and mode.
+fn remove_etc(own: &ContainerPaths) -> Result<(), Failure> {
+    let files = ETC.map(|name| fs::remove_file(own.state.join(name)));
+    for removed in files
+        .into_iter()
+        .chain([fs::remove_dir_all(own.legacy_etc())])
+    {
+        match removed {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(step("remove the /etc files in", &own.state)(error));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Prepares the writable layer of an earlier container for another. Of a volatile one nothing was flushed to the disk, so what
@@ -332,7 +342,7 @@ fn renew_state(own: &ContainerPaths) -> Result<(), Failure> {
 
 /// What is below the directory of a container's data.
 fn make_directories(own: &ContainerPaths) -> Result<(), Failure> {
-    for directory in [own.upper(), own.work(), own.etc()] {
+    for directory in [own.upper(), own.work()] {
         match mkdir(&directory, 0o755) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 return Err(step("make", &directory)(error));
@@ -351,7 +361,7 @@ fn write_etc(plan: &Plan, own: &ContainerPaths) -> Result<(), Failure> {
         .iter()
         .zip([&etc.hostname, &etc.hosts, &etc.resolv_conf])
     {
-        let path = own.etc().join(name);
+        let path = own.state.join(name);
         let file = fs::OpenOptions::new()
             .write(true)
             .create(true)
@@ -372,7 +382,7 @@ impl Data {
         let data = Self(Some(paths.clone()));
         make_directories(paths)?;
         for name in ETC {
-            let path = paths.etc().join(name);
+            let path = paths.state.join(name);
             fs::write(&path, "").map_err(step("make", &path))?;
         }
         Ok(data)

@@ -98,6 +98,18 @@ fn instruction(code: u8, destination: u8, source: u8, offset: i16, value: u32) -
     u64::from_le_bytes([code, source << 4 | destination, o0, o1, v0, v1, v2, v3])
 }
 
+/// Whether the rules deny everything and then only allow devices. The v1 controller cannot express other lists exactly.
+pub(super) fn is_allow_list(rules: &[DeviceRule]) -> bool {
+    let covers_all = |rule: &DeviceRule| {
+        let is_any = rule.kind.is_none() && rule.major.is_none() && rule.minor.is_none();
+        is_any && rule.read && rule.write && rule.mknod
+    };
+    let mut rest = rules
+        .iter()
+        .skip_while(|rule| !rule.allow && covers_all(rule));
+    rest.all(|rule| rule.allow)
+}
+
 /// Writes the rules to `devices.allow` and `devices.deny`.
 pub(super) fn write_v1(group: &Path, rules: &[DeviceRule]) -> Result<(), CgroupError> {
     for rule in rules {
@@ -155,6 +167,7 @@ mod tests {
         };
         assert_eq!(program(&[deny_all]).len(), 8);
         assert_eq!(program(&[deny_all, null]).len(), 6 + 5 + 2);
+        assert!(is_allow_list(&[deny_all, null]) && !is_allow_list(&[deny_all, null, deny_all]));
         assert_eq!(line(&deny_all), "a");
         assert_eq!(line(&null), "c 1:3 rwm");
     }

@@ -116,6 +116,17 @@ impl Cgroup {
 
     /// Sends SIGKILL to every process of the container.
     pub(crate) fn kill(&self) -> Result<(), CgroupError> {
+        self.send_kill()?;
+        // A process that the v1 freezer holds does not die. A nested engine freezes the containers that it pauses.
+        for (controllers, path) in &self.v1 {
+            if controllers.split(',').any(|name| name == "freezer") {
+                thaw(path);
+            }
+        }
+        Ok(())
+    }
+
+    fn send_kill(&self) -> Result<(), CgroupError> {
         if let Some(v2) = &self.v2 {
             let file = v2.join("cgroup.kill");
             match fs::write(&file, "1") {
@@ -216,6 +227,17 @@ impl Cgroup {
             Some(v2) => fs::read_to_string(v2.join("cgroup.events"))
                 .is_ok_and(|text| text.contains("populated 1")),
             None => self.v1.iter().any(|(_, path)| !pids_below(path).is_empty()),
+        }
+    }
+}
+
+/// Thaws a v1 freezer group and all groups below it.
+fn thaw(group: &Path) {
+    // The group may have been removed meanwhile.
+    let _ = fs::write(group.join("freezer.state"), "THAWED");
+    for entry in fs::read_dir(group).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            thaw(&entry.path());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Control groups of containers: `<mount>/<parent>/<id>` in the v2 tree, and in v1 hierarchies where v2 lacks a controller.
+//! Control groups of containers: `<mount>/<parent>/<id>` in the v2 tree, and in every v1 hierarchy that the host mounts.
 //! The name of a group may also be a path from the mount, `/<any>/<id>`: then its user chose the parent.
 //!
 //! - Each container has a v2 directory whenever a v2 tree is mounted, with or without controllers: `cgroup.kill`,
@@ -26,14 +26,25 @@ pub(crate) use self::group::Cgroup;
 use self::group::{move_processes, pids};
 pub use self::statistics::{BlockStatistic, MemoryStatistics, ProcessorStatistics, Statistics};
 pub use self::support::LimitSupport;
+pub(crate) use self::write::{io_weight, shares_to_weight, with_current};
 use crate::plan::{DeviceRule, Limits};
 use crate::sys::bpf;
 
-/// v1 controllers every container gets a directory for, when v2 does not have them.
-const ALWAYS: [&str; 4] = ["memory", "cpu", "cpuacct", "pids"];
+/// v1 controllers without which no container is created. Other hierarchies are skipped if they are read-only.
+const REQUIRED: [&str; 4] = ["memory", "cpu", "cpuacct", "pids"];
 
-/// Other v1 controllers, for which another runtime makes groups, too. They are known so that these are removed.
-const OTHERS: [&str; 8] = [
+/// All known v1 hierarchies. Programs depend on those that hold no limit, too: a JVM ignores its limits without `cpuset`,
+/// dockerd needs `devices`, and systemd needs `name=systemd`.
+///
+/// Without a v2 tree the first one tracks a container's processes, so it must accept processes without any setup.
+const CONTROLLERS: [&str; 15] = [
+    "pids",
+    "memory",
+    "cpu",
+    "cpuacct",
+    "blkio",
+    "cpuset",
+    "devices",
     "freezer",
     "hugetlb",
     "misc",
@@ -57,6 +68,15 @@ pub(crate) struct CgroupError {
     path: PathBuf,
     #[source]
     source: io::Error,
+}
+
+impl CgroupError {
+    fn is_read_only(&self) -> bool {
+        matches!(
+            self.source.kind(),
+            io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied
+        )
+    }
 }
 
 fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CgroupError {
@@ -179,14 +199,17 @@ impl CgroupHost {
         let place = self.place(id);
         let below = |root: &Path| root.join(&place);
         let mut v1: Vec<(String, PathBuf)> = Vec::new();
-        for (controller, root) in &self.v1 {
+        for controller in CONTROLLERS {
+            let Some(root) = self.v1.get(controller) else {
+                continue;
+            };
             let path = below(root);
             match v1.iter_mut().find(|(_, known)| *known == path) {
                 Some((names, _)) => {
                     names.push(',');
                     names.push_str(controller);
                 }
-                None => v1.push((controller.clone(), path)),
+                None => v1.push((controller.to_owned(), path)),
             }
         }
         Cgroup {
@@ -209,7 +232,7 @@ impl CgroupHost {
         Some(self.of(&format!("/{}", place.to_str()?)).existing())
     }
 
-    fn v2_has(&self, controller: &str) -> bool {
+    pub(crate) fn v2_has(&self, controller: &str) -> bool {
         self.v2
             .as_ref()
             .is_some_and(|(_, names)| names.iter().any(|name| name == controller))
@@ -238,9 +261,8 @@ impl CgroupHost {
         self.extend(name, group, limits)
     }
 
-    /// Makes the groups that a container has not needed before.
+    /// Creates the groups that a container lacks. Releases up to 0.2.0 created `cpuset` and `blkio` groups only on demand.
     fn extend(&self, name: &str, group: &Cgroup, limits: &Limits) -> Result<(), CgroupError> {
-        // Its processes are not yet in the groups of a v1 controller for which nothing was asked before.
         for (controllers, path) in self.of(name).v1 {
             let has = |wanted: &&str| controllers.split(',').any(|name| name == *wanted);
             if path.is_dir() || !needed(limits).iter().any(has) {
@@ -255,14 +277,14 @@ impl CgroupHost {
         Ok(())
     }
 
-    /// Makes groups without limits, of the controllers that every container has and of those that are `needed` too.
+    /// Creates groups without limits. It fails if a `needed` controller is mounted read-only.
     pub(crate) fn make(
         &mut self,
         name: &str,
         mut needed: Vec<&str>,
         devices: &[DeviceRule],
     ) -> Result<Cgroup, CgroupError> {
-        needed.extend(ALWAYS);
+        needed.extend(REQUIRED);
         let all = self.of(name);
         if let Some(parent) = self.place(name).parent()
             && parent != Path::new(&self.parent)
@@ -281,11 +303,16 @@ impl CgroupHost {
         }
         let mut v1 = Vec::new();
         for (controllers, path) in all.v1 {
-            if !controllers.split(',').any(|name| needed.contains(&name)) {
-                continue;
+            let has = |wanted: &str| controllers.split(',').any(|name| name == wanted);
+            match make_dirs(&path) {
+                Err(error) if error.is_read_only() && !needed.iter().copied().any(has) => continue,
+                other => other?,
             }
-            make_dirs(&path)?;
-            if !devices_done && controllers.split(',').any(|name| name == "devices") {
+            if has("cpuset") {
+                write::v1("cpuset", &path, &Limits::default())?;
+            }
+            // Beside a device program, the v1 rules only make `devices.list` tell the truth.
+            if has("devices") && (!devices_done || device::is_allow_list(devices)) {
                 device::write_v1(&path, devices)?;
             }
             v1.push((controllers, path));
@@ -317,7 +344,7 @@ impl CgroupHost {
                 write::v1(controller, path, limits)?;
             }
         }
-        Ok(())
+        write::huge_pages(group, limits)
     }
 
     /// Attaches a device program. `false`: this kernel has none, use the v1 controller.
@@ -363,7 +390,7 @@ impl CgroupHost {
     }
 }
 
-/// v1 controllers that have groups only for containers that ask for them.
+/// The v1 controllers that these limits need beside [`REQUIRED`].
 fn needed(limits: &Limits) -> Vec<&'static str> {
     let mut needed = Vec::new();
     if limits.cpuset_cpus.is_some() || limits.cpuset_mems.is_some() {
@@ -425,7 +452,7 @@ fn parse_mounts(text: &str) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
             Some("cgroup2") if v2.is_none() => v2 = Some(PathBuf::from(point)),
             Some("cgroup") => {
                 let options = fields.nth(1).unwrap_or_default();
-                for controller in options.split(',').filter(|word| is_controller(word)) {
+                for controller in options.split(',').filter(|word| CONTROLLERS.contains(word)) {
                     v1.entry(controller.to_owned())
                         .or_insert_with(|| PathBuf::from(point));
                 }
@@ -434,17 +461,6 @@ fn parse_mounts(text: &str) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
         }
     }
     (v2, v1)
-}
-
-fn is_controller(word: &str) -> bool {
-    is_for_limits(word) || OTHERS.contains(&word)
-}
-
-fn is_for_limits(controller: &str) -> bool {
-    matches!(
-        controller,
-        "memory" | "cpu" | "cpuacct" | "pids" | "devices" | "cpuset" | "blkio"
-    )
 }
 
 #[cfg(test)]
@@ -479,7 +495,8 @@ mod tests {
                 .into(),
             programs: HashMap::new(),
         };
-        assert_eq!(host.of("id").v1.len(), 2);
+        let names: Vec<String> = host.of("id").v1.into_iter().map(|(name, _)| name).collect();
+        assert_eq!(names, ["pids", "cpu,cpuacct"]);
     }
 
     #[test]

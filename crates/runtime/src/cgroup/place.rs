@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use super::{Cgroup, CgroupError, CgroupHost, failed, is_for_limits, make_dir, needed, write};
+use super::{Cgroup, CgroupError, CgroupHost, make_dir, needed};
 use crate::plan::{DeviceRule, Limits};
 
 impl CgroupHost {
@@ -52,25 +52,16 @@ impl CgroupHost {
         Ok(())
     }
 
-    /// Makes all groups above the container's in the trees of v1.
-    pub(crate) fn prepare_v1(&self) -> Result<(), CgroupError> {
-        for (controller, root) in &self.v1 {
-            if !is_for_limits(controller) {
-                continue;
-            }
-            let parent = root.join(&self.parent);
-            fs::create_dir_all(&parent).map_err(failed("make", &parent))?;
+    /// Enables the `hugetlb` controller down to the container's group on a cgroup v2 host. systemd does not delegate it.
+    fn enable_huge_pages(&self) {
+        let Some((root, _)) = self.v2.as_ref().filter(|_| self.v1.is_empty()) else {
+            return;
+        };
+        let parents: Vec<&Path> = Path::new(&self.parent).ancestors().collect();
+        for parent in parents.into_iter().rev() {
+            // A failure is reported when the limit is written.
+            let _ = fs::write(root.join(parent).join("cgroup.subtree_control"), "+hugetlb");
         }
-        if let Some(root) = self.v1.get("cpuset") {
-            let mut group = root.clone();
-            for part in Path::new(&self.parent) {
-                group.push(part);
-                // It takes no process until it is filled from above.
-                write::inherit(&group, "cpuset.cpus")?;
-                write::inherit(&group, "cpuset.mems")?;
-            }
-        }
-        Ok(())
     }
 
     /// Makes the container's groups with their limits, and changes no others.
@@ -81,7 +72,7 @@ impl CgroupHost {
         devices: &[DeviceRule],
     ) -> Result<Cgroup, CgroupError> {
         let group = self.make(name, needed(limits), devices)?;
-        self.write(&group, limits)?;
+        self.change_at(name, &group, limits)?;
         Ok(group)
     }
 
@@ -92,6 +83,9 @@ impl CgroupHost {
         group: &Cgroup,
         limits: &Limits,
     ) -> Result<(), CgroupError> {
+        if !limits.huge_pages.is_empty() {
+            self.enable_huge_pages();
+        }
         self.write(group, limits)?;
         self.extend(name, group, limits)
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::{CgroupError, failed};
+use super::{Cgroup, CgroupError, failed};
 use crate::plan::{Limits, ThrottleKind};
 
 /// Writes what v2 controllers `has` are for.
@@ -55,6 +55,7 @@ pub(super) fn v2(
         if let Some(shares) = limits.cpu_shares {
             put("cpu.weight", shares_to_weight(shares).to_string())?;
         }
+        cpu_extras(group, "cpu.max.burst", limits)?;
     }
     if let (true, Some(pids)) = (has("pids"), limits.pids) {
         put("pids.max", bytes(pids))?;
@@ -98,13 +99,13 @@ pub(super) fn v2(
                 ThrottleKind::ReadOperations => "riops",
                 ThrottleKind::WriteOperations => "wiops",
             };
-            put(
-                "io.max",
-                format!(
-                    "{}:{} {key}={}",
-                    throttle.major, throttle.minor, throttle.rate
-                ),
-            )?;
+            // A rate of zero lifts the limit, as in v1.
+            let rate = match throttle.rate {
+                0 => "max".to_owned(),
+                rate => rate.to_string(),
+            };
+            let (major, minor) = (throttle.major, throttle.minor);
+            put("io.max", format!("{major}:{minor} {key}={rate}"))?;
         }
     }
     for (file, value) in &limits.unified {
@@ -166,6 +167,7 @@ pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), 
             if let Some(quota) = limits.cpu_quota {
                 put("cpu.cfs_quota_us", quota.to_string())?;
             }
+            cpu_extras(group, "cpu.cfs_burst_us", limits)?;
         }
         "pids" => {
             if let Some(pids) = limits.pids {
@@ -222,8 +224,47 @@ pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), 
     Ok(())
 }
 
+/// Writes the CPU burst and idle settings. Zero is the default, so it needs no kernel support.
+fn cpu_extras(group: &Path, burst_file: &str, limits: &Limits) -> Result<(), CgroupError> {
+    let burst = limits.cpu_burst.map(|value| value.to_string());
+    let idle = limits.cpu_idle.map(|value| value.to_string());
+    for (file, value) in [(burst_file, burst), ("cpu.idle", idle)] {
+        match value.as_deref() {
+            None => {}
+            Some("0") => optional(put(group, file, "0"))?,
+            Some(value) => put(group, file, value)?,
+        }
+    }
+    Ok(())
+}
+
+/// Writes huge page limits. Kubernetes sends a zero limit for every page size, which is accepted without the controller.
+pub(super) fn huge_pages(group: &Cgroup, limits: &Limits) -> Result<(), CgroupError> {
+    let has_controller = |names: &str| names.split(',').any(|name| name == "hugetlb");
+    let v1 = group.v1.iter().find(|(names, _)| has_controller(names));
+    let v1 = v1.map(|(_, path)| (path.as_path(), "limit_in_bytes"));
+    let v2 = group.v2.as_deref().map(|path| (path, "max"));
+    for (size, bytes) in &limits.huge_pages {
+        let written = if let Some((path, suffix)) = v1.or(v2) {
+            put(
+                path,
+                &format!("hugetlb.{size}.{suffix}"),
+                &bytes.to_string(),
+            )
+        } else {
+            let missing = io::Error::from(io::ErrorKind::NotFound);
+            Err(failed("find", Path::new("/sys/fs/cgroup/hugetlb"))(missing))
+        };
+        match bytes {
+            0 => optional(written)?,
+            _ => written?,
+        }
+    }
+    Ok(())
+}
+
 /// A weight of 10 to 1000 as one of 1 to 10000; runc's conversion.
-fn io_weight(weight: u16) -> u64 {
+pub(crate) fn io_weight(weight: u16) -> u64 {
     1 + u64::from(weight).saturating_sub(10) * 9999 / 990
 }
 
@@ -236,18 +277,52 @@ fn first(group: &Path, files: [(&str, String); 2]) -> Result<(), CgroupError> {
     }
 }
 
+/// Completes a partial update with the current values that its settings depend on: swap depends on the memory limit, and
+/// the CPU quota and period on each other.
+pub(crate) fn with_current(group: &Cgroup, change: &Limits) -> Limits {
+    let groups = || group.v2.iter().chain(group.v1.iter().map(|(_, path)| path));
+    let word = |file: &str, index: usize| {
+        let text = groups().find_map(|path| fs::read_to_string(path.join(file)).ok())?;
+        match text.split_whitespace().nth(index)? {
+            "max" => Some(-1),
+            number => number.parse::<i64>().ok(),
+        }
+    };
+    let mut limits = change.clone();
+    if change.swap.is_some() {
+        limits.memory = change.memory.or_else(|| word("memory.max", 0));
+    }
+    if change.cpu_quota.is_some() || change.cpu_period.is_some() {
+        let quota = word("cpu.max", 0).or_else(|| word("cpu.cfs_quota_us", 0));
+        let period = word("cpu.max", 1).or_else(|| word("cpu.cfs_period_us", 0));
+        let period = period.map(i64::cast_unsigned);
+        limits.cpu_quota = change.cpu_quota.or(quota);
+        limits.cpu_period = change.cpu_period.or(period);
+    }
+    limits
+}
+
 /// The first word of a file of limits.
 fn current(group: &Path, file: &str) -> Option<String> {
     let text = fs::read_to_string(group.join(file)).ok()?;
     text.split_whitespace().next().map(str::to_owned)
 }
 
-/// v1 shares (2 to 262144) as a v2 weight (1 to 10000); runc's conversion.
-fn shares_to_weight(shares: u64) -> u64 {
-    1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142
+/// Converts v1 shares (2 to 262144) to a v2 weight (1 to 10000) on the curve of runc and crun, which also maps the default
+/// of 1024 shares to the default weight of 100.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_precision_loss,
+    clippy::cast_sign_loss,
+    reason = "all values are between 1 and 262144"
+)]
+pub(crate) fn shares_to_weight(shares: u64) -> u64 {
+    let log = (shares.clamp(2, 262_144) as f64).log2();
+    let exponent = (log - 1.0) * (log + 126.0) / 612.0;
+    10_f64.powf(exponent).ceil() as u64
 }
 
-pub(super) fn inherit(group: &Path, file: &str) -> Result<(), CgroupError> {
+fn inherit(group: &Path, file: &str) -> Result<(), CgroupError> {
     let own = group.join(file);
     let text = fs::read_to_string(&own).map_err(failed("read", &own))?;
     if !text.trim().is_empty() {
@@ -289,8 +364,33 @@ mod tests {
 
     #[test]
     fn shares_map_onto_the_whole_weight_range() {
-        assert_eq!(shares_to_weight(2), 1);
-        assert_eq!(shares_to_weight(1024), 39);
-        assert_eq!(shares_to_weight(262_144), 10_000);
+        let shares = [0, 2, 512, 1024, 2048, 262_144, u64::MAX];
+        assert_eq!(
+            shares.map(shares_to_weight),
+            [1, 1, 59, 100, 174, 10_000, 10_000]
+        );
+    }
+
+    #[test]
+    fn a_partial_update_is_completed_from_the_group() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("memory.max"), "1000\n").unwrap();
+        fs::write(directory.path().join("cpu.max"), "max 50000\n").unwrap();
+        let group = Cgroup {
+            v2: Some(directory.path().to_owned()),
+            v1: Vec::new(),
+        };
+        assert_eq!(with_current(&group, &Limits::default()), Limits::default());
+        let change = Limits {
+            swap: Some(3000),
+            cpu_quota: Some(25_000),
+            ..Limits::default()
+        };
+        let limits = with_current(&group, &change);
+        assert_eq!(
+            (limits.memory, limits.cpu_period),
+            (Some(1000), Some(50_000))
+        );
+        assert_eq!(limits.cpu_quota, Some(25_000));
     }
 }

@@ -623,3 +623,47 @@ fn it_stands_under_the_name_of_runc() {
     assert_eq!(features["ociVersionMin"], "1.0.0");
     assert!(runc(&["--help"]).contains("create"));
 }
+
+#[test]
+fn specs_that_runc_runs_are_run() {
+    let script = "echo $A; echo x >/data/new && echo writable; head -c 3 /dev/zero | wc -c; \
+                  cat /proc/sys/net/ipv4/ip_forward; grep -c ' /data .*noatime' /proc/mounts";
+    let bundle = Bundle::new(script);
+    fs::create_dir(bundle.path("data")).unwrap();
+    let devices = json!([{"allow": false, "type": "", "access": "rwm"}]);
+    bundle.change(|spec| {
+        let bind = ["rbind", "ro", "rw", "rrw", "rnoatime", "mode=755"];
+        spec["mounts"] = json!([
+            {"destination": "/proc", "type": "proc"},
+            {"destination": "data", "source": "data", "options": bind},
+            {"destination": "/tmp", "type": "tmpfs", "options": ["lazytime", "silent", "nomand"]},
+        ]);
+        spec["process"]["env"] = json!(["PATH=/bin", "A=first", "A=last"]);
+        spec["process"]["capabilities"]["bounding"] = json!(["CAP_KILL", "CAP_FUTURE"]);
+        spec["linux"]["Sysctl"] = json!({"net/ipv4/ip_forward": "1"});
+        spec["linux"]["resources"] = json!({
+            "devices": devices, "memory": {"kernelTCP": 0}, "blockIO": {"leafWeight": 0}, "network": {},
+            "hugepageLimits": [{"pageSize": "2MB", "limit": 0}],
+        });
+    });
+    assert_eq!(bundle.done(&["run", "box"]), "last\nwritable\n3\n1\n1\n");
+    let log = fs::read_to_string(bundle.path("log")).unwrap();
+    assert!(
+        log.contains("warning") && log.contains("CAP_FUTURE"),
+        "{log}"
+    );
+
+    bundle.done(&["create", "box"]);
+    let update = ["update", "--resources", "resources.json", "box"];
+    let write =
+        |resources: Value| fs::write(bundle.path("resources.json"), resources.to_string()).unwrap();
+    write(json!({"devices": devices, "Pids": {"limit": 9}}));
+    bundle.done(&update);
+    write(json!({"devices": [{"allow": true}]}));
+    assert!(
+        bundle
+            .failure(&update)
+            .1
+            .contains("linux.resources.devices")
+    );
+}

@@ -1,4 +1,4 @@
-//! Errors where callers of an OCI runtime look for them: in the log file, in the words and the forms of runc.
+//! Errors and warnings where callers of an OCI runtime look for them: in the log file, in the words and the forms of runc.
 
 use std::{
     fs::OpenOptions,
@@ -10,22 +10,27 @@ use jiff::{Timestamp, Unit};
 
 use super::args::LogFormat;
 
-/// Appends an error to a log file.
-pub(super) fn write(file: &Path, format: LogFormat, message: &str) -> io::Result<()> {
+/// Appends a message to a log file.
+pub(super) fn write(file: &Path, format: LogFormat, level: &str, message: &str) -> io::Result<()> {
     let now = Timestamp::now();
-    let line = line(format, message, now.round(Unit::Second).unwrap_or(now));
+    let line = line(
+        format,
+        level,
+        message,
+        now.round(Unit::Second).unwrap_or(now),
+    );
     let mut file = OpenOptions::new().create(true).append(true).open(file)?;
     // At once: others may write there, too.
     file.write_all(line.as_bytes())
 }
 
-fn line(format: LogFormat, message: &str, now: Timestamp) -> String {
+fn line(format: LogFormat, level: &str, message: &str, now: Timestamp) -> String {
     match format {
         LogFormat::Json => {
-            let line = serde_json::json!({"level": "error", "msg": message, "time": now});
+            let line = serde_json::json!({"level": level, "msg": message, "time": now});
             format!("{line}\n")
         }
-        LogFormat::Text => format!("time=\"{now}\" level=error msg={message:?}\n"),
+        LogFormat::Text => format!("time=\"{now}\" level={level} msg={message:?}\n"),
     }
 }
 
@@ -37,11 +42,11 @@ mod tests {
     fn errors_are_written_as_containerd_and_people_read_them() {
         let now = Timestamp::from_second(1_700_000_000).unwrap();
         assert_eq!(
-            line(LogFormat::Json, "exec: \"x\": not found", now),
+            line(LogFormat::Json, "error", "exec: \"x\": not found", now),
             "{\"level\":\"error\",\"msg\":\"exec: \\\"x\\\": not found\",\"time\":\"2023-11-14T22:13:20Z\"}\n"
         );
         assert_eq!(
-            line(LogFormat::Text, "no \"x\"", now),
+            line(LogFormat::Text, "error", "no \"x\"", now),
             "time=\"2023-11-14T22:13:20Z\" level=error msg=\"no \\\"x\\\"\"\n"
         );
     }

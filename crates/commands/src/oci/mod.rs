@@ -21,7 +21,7 @@ use std::{
 
 use clap::{FromArgMatches, error::ErrorKind};
 use nix::sys::signalfd::SignalFd;
-use serde_json::{Value, json};
+use serde_json::json;
 use shoal_runtime::oci::{BundleError, Console, Containers, CreateOptions, Made};
 
 pub(crate) use args::OciArgs;
@@ -81,7 +81,7 @@ pub(crate) fn answer(words: &[OsString]) -> Option<ExitCode> {
             output::write_error(text);
             if let Some((file, format)) = log_of(words) {
                 let first = text.lines().next().unwrap_or_default();
-                let _ = log::write(&file, format, first);
+                let _ = log::write(&file, format, "error", first);
             }
             return Some(ExitCode::FAILURE);
         }
@@ -134,7 +134,7 @@ pub(crate) fn run(args: OciArgs) -> Result {
     if let (Err(error), Some(file)) = (&result, &global.log)
         && !error.is_silent()
     {
-        log::write(file, global.log_format, &error.to_string())
+        log::write(file, global.log_format, "error", &error.to_string())
             .map_err(CliError::file(file.display().to_string()))?;
     }
     result
@@ -154,7 +154,8 @@ fn dispatch(global: &Global, command: OciCommand) -> Result {
             let console = args.console_socket.clone();
             let console = console.map_or(Console::None, Console::Socket);
             let made = containers.create(&args.id, &options(&args, console));
-            made.map(drop).map_err(failed("create failed"))
+            warn(global, &made.map_err(failed("create failed"))?.warnings);
+            Ok(())
         }
         OciCommand::Delete { force, id } => containers.delete(&id, force).map_err(plain),
         OciCommand::Events {
@@ -162,7 +163,7 @@ fn dispatch(global: &Global, command: OciCommand) -> Result {
             stats,
             id,
         } => stats::print(&containers, &id, (!stats).then_some(interval)),
-        OciCommand::Exec(args) => exec(&containers, *args),
+        OciCommand::Exec(args) => exec(global, &containers, *args),
         OciCommand::Features => show::features(),
         OciCommand::Kill { all, id, signal } => {
             let number = process::signal(&signal)?;
@@ -176,11 +177,21 @@ fn dispatch(global: &Global, command: OciCommand) -> Result {
             show::processes(&containers.processes(&id).map_err(plain)?, format, &args)
         }
         OciCommand::Resume { id } => containers.resume(&id).map_err(plain),
-        OciCommand::Run(args) => run_container(&containers, &args),
+        OciCommand::Run(args) => run_container(global, &containers, &args),
         OciCommand::Spec { bundle } => spec::write(&bundle.unwrap_or_default()),
         OciCommand::Start { id } => containers.start(&id).map_err(plain),
         OciCommand::State { id } => show::state(&containers.state(&id).map_err(plain)?),
         OciCommand::Update(args) => update(&containers, &args),
+    }
+}
+
+/// Logs warnings. They go to standard error only without a log file, because the container shares that stream.
+fn warn(global: &Global, warnings: &[String]) {
+    for warning in warnings {
+        match &global.log {
+            Some(file) => drop(log::write(file, global.log_format, "warning", warning)),
+            None => output::note(format!("warning: {warning}")),
+        }
     }
 }
 
@@ -214,11 +225,12 @@ fn console(socket: Option<PathBuf>, detach: bool) -> Console {
     }
 }
 
-fn run_container(containers: &Containers, args: &RunArgs) -> Result {
+fn run_container(global: &Global, containers: &Containers, args: &RunArgs) -> Result {
     let id = &args.create.id;
     let console = console(args.create.console_socket.clone(), args.detach);
     let made = containers.create(id, &options(&args.create, console));
     let made = made.map_err(failed("run failed"))?;
+    warn(global, &made.warnings);
     let start = || containers.start(id).map_err(failed("run failed"));
     let ended = if args.detach {
         match start() {
@@ -251,14 +263,15 @@ fn attended(process: &Made, signals: &SignalFd) -> Result {
     }
 }
 
-fn exec(containers: &Containers, args: ExecArgs) -> Result {
+fn exec(global: &Global, containers: &Containers, args: ExecArgs) -> Result {
     let detach = args.detach;
     let not_executed = |error: CliError| CliError::Ended {
         code: NOT_EXECUTED,
         message: format!("exec failed: {error}"),
     };
     let id = args.id.clone();
-    let options = process::options(containers, args).map_err(not_executed)?;
+    let (options, warnings) = process::options(containers, args).map_err(not_executed)?;
+    warn(global, &warnings);
     let made = containers.exec(&id, &options);
     let made = made.map_err(|error| not_executed(plain(error)))?;
     if detach {
@@ -269,7 +282,7 @@ fn exec(containers: &Containers, args: ExecArgs) -> Result {
 
 fn update(containers: &Containers, args: &UpdateArgs) -> Result {
     let resources = match &args.resources {
-        Some(file) => read_json(file)?,
+        Some(file) => read_file(file)?,
         None => json!({
             "memory": {
                 "limit": args.memory.map(|bytes| bytes.0),
@@ -285,16 +298,17 @@ fn update(containers: &Containers, args: &UpdateArgs) -> Result {
             },
             "pids": args.pids_limit.map(|limit| json!({"limit": limit})),
             "blockIO": {"weight": args.blkio_weight},
-        }),
+        })
+        .to_string()
+        .into_bytes(),
     };
-    let resources = serde_json::from_value(resources)
+    let resources = shoal_runtime::oci::read_resources(&resources)
         .map_err(|error| CliError::message(format!("resources: {error}")))?;
     containers.update(&args.id, &resources).map_err(plain)
 }
 
-/// Reads a file of JSON; "-" is standard input.
-fn read_json(file: &Path) -> Result<Value> {
-    let shown = || file.display().to_string();
+/// Reads a file; "-" is standard input.
+fn read_file(file: &Path) -> Result<Vec<u8>> {
     let text = if file == Path::new("-") {
         let mut text = Vec::new();
         let read = std::io::stdin().read_to_end(&mut text);
@@ -302,9 +316,7 @@ fn read_json(file: &Path) -> Result<Value> {
     } else {
         std::fs::read(file)
     };
-    let text = text.map_err(CliError::file(shown()))?;
-    serde_json::from_slice(&text)
-        .map_err(|error| CliError::message(format!("{}: {error}", shown())))
+    text.map_err(CliError::file(file.display().to_string()))
 }
 
 #[cfg(test)]

@@ -7,30 +7,34 @@ use shoal_runtime::{
     oci::{Containers, ExecOptions},
 };
 
-use super::{args::ExecArgs, console, plain, read_json};
+use super::{args::ExecArgs, console, plain, read_file};
 use crate::{
     error::{CliError, Result},
     opts,
 };
 
-/// The process of the file that was named, or one like the container's first with what the flags say.
-pub(super) fn options(containers: &Containers, args: ExecArgs) -> Result<ExecOptions> {
+/// The process of the file that was named, or one like the container's first with what the flags say. Returns it with warnings.
+pub(super) fn options(
+    containers: &Containers,
+    args: ExecArgs,
+) -> Result<(ExecOptions, Vec<String>)> {
     let process = if let Some(file) = &args.process {
-        read_json(file)?
+        read_file(file)?
     } else {
         let first = containers.process(&args.id).map_err(plain)?;
         let first = serde_json::to_value(first).expect("a process is plain data");
-        changed(first, &args)?
+        changed(first, &args)?.to_string().into_bytes()
     };
-    let process = serde_json::from_value(process)
+    let (process, warnings) = shoal_runtime::oci::read_process(&process)
         .map_err(|error| CliError::message(format!("process: {error}")))?;
-    Ok(ExecOptions {
+    let options = ExecOptions {
         process,
         console: console(args.console_socket, args.detach),
         pid_file: args.pid_file,
         preserve_fds: args.preserve_fds,
         ignore_paused: args.ignore_paused,
-    })
+    };
+    Ok((options, warnings))
 }
 
 fn changed(mut process: Value, args: &ExecArgs) -> Result<Value> {

@@ -12,10 +12,10 @@ use super::error::Doing;
 use super::maker::{self, Console, Made, Visit, Way};
 use super::record::{Place, ProcessId, Record, absolute};
 use super::systemd::Scope;
-use super::{BundleError, Containers, hooks};
+use super::{BundleError, Containers, hooks, properties};
 use crate::cgroup::{Cgroup, CgroupHost};
 use crate::child::{BundleMaking, become_bundle};
-use crate::plan::{BundlePlan, InvalidSpec};
+use crate::plan::{BundlePlan, InvalidSpec, device_rules};
 use crate::sys::process::{self, Cloned, clone_child};
 
 /// Where containers have their cgroups whose spec does not say it.
@@ -45,10 +45,15 @@ impl Containers {
     /// Makes a container, which then waits for [`Containers::start`]. On an error nothing of it is left.
     pub fn create(&self, id: &str, options: &CreateOptions) -> Result<Made, BundleError> {
         let bundle = absolute(&options.bundle)?;
-        let spec = read_spec(&bundle)?;
+        let (spec, warnings) = read_spec(&bundle)?;
         let first = spec.process().clone().unwrap_or_default();
         let annotations = serde_json::to_value(spec.annotations()).unwrap_or_default();
         let version = spec.version().clone();
+        let resources = spec
+            .linux()
+            .as_ref()
+            .and_then(|linux| linux.resources().as_ref());
+        let devices = resources.map(device_rules).transpose()?.unwrap_or_default();
         let mut plan = BundlePlan::new(id, &bundle, spec)?;
         plan.root = absolute(&plan.root)?;
         let kept = maker::keep(options.preserve_fds, &mut plan.process)?;
@@ -70,6 +75,7 @@ impl Containers {
             spec: first,
             seccomp: plan.container.seccomp.clone(),
             hooks: plan.hooks.clone(),
+            devices: Some(devices),
         };
         let place = self.begin(&record)?;
         let mut making = Making {
@@ -86,7 +92,7 @@ impl Containers {
         if made.is_err() {
             making.undo();
         }
-        made
+        made.map(|made| Made { warnings, ..made })
     }
 
     /// Where the container's cgroups are, and who makes them.
@@ -109,10 +115,10 @@ impl Containers {
     }
 }
 
-fn read_spec(bundle: &Path) -> Result<Spec, BundleError> {
+fn read_spec(bundle: &Path) -> Result<(Spec, Vec<String>), BundleError> {
     let path = bundle.join("config.json");
     let text = fs::read(&path).doing(|| format!("read {}", path.display()))?;
-    serde_json::from_slice(&text).map_err(|source| BundleError::Config { path, source })
+    super::document::read_spec(&text).map_err(|source| BundleError::Config { path, source })
 }
 
 /// A container that is being made.
@@ -143,7 +149,10 @@ impl Making<'_> {
             maker::map_users(made.pid, mappings)?;
         }
         if let Some(scope) = &self.scope {
-            scope.start(made.pid)?;
+            scope.start(
+                made.pid,
+                &properties::of(&self.plan.container.limits, &host),
+            )?;
             self.make_groups(&mut host, &name)?;
         }
         maker::answer(&mut socket)?;
@@ -167,7 +176,6 @@ impl Making<'_> {
         if self.scope.is_none() {
             host.prepare_v2()?;
         }
-        host.prepare_v1()?;
         Ok(host.create_at(name, &container.limits, &container.device_rules)?)
     }
 
@@ -217,6 +225,7 @@ impl Making<'_> {
                     pid,
                     pidfd,
                     terminal,
+                    warnings: Vec::new(),
                 };
                 Ok((socket, made))
             }

@@ -28,7 +28,7 @@ pub enum BundleError {
         path: PathBuf,
         /// What is wrong with it.
         #[source]
-        source: serde_json::Error,
+        source: shoal_go_json::ReadError,
     },
     /// What is asked for cannot be done.
     #[error(transparent)]

@@ -118,6 +118,7 @@ fn clone_process(
                 pid,
                 pidfd,
                 terminal: None,
+                warnings: Vec::new(),
             };
             Ok((File::from(OwnedFd::from(own)), (way, made)))
         }

@@ -12,8 +12,8 @@ use super::create::CGROUP_PATIENCE;
 use super::error::Doing;
 use super::maker::{await_end, told};
 use super::record::{BundleStatus, Record};
-use super::{BundleError, Containers, hooks};
-use crate::cgroup::Cgroup;
+use super::{BundleError, Containers, hooks, properties, systemd};
+use crate::cgroup::{Cgroup, with_current};
 use crate::{Statistics, plan};
 
 /// How long processes may take to stand still.
@@ -123,8 +123,17 @@ impl Containers {
 
     /// Changes the limits of a container; what is `None` stays.
     pub fn update(&self, id: &str, resources: &LinuxResources) -> Result<(), BundleError> {
-        let limits = plan::change(resources)?;
         let (place, record, _lock) = self.lock(id)?;
+        // Callers send the container's whole `resources` section with each update.
+        let (mut resources, devices) = (resources.clone(), plan::device_rules(resources)?);
+        if record
+            .devices
+            .as_ref()
+            .is_none_or(|rules| *rules == devices)
+        {
+            resources.set_devices(None);
+        }
+        let limits = plan::change(&resources)?;
         if record.status(&place) == BundleStatus::Stopped {
             return Err(BundleError::State("container not running".to_owned()));
         }
@@ -133,6 +142,13 @@ impl Containers {
             .cgroup
             .rsplit_once('/')
             .unwrap_or(("", &record.cgroup));
+        let Some(unit) = &record.unit else {
+            return Ok(host.change_at(name, &group, &limits)?);
+        };
+        // The kernel validates the values first. systemd then writes them rounded, so the exact ones are written again.
+        let limits = with_current(&group, &limits);
+        host.change_at(name, &group, &limits)?;
+        systemd::set_properties(unit, &properties::of(&limits, &host))?;
         Ok(host.change_at(name, &group, &limits)?)
     }
 
@@ -203,7 +219,7 @@ pub(super) fn clear(record: &Record) -> Result<(), BundleError> {
         host.remove_parent();
     }
     if let Some(unit) = &record.unit {
-        super::systemd::forget(unit);
+        systemd::forget(unit);
     }
     Ok(())
 }

@@ -39,6 +39,8 @@ pub struct Made {
     pub pidfd: OwnedFd,
     /// The other end of its terminal, for [`Console::Caller`].
     pub terminal: Option<OwnedFd>,
+    /// Parts of the spec that were ignored.
+    pub warnings: Vec<String>,
 }
 
 /// Both ends of the way a terminal goes.

@@ -16,17 +16,20 @@
 //! The container's side is in `child::bundle` and `child::join`, which share their steps with the engine's containers.
 
 mod create;
+mod document;
 mod error;
 mod exec;
 pub(crate) mod hooks;
 mod life;
 mod maker;
+mod properties;
 mod record;
 mod systemd;
 
 use std::path::PathBuf;
 
 pub use create::CreateOptions;
+pub use document::{read_process, read_resources};
 pub use error::{BundleError, NotDone};
 pub use exec::ExecOptions;
 pub use maker::{Console, Made};

@@ -17,6 +17,7 @@ use super::hooks::HookState;
 use super::{BundleError, Containers};
 use crate::SeccompFilter;
 use crate::cgroup::{Cgroup, CgroupHost};
+use crate::plan::DeviceRule;
 
 /// How a container stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -112,6 +113,9 @@ pub(super) struct Record {
     pub(super) spec: Process,
     pub(super) seccomp: Option<SeccompFilter>,
     pub(super) hooks: Hooks,
+    /// The spec's device rules. Releases up to 0.2.0 did not record them.
+    #[serde(default)]
+    pub(super) devices: Option<Vec<DeviceRule>>,
 }
 
 impl Record {
@@ -209,7 +213,10 @@ impl Place {
             }
             other => other.doing(|| format!("read {}", path.display()))?,
         };
-        serde_json::from_slice(&text).map_err(|source| BundleError::Config { path, source })
+        serde_json::from_slice(&text).map_err(|error| {
+            let source = shoal_go_json::ReadError::Syntax(error);
+            BundleError::Config { path, source }
+        })
     }
 
     /// Removes all that is known of the container.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::BundleError;
 use super::error::Doing;
+use super::properties::{Property, Value};
 use crate::plan::InvalidSpec;
 
 const SOCKET: &str = "/run/systemd/private";
@@ -72,8 +73,8 @@ impl Scope {
         path + &self.unit
     }
 
-    /// Makes the scope, with a process in it.
-    pub(super) fn start(&self, pid: u32) -> Result<(), BundleError> {
+    /// Creates the scope, with a process in it.
+    pub(super) fn start(&self, pid: u32, limits: &[Property]) -> Result<(), BundleError> {
         let what = || format!("have systemd make {}", self.unit);
         let mut call = Body::default();
         call.text(&self.unit);
@@ -96,6 +97,7 @@ impl Scope {
             }
             // Nothing of a container whose processes were killed is to stay with systemd.
             properties.property("CollectMode", "s", |value| value.text("inactive-or-failed"));
+            properties.limits(limits);
         });
         call.array(8, |_| {});
         manager("StartTransientUnit", "ssa(sv)a(sa(sv))", &call.bytes).doing(what)?;
@@ -111,6 +113,19 @@ impl Scope {
         }
         Ok(())
     }
+}
+
+/// Changes the limits of a unit until it ends.
+pub(super) fn set_properties(unit: &str, limits: &[Property]) -> Result<(), BundleError> {
+    if limits.is_empty() {
+        return Ok(());
+    }
+    let mut call = Body::default();
+    call.text(unit);
+    call.number(1); // runtime only
+    call.array(8, |properties| properties.limits(limits));
+    manager("SetUnitProperties", "sba(sv)", &call.bytes)
+        .doing(|| format!("set the limits of {unit} in systemd"))
 }
 
 /// Ends a unit. It has no processes, so systemd may have done it already.
@@ -249,6 +264,21 @@ impl Body {
         self.bytes[length_at..length_at + 4].copy_from_slice(&length.to_le_bytes());
     }
 
+    /// Elements of an `a(sv)`.
+    fn limits(&mut self, limits: &[Property]) {
+        for (name, value) in limits {
+            match value {
+                Value::Number(number) => self.property(name, "t", |body| {
+                    body.align(8);
+                    body.bytes.extend(number.to_le_bytes());
+                }),
+                Value::Mask(mask) => self.property(name, "ay", |body| {
+                    body.array(1, |body| body.bytes.extend(mask));
+                }),
+            }
+        }
+    }
+
     /// An element of an `a(sv)`.
     fn property(&mut self, name: &str, signature: &str, value: impl FnOnce(&mut Self)) {
         self.align(8);
@@ -307,6 +337,18 @@ mod tests {
         assert_eq!(message[4..8], [40, 0, 0, 0]);
         assert_eq!((message.len() - 40) % 8, 0);
         assert!(message.ends_with(expected));
+    }
+
+    #[test]
+    fn limits_are_aligned_to_their_size() {
+        let mut body = Body::default();
+        body.limits(&[("A", Value::Number(7)), ("B", Value::Mask(vec![5]))]);
+        let expected: &[u8] = &[
+            1, 0, 0, 0, b'A', 0, 1, b't', 0, 0, 0, 0, 0, 0, 0, 0, // name, type, padding
+            7, 0, 0, 0, 0, 0, 0, 0, // value
+            1, 0, 0, 0, b'B', 0, 2, b'a', b'y', 0, 0, 0, 1, 0, 0, 0, 5,
+        ];
+        assert_eq!(body.bytes, expected);
     }
 
     #[test]

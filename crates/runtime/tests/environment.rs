@@ -149,3 +149,16 @@ async fn sysctls_of_an_interface_are_written_once_it_is_attached() {
     );
     node.finish().await;
 }
+
+#[tokio::test]
+async fn a_program_starts_in_a_working_directory_that_its_user_cannot_enter() {
+    let node = Node::start().await;
+    let private = fs::Permissions::from_mode(0o700);
+    fs::set_permissions(node.layers.join("base/root"), private).unwrap();
+    let mut request = node.shell("readlink /proc/self/cwd; stat -c %a /.dockerenv");
+    request.user = "app".to_owned();
+    let process = request.spec.process_mut().as_mut().unwrap();
+    process.set_cwd("/root".into()).set_capabilities(None);
+    assert_eq!(node.output(request).await.1, "/root\n755\n");
+    node.finish().await;
+}

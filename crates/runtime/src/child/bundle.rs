@@ -22,7 +22,9 @@ use rustix::mount as rmount;
 use rustix::mount::OpenTreeFlags;
 
 use super::sources::{self, Source};
-use super::{ChildFailure, Doing, READY, confine, exec, join_v1, names, open_fifo, sysctl};
+use super::{
+    ChildFailure, Doing, READY, confine, enter_cwd, exec, join_v1, names, open_fifo, sysctl,
+};
 use super::{devices, fail, places, rootfs, terminal, user};
 use crate::cgroup::Cgroup;
 use crate::oci::hooks::{self, HookState};
@@ -238,19 +240,9 @@ fn settle(
         process::new_session_keyring(&format!("_ses.{}", container.id))
             .doing(|| "make a session keyring".to_owned())?;
     }
+    // The program may be given by a path from there.
     enter_cwd(cwd)?;
     Ok(user)
-}
-
-/// Enters the working directory, since the program may be given by a path from there. Its user may be the only one who can:
-/// then this is left to the last step.
-pub(super) fn enter_cwd(cwd: &str) -> Result<(), ChildFailure> {
-    // One outside of the root would be a way out (CVE-2024-21626).
-    if rustix::process::chdir(cwd).is_ok() && std::env::current_dir().is_err() {
-        let message = format!("the working directory {cwd:?} is not in the container");
-        return Err(ChildFailure::new(message));
-    }
-    Ok(())
 }
 
 /// Lets the program's user open its terminal again.

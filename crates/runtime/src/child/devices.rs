@@ -96,6 +96,10 @@ pub(super) fn host_devices(
 }
 
 pub(super) fn make_device(root: BorrowedFd<'_>, device: &DeviceNode) -> Result<(), ChildFailure> {
+    // As in runc, this stays a link to the container's own devpts.
+    if device.path == "/dev/ptmx" {
+        return Ok(());
+    }
     let what = || format!("make device {}", device.path);
     let (parent, name) = split(&device.path);
     let parent = ensure_directory(root, parent).doing(what)?;

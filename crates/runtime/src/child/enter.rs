@@ -125,13 +125,6 @@ fn go_in(
     }
     process::new_session_keyring("_ses.exec").doing(|| "make a session keyring".to_owned())?;
     confine(plan, confinement.seccomp.as_ref(), &user, 0)?;
-    // A working directory outside of the root would be a way out (CVE-2024-21626).
-    if std::env::current_dir().is_err() {
-        return Err(ChildFailure::new(format!(
-            "the working directory {:?} is not in the container",
-            plan.cwd
-        )));
-    }
     Ok(user)
 }
 

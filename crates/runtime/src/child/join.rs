@@ -10,8 +10,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use nix::sched::{CloneFlags, setns};
 
-use super::bundle::{become_program, enter_cwd, give_terminal};
-use super::{ChildFailure, Doing, READY, exec, fail, join_v1, terminal, user};
+use super::bundle::{become_program, give_terminal};
+use super::{ChildFailure, Doing, READY, enter_cwd, exec, fail, join_v1, terminal, user};
 use crate::SeccompFilter;
 use crate::cgroup::Cgroup;
 use crate::plan::BundleProcess;

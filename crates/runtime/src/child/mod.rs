@@ -366,6 +366,24 @@ fn set_rlimit(resource: u32, soft: u64, hard: u64) -> Result<(), ChildFailure> {
     result.doing(|| format!("set resource limit {resource}"))
 }
 
+/// Tries to enter the working directory, and returns whether that succeeded.
+fn enter_cwd(cwd: &str) -> Result<bool, ChildFailure> {
+    let is_entered = rustix::process::chdir(cwd).is_ok();
+    if is_entered {
+        check_cwd(cwd)?;
+    }
+    Ok(is_entered)
+}
+
+/// Refuses a working directory outside of the root, which would be a way out (CVE-2024-21626).
+fn check_cwd(cwd: &str) -> Result<(), ChildFailure> {
+    std::env::current_dir().map(drop).map_err(|_| {
+        ChildFailure::new(format!(
+            "the working directory {cwd:?} is not in the container"
+        ))
+    })
+}
+
 /// Gives up everything the program is not to have. It keeps so many descriptors after the standard ones.
 fn confine(
     process: &ProcessPlan,
@@ -383,6 +401,8 @@ fn confine(
         procfs::set_apparmor_profile(profile)
             .doing(|| format!("apply the AppArmor profile {profile:?}"))?;
     }
+    // As in runc, the runtime tries first: the program's user may lack access to its own working directory.
+    let is_in_cwd = enter_cwd(&process.cwd)?;
     // A filter need not allow it.
     process::cloexec_from(3 + kept).doing(|| "close what is open on exec".to_owned())?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(process.umask));
@@ -395,8 +415,11 @@ fn confine(
     process::set_ids(user.uid, user.gid, &user.groups)
         .doing(|| format!("become user {}:{}", user.uid, user.gid))?;
     process::set_capabilities(process.capabilities).doing(|| "set capabilities".to_owned())?;
-    rustix::process::chdir(&process.cwd)
-        .doing(|| format!("chdir to cwd ({:?}) set in config.json failed", process.cwd))?;
+    if !is_in_cwd {
+        rustix::process::chdir(&process.cwd)
+            .doing(|| format!("chdir to cwd ({:?}) set in config.json failed", process.cwd))?;
+        check_cwd(&process.cwd)?;
+    }
     if process.no_new_privileges {
         process::set_no_new_privs().doing(|| "set no_new_privs".to_owned())?;
         load()?;

@@ -7,7 +7,7 @@
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, Mode, OFlags};
@@ -73,16 +73,16 @@ pub(crate) fn make_base(base: &Path) -> io::Result<()> {
     }
     // Scripts look for it to know that they are in a container. Made last.
     let marker = base.join(".dockerenv");
-    if marker.exists() {
-        return Ok(());
+    if !marker.exists() {
+        for name in ETC {
+            fs::write(base.join("etc").join(name), "")?;
+        }
+        for top in STAGED {
+            fs::create_dir_all(base.join(top.trim_start_matches('/')))?;
+        }
+        fs::write(&marker, "")?;
     }
-    for name in ETC {
-        fs::write(base.join("etc").join(name), "")?;
-    }
-    for top in STAGED {
-        fs::create_dir_all(base.join(top.trim_start_matches('/')))?;
-    }
-    fs::write(marker, "")
+    fs::set_permissions(marker, fs::Permissions::from_mode(0o755))
 }
 
 /// Builds the root and makes it ours. Mounts of a sandbox are taken from its `stage`; then `groups` are not needed.

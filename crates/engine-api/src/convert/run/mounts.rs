@@ -29,6 +29,13 @@ pub(super) fn mounts(host: &wire::HostConfig) -> Result<Vec<NewMount>> {
             return Err(SpecError::invalid(format!("{field}.BindOptions"), message));
         }
         let made = mount(&field, given)?;
+        if let MountKind::Volume { name, subpath, .. } = &made.kind
+            && name.is_empty()
+            && !subpath.is_empty()
+        {
+            let message = "must not set Subpath when using anonymous volumes: name the volume";
+            return Err(SpecError::invalid(format!("{field}.Source"), message));
+        }
         mounts.push(NewMount {
             kind: made.kind,
             target: made.target,

@@ -130,6 +130,7 @@ fn inspect_returns_the_request_with_dockers_defaults() {
         "HostConfig": {
             "Binds": [format!("{root}:/a"), format!("{other}:/b:ro"), "named:/c"], "Tmpfs": {"/t": ""},
             "Mounts": [{"Type": "volume", "Source": "named", "Target": "/d"}],
+            "Ulimits": [{"Name": "core", "Soft": 0, "Hard": 0}],
             "MemorySwappiness": 0, "PidsLimit": 20, "CapAdd": [], "ReadonlyPaths": [], "PortBindings": {"80/tcp": []},
         },
     });

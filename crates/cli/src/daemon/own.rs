@@ -175,7 +175,10 @@ fn networks(container: &Snapshot, engine: &Engine) -> Vec<ContainerNetwork> {
             id: id.clone(),
             addr: addr.copied().unwrap_or(Ipv4Addr::UNSPECIFIED),
             prefix: addr.and(network.as_ref()).map_or(0, |n| n.subnet.prefix()),
-            gateway: addr.and(network.as_ref()).map(|network| network.gateway),
+            gateway: addr
+                .and(network.as_ref())
+                .filter(|n| !n.internal)
+                .map(|n| n.gateway),
             v6,
             mac: addr.map_or_else(String::new, |addr| mac(membership.mac, *addr)),
             aliases: membership.aliases.clone(),

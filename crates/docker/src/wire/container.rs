@@ -201,6 +201,11 @@ object! {
         oom_kill_disable: Option<bool> = "OomKillDisable";
         pids_limit: Option<i64> = "PidsLimit";
         ulimits: Option<Vec<Ulimit>> = "Ulimits";
+        /// This field and the next three only have an effect on Windows.
+        cpu_count: i64 = "CpuCount";
+        cpu_percent: i64 = "CpuPercent";
+        io_maximum_iops: u64 = "IOMaximumIOps";
+        io_maximum_bandwidth: u64 = "IOMaximumBandwidth";
         mounts: Vec<super::Mount> = "Mounts" omitempty;
         masked_paths: Option<Vec<String>> = "MaskedPaths";
         readonly_paths: Option<Vec<String>> = "ReadonlyPaths";

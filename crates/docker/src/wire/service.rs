@@ -312,8 +312,8 @@ object! {
 
     Ulimit {
         name: String = "Name";
-        hard: i64 = "Hard" omitempty;
-        soft: i64 = "Soft" omitempty;
+        hard: i64 = "Hard";
+        soft: i64 = "Soft";
     }
 
     Mount {

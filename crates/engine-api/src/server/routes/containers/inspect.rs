@@ -275,7 +275,13 @@ fn health(container: &ContainerInfo) -> Option<wire::ContainerHealth> {
 
 fn network_settings(container: &ContainerInfo) -> wire::NetworkSettings {
     let mut ports: BTreeMap<String, Option<Vec<wire::PortBinding>>> = BTreeMap::new();
-    for port in &container.ports {
+    // As in Docker, ports are only listed while a network can lead to them.
+    let has_gateway = container.networks.iter().any(|n| n.gateway.is_some());
+    for port in container
+        .ports
+        .iter()
+        .filter(|_| has_gateway || container.task.is_some())
+    {
         let bindings = ports
             .entry(format!("{}/{}", port.container, port.protocol))
             .or_default();

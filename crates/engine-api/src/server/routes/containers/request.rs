@@ -54,7 +54,21 @@ pub(super) fn with_request(shown: wire::ContainerInspect, container: &ContainerI
     if shown["HostConfig"]["MemorySwappiness"] == -1 {
         shown["HostConfig"]["MemorySwappiness"].take();
     }
-    if network_mode(container) == "bridge"
+    let mode = network_mode(container);
+    let endpoints = &request["NetworkingConfig"]["EndpointsConfig"];
+    let endpoint = endpoints
+        .get(&mode)
+        .unwrap_or_else(|| &endpoints["default"]);
+    if endpoint["MacAddress"]
+        .as_str()
+        .is_some_and(|mac| !mac.is_empty())
+    {
+        shown["Config"]["MacAddress"] = endpoint["MacAddress"].clone();
+    }
+    if mode != "bridge" && endpoint["Links"] == shown["HostConfig"]["Links"] {
+        // In other networks, links belong to the endpoint.
+        shown["HostConfig"]["Links"].take();
+    } else if mode == "bridge"
         && let Some(links) = shown["HostConfig"]["Links"].as_array_mut()
     {
         for link in links {

@@ -22,6 +22,7 @@ mod container_settings;
 mod containers;
 mod crashes;
 mod deciding;
+mod differential;
 mod directories;
 mod docker_cli;
 mod docker_images;

@@ -1,0 +1,193 @@
+//! Runs a table of `docker` commands on Shoal and compares the results with those recorded from dockerd.
+//!
+//! `tests/cluster/differential/README.md` describes the data files and how to record them again.
+
+mod cases;
+mod facts;
+mod inspect;
+mod intended;
+mod machine;
+mod mounts;
+mod normalize;
+mod probe;
+mod runner;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    fmt::Write as _,
+    fs,
+    path::PathBuf,
+    process::Command,
+};
+
+use cluster_tests::{Host, binary};
+
+use cases::{BASELINE, Case};
+use facts::Recording;
+use intended::Intended;
+use machine::Machine;
+use runner::{Dockerd, Runner};
+
+/// Returns the path of a data file.
+fn data(name: &str) -> PathBuf {
+    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/differential")).join(name)
+}
+
+/// Returns the lines of a data file, without comments and empty lines.
+fn data_lines(name: &str) -> Vec<String> {
+    let text = fs::read_to_string(data(name)).unwrap();
+    let is_comment = |line: &str| line.is_empty() || line == "#" || line.starts_with("# ");
+    let lines = text.lines().filter(|line| !is_comment(line));
+    lines.map(str::to_owned).collect()
+}
+
+/// Splits the table into the cases that run and those that the machine or `DIFFERENTIAL` excludes.
+fn select(machine: &Machine) -> (Vec<Case>, Vec<Case>) {
+    let filter = env::var("DIFFERENTIAL").unwrap_or_default();
+    let (selected, skipped): (Vec<_>, Vec<_>) = cases::all().into_iter().partition(|case| {
+        if !filter
+            .split('|')
+            .any(|text| case.text.contains(text) || case.table == text)
+        {
+            return case.text == BASELINE;
+        }
+        let unmet = case.conditions.iter().find(|c| !machine.meets(c));
+        if let Some(condition) = unmet {
+            println!("skipped, needs {condition}: {}", case.text);
+        }
+        unmet.is_none()
+    });
+    println!("{} cases run, {} skipped", selected.len(), skipped.len());
+    (selected, skipped)
+}
+
+#[test]
+fn containers_match_those_of_dockerd() {
+    let machine = Machine::isolate();
+    let mut host = Host::new().unwrap().with_short_log();
+    host.start();
+    let (cases, skipped) = select(&machine);
+    let results = Runner::new(&machine, &host).run_all(&cases);
+
+    let recording = Recording::read();
+    let comparable = |key: &str| {
+        recording.cgroup_version == machine.cgroup_version || !facts::is_per_cgroup(key)
+    };
+    let mut intended = Intended::read();
+    let mut unlisted: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (case, result) in cases.iter().zip(&results) {
+        let expected = &recording.outcomes[&case.text];
+        for mut difference in facts::differences(&expected.facts, &result.facts, comparable) {
+            if intended.allows(&case.text, &difference) {
+                continue;
+            }
+            if difference.starts_with("status:") {
+                let errors = (&expected.error, &result.error);
+                write!(
+                    difference,
+                    "\n# dockerd: {}\n# Shoal: {}",
+                    errors.0, errors.1
+                )
+                .unwrap();
+            }
+            unlisted.entry(difference).or_default().push(&case.text);
+        }
+    }
+
+    let mut report = String::new();
+    for (difference, cases) in unlisted {
+        let shown = if cases.len() > 20 { 2 } else { cases.len() };
+        for case in &cases[..shown] {
+            writeln!(report, "case {case}").unwrap();
+        }
+        if cases.len() > shown {
+            writeln!(report, "# and {} more cases", cases.len() - shown).unwrap();
+        }
+        writeln!(report, "    {difference}\n").unwrap();
+    }
+    let is_complete = env::var_os("DIFFERENTIAL").is_none();
+    let unused = is_complete.then(|| intended.unused(&skipped, comparable));
+    for line in unused.unwrap_or_default() {
+        writeln!(
+            report,
+            "listed in intended.txt, but no longer occurs: {line}"
+        )
+        .unwrap();
+    }
+    assert!(report.is_empty(), "dockerd => Shoal\n\n{report}");
+}
+
+#[test]
+#[ignore = "rewrites the expected results: run tests/cluster/differential/record.sh"]
+fn record_the_results_of_dockerd() {
+    let machine = Machine::isolate();
+    let host = Host::new().unwrap();
+    let dockerd = Dockerd::start(&host);
+    let (cases, _) = select(&machine);
+    let results = Runner::new(&machine, &host).run_all(&cases);
+
+    // Skipped cases keep their previous results.
+    let mut recording = Recording::read();
+    recording.cgroup_version = machine.cgroup_version;
+    let texts = cases.into_iter().map(|case| case.text);
+    recording.outcomes.extend(texts.zip(results));
+    recording.write(&cases::all(), &dockerd.version);
+}
+
+#[test]
+fn every_case_is_unique_and_recorded() {
+    let cases = cases::all();
+    assert!(cases.len() >= 400, "only {} cases", cases.len());
+    let mut recorded = Recording::read().outcomes;
+    for Case { text, .. } in cases {
+        assert!(
+            recorded.remove(&text).is_some(),
+            "repeated, or not recorded by record.sh: {text}"
+        );
+    }
+    assert!(recorded.is_empty(), "no such cases: {:?}", recorded.keys());
+}
+
+#[test]
+fn every_flag_of_run_has_a_case() {
+    let steps = cases::all().into_iter().flat_map(|case| case.steps);
+    let words = steps
+        .filter(|step| cases::creates_container(step))
+        .flatten();
+    let mut covered: BTreeSet<String> = words
+        .map(|word| word.split('=').next().unwrap().to_owned())
+        .collect();
+    for line in data_lines("untested-flags.txt") {
+        let (flag, _reason) = line.split_once(": ").expect("a flag and a reason");
+        assert!(covered.insert(flag.to_owned()), "{flag} has a case");
+    }
+    for program in [binary(), "docker".into()] {
+        let help = Command::new(&program)
+            .args(["run", "--help"])
+            .env("DOCKER_HOST", "unix:///nonexistent")
+            .output();
+        let help = String::from_utf8(help.unwrap().stdout).unwrap();
+        let flags: Vec<&str> = help
+            .lines()
+            .filter(|line| line.starts_with("  -") || line.starts_with("      --"))
+            .filter_map(|line| line.split([' ', '[', '=']).find(|w| w.starts_with("--")))
+            .collect();
+        assert!(flags.len() > 90, "failed to find the flags in:\n{help}");
+        let missing: Vec<_> = flags.iter().filter(|f| !covered.contains(**f)).collect();
+        assert!(missing.is_empty(), "flags without a case: {missing:?}");
+    }
+}
+
+#[test]
+fn the_manual_explains_exactly_the_intended_differences() {
+    let page = fs::read_to_string(data("../../../docs/differences.md")).unwrap();
+    let mut explained = Vec::new();
+    for section in page.split("\n### ").skip(1) {
+        let (heading, rest) = section.split_once('\n').unwrap();
+        let reason = rest.split("\n#").next().unwrap();
+        assert!(!reason.trim().is_empty(), "{heading:?} gives no reason");
+        explained.push(heading);
+    }
+    assert_eq!(explained, Intended::read().headings);
+}

@@ -417,12 +417,15 @@ fn a_stack_is_updated_pruned_and_waited_for() {
     let docker = run(&host, "docker", "stack deploy --detach=true -c small.yml s");
     let shoal = run(&host, "shoal", "stack deploy --detach=true -c small.yml s");
     assert_eq!(docker.status.code(), Some(1));
-    // Without the words in front that programs look for.
-    let said = docker
-        .stderr
-        .replace("rpc error: code = InvalidArgument desc = ", "")
-        .replace('\n', ": its content cannot change; give it another name\n");
-    assert_eq!((shoal.status, shoal.stderr), (docker.status, said));
+    assert_eq!(shoal.status, docker.status);
+    let refusal = "only updates to Labels are allowed";
+    assert!(docker.stderr.contains(refusal), "{docker:?}");
+    assert_eq!(
+        shoal.stderr,
+        format!(
+            "small.yml:3: secrets.t: {refusal}: its content cannot change; give it another name\n"
+        )
+    );
 
     for (text, said) in [
         (

@@ -85,6 +85,8 @@ services:
   db:
     image: busybox:1
     environment: {DB: a, DB2: b}
+    extra_hosts: {h: 10.9.9.1, h2: 10.9.9.2}
+    ports: [53:53/udp, 53:53/tcp]
     volumes: [".:/out"]
     stop_grace_period: 60s
     command: sh -c 'trap "touch /out/stopping" TERM; mkdir /www; echo saved >/www/index.html; httpd -h /www; touch /out/db; until [ -e /out/bye ]; do sleep 0.1; done'
@@ -102,11 +104,20 @@ fn both_clients_deploy_the_same_tasks_and_names_resolve_until_they_have_stopped(
     let file = host.path("s.yml");
     fs::write(&file, STOPPING).unwrap();
     let deploy = format!("stack deploy --detach=true --resolve-image never -c {file} s");
-    let env = "service inspect --format {{.Spec.TaskTemplate.ContainerSpec.Env}} s_db";
+    let lists = |host: &Host| {
+        let spec = host.json(&["service", "inspect", "s_db"])[0]["Spec"].take();
+        let container = &spec["TaskTemplate"]["ContainerSpec"];
+        [
+            &container["Env"],
+            &container["Hosts"],
+            &spec["EndpointSpec"]["Ports"],
+        ]
+        .map(ToString::to_string)
+    };
     shoal(&host, &deploy);
-    let before = shoal(&host, env);
+    let before = lists(&host);
     docker(&host, &deploy);
-    assert_eq!(shoal(&host, env), before);
+    assert_eq!(lists(&host), before);
 
     let read = |name| fs::read_to_string(host.path(name)).ok();
     for name in ["db", "app"] {

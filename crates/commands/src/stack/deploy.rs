@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{
     compose,
     convert::{self, IMAGE, Stack},
-    dry_run, fixed,
+    dry_run, fixed, order,
     plan::{self, Existing},
     stack_filter,
     wanted::{Wanted, WantedService},
@@ -363,7 +363,7 @@ impl Deployment<'_> {
                 old["TaskTemplate"]["ContainerSpec"]["Image"].clone();
         }
         spec["TaskTemplate"]["ForceUpdate"] = old["TaskTemplate"]["ForceUpdate"].clone();
-        keep_variable_order(old, &mut spec);
+        order::keep(old, &mut spec);
         let mut warning = service::pin_image(&session.api, &mut spec, ask, auth.as_deref()).await;
         let image = text(&spec, "/TaskTemplate/ContainerSpec/Image");
         if is_same && !image.contains('@') && self.is_built_again(&id, image).await {
@@ -407,21 +407,6 @@ impl Deployment<'_> {
     }
 }
 
-/// Keeps the order of unchanged variables, so that tasks are not replaced only because another client has sorted them differently.
-fn keep_variable_order(old: &Value, new: &mut Value) {
-    const ENV: &str = "/TaskTemplate/ContainerSpec/Env";
-    let sorted = |list: &Value| {
-        let mut list = list.as_array().cloned().unwrap_or_default();
-        list.sort_by_key(Value::to_string);
-        list
-    };
-    if let (Some(old), Some(new)) = (old.pointer(ENV), new.pointer_mut(ENV))
-        && sorted(old) == sorted(new)
-    {
-        new.clone_from(old);
-    }
-}
-
 /// Says of an error what was to be done to which object.
 fn failed<'a>(what: &'a str, name: &'a str) -> impl FnOnce(CliError) -> CliError + 'a {
     move |error| CliError::message(format!("failed to {what} {name}: {error}"))
@@ -430,17 +415,6 @@ fn failed<'a>(what: &'a str, name: &'a str) -> impl FnOnce(CliError) -> CliError
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn unchanged_variables_keep_their_order() {
-        let spec =
-            |env: [&str; 2]| serde_json::json!({"TaskTemplate": {"ContainerSpec": {"Env": env}}});
-        let old = spec(["A=1", "A2=2"]);
-        let (mut same, mut changed) = (spec(["A2=2", "A=1"]), spec(["A2=3", "A=1"]));
-        keep_variable_order(&old, &mut same);
-        keep_variable_order(&old, &mut changed);
-        assert_eq!((same, changed), (old, spec(["A2=3", "A=1"])));
-    }
 
     #[test]
     fn a_stack_is_named_as_its_services_can_be() {

@@ -31,7 +31,7 @@ pub(super) async fn check(
                 status: 404 | 405 | 501,
                 ..
             }) => return Ok(()),
-            // Larger than any secret or config may be, so the deployment fails too; services are sent one by one there.
+            // The services are too large for one request; the deployment sends them one by one.
             Err(CliError::Refused { status: 413, .. }) if body.get("Services").is_some() => {
                 continue;
             }

@@ -9,6 +9,7 @@ mod dry_run;
 #[cfg(test)]
 mod every_key;
 mod fixed;
+mod order;
 mod plan;
 mod wanted;
 

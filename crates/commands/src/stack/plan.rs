@@ -143,6 +143,7 @@ pub(super) fn references(files: &[FileReference], name: &str) -> Value {
 /// What differs between two specs of a service, without what the cluster adds by itself.
 fn changes(old: &Value, new: &Value) -> Vec<String> {
     let (mut old, mut new) = (old.clone(), new.clone());
+    super::order::keep(&old, &mut new);
     if old["Labels"][IMAGE] == new["Labels"][IMAGE] {
         // With the digest that it had when it was deployed.
         new["TaskTemplate"]["ContainerSpec"]["Image"] =
@@ -155,10 +156,6 @@ fn changes(old: &Value, new: &Value) -> Vec<String> {
         let task = &mut spec["TaskTemplate"];
         for key in ["ForceUpdate", "Runtime"] {
             task.as_object_mut().map(|task| task.remove(key));
-        }
-        // A deployment keeps the old order of the same variables.
-        if let Some(variables) = task["ContainerSpec"]["Env"].as_array_mut() {
-            variables.sort_by_key(Value::to_string);
         }
         if let Some(placement) = task["Placement"].as_object_mut() {
             placement.remove("Platforms");

@@ -338,7 +338,8 @@ impl Field for Hosts {
                     hosts.push((entry.key.clone(), ip));
                 }
             }
-            hosts.sort();
+            // Docker sorts whole entries, so `a2` precedes `a`.
+            hosts.sort_by_cached_key(|(host, ip)| format!("{host}:{ip}"));
         } else {
             for line in Vec::<String>::read(node)? {
                 let pair = line.split_once('=').or_else(|| line.split_once(':'));

@@ -159,7 +159,7 @@ pub(super) fn mode(service: &Service) -> Result<Value> {
 
 pub(super) fn endpoint(mode: &str, ports: &[Port]) -> Value {
     let mut ports: Vec<&Port> = ports.iter().collect();
-    ports.sort_by_key(|port| (port.published, port.target, &port.protocol));
+    ports.sort_by_key(|port| port.published);
     let ports: Vec<Value> = ports
         .into_iter()
         .map(|port| {

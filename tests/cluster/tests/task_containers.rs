@@ -131,17 +131,24 @@ fn commands_act_on_the_container_and_the_orchestrator_follows() {
     wait_events(&host, &id, "create start kill die destroy");
     wait_task(&host, &id, "failed", 137);
     running(&host, "web");
+}
 
-    // Nothing would replace this task.
-    create(
-        &host,
-        "--detach --name once --restart-condition none",
-        SCRIPT,
-    );
+#[test]
+fn a_borrowed_volume_outlives_its_task() {
+    let host = Host::local();
+    load_busybox(&host);
+    let options = "--detach --name once --restart-condition none --mount dst=/data";
+    create(&host, options, &format!("echo kept >/data/file; {SCRIPT}"));
     let id = running(&host, "once");
-    refused(
-        &try_docker(&host, &format!("restart {id}")),
-        "restart condition",
-    );
+    // Nothing would replace this task.
+    let restart = try_docker(&host, &format!("restart {id}"));
+    refused(&restart, "restart condition");
     assert_eq!(inspect(&host, &id)["State"]["Status"], "running");
+
+    let read = "--volumes-from once.1 busybox:1 cat /data/file";
+    assert_eq!(docker(&host, &format!("run --rm {read}")), "kept\n");
+    shoal(&host, &format!("create --name backup {read}"));
+    docker(&host, "service rm once");
+    wait_events(&host, &id, "create start kill die stop destroy");
+    assert_eq!(docker(&host, "start --attach backup"), "kept\n");
 }

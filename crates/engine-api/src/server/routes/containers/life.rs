@@ -7,7 +7,12 @@ use axum::{
 };
 use futures_util::{FutureExt, stream};
 use http::StatusCode;
-use shoal_engine::{Ended, EngineError, NetworkChoice, Update, WaitFor, own::RestartPolicy};
+use shoal_engine::{
+    Ended, EngineError, NetworkChoice, Update, WaitFor,
+    blueprint::{MountPoint, MountSource},
+    own::RestartPolicy,
+};
+use shoal_types::TaskId;
 
 use super::own::Target;
 use crate::{
@@ -65,6 +70,11 @@ pub(crate) async fn create(
             *other = task.id.to_string();
         }
     }
+    for from in &mut new.volumes_from {
+        if let Ok(Target::Task(task, _)) = engine.target(&from.container).await {
+            from.mounts = Some(borrowed_mounts(&engine, task));
+        }
+    }
     let id = match own.create(new).await {
         Err(error @ EngineError::NoImage(_)) => return Err(error.into()),
         Err(error) => return Err(unless_image(error.into())),
@@ -75,6 +85,17 @@ pub(crate) async fn create(
         warnings,
     };
     Ok((StatusCode::CREATED, Json(created)).into_response())
+}
+
+/// Returns a task's mounts for `--volumes-from`. Its anonymous volumes count as named, so that the borrower never removes them.
+fn borrowed_mounts(engine: &Engine, task: TaskId) -> Vec<MountPoint> {
+    let mut mounts = engine.local.task_mounts(task);
+    for mount in &mut mounts {
+        if let MountSource::Volume(volume) = &mut mount.source {
+            volume.anonymous = false;
+        }
+    }
+    mounts
 }
 
 /// An image of another platform is as good as none: the client fetches the right one.

@@ -14,6 +14,7 @@ use std::{
 };
 
 use crate::{
+    loopback,
     model::{NetworkState, Protocol, Published, PublishedTarget},
     netlink::Socket,
     overlay::between_nodes,
@@ -36,7 +37,8 @@ pub(crate) fn network(
         return None;
     };
     // A node that left and joined again may still be listed by its earlier name, at its own address.
-    let is_beside = |peer: &&IpAddr| **peer != overlay.local && addresses.contains(*peer);
+    let is_here = |peer: IpAddr| addresses.contains(&peer) || loopback::is_alias(peer);
+    let is_beside = |peer: &&IpAddr| **peer != overlay.local && is_here(**peer);
     overlay.peers.iter().find(is_beside)?;
     let subnet =
         shoal_types::spec::Ipv4Net::containing(NOWHERE, 30).expect("30 bits are few enough");

@@ -88,8 +88,16 @@ impl State {
                 .networks
                 .get_mut(&leg.endpoint.network)
                 .expect("checked by legs");
-            let link = ensure_pair(network, namespace, &mut inside, leg, mtu)
-                .map_err(failed("make its interface"))?;
+            let found = find_pair(network, namespace, &mut inside, leg);
+            let link = if let Some(link) = found.map_err(failed("find its interface"))? {
+                link
+            } else {
+                let present = inside.links().map_err(failed("list its interfaces"))?;
+                let present: Vec<&str> = present.iter().map(|link| link.name.as_str()).collect();
+                let name = name_inside(leg.endpoint, endpoints, &present)?;
+                create_pair(network, namespace, leg, &name, mtu)
+                    .map_err(failed("create its interface"))?
+            };
             // From here on the address leads to this container, whatever fails below.
             let Endpoint {
                 network: id, addr, ..
@@ -331,20 +339,45 @@ impl State {
     }
 }
 
-/// The pair for this leg: the one that is there, or a new one.
-fn ensure_pair(
+/// Chooses the name of a new interface in the container: the requested one, or else `eth` and the endpoint's number. If that is
+/// present or requested for another endpoint, the lowest free number is used.
+fn name_inside(
+    endpoint: &Endpoint,
+    all: &[Endpoint],
+    present: &[&str],
+) -> Result<String, AttachError> {
+    if let Some(name) = endpoint.interface.clone() {
+        if present.contains(&name.as_str()) {
+            return Err(AttachError::InterfaceTaken { name });
+        }
+        return Ok(name);
+    }
+    let is_free = |name: &String| {
+        !present.contains(&name.as_str())
+            && all
+                .iter()
+                .all(|other| other.interface.as_ref() != Some(name))
+    };
+    let numbers = std::iter::once(endpoint.number).chain(0..u32::MAX);
+    let mut names = numbers.map(|number| format!("eth{number}"));
+    Ok(names
+        .find(is_free)
+        .expect("a namespace has fewer than 2^32 interfaces"))
+}
+
+/// Returns the existing pair of this leg, and clears the name for a new pair if there is none.
+fn find_pair(
     network: &mut Network,
     container: &OwnedFd,
     inside: &mut Socket,
     leg: &Leg<'_>,
-    mtu: u32,
-) -> Result<Link, KernelError> {
+) -> Result<Option<Link>, KernelError> {
     let name = interface_name(leg.endpoint.addr);
     if let Some(link) = network.route.link(&name)? {
         let here = network.route.namespace_id(container.as_fd())?;
         if let Some((peer, _)) = link.peer.filter(|(_, peer)| Some(*peer) == here) {
             ensure_mac(inside, peer, leg.mac)?;
-            return Ok(link);
+            return Ok(Some(link));
         }
         // It leads into the namespace of a container that had the address before. Namespaces die
         // some 30 ms after their last process; until then the name must not be in the way.
@@ -353,8 +386,17 @@ fn ensure_pair(
         batch.rename(link.index, &format!("x{:x}", link.index));
         gone_is_fine(network.route.transact(batch))?;
     }
-    let there = leg.endpoint.interface.clone();
-    let there = there.unwrap_or_else(|| format!("eth{}", leg.endpoint.number));
+    Ok(None)
+}
+
+fn create_pair(
+    network: &mut Network,
+    container: &OwnedFd,
+    leg: &Leg<'_>,
+    there: &str,
+    mtu: u32,
+) -> Result<Link, KernelError> {
+    let name = interface_name(leg.endpoint.addr);
     let mut batch = Batch::default();
     batch.add_veth(
         End {
@@ -362,7 +404,7 @@ fn ensure_pair(
             mac: Some(GATEWAY_MAC),
         },
         End {
-            name: &there,
+            name: there,
             mac: Some(leg.mac),
         },
         container.as_fd(),

@@ -38,6 +38,7 @@ mod dns;
 mod host;
 mod ipv6;
 mod leg;
+mod loopback;
 mod model;
 mod netlink;
 mod network;
@@ -54,6 +55,7 @@ mod tables;
 
 pub use config::{ConfigError, NetworkConfig};
 pub use datapath::{Datapath, OpenError, RemoveError};
+pub use host::{Blocked, blocked_ranges};
 pub use model::{
     ApplyError, AttachError, ContainerEndpoints, Difference, Endpoint, GroupName, NetworkState,
     Overlay, Protocol, Published, PublishedTarget, Refusal, Vip,

@@ -366,6 +366,8 @@ pub enum AttachError {
         "interface eth{number} for network {network}: the number is another network's, or too large"
     )]
     Number { network: String, number: u32 },
+    #[error("the container already has an interface named {name}: choose another name")]
+    InterfaceTaken { name: String },
     #[error("hardware address {mac} for network {network}: it is not that of a single interface")]
     Mac { network: String, mac: String },
     #[error("attach {addr} to network {network}: {doing}")]

@@ -200,6 +200,11 @@ impl Network {
         self.ruleset.socket.forget_connections_to(&both, which)
     }
 
+    /// Forgets outgoing connections whose source was translated to an uplink address that no longer exists.
+    pub(crate) fn forget_translations_to(&mut self, addr: Ipv4Addr) -> Result<(), KernelError> {
+        self.ruleset.socket.forget_replies_to(addr)
+    }
+
     /// Asks the nodes at the other ends of the tunnel for an answer; see [`Reach`].
     pub(crate) fn look_at_nodes(&mut self, reach: &mut Reach) -> io::Result<BTreeSet<IpAddr>> {
         let state = self.state.as_ref();

@@ -10,7 +10,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     net::{IpAddr, Ipv4Addr},
-    os::fd::BorrowedFd,
+    os::{fd::BorrowedFd, unix::fs::DirBuilderExt},
     sync::Arc,
 };
 
@@ -25,6 +25,7 @@ use crate::{
     config::{NetworkConfig, Slot},
     dns::Dns,
     host::Host,
+    loopback,
     model::{ApplyError, NetworkState, Refusal},
     netlink::{KernelError, KernelWork, Net},
     network::Network,
@@ -70,7 +71,8 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn open(config: NetworkConfig, dns: Dns) -> io::Result<Self> {
-        fs::create_dir_all(config.pins())?;
+        let mut builder = fs::DirBuilder::new();
+        builder.recursive(true).mode(0o700).create(config.pins())?;
         let mut host = Host::open(&config)?;
         let mtu = host.mtu().map_err(|error| io::Error::from(error.errno()))?;
         let sealed = Sealed::open(&config)?;
@@ -104,9 +106,13 @@ impl State {
 
     pub(crate) fn apply(
         &mut self,
-        desired: Vec<NetworkState>,
+        mut desired: Vec<NetworkState>,
         others: fn(&str) -> bool,
     ) -> Vec<ApplyError> {
+        let overlays = desired
+            .iter_mut()
+            .filter_map(|state| state.overlay.as_mut());
+        overlays.for_each(loopback::use_aliases);
         let Checked {
             mut networks,
             refused: mut untouched,
@@ -417,12 +423,13 @@ impl State {
         let Some(ingress) = self.networks.values_mut().find(is_mesh) else {
             return BTreeSet::new();
         };
-        ingress
+        let silent = ingress
             .look_at_nodes(&mut self.reach)
             .unwrap_or_else(|error| {
                 tracing::debug!(%error, "other nodes are not asked whether they are there");
                 BTreeSet::new()
-            })
+            });
+        silent.into_iter().map(loopback::original).collect()
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
 
 use super::Host;
 use crate::{
+    loopback,
     model::NetworkState,
     netlink::{Batch, KernelError, Net, route::Route},
 };
@@ -38,8 +39,12 @@ impl NearEnd {
             subnet: state.subnet.into(),
             gateway: state.gateway.into(),
         };
+        let alias = loopback::host_alias(state).map(|gateway| Access {
+            subnet: Net::host(gateway),
+            gateway,
+        });
         Self {
-            access: state.host_access.then(access),
+            access: state.host_access.then(access).or(alias),
             access6: state.access6().map(|own| Access {
                 subnet: own.subnet.into(),
                 gateway: own.gateway.into(),

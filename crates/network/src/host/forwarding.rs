@@ -1,6 +1,12 @@
 //! Whether the host forwards packets, and what else keeps it from doing so.
 
-use std::{fmt::Write as _, fs, io, path::Path};
+use std::{
+    fmt::Write as _,
+    fs,
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
 
 use super::Host;
 use crate::{
@@ -38,7 +44,7 @@ impl Host {
                     return Ok(());
                 }
                 let _ = writeln!(changed, "{name} {is}");
-                fs::write(&marker, &changed)?;
+                write_marker(&marker, &changed)?;
                 sys::set_sysctl(name, to).map(drop)
             };
             change(FORWARDING, "1")?;
@@ -63,15 +69,22 @@ impl Host {
         if new.is_empty() {
             return Ok(());
         }
-        let links = self.route.links()?.into_iter().map(|link| link.name);
-        let names = links.filter(|name| self.config.uplink_slot(name).is_none());
-        let names: Vec<_> = names.filter(|name| !is_bridge(name)).collect();
+        // With `br_netfilter`, frames that a bridge passes from port to port look like packets forwarded from the bridge to itself.
+        let links = self
+            .route
+            .links()?
+            .into_iter()
+            .filter(|link| !link.is_bridge);
+        let names = links.map(|link| link.name);
+        let names: Vec<_> = names
+            .filter(|name| self.config.uplink_slot(name).is_none())
+            .collect();
         for set in new {
             for name in &names {
                 let _ = writeln!(text, "{set} {name}");
             }
         }
-        fs::write(self.config.forwarding_marker(), text)
+        write_marker(&self.config.forwarding_marker(), &text)
             .map_err(|error| KernelError::new("record of interfaces", &error))?;
         self.strangers = strangers(&self.config);
         // Before the first packet can be forwarded.
@@ -119,6 +132,7 @@ impl Host {
             );
         }
         found.extend(self.firewall_warnings()?);
+        found.extend(self.pool_warning()?);
         Ok(found)
     }
 }
@@ -136,13 +150,10 @@ pub(super) fn strangers(config: &NetworkConfig) -> Content {
     Content::from([STRANGERS, STRANGERS6].map(|set| (set, of(set))))
 }
 
-/// A bridge carries the packets of other machines and containers, for which others have rules. The kernel may show us even those
-/// that it does not forward but passes from port to port, and they come by and leave by the bridge.
-fn is_bridge(name: &str) -> bool {
-    Path::new("/sys/class/net")
-        .join(name)
-        .join("bridge")
-        .exists()
+fn write_marker(path: &Path, text: &str) -> io::Result<()> {
+    let mut options = fs::File::options();
+    let options = options.write(true).create(true).truncate(true).mode(0o600);
+    options.open(path)?.write_all(text.as_bytes())
 }
 
 /// The settings of interfaces that take routes from routers as long as the host is none.

@@ -1,6 +1,7 @@
 //! The host's side: the uplinks' near ends, and the table of published ports.
 
 mod access;
+mod blocked;
 mod firewall;
 mod forwarding;
 mod uplinks;
@@ -14,6 +15,7 @@ use std::{
 };
 
 pub(crate) use access::NearEnd;
+pub use blocked::{Blocked, blocked_ranges};
 
 use crate::{
     config::NetworkConfig,

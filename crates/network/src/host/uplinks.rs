@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::BorrowedFd,
 };
 
@@ -58,6 +58,28 @@ impl Host {
             .into_iter()
             .find(|(_, link)| ends_there(link))
             .map(|(slot, _)| slot))
+    }
+
+    /// Removes the uplink of `slot` if it was created for another pool, and returns the address that its far end had.
+    pub(crate) fn remove_if_renumbered(
+        &mut self,
+        slot: Slot,
+    ) -> Result<Option<Ipv4Addr>, KernelError> {
+        let Some(link) = self.route.link(&self.config.uplink_name(slot))? else {
+            return Ok(None);
+        };
+        // The hardware address encodes the IPv4 address.
+        let Some([0x02, 0x42, octets @ ..]) = link.mac else {
+            return Ok(None);
+        };
+        let near = Ipv4Addr::from(octets);
+        if self.config.slot_of(near.into()) == Some(slot) {
+            return Ok(None);
+        }
+        match self.delete_uplinks([link.index]).pop() {
+            Some(error) => Err(error),
+            None => Ok(Some(Ipv4Addr::from(near.to_bits() | 1))),
+        }
     }
 
     /// Makes the pair for `slot`, its far end in `namespace`.

@@ -1,6 +1,10 @@
 //! Forgetting connections (`linux/netfilter/nfnetlink_conntrack.h`).
 
-use std::{borrow::Cow, collections::BTreeSet, net::IpAddr};
+use std::{
+    borrow::Cow,
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use nix::errno::Errno;
 
@@ -103,6 +107,22 @@ impl Socket {
                 continue;
             }
             forget(&mut batch, format!("a connection to {addr}"), connection);
+        }
+        first_unexpected(self.transact(batch))
+    }
+
+    /// Forgets the connections whose replies are sent to `addr`.
+    pub(crate) fn forget_replies_to(&mut self, addr: Ipv4Addr) -> Result<(), KernelError> {
+        let label = "connections of an old uplink";
+        let found = self.query(|batch| {
+            batch.message(label, GET, NLM_F_DUMP, &nft::family(AF_INET, 0));
+        })?;
+        let mut batch = Batch::default();
+        for connection in &found {
+            let reply = connection.attrs(FIXED).nested(CTA_TUPLE_REPLY);
+            if reply.nested(CTA_TUPLE_IP).array(DESTINATIONS[0]) == Some(addr.octets()) {
+                forget(&mut batch, label, connection);
+            }
         }
         first_unexpected(self.transact(batch))
     }

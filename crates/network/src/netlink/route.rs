@@ -70,6 +70,7 @@ pub(crate) struct Link {
     pub(crate) index: u32,
     pub(crate) name: String,
     pub(crate) up: bool,
+    pub(crate) is_bridge: bool,
     pub(crate) mtu: u32,
     pub(crate) mac: Option<Mac>,
     /// The interface's own `rp_filter`.
@@ -669,6 +670,7 @@ fn parse_link(answer: &Received) -> Option<Link> {
         index: u32::from_ne_bytes(answer.payload.get(4..8)?.try_into().ok()?),
         name: attrs.text(3)?.to_owned(),
         up: flags & IFF_UP != 0,
+        is_bridge: attrs.nested(18).text(1) == Some("bridge"),
         mtu: attrs.u32(4).unwrap_or(0),
         mac: attrs.array(1),
         rp_filter: devconf(attrs, IPV4_DEVCONF_RP_FILTER),

@@ -118,6 +118,12 @@ impl State {
             return Ok(());
         }
         let mut slot = self.host.uplink_into(network.namespace()).map_err(failed)?;
+        if let Some(found) = slot
+            && let Some(old) = self.host.remove_if_renumbered(found).map_err(failed)?
+        {
+            slot = None;
+            network.forget_translations_to(old).map_err(failed)?;
+        }
         network.set_uplink(slot);
         match slot {
             None if state.has_uplink() => {

@@ -13,7 +13,7 @@ use crate::netlink::{
 };
 
 const DELRULE: u16 = message(8);
-const FIXED: usize = 4;
+pub(super) const FIXED: usize = 4;
 /// The families of tables that see forwarded packets.
 const FAMILIES: [u8; 3] = [NFPROTO_IPV4, NFPROTO_IPV6, NFPROTO_INET];
 const NF_DROP: u32 = 0;
@@ -150,7 +150,7 @@ pub(crate) fn change_foreign(
     socket.transact(batch)
 }
 
-fn list(
+pub(super) fn list(
     socket: &mut Socket,
     label: &'static str,
     get: u16,
@@ -167,7 +167,7 @@ fn list(
 }
 
 /// The chain that a message is about, given the attribute with its name.
-fn name(answer: &Received, chain: u16) -> Option<ChainName> {
+pub(super) fn name(answer: &Received, chain: u16) -> Option<ChainName> {
     let attrs = answer.attrs(FIXED);
     Some(ChainName {
         family: *answer.payload.first()?,

@@ -4,12 +4,14 @@
 //! messages are in network byte order; register contents are as the packet path sees them, so
 //! addresses and ports are in network order and marks in that of the host.
 
+mod drops;
 mod dump;
 mod expr;
 mod foreign;
 
 use std::collections::BTreeMap;
 
+pub(crate) use drops::dropped_sources;
 pub(crate) use dump::{Found, dump, generation, next_generation, own_generation, tables};
 pub(crate) use expr::{Expr, padded, reg};
 pub(crate) use foreign::{

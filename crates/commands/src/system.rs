@@ -9,7 +9,10 @@ use clap::{Args, Subcommand};
 use jiff::{Timestamp, tz::TimeZone};
 use serde_json::{Value, json};
 
-pub(crate) use self::{info::info, version::version};
+pub(crate) use self::{
+    info::info,
+    version::{docker_version_line, version},
+};
 use crate::{
     api::Request,
     error::{CliError, Result},

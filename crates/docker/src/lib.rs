@@ -19,3 +19,15 @@ mod keys;
 pub mod wire;
 
 pub use keys::DetachKeys;
+
+/// The version that tools see: the Docker release whose API this crate speaks, with Shoal's version as build metadata.
+///
+/// The suffix has no dots because cAdvisor refuses a version string with more than one `X.Y.Z` in it.
+pub const DOCKER_VERSION: &str = concat!(
+    "28.5.2+shoal-",
+    env!("CARGO_PKG_VERSION_MAJOR"),
+    "-",
+    env!("CARGO_PKG_VERSION_MINOR"),
+    "-",
+    env!("CARGO_PKG_VERSION_PATCH"),
+);

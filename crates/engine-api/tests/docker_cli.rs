@@ -10,8 +10,19 @@ async fn version_and_info_are_shown() {
     let version = docker(&server, &["version"]).await;
     assert!(version.contains("Server: Shoal"), "{version}");
     assert!(version.contains("1.51 (minimum version 1.12)"), "{version}");
+    // Tools expect exactly one `X.Y.Z`, that of a Docker release.
+    let release = docker(&server, &["version", "-f", "{{.Server.Version}}"]).await;
+    assert!(
+        release.starts_with("28.") && release.matches('.').count() == 2,
+        "{release}"
+    );
+    assert!(
+        version.contains(" Shoal:\n  Version:          0.1.0"),
+        "{version}"
+    );
     let info = docker(&server, &["info"]).await;
     for line in [
+        &format!("Server Version: {release}"),
         "Swarm: inactive",
         "Cgroup Version: 2",
         "Name: reef",

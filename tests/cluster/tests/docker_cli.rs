@@ -18,7 +18,8 @@ fn a_swarm_begins_and_ends() {
         &docker(&host, "version"),
         &[
             "Server: Shoal",
-            "Version:          0.",
+            "Version:          28.",
+            " Shoal:\n  Version:          0.",
             "1.51 (minimum version 1.12)",
         ],
     );

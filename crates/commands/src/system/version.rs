@@ -1,15 +1,32 @@
 //! `shoal version`.
 
 use serde_json::{Value, json};
-use shoal_docker::client::API_VERSION;
+use shoal_docker::{DOCKER_VERSION, client::API_VERSION};
 
 use super::FormatArgs;
 use crate::{api::Request, error::Result, inspect, json::text, output, session::Session};
 
+/// Whether the program was started through a link named `docker`. Scripts then compare its version with Docker's releases.
+fn is_docker() -> bool {
+    let program = std::env::args_os().next().unwrap_or_default();
+    std::path::Path::new(&program)
+        .file_name()
+        .is_some_and(|name| name == "docker")
+}
+
+/// Returns the answer to `docker --version`, in the form that scripts parse.
+pub(crate) fn docker_version_line(words: &[std::ffi::OsString]) -> Option<String> {
+    let is_asked = matches!(words, [_, flag] if flag == "--version" || flag == "-v");
+    let build = Some(crate::COMMIT)
+        .filter(|commit| !commit.is_empty())
+        .unwrap_or("unknown");
+    (is_asked && is_docker()).then(|| format!("Docker version {DOCKER_VERSION}, build {build}"))
+}
+
 pub(super) fn client_version() -> Value {
     json!({
         "Platform": {"Name": "Shoal"},
-        "Version": env!("CARGO_PKG_VERSION"),
+        "Version": if is_docker() { DOCKER_VERSION } else { env!("CARGO_PKG_VERSION") },
         "ApiVersion": API_VERSION,
         "DefaultAPIVersion": API_VERSION,
         "GitCommit": crate::COMMIT,

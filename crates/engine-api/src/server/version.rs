@@ -33,7 +33,8 @@ impl std::fmt::Display for ApiVersion {
 
 /// Answers a request of any version. This is outside of the routes, since it changes the path that routing goes by.
 pub(super) async fn answer(gate: &Gate, request: Request<Body>) -> Response {
-    let server = concat!("Docker/", env!("CARGO_PKG_VERSION"), " (linux)");
+    static SERVER: std::sync::LazyLock<String> =
+        std::sync::LazyLock::new(|| format!("Docker/{} (linux)", shoal_docker::DOCKER_VERSION));
     let original = relative(request.uri());
     let mut response = match unversioned(request.map(Drained::around)) {
         Ok(request) if request.method() == http::Method::OPTIONS => Body::empty().into_response(),
@@ -41,7 +42,7 @@ pub(super) async fn answer(gate: &Gate, request: Request<Body>) -> Response {
         Err(error) => error.into_response(),
     };
     let headers = response.headers_mut();
-    headers.insert(header::SERVER, HeaderValue::from_static(server));
+    headers.insert(header::SERVER, HeaderValue::from_static(SERVER.as_str()));
     headers.insert(
         HeaderName::from_static("api-version"),
         HeaderValue::from_static("1.51"),

@@ -30,7 +30,7 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
     // A daemon without containers of its own has no network of its own either.
     if !matches!(request.driver.as_str(), "" | "bridge" | "overlay") {
         let message = format!(
-            "could not find plugin {} in v2 plugin registry: use bridge or overlay",
+            "the network driver {} is not supported, and Shoal has no network plugins: use bridge or overlay",
             request.driver
         );
         return Err(SpecError::invalid("Driver", message));

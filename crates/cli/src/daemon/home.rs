@@ -9,7 +9,7 @@ use std::{
     os::{
         linux::net::SocketAddrExt,
         unix::{
-            fs::{DirBuilderExt, FileExt},
+            fs::{DirBuilderExt, FileExt, OpenOptionsExt},
             net::{SocketAddr as UnixAddr, UnixDatagram},
         },
     },
@@ -182,7 +182,8 @@ impl Home {
             instance,
         } = roots;
         for directory in [&data, &exec] {
-            private_directory(directory)?;
+            // Parents may lead to the API socket. `roots::restrict` closes the roots themselves.
+            create_directory(directory, 0o711)?;
         }
         let lock = lock(&data.join("lock"))?;
         let (instance, claim) = name(&data, instance)?;
@@ -233,7 +234,7 @@ impl Home {
             "{first} would outlive a purge: it is not listed in roots.rs"
         );
         let path = self.data.join(name);
-        private_directory(&path)?;
+        create_directory(&path, 0o700)?;
         Ok(path)
     }
 
@@ -317,11 +318,10 @@ pub(crate) fn remove_tree(path: &Path) -> Result<(), HomeError> {
     }
 }
 
-/// A directory that only root may enter below: it holds other users' files under their own uids.
-fn private_directory(path: &Path) -> Result<(), HomeError> {
+fn create_directory(path: &Path, mode: u32) -> Result<(), HomeError> {
     fs::DirBuilder::new()
         .recursive(true)
-        .mode(0o711)
+        .mode(mode)
         .create(path)
         .map_err(|source| HomeError::Io {
             action: "make directory",
@@ -346,6 +346,7 @@ fn lock(path: &Path) -> Result<Flock<File>, HomeError> {
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(0o600)
             .open(path)
             .map_err(io("open"))?;
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {

@@ -4,6 +4,7 @@
 //! What claims a directory is the mark in an exec root, and every supervisor that lives, since its exec root may have been
 //! emptied under it.
 
+mod access;
 mod places;
 mod removal;
 
@@ -11,7 +12,10 @@ use std::{
     ffi::OsString,
     fs::{self, File},
     io,
-    os::unix::{ffi::OsStringExt, fs::FileExt},
+    os::unix::{
+        ffi::OsStringExt,
+        fs::{FileExt, OpenOptionsExt},
+    },
     path::{Path, PathBuf},
 };
 
@@ -23,7 +27,10 @@ use self::places::{
     absolute, check_apart, check_new_data_root, check_new_exec_root, check_outside, is_exec_root,
     is_same,
 };
-pub(super) use self::removal::{mounts_in_the_way, remove};
+pub(super) use self::{
+    access::restrict,
+    removal::{mounts_in_the_way, remove},
+};
 use super::home::{HomeError, INSTANCE_PREFIX};
 
 /// What a daemon makes directly below its data root, and purging removes. Everything else there is the user's.
@@ -41,10 +48,11 @@ pub(super) const IN_DATA_ROOT: [&str; 10] = [
 ];
 
 /// The same for its exec root. Sockets that nobody listens on go as well.
-const IN_EXEC_ROOT: [&str; 11] = [
+const IN_EXEC_ROOT: [&str; 12] = [
     MARK,
     "agent-boot",
     "containers",
+    "dropped",
     "engine",
     "journal",
     "netns",
@@ -281,6 +289,7 @@ pub(super) fn mark(exec: &Path, data: &Path, instance: &str) -> Result<Flock<Fil
         .write(true)
         .create(true)
         .truncate(false)
+        .mode(0o600)
         .open(&path)
         .map_err(io("open"))?;
     let file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {

@@ -15,7 +15,7 @@ use clap_complete::Shell;
 use crate::{
     build::cache::BuilderCommand,
     container::{self, ContainerCommand, SharedCommand},
-    daemon_args::{DaemonArgs, PurgeArgs},
+    daemon_args::{DaemonFlags, PurgeArgs},
     image::{self, ImageCommand},
     login::LoginArgs,
     manifest::ManifestCommand,
@@ -151,7 +151,7 @@ pub(crate) enum TopCommand {
         shell: Shell,
     },
     /// Run the engine of a node
-    Daemon(Box<DaemonArgs>),
+    Daemon(DaemonFlags),
     /// Compare the node's kernel with what the cluster wants of it
     #[command(override_usage = "shoal doctor [OPTIONS]")]
     Doctor(FormatArgs),

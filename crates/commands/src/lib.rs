@@ -45,7 +45,7 @@ mod volume;
 use std::{ffi::OsString, io, process::ExitCode};
 
 use cli::{Cli, Global, Refusal, TopCommand};
-use daemon_args::{DaemonArgs, PurgeArgs};
+use daemon_args::{DaemonFlags, PurgeArgs};
 use error::{CliError, Result};
 use futures_util::FutureExt;
 use session::Session;
@@ -58,7 +58,7 @@ pub const COMMIT: &str = env!("SHOAL_BUILD_COMMIT");
 /// The commands that are no client's: each ends with the daemon, or when everything is taken away.
 #[derive(Clone, Copy, Debug)]
 pub struct Node {
-    pub run: fn(DaemonArgs) -> anyhow::Result<()>,
+    pub run: fn(DaemonFlags) -> anyhow::Result<()>,
     pub purge: fn(&PurgeArgs) -> anyhow::Result<()>,
 }
 
@@ -75,7 +75,10 @@ pub fn answer(mut words: Vec<OsString>, node: Node) -> ExitCode {
     }
     let result = match cli::parse(&words) {
         Ok(cli) => dispatch(cli, node),
-        Err(Refusal::Shown(text)) => output::write(text),
+        Err(Refusal::Shown(text)) => match system::docker_version_line(&words) {
+            Some(line) => output::line(line),
+            None => output::write(text),
+        },
         Err(Refusal::Error(error)) => Err(error),
     };
     match result {
@@ -103,7 +106,7 @@ fn dispatch(cli: Cli, node: Node) -> Result {
         CliError::message(format!("{error:#}{way_out}"))
     };
     match cli.command {
-        TopCommand::Daemon(args) => (node.run)(*args).map_err(said),
+        TopCommand::Daemon(args) => (node.run)(args).map_err(said),
         TopCommand::Purge(args) => (node.purge)(&args).map_err(said),
         TopCommand::Completion { shell } => output::write(complete::script(shell)),
         TopCommand::Manual(args) => manual::run(&args),

@@ -71,6 +71,7 @@ pub struct HostOptions {
     pub masked_paths: Option<Vec<String>>,
     pub readonly_paths: Option<Vec<String>>,
     pub limits: HostLimits,
+    pub explicit: crate::defaults::Explicit,
 }
 
 /// Limits that services do not have. What is 0, empty or `None` stays the kernel's default.

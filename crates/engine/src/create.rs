@@ -226,9 +226,10 @@ impl Engine {
         let mounts = self.mounts(&mut new, image)?;
         self.resolve_joins(&mut new).await?;
         let mut host = new.host.clone();
+        let defaults = self.inner.tools.defaults();
         if host.runtime.is_empty() && new.spec.init != Some(true) {
             // It stays what it is when the node has another default.
-            host.runtime.clone_from(&self.inner.tools.runtimes.default);
+            host.runtime.clone_from(&defaults.runtimes.default);
         }
         if host.runtime.is_empty() {
             OWN[0].clone_into(&mut host.runtime);
@@ -289,8 +290,7 @@ impl Engine {
             .check_binds(&wanted.blueprint)
             .map_err(EngineError::Invalid)?;
         apparmor::check(&wanted.blueprint).map_err(EngineError::Invalid)?;
-        let runtimes = &self.inner.tools.runtimes;
-        let found = runtimes.find(&wanted.blueprint.host.runtime);
+        let found = defaults.runtimes.find(&wanted.blueprint.host.runtime);
         let other = found.map_err(|error| EngineError::Invalid(error.to_string()))?;
         if other.is_some() && wanted.blueprint.spec.init == Some(true) {
             let name = &wanted.blueprint.host.runtime;
@@ -298,7 +298,7 @@ impl Engine {
                 format!("the init process is Shoal's own: leave --init out with --runtime {name}");
             return Err(EngineError::Invalid(text));
         }
-        cdi::check(&wanted.blueprint.host.cdi)
+        cdi::check(&wanted.blueprint.host.cdi, &defaults.cdi_dirs)
             .map_err(|error| EngineError::Invalid(error.to_string()))?;
         Ok(wanted)
     }

@@ -15,6 +15,7 @@ pub mod clock;
 mod connect;
 pub mod container;
 mod create;
+pub mod defaults;
 mod ending;
 mod error;
 pub mod events;
@@ -36,7 +37,7 @@ pub mod volumes;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
 };
 
 use shoal_image::ImageStore;
@@ -48,7 +49,8 @@ use tracing::warn;
 
 pub use self::forward::Forwarding;
 use self::{
-    container::{ports::Holders, runtimes::Runtimes, stand_ins::StandIns},
+    container::{ports::Holders, stand_ins::StandIns},
+    defaults::Defaults,
     events::Events,
     network::Networks,
     own::{
@@ -95,7 +97,7 @@ pub struct Tools {
     /// Where the output of containers goes that do not say otherwise.
     pub log: LogDriver,
     pub forwarding: Forwarding,
-    pub runtimes: Runtimes,
+    defaults: RwLock<Arc<Defaults>>,
     pub stand_ins: StandIns,
     pub ports: Holders,
 }
@@ -112,7 +114,10 @@ pub struct EngineConfig {
     pub hostname: String,
     pub search: Vec<String>,
     pub log: LogDriver,
-    pub runtimes: Runtimes,
+    pub defaults: Defaults,
+    pub networks: network::NetworkDefaults,
+    /// The subnets that the host has routes to.
+    pub host_subnets: Vec<shoal_types::spec::Ipv4Net>,
     /// The socket of the API, for containers that mount Docker's.
     pub socket: Option<PathBuf>,
     /// Nothing is asked of `runtime` or `datapath`, and users can have no containers.
@@ -178,13 +183,14 @@ impl Engine {
             search: config.search,
             log: config.log,
             forwarding: forwarding.map_err(OpenError::Forwarding)?,
-            runtimes: config.runtimes,
+            defaults: RwLock::new(Arc::new(config.defaults)),
             stand_ins,
             ports: Holders::default(),
         };
         let records = Records::open(config.dir.clone(), config.volatile)?;
         let networks = config.dir.join("networks");
-        let networks = Networks::open(config.datapath, networks, config.in_memory)?;
+        let networks =
+            Networks::open(config.datapath, networks, config.networks, config.in_memory)?;
         let found = records.load()?;
         let mut damaged = BTreeSet::new();
         let mut whole = Vec::new();
@@ -196,12 +202,17 @@ impl Engine {
                 }
             }
         }
+        let boot = boot_id();
+        let running = whole
+            .iter()
+            .filter(|(wanted, run)| wanted.goal.boot == boot && run.end.is_none());
+        networks.configure_bridge(running.map(|(_, run)| run), &config.host_subnets)?;
         let inner = Arc::new(Inner {
             tools: Arc::new(tools),
             records,
             networks,
             in_memory: config.in_memory,
-            boot: boot_id(),
+            boot,
             containers: Mutex::default(),
             reserved: Mutex::default(),
             making: Mutex::default(),

@@ -56,6 +56,7 @@ impl Inner {
         let around = make::Surroundings {
             hostname: tools.hostname.clone(),
             search: tools.search.clone(),
+            defaults: tools.defaults(),
             files: make::NodeFiles::read().unwrap_or_default(),
             ..make::Surroundings::default()
         };

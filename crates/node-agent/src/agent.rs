@@ -377,6 +377,15 @@ impl Agent {
         });
     }
 
+    /// Replaces the engine labels that managers see.
+    pub fn set_labels(&self, labels: BTreeMap<String, String>) {
+        self.inner.description.send_if_modified(|description| {
+            let changed = description.engine_labels != labels;
+            description.engine_labels = labels;
+            changed
+        });
+    }
+
     /// Told whenever a task of the node changes.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.inner.changed.subscribe()

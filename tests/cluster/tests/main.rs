@@ -21,6 +21,7 @@ mod container_networks;
 mod container_settings;
 mod containers;
 mod crashes;
+mod daemon_settings;
 mod deciding;
 mod differential;
 mod directories;

@@ -207,13 +207,9 @@ pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
     usable
 }
 
-/// The uplink of a network of the node has that network's gateway as a second address. The datapath's names begin with `s`.
+/// Removes all addresses of uplinks, which include the gateways of local networks.
 fn without_uplinks(mut all: Vec<(String, IpAddr)>) -> Vec<(String, IpAddr)> {
-    let uplinks = all
-        .iter()
-        .filter(|(name, ip)| name.starts_with('s') && is_uplink(*ip));
-    let uplinks: Vec<String> = uplinks.map(|(name, _)| name.clone()).collect();
-    all.retain(|(name, ip)| !is_uplink(*ip) && !uplinks.contains(name));
+    all.retain(|(name, ip)| !is_uplink(*ip) && !super::uplinks::is_interface(name));
     all
 }
 
@@ -230,7 +226,7 @@ mod tests {
         let all = [
             ("eth0", "192.0.2.3"),
             ("eth0", "100.64.0.9"),
-            ("sabcdefu1", "100.118.1.36"),
+            ("sabcdefu1", "169.254.65.36"),
             ("sabcdefu1", "172.17.0.1"),
         ];
         let all = all.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));

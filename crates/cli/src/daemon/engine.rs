@@ -454,12 +454,13 @@ impl LocalEngine for Engine {
 
     fn events(&self) -> BoxStream<'static, LocalEvent> {
         let engine = self.node.agent().engine().clone();
-        match self.tools().events.listen() {
+        let of_containers = match self.tools().events.listen() {
             Some(events) => ReceiverStream::new(events)
                 .map(move |event| local_event(event, |id| engine.networks().get(id).is_some()))
                 .boxed(),
             None => futures_util::stream::empty().boxed(),
-        }
+        };
+        futures_util::stream::select(of_containers, self.machine.events()).boxed()
     }
 
     fn own(&self) -> Option<shoal_engine::Engine> {

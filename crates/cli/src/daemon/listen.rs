@@ -21,6 +21,8 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+pub(super) const DEFAULT_SOCKET: &str = "/run/shoal/shoal.sock";
+
 /// Only root and its group may command containers.
 const SOCKET_MODE: u32 = 0o660;
 
@@ -150,6 +152,10 @@ fn take_dead_socket_away(path: &Path) -> Result<()> {
         return Ok(());
     };
     let shown = path.display();
+    // The installer's link at Docker's path gives way to a real socket.
+    if fs::read_link(path).is_ok_and(|target| target == Path::new(DEFAULT_SOCKET)) {
+        return fs::remove_file(path).with_context(|| format!("remove the link {shown}"));
+    }
     if !data.file_type().is_socket() {
         bail!(
             "--host unix://{shown} is a file that is no socket, and stays as it is: name another path"

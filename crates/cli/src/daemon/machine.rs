@@ -1,32 +1,34 @@
 //! What the machine is, for `info` and `version`.
 
-use std::{collections::BTreeMap, fs, path::Path};
-
-use nix::sys::utsname::uname;
-use shoal_engine::{
-    container::{apparmor, runtimes::Runtimes},
-    runtime::LimitSupport,
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
-use shoal_engine_api::engine::{Limits, NodeInfo};
+
+use futures_util::Stream;
+use nix::sys::utsname::uname;
+use shoal_engine::{clock, container::apparmor, runtime::LimitSupport};
+use shoal_engine_api::engine::{Limits, LocalEvent, NodeInfo};
 use shoal_types::object::NodeDescription;
+use tokio::sync::broadcast;
 
-use super::home::Home;
-use shoal_commands::daemon_args::DaemonArgs;
+use super::{home::Home, proxies, settings::Settings};
 
-/// Facts about the machine and this daemon that do not change while it runs.
+/// Facts about the machine and the daemon's current settings. Clones share them.
 #[derive(Debug, Clone)]
 pub(crate) struct Machine {
-    info: NodeInfo,
+    info: Arc<Mutex<NodeInfo>>,
+    reloads: broadcast::Sender<LocalEvent>,
 }
 
 impl Machine {
     /// `open` are the warnings about addresses that the API listens on.
-    pub(crate) fn read(
+    pub(super) fn read(
         home: &Home,
-        args: &DaemonArgs,
-        labels: BTreeMap<String, String>,
+        settings: &Settings,
         description: &NodeDescription,
-        runtimes: &Runtimes,
         open: Vec<String>,
     ) -> Self {
         let release = os_release(&fs::read_to_string("/etc/os-release").unwrap_or_default());
@@ -38,6 +40,7 @@ impl Machine {
                 (text(name.release()), text(name.machine()))
             },
         );
+        let shown = settings.registries.proxies.masked();
         let limits = LimitSupport::of_kernel();
         let info = NodeInfo {
             id: home.instance.clone(),
@@ -59,18 +62,12 @@ impl Machine {
             commit: shoal_commands::COMMIT.to_owned(),
             build_time: String::new(),
             rustc_version: String::new(),
-            labels,
-            debug: args.debug,
-            ipv4_forwarding: forwarding(),
-            log_driver: args.log_driver.clone(),
-            default_runtime: runtimes.default.clone(),
-            runtimes: runtimes
-                .others
-                .iter()
-                .map(|(name, program)| (name.clone(), program.display().to_string()))
-                .collect(),
-            insecure_registries: args.insecure_registry.clone(),
-            registry_mirrors: args.registry_mirror.clone(),
+            log_driver: settings.log.name.clone(),
+            proxies: [shown.http, shown.https, shown.no_proxy],
+            address_pools: settings.networks.pools.clone(),
+            seccomp_profile: settings.args().seccomp_profile.clone(),
+            no_new_privileges: settings.containers.no_new_privileges,
+            cdi_dirs: settings.containers.cdi_dirs.clone(),
             generic_resources: description.resources.generic.clone(),
             limits: Limits {
                 memory: limits.memory,
@@ -81,16 +78,84 @@ impl Machine {
                 pids: limits.pids,
             },
             warnings: [warnings(limits), open].concat(),
+            ..NodeInfo::default()
         };
-        Self { info }
+        let machine = Self {
+            info: Arc::new(Mutex::new(info)),
+            reloads: broadcast::Sender::new(16),
+        };
+        machine.show(settings);
+        machine
     }
 
-    /// As it is now: forwarding may be switched by others.
+    /// Returns the current state; other programs may switch forwarding.
     pub(crate) fn info(&self) -> NodeInfo {
         NodeInfo {
             ipv4_forwarding: forwarding(),
-            ..self.info.clone()
+            ..self.lock().clone()
         }
+    }
+
+    /// Shows reloaded settings in `info`, and emits the daemon's `reload` event.
+    pub(super) fn reloaded(&self, settings: &Settings) {
+        self.show(settings);
+        let info = self.info();
+        let labels = info
+            .labels
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"));
+        let list = |items: Vec<String>| serde_json::Value::from(items).to_string();
+        let attributes = [
+            ("name", info.hostname),
+            ("debug", info.debug.to_string()),
+            ("labels", list(labels.collect())),
+            ("insecure-registries", list(info.insecure_registries)),
+            ("registry-mirrors", list(info.registry_mirrors)),
+        ];
+        // Fails only when nothing listens.
+        let _ = self.reloads.send(LocalEvent {
+            at: clock::now(),
+            kind: "daemon",
+            action: "reload".to_owned(),
+            id: info.id,
+            attributes: attributes
+                .map(|(key, value)| (key.to_owned(), value))
+                .into(),
+        });
+    }
+
+    pub(crate) fn events(&self) -> impl Stream<Item = LocalEvent> + use<> {
+        futures_util::stream::unfold(self.reloads.subscribe(), |mut reloads| async {
+            loop {
+                match reloads.recv().await {
+                    Ok(event) => return Some((event, reloads)),
+                    Err(broadcast::error::RecvError::Lagged(_)) => {}
+                    Err(broadcast::error::RecvError::Closed) => return None,
+                }
+            }
+        })
+    }
+
+    /// Copies the settings that a reload can change.
+    fn show(&self, settings: &Settings) {
+        let mut info = self.lock();
+        let runtimes = &settings.containers.runtimes;
+        let programs = runtimes.others.iter();
+        info.runtimes = programs
+            .map(|(name, path)| (name.clone(), path.display().to_string()))
+            .collect();
+        info.default_runtime.clone_from(&runtimes.default);
+        info.labels.clone_from(&settings.labels);
+        info.debug = settings.args().debug;
+        info.insecure_registries
+            .clone_from(&settings.registries.insecure);
+        let mirrors = settings.registries.mirrors.iter();
+        info.registry_mirrors = mirrors.map(|url| proxies::masked(url)).collect();
+        info.host_cgroupns = settings.containers.host_cgroupns;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, NodeInfo> {
+        self.info.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

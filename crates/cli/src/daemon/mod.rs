@@ -16,6 +16,7 @@ mod home;
 mod joining;
 mod listen;
 mod log_opts;
+mod logging;
 mod machine;
 mod member;
 mod membership;
@@ -23,30 +24,35 @@ mod node;
 mod own;
 mod pidfile;
 mod place;
+mod proxies;
 mod purge;
+mod reload;
 mod resolver;
 mod roots;
 mod runtimes;
+mod settings;
 mod swarm;
 mod thrift;
 mod translate;
 mod uplinks;
 
 use std::{
-    collections::BTreeMap,
-    io::IsTerminal,
+    io,
+    net::SocketAddr,
     path::PathBuf,
     sync::{Arc, OnceLock},
 };
 
 use anyhow::{Context, Result, bail};
 use futures_util::FutureExt;
-use shoal_commands::daemon_args::{DaemonArgs, PurgeArgs};
+use shoal_commands::{
+    daemon_args::{DaemonFlags, PurgeArgs},
+    note,
+};
 use shoal_engine::{
     EngineConfig,
-    container::runtimes::Runtimes,
-    datapath::{Datapath, NetworkConfig},
-    image::{ImageConfig, ImageStore, RegistryConfig},
+    datapath::{Datapath, Ipv4Net, NetworkConfig},
+    image::{ImageConfig, ImageStore},
     runtime::{Runtime, RuntimeConfig},
     volumes::Volumes,
 };
@@ -60,23 +66,20 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
-use tracing_subscriber::EnvFilter;
 
 use self::{
     engine::Engine,
     home::Home,
     listen::{Address, Bound},
+    logging::Logging,
     machine::Machine,
     member::ServeApi,
     node::Node,
     pidfile::Pidfile,
     place::Place,
+    reload::Reloader,
+    settings::Settings,
 };
-/// Where the API listens unless told otherwise.
-const DEFAULT_HOST: &str = "unix:///run/shoal/shoal.sock";
-
-/// Replaces `--log-level` when it is set, in the syntax of tracing's `EnvFilter`.
-const LOG_VARIABLE: &str = "SHOAL_LOG";
 
 /// How long the parts of a daemon have to end; after that it ends as a killed one does, which loses nothing either.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(5);
@@ -84,8 +87,21 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(5);
 const LAST_WORK: Duration = Duration::from_millis(200);
 
 /// Runs a daemon on the calling thread until it is told to stop.
-pub(crate) fn start(args: DaemonArgs) -> Result<()> {
-    start_logging(&args)?;
+pub(crate) fn start(flags: DaemonFlags) -> Result<()> {
+    let settings = Settings::new(flags.load()?)?;
+    let warnings = &settings.config.warnings;
+    if settings.args().validate {
+        for warning in warnings {
+            note(format!("WARNING: {warning}"));
+        }
+        note("configuration OK");
+        return Ok(());
+    }
+    proxies::export(settings.args());
+    let logging = Logging::start(settings.args())?;
+    for warning in warnings {
+        warn!("{warning}");
+    }
     crate::heap::give_back_when_idle();
     // Every TLS client of the process uses this provider.
     let provider = rustls::crypto::aws_lc_rs::default_provider();
@@ -97,7 +113,7 @@ pub(crate) fn start(args: DaemonArgs) -> Result<()> {
         .build();
     let runtime = runtime.context("start the async runtime")?;
     // Boxed, here and below: the compiler would make all of it once for each kind of runtime.
-    let result = runtime.block_on(run(args).boxed_local());
+    let result = runtime.block_on(run(flags, settings, logging).boxed_local());
     // A name server or a file system that does not answer holds up a thread for as long as it likes. The process does not
     // wait for it, and what is on disk is whole at any moment.
     runtime.shutdown_timeout(LAST_WORK);
@@ -113,49 +129,24 @@ pub(crate) fn start_purge(args: &PurgeArgs) -> Result<()> {
     runtime.block_on(purge::purge(&args.data_root, &args.exec_root).boxed_local())
 }
 
-fn start_logging(args: &DaemonArgs) -> Result<()> {
-    let level = match args.log_level.as_str() {
-        _ if args.debug => "debug",
-        "fatal" => "error",
-        level => level,
-    };
-    // The libraries' own debugging is of use to those who name them in the variable. openraft warns several times a
-    // second for as long as another manager is away.
-    let ours = format!("{level},openraft=error,hyper=warn,h2=warn,rustls=warn,reqwest=warn");
-    let directives = std::env::var(LOG_VARIABLE).unwrap_or(ours);
-    let filter = EnvFilter::try_new(&directives)
-        .with_context(|| format!("{LOG_VARIABLE}={directives:?} is not a log filter"))?;
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr);
-    match args.log_format.as_str() {
-        "json" => builder.json().init(),
-        _ => builder.init(),
-    }
-    Ok(())
-}
-
 /// Runs a daemon until SIGTERM or SIGINT.
-async fn run(mut args: DaemonArgs) -> Result<()> {
-    if args.host.is_empty() {
-        args.host.push(DEFAULT_HOST.to_owned());
-    }
-    // Parsed before anything is made.
-    let addresses = args.host.iter().map(|host| Address::parse(host));
-    let addresses: Vec<Address> = addresses.collect::<Result<_>>()?;
+async fn run(flags: DaemonFlags, settings: Settings, logging: Logging) -> Result<()> {
+    // First, so that a SIGHUP during the start does not end the process.
+    let hangups = signal(SignalKind::hangup()).context("watch for SIGHUP")?;
+    let (args, addresses) = (settings.args(), &settings.addresses);
     if !args.null_runtime && !shoal_runtime::kernel_is_new_enough() {
         bail!("containers need Linux 5.12 or later; Debian 11 has a newer kernel in its backports");
     }
     let home = Home::open(&args.data_root, &args.exec_root)?;
     let stop = CancellationToken::new();
     let mut listeners = Vec::new();
-    for address in &addresses {
+    for address in addresses {
         listeners.push(address.bind(&args.group).await?);
     }
     let _pidfile = Pidfile::write(&args.pidfile)?;
-    let labels = labels(&args.label);
-    let generic = args.generic_resources()?;
+    let mut public: Vec<PathBuf> = addresses.iter().filter_map(Address::socket).collect();
+    public.push(args.pidfile.clone());
+    roots::restrict(&home.data, &home.exec, &public)?;
 
     if args.null_runtime {
         home.check_null_runtime()?;
@@ -166,13 +157,14 @@ async fn run(mut args: DaemonArgs) -> Result<()> {
     let cluster = membership.filter(|membership| membership.listen.is_some());
     let description = NodeDescription {
         data_addr: cluster.and_then(|membership| membership.data_addr().ok()),
-        ..describe(labels.clone(), generic)
+        ..describe(settings.labels.clone(), settings.generic.clone())
     };
     let socket = addresses.iter().find_map(Address::socket);
-    let runtimes = runtimes::parse(&args.add_runtime, &args.default_runtime)?;
-    let agent = start_agent(&home, &args, description.clone(), runtimes.clone(), socket).await?;
+    let agent = start_agent(&home, &settings, description.clone(), socket).await?;
+    // A supervisor of an earlier release creates its files with wider modes.
+    roots::restrict(&home.data, &home.exec, &public)?;
     let open = listeners.iter().filter_map(Bound::warning).collect();
-    let machine = Machine::read(&home, &args, labels, &description, &runtimes, open);
+    let machine = Machine::read(&home, &settings, &description, open);
     // The API needs the node, and the node's cluster port serves the API.
     let for_managers: Arc<OnceLock<api::Api>> = Arc::default();
     let serving = for_managers.clone();
@@ -194,7 +186,7 @@ async fn run(mut args: DaemonArgs) -> Result<()> {
 
     let engine = api::Engine::new(Engine {
         node: node.clone(),
-        machine,
+        machine: machine.clone(),
     });
     for_managers.get_or_init(|| api::Api::for_managers(engine.clone()));
     let api = api::Api::new(engine);
@@ -206,6 +198,15 @@ async fn run(mut args: DaemonArgs) -> Result<()> {
     // The start does not wait for it: containers whose mount is an earlier daemon's are few.
     let containers = node.agent().engine().clone();
     tokio::spawn(async move { containers.renew_socket().await });
+
+    let reloader = Reloader {
+        flags,
+        settings,
+        logging,
+        agent: node.agent().clone(),
+        machine,
+    };
+    tokio::spawn(reloader.run(hangups));
 
     let mut terminate = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("watch for SIGINT")?;
@@ -246,21 +247,19 @@ async fn run(mut args: DaemonArgs) -> Result<()> {
 
 async fn start_agent(
     home: &Home,
-    args: &DaemonArgs,
+    settings: &Settings,
     mut description: NodeDescription,
-    runtimes: Runtimes,
     socket: Option<PathBuf>,
 ) -> Result<Agent> {
+    // First, because it tells a new data root from an old one by the directories in it.
+    let uplink_pool = uplinks::select(home, settings)?;
     let images = ImageStore::open(ImageConfig {
-        registry: RegistryConfig {
-            insecure: args.insecure_registry.clone(),
-            mirrors: args.registry_mirror.clone(),
-            ..RegistryConfig::default()
-        },
+        registry: settings.registries.clone(),
         ..ImageConfig::new(home.directory("image")?)
     })
     .await
     .context("open the image store")?;
+    let args = settings.args();
     let config = runtime_config(home)?;
     let runtime = if args.null_runtime {
         Runtime::unconnected(config)
@@ -269,7 +268,16 @@ async fn start_agent(
     };
     let runtime = runtime.context("reach the supervisor")?;
     let resolver = resolver::read().unwrap_or_default();
-    let datapath = Datapath::open(network_config(home, resolver.servers))
+    let configured = args.dns.iter().filter_map(|ip| ip.parse().ok());
+    let configured: Vec<SocketAddr> = configured.map(|ip| SocketAddr::new(ip, 53)).collect();
+    let (servers, name_servers): (_, fn() -> io::Result<Vec<SocketAddr>>) = if configured.is_empty()
+    {
+        (resolver.servers, || Ok(resolver::read()?.servers))
+    } else {
+        // Configured servers do not follow resolv.conf: the agent keeps them when reading fails.
+        (configured, || Err(io::ErrorKind::Unsupported.into()))
+    };
+    let datapath = Datapath::open(network_config(home, uplink_pool, servers))
         .await
         .context("open the datapath")?;
     description.set_tunnel_key(datapath.tunnel_key().await);
@@ -279,11 +287,13 @@ async fn start_agent(
         volumes: Volumes::open(home.directory("volumes")?).context("open the volumes")?,
         images,
         runtime,
+        host_subnets: datapath.taken_subnets().await,
         datapath,
         hostname: description.hostname.clone(),
         search: resolver.search,
-        log: log_opts::parse(&args.log_driver, &args.log_opt)?,
-        runtimes,
+        log: settings.log.clone(),
+        defaults: settings.containers.clone(),
+        networks: settings.networks.clone(),
         socket,
         in_memory: args.null_runtime,
     });
@@ -292,18 +302,8 @@ async fn start_agent(
         volatile: home.exec.clone(),
         engine: engine.context("open the containers")?,
         description,
-        name_servers: || resolver::read().map(|resolver| resolver.servers),
+        name_servers,
     }))
-}
-
-/// `key=value` words; the last of a key counts.
-fn labels(words: &[String]) -> BTreeMap<String, String> {
-    let pairs = words
-        .iter()
-        .map(|word| word.split_once('=').unwrap_or((word, "")));
-    pairs
-        .map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .collect()
 }
 
 fn runtime_config(home: &Home) -> Result<RuntimeConfig> {
@@ -315,11 +315,15 @@ fn runtime_config(home: &Home) -> Result<RuntimeConfig> {
     })
 }
 
-fn network_config(home: &Home, dns_upstreams: Vec<std::net::SocketAddr>) -> NetworkConfig {
+fn network_config(
+    home: &Home,
+    uplink_pool: Ipv4Net,
+    dns_upstreams: Vec<SocketAddr>,
+) -> NetworkConfig {
     NetworkConfig {
         exec_root: home.exec.clone(),
         instance: home.instance.clone(),
-        uplink_pool: uplinks::pool(&home.instance),
+        uplink_pool,
         dns_upstreams,
     }
 }

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use anyhow::{Context, Result, anyhow, bail};
 use shoal_engine::{datapath::Datapath, runtime::Runtime};
 
-use super::{home::Home, network_config, roots, runtime_config};
+use super::{home::Home, network_config, roots, runtime_config, uplinks};
 use shoal_commands::note;
 
 /// A supervisor that has not listed its containers by then does not answer at all.
@@ -29,7 +29,9 @@ pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<()> {
     if let Err(error) = remove_containers(&home).await {
         errors.push(format!("{error:#}"));
     }
-    for error in Datapath::remove_all(network_config(&home, Vec::new())).await {
+    let config = network_config(&home, uplinks::legacy(&home.instance), Vec::new());
+    // Removal finds everything by name, whatever the pool is.
+    for error in Datapath::remove_all(config).await {
         errors.push(super::translate::chain(&error));
     }
     // They may be there for this process alone.

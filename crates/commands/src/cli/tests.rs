@@ -1,6 +1,6 @@
 //! What the command line takes and refuses, and how it says so.
 
-use std::{ffi::OsString, path::PathBuf};
+use std::ffi::OsString;
 
 use super::{Refusal, TopCommand, command, parse};
 use crate::{error::CliError, service::ServiceCommand};
@@ -211,19 +211,4 @@ fn flags_repeat_and_take_their_last_value() {
     assert_eq!(args.name.as_deref(), Some("b"));
     assert!(!args.common.detach);
     assert_eq!((args.label.len(), args.env.len()), (2, 2));
-}
-
-#[test]
-fn the_daemon_takes_dockerd_s_flags() {
-    let cli = parse(&words(
-        "daemon -H unix:///a -H tcp://1.2.3.4:5 --data-root /d --exec-root /e -p /p -D --label a=b --local --log-opt max-size=10m --log-opt max-file=3",
-    ))
-    .unwrap();
-    let TopCommand::Daemon(args) = cli.command else {
-        panic!("another command");
-    };
-    assert_eq!(args.host, ["unix:///a", "tcp://1.2.3.4:5"]);
-    assert_eq!(args.log_opt, ["max-size=10m", "max-file=3"]);
-    assert!(args.debug && args.local);
-    assert_eq!(args.pidfile, PathBuf::from("/p"));
 }

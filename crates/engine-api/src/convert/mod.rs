@@ -1,6 +1,7 @@
 //! Between Docker's JSON and what the node itself keeps: containers, networks, nodes, secrets. The rest is
 //! `shoal-docker`'s.
 
+mod defaults;
 mod ipam;
 mod network;
 mod node;
@@ -11,6 +12,7 @@ mod task;
 pub(crate) use shoal_docker::convert::*;
 
 pub(crate) use self::{
+    defaults::fill_defaults,
     network::{
         bridge_network, is_predefined, local_network, network_inspect, network_spec,
         network_warnings, new_network, own_networks, swarm_network,

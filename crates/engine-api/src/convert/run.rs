@@ -126,6 +126,7 @@ pub(crate) fn new_container(
             masked_paths: host.masked_paths.clone(),
             readonly_paths: host.readonly_paths.clone(),
             limits: host_limits,
+            explicit: super::defaults::explicit(&host),
             ..HostOptions::default()
         },
         pid_of,

@@ -357,6 +357,16 @@ pub struct NodeInfo {
     pub insecure_registries: Vec<String>,
     /// Base URLs that are asked before Docker Hub.
     pub registry_mirrors: Vec<String>,
+    /// The HTTP proxy, the HTTPS proxy and the exceptions, without credentials.
+    pub proxies: [String; 3],
+    /// The configured pools for local networks.
+    pub address_pools: Vec<shoal_engine::network::AddressPool>,
+    /// The default profile: a path, `unconfined`, or `builtin` if empty.
+    pub seccomp_profile: String,
+    pub no_new_privileges: bool,
+    /// Containers share the host's cgroup namespace by default.
+    pub host_cgroupns: bool,
+    pub cdi_dirs: Vec<std::path::PathBuf>,
     /// What the kernel can limit.
     pub limits: Limits,
     /// What people said that the machine has.

@@ -14,8 +14,8 @@ use serde::Deserialize;
 
 use super::make::host;
 
-/// What the later directory says counts.
-const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+/// The default directories of specifications, in increasing priority.
+pub const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
 /// The devices that `--gpus` means.
 pub const GPU: &str = "nvidia.com/gpu";
@@ -127,8 +127,8 @@ pub fn is_name(word: &str) -> bool {
 }
 
 /// Whether a container can have all of these devices.
-pub(crate) fn check(names: &[String]) -> Result<(), CdiError> {
-    edits(names, &DIRECTORIES.map(Path::new)).map(drop)
+pub(crate) fn check(names: &[String], directories: &[PathBuf]) -> Result<(), CdiError> {
+    edits(names, directories).map(drop)
 }
 
 /// Gives a container these devices.
@@ -136,15 +136,16 @@ pub(super) fn apply(
     oci: &mut Spec,
     groups: &mut Vec<String>,
     names: &[String],
+    directories: &[PathBuf],
 ) -> Result<(), CdiError> {
-    for edits in edits(names, &DIRECTORIES.map(Path::new))? {
+    for edits in edits(names, directories)? {
         edits.apply(oci, groups)?;
     }
     Ok(())
 }
 
 /// What the devices need, in their order; what a vendor's devices have in common comes first.
-fn edits(names: &[String], directories: &[&Path]) -> Result<Vec<Edits>, CdiError> {
+fn edits(names: &[String], directories: &[impl AsRef<Path>]) -> Result<Vec<Edits>, CdiError> {
     if names.is_empty() {
         return Ok(Vec::new());
     }
@@ -188,7 +189,7 @@ fn edits(names: &[String], directories: &[&Path]) -> Result<Vec<Edits>, CdiError
 /// All files that can be read, by the number of their directory and their path; and why others cannot.
 type Files = (BTreeMap<(usize, PathBuf), Vendor>, Vec<(String, String)>);
 
-fn read(directories: &[&Path]) -> Files {
+fn read(directories: &[impl AsRef<Path>]) -> Files {
     let (mut vendors, mut broken) = (BTreeMap::new(), Vec::new());
     for (number, directory) in directories.iter().enumerate() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {

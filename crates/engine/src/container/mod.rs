@@ -14,7 +14,7 @@ mod telling;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use shoal_image::{Image, ProgressSink, RegistryAuth};
-use shoal_network::ContainerEndpoints;
+use shoal_network::{AttachError, ContainerEndpoints};
 use shoal_runtime::{
     CreateError, CreateRequest, ExitStatus, Keep, Phase, Signal, StartError, Started,
 };
@@ -293,7 +293,10 @@ impl Container {
             let netns = self.tools.runtime.netns(self.id.as_str()).await;
             let netns = netns.map_err(StepError::passing)?;
             let attached = self.tools.datapath.attach(netns, group.clone()).await;
-            attached.map_err(StepError::passing)?;
+            attached.map_err(|error| match error {
+                AttachError::InterfaceTaken { .. } => StepError::lasting(error),
+                error => StepError::passing(error),
+            })?;
         }
         let before = self.attached.iter().flat_map(|known| &known.endpoints);
         for left in before.filter(|endpoint| !group.endpoints.contains(endpoint)) {
@@ -549,12 +552,13 @@ impl Tools {
         } else {
             None
         };
+        let defaults = self.defaults();
         let name = &blueprint.host.runtime;
         let runtime = if name.is_empty() && blueprint.spec.init == Some(true) {
             // The init process is our own.
             None
         } else {
-            let found = self.runtimes.find(name);
+            let found = defaults.runtimes.find(name);
             found.map_err(StepError::lasting)?.cloned()
         };
         Ok(Surroundings {
@@ -565,6 +569,7 @@ impl Tools {
             files,
             capabilities: make::capabilities::given(),
             apparmor,
+            defaults,
         })
     }
 }

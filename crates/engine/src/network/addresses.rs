@@ -4,23 +4,57 @@ use std::net::Ipv4Addr;
 
 use shoal_types::spec::Ipv4Net;
 
-/// Docker's pools: so many networks of this size, from this address on.
-const POOLS: [(Ipv4Addr, u8, u32); 2] = [
-    (Ipv4Addr::new(172, 17, 0, 0), 16, 15),
-    (Ipv4Addr::new(192, 168, 0, 0), 20, 16),
+use super::{AddressPool, NetworkError};
+
+/// Docker's pools: the first address and prefix of the range, and the prefix of each network.
+const POOLS: [(Ipv4Addr, u8, u8); 5] = [
+    (Ipv4Addr::new(172, 17, 0, 0), 16, 16),
+    (Ipv4Addr::new(172, 18, 0, 0), 15, 16),
+    (Ipv4Addr::new(172, 20, 0, 0), 14, 16),
+    (Ipv4Addr::new(172, 24, 0, 0), 13, 16),
+    (Ipv4Addr::new(192, 168, 0, 0), 16, 20),
 ];
 
-/// The first subnet of the pools that overlaps none of those in use.
-pub(crate) fn free_subnet(used: &[Ipv4Net]) -> Option<Ipv4Net> {
-    let all = POOLS.into_iter().flat_map(|(first, prefix, count)| {
-        let size = 1_u32 << (32 - u32::from(prefix));
-        (0..count).filter_map(move |n| {
-            let addr = u32::from(first).checked_add(n * size)?;
-            Ipv4Net::containing(addr.into(), prefix)
-        })
+/// Returns the first subnet of `pools`, or of Docker's if there are none, that overlaps nothing in `used`.
+pub(crate) fn free_subnet(pools: &[AddressPool], used: &[Ipv4Net]) -> Option<Ipv4Net> {
+    let builtin = POOLS.into_iter().filter(|_| pools.is_empty());
+    let builtin = builtin.filter_map(|(first, prefix, size)| {
+        let base = Ipv4Net::containing(first, prefix)?;
+        Some(AddressPool { base, size })
     });
-    let mut all = all;
-    all.find(|subnet| !used.iter().any(|other| other.overlaps(*subnet)))
+    pools.iter().copied().chain(builtin).find_map(|pool| {
+        let mut offset = 0;
+        loop {
+            let subnet = Ipv4Net::containing(pool.base.nth(offset)?, pool.size)?;
+            let Some(other) = used.iter().find(|other| other.overlaps(subnet)) else {
+                return Some(subnet);
+            };
+            // Skips the whole of a larger subnet at once.
+            let end = |net: Ipv4Net| u64::from(net.addr().to_bits()) + net.len();
+            offset = end(subnet).max(end(*other)) - u64::from(pool.base.addr().to_bits());
+        }
+    })
+}
+
+/// Fails if a subnet that a user chose overlaps one of `networks` or hides a route of the host. Wide routes, such as those of
+/// VPNs, may have exceptions.
+pub(super) fn check_free(
+    chosen: Ipv4Net,
+    networks: &[Ipv4Net],
+    of_host: &[Ipv4Net],
+) -> Result<(), NetworkError> {
+    const WIDE: u8 = 16;
+    let narrow = of_host
+        .iter()
+        .filter(|route| route.prefix() >= WIDE.min(chosen.prefix()));
+    match networks
+        .iter()
+        .chain(narrow)
+        .find(|other| other.overlaps(chosen))
+    {
+        Some(other) => Err(NetworkError::Overlaps((*other).into())),
+        None => Ok(()),
+    }
 }
 
 /// Whether an address can be a container's: neither the network's own nor its broadcast address.
@@ -54,12 +88,30 @@ mod tests {
 
     #[test]
     fn subnets_are_dockers_and_leave_out_what_is_used() {
-        assert_eq!(free_subnet(&[]), Some(net("172.17.0.0/16")));
+        assert_eq!(free_subnet(&[], &[]), Some(net("172.17.0.0/16")));
         let used = [net("172.17.4.0/24"), net("172.18.0.0/15")];
-        assert_eq!(free_subnet(&used), Some(net("172.20.0.0/16")));
+        assert_eq!(free_subnet(&[], &used), Some(net("172.20.0.0/16")));
         let used = [net("172.0.0.0/8"), net("192.168.0.0/19")];
-        assert_eq!(free_subnet(&used), Some(net("192.168.32.0/20")));
-        assert_eq!(free_subnet(&[net("0.0.0.0/0")]), None);
+        assert_eq!(free_subnet(&[], &used), Some(net("192.168.32.0/20")));
+        assert_eq!(free_subnet(&[], &[net("0.0.0.0/0")]), None);
+    }
+
+    #[test]
+    fn configured_pools_replace_dockers_and_are_used_in_order() {
+        let pool = |base, size| AddressPool {
+            base: net(base),
+            size,
+        };
+        let pools = [pool("10.0.0.0/8", 30), pool("172.80.0.0/23", 24)];
+        let free =
+            |used: &[&str]| free_subnet(&pools, &used.iter().copied().map(net).collect::<Vec<_>>());
+        assert_eq!(free(&["10.0.0.1/32"]), Some(net("10.0.0.4/30")));
+        assert_eq!(free(&["10.0.0.0/9"]), Some(net("10.128.0.0/30")));
+        assert_eq!(
+            free(&["10.0.0.0/8", "172.80.0.0/24"]),
+            Some(net("172.80.1.0/24"))
+        );
+        assert_eq!(free(&["10.0.0.0/8", "172.80.0.0/16"]), None);
     }
 
     proptest! {

@@ -4,6 +4,7 @@
 //! A network of the node is one of the swarm's without other nodes. Its namespace is made when its first container starts.
 
 pub(crate) mod addresses;
+mod defaults;
 mod of_swarm;
 mod options;
 mod pool6;
@@ -22,8 +23,14 @@ use serde::{Deserialize, Serialize};
 use shoal_network::{ApplyError, Datapath, Ipv6Net, Net, NetworkState};
 use shoal_types::{ContainerId, Timestamp, spec::Ipv4Net};
 
-pub use self::pool6::{NewPool6, Pool6};
-use self::state::{published, state};
+use self::{
+    addresses::check_free,
+    state::{published, state},
+};
+pub use self::{
+    defaults::{AddressPool, NetworkDefaults},
+    pool6::{NewPool6, Pool6},
+};
 use crate::{
     blueprint::PortBinding,
     clock,
@@ -137,6 +144,7 @@ pub struct Networks {
     /// Held while the datapath is told, so that the newest set comes last.
     applying: tokio::sync::Mutex<Option<Applied>>,
     of_swarm: of_swarm::OfSwarm,
+    defaults: NetworkDefaults,
     in_memory: bool,
 }
 
@@ -236,15 +244,13 @@ impl Inner {
     }
 }
 
-/// Whether a subnet that a user chose would keep the host from what it reaches at `of_host`. Routes to whole companies, as
-/// VPNs make them, are meant to have exceptions.
-fn is_in_the_way(chosen: Ipv4Net, of_host: Ipv4Net) -> bool {
-    const WIDE: u8 = 16;
-    of_host.prefix() >= WIDE || of_host.prefix() >= chosen.prefix()
-}
-
 impl Networks {
-    pub fn open(datapath: Datapath, dir: PathBuf, in_memory: bool) -> Result<Self, NetworkError> {
+    pub fn open(
+        datapath: Datapath,
+        dir: PathBuf,
+        defaults: NetworkDefaults,
+        in_memory: bool,
+    ) -> Result<Self, NetworkError> {
         fs::create_dir_all(&dir).map_err(records::failed("make", &dir))?;
         let mut own = BTreeMap::new();
         for entry in fs::read_dir(&dir).map_err(records::failed("read", &dir))? {
@@ -272,6 +278,7 @@ impl Networks {
             }),
             applying: tokio::sync::Mutex::default(),
             of_swarm: of_swarm::OfSwarm::default(),
+            defaults,
             in_memory,
         })
     }
@@ -357,8 +364,9 @@ impl Networks {
         }
     }
 
-    pub async fn create(&self, wanted: NewNetwork) -> Result<Arc<LocalNetwork>, NetworkError> {
-        wanted.check_options()?;
+    pub async fn create(&self, mut wanted: NewNetwork) -> Result<Arc<LocalNetwork>, NetworkError> {
+        self.defaults.apply(&mut wanted);
+        options::check(&wanted.options)?;
         let taken = if self.in_memory {
             Vec::new()
         } else {
@@ -369,20 +377,15 @@ impl Networks {
             if inner.own.values().any(|other| other.name == wanted.name) {
                 return Err(NetworkError::Exists(wanted.name));
             }
-            let own: Vec<Ipv4Net> = inner.own.values().map(|network| network.subnet).collect();
+            let mut own: Vec<Ipv4Net> = inner.own.values().map(|network| network.subnet).collect();
+            own.extend(self.defaults.reserved().filter(|_| wanted.name != BRIDGE));
             let subnet = if let Some(subnet) = wanted.subnet {
-                let of_host = taken.iter().filter(|other| is_in_the_way(subnet, **other));
-                let other = own
-                    .iter()
-                    .chain(of_host)
-                    .find(|other| other.overlaps(subnet));
-                other.map_or(Ok(subnet), |other| {
-                    Err(NetworkError::Overlaps((*other).into()))
-                })?
+                check_free(subnet, &own, &taken)?;
+                subnet
             } else {
                 let of_swarm = inner.swarm.iter().flatten().map(|network| network.subnet);
                 let used: Vec<Ipv4Net> = own.into_iter().chain(taken).chain(of_swarm).collect();
-                addresses::free_subnet(&used).ok_or(NetworkError::NoSubnet)?
+                addresses::free_subnet(&self.defaults.pools, &used).ok_or(NetworkError::NoSubnet)?
             };
             let gateway = wanted.gateway.or_else(|| subnet.nth(1));
             let gateway = gateway.filter(|gateway| addresses::is_host(subnet, *gateway));

@@ -1,6 +1,6 @@
 //! The options of Docker's bridge driver that have an effect.
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use shoal_types::spec::NetworkSpec;
 
@@ -11,18 +11,19 @@ const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 
 impl NewNetwork {
     pub const OPTIONS: [&str; 3] = [NetworkSpec::MTU, ICC, HOST_BINDING];
+}
 
-    pub(super) fn check_options(&self) -> Result<(), NetworkError> {
-        for (name, value) in &self.options {
-            let wanted = match name.as_str() {
-                ICC if switch(value).is_none() => "true or false",
-                HOST_BINDING if value.parse::<IpAddr>().is_err() => "an address of the host",
-                _ => continue,
-            };
-            return Err(NetworkError::Invalid(format!("{name} takes {wanted}")));
-        }
-        Ok(())
+pub(super) fn check(options: &BTreeMap<String, String>) -> Result<(), NetworkError> {
+    for (name, value) in options {
+        let wanted = match name.as_str() {
+            ICC if switch(value).is_none() => "true or false",
+            HOST_BINDING if value.parse::<IpAddr>().is_err() => "an address of the host",
+            NetworkSpec::MTU if value.parse::<u16>().is_err() => "a number up to 65535",
+            _ => continue,
+        };
+        return Err(NetworkError::Invalid(format!("{name} takes {wanted}")));
     }
+    Ok(())
 }
 
 impl LocalNetwork {

@@ -5,6 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{HeaderName, HeaderValue, header};
+use shoal_docker::DOCKER_VERSION;
 use shoal_engine::container::apparmor;
 use shoal_types::spec::LogDriver;
 
@@ -83,16 +84,23 @@ pub(crate) async fn version(State(engine): State<Engine>) -> ApiResult<Json<wire
         platform: wire::PlatformName {
             name: "Shoal".to_owned(),
         },
-        components: vec![wire::Component {
-            // Clients take the details of the component of this name for the engine's.
-            name: "Engine".to_owned(),
-            version: info.version.clone(),
-            details: details
-                .into_iter()
-                .map(|(k, v)| (k.to_owned(), v))
-                .collect(),
-        }],
-        version: info.version,
+        components: vec![
+            wire::Component {
+                // Clients take the details of the component of this name for the engine's.
+                name: "Engine".to_owned(),
+                version: DOCKER_VERSION.to_owned(),
+                details: details
+                    .into_iter()
+                    .map(|(k, v)| (k.to_owned(), v))
+                    .collect(),
+            },
+            wire::Component {
+                name: "Shoal".to_owned(),
+                version: info.version,
+                details: [("GitCommit".to_owned(), info.commit.clone())].into(),
+            },
+        ],
+        version: DOCKER_VERSION.to_owned(),
         api_version: MAX.to_string(),
         min_api_version: MIN.to_string(),
         git_commit: info.commit,
@@ -154,7 +162,19 @@ fn describe(node: NodeInfo, counts: Counts, swarm: wire::SwarmInfo) -> wire::Inf
         id: id.to_owned(),
         expected: String::new(),
     };
+    let security_options = security_options(&node);
+    let [http_proxy, https_proxy, no_proxy] = node.proxies;
+    let pools = node.address_pools.iter().map(|pool| wire::AddressPool {
+        base: pool.base.to_string(),
+        size: pool.size.into(),
+    });
+    let cdi_dirs = node.cdi_dirs.iter().map(|dir| dir.display().to_string());
     wire::Info {
+        http_proxy,
+        https_proxy,
+        no_proxy,
+        default_address_pools: pools.collect(),
+        cdi_spec_dirs: cdi_dirs.collect(),
         id: node.id,
         containers: counts.total,
         containers_running: counts.running,
@@ -195,7 +215,7 @@ fn describe(node: NodeInfo, counts: Counts, swarm: wire::SwarmInfo) -> wire::Inf
         docker_root_dir: node.data_root,
         name: node.hostname,
         labels,
-        server_version: node.version,
+        server_version: DOCKER_VERSION.to_owned(),
         runtimes: {
             let own = [own.clone(), "runc".to_owned()].map(|name| (name, String::new()));
             let all = own.into_iter().chain(node.runtimes);
@@ -214,17 +234,25 @@ fn describe(node: NodeInfo, counts: Counts, swarm: wire::SwarmInfo) -> wire::Inf
         containerd_commit: commit(""),
         runc_commit: commit(""),
         init_commit: commit(""),
-        security_options: security_options(),
+        security_options,
         warnings: Some(node.warnings).filter(|w| !w.is_empty()),
         ..wire::Info::default()
     }
 }
 
-fn security_options() -> Vec<String> {
-    let apparmor = apparmor::is_on().then_some("name=apparmor");
-    let all = apparmor.into_iter();
-    let all = all.chain(["name=seccomp,profile=builtin", "name=cgroupns"]);
-    all.map(str::to_owned).collect()
+fn security_options(node: &NodeInfo) -> Vec<String> {
+    let profile = match node.seccomp_profile.as_str() {
+        "" => "builtin",
+        profile => profile,
+    };
+    let options = [
+        (apparmor::is_on(), "apparmor"),
+        (true, &format!("seccomp,profile={profile}")),
+        (!node.host_cgroupns, "cgroupns"),
+        (node.no_new_privileges, "no-new-privileges"),
+    ];
+    let enabled = options.into_iter().filter(|(is_on, _)| *is_on);
+    enabled.map(|(_, name)| format!("name={name}")).collect()
 }
 
 /// Of `insecure` the networks stand in one list and the hosts in another.

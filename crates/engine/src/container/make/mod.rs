@@ -36,6 +36,7 @@ use super::{
 };
 use crate::{
     blueprint::{Blueprint, NetworkMode, Share},
+    defaults::Defaults,
     volumes::Volumes,
 };
 
@@ -88,6 +89,7 @@ pub struct Surroundings {
     pub apparmor: Option<String>,
     /// The program that makes the container in place of the engine.
     pub runtime: Option<PathBuf>,
+    pub defaults: Arc<Defaults>,
 }
 
 /// Where the container is put.
@@ -186,6 +188,7 @@ pub fn request(
     place: Place,
     files: Vec<ContainerFile>,
 ) -> Result<CreateRequest, SpecError> {
+    let blueprint = &around.defaults.apply(blueprint, around.runtime.is_none());
     check(blueprint)?;
     check_joins(blueprint)?;
     let spec = &blueprint.spec;
@@ -201,7 +204,12 @@ pub fn request(
         mounts::add_mount(&mut oci, mount, is_recursive, volumes)?;
     }
     let mut groups = spec.groups.clone();
-    cdi::apply(&mut oci, &mut groups, &blueprint.host.cdi)?;
+    cdi::apply(
+        &mut oci,
+        &mut groups,
+        &blueprint.host.cdi,
+        &around.defaults.cdi_dirs,
+    )?;
     if let Some(root) = oci.root_mut() {
         root.set_readonly(Some(spec.read_only));
     }
@@ -280,7 +288,7 @@ pub fn hostname(blueprint: &Blueprint, node: &str) -> String {
 pub fn etc_of(blueprint: &Blueprint, place: &Place, around: &Surroundings) -> EtcFiles {
     let hostname = hostname(blueprint, &around.hostname);
     names::etc(
-        blueprint,
+        &around.defaults.apply(blueprint, false),
         &hostname,
         &place.addresses,
         place.gateway,

@@ -49,6 +49,7 @@ fn around() -> Surroundings {
         capabilities: None,
         apparmor: None,
         runtime: None,
+        defaults: Arc::default(),
     }
 }
 

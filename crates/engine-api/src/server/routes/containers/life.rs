@@ -32,6 +32,7 @@ use crate::{
 
 pub(crate) async fn create(
     State(engine): State<Engine>,
+    version: Option<Extension<ApiVersion>>,
     query: Query,
     Document(request): Document,
 ) -> ApiResult<Response> {
@@ -42,14 +43,21 @@ pub(crate) async fn create(
         ));
     }
     let config: wire::ContainerConfig = json::from_value(request.clone())?;
-    let more: wire::ContainerCreate = json::from_value(request)?;
+    let mut more: wire::ContainerCreate = json::from_value(request)?;
+    let is_before_private_ipc = version.is_some_and(|Extension(version)| version.minor < 40);
+    if is_before_private_ipc && more.host_config.ipc_mode.is_empty() {
+        "shareable".clone_into(&mut more.host_config.ipc_mode);
+    }
+    convert::fill_defaults(&mut more.host_config, &own.tools().defaults());
     of_platform(&own, &config.image, query.text("platform"))?;
     let warnings = convert::warnings(&more.host_config);
     let mut new = convert::new_container(query.text("name"), config, more)?;
     if let NetworkChoice::Own(wishes) = &mut new.network {
         for wish in wishes {
-            let found = locate(&engine, wish).await;
-            found.map_err(unless_image)?;
+            match locate(&engine, wish).await {
+                Err(error) if error.status == StatusCode::NOT_FOUND => wish.is_missing = true,
+                found => found?,
+            }
         }
     }
     let of_network = match &mut new.network {

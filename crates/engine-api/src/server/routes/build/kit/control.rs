@@ -35,7 +35,9 @@ pub(super) async fn workers(engine: &Engine) -> ListWorkersResponse {
         && let Ok(bridge) = own.networks().bridge().await
     {
         let label = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
-        labels.insert(label.to_owned(), bridge.gateway.to_string());
+        let configured = own.tools().defaults().host_gateway.first().copied();
+        let gateway = configured.unwrap_or_else(|| bridge.gateway.into());
+        labels.insert(label.to_owned(), gateway.to_string());
     }
     ListWorkersResponse {
         records: vec![Worker {

@@ -1,0 +1,419 @@
+//! Merges the command line and the configuration file.
+//!
+//! Each key of the file is translated into its flag, so one parser validates both sources.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    error::Error as _,
+    ffi::OsString,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
+use serde_json::Value;
+
+use super::{
+    DaemonArgs, file,
+    keys::{RELOADABLE, SUPPORTED, UNSUPPORTED, Unsupported},
+};
+
+/// Not dockerd's path: a host may run both daemons, with different data roots and sockets.
+pub(super) const DEFAULT_FILE: &str = "/etc/shoal/daemon.json";
+
+/// Values by the long name of their flag.
+type Values = BTreeMap<String, Vec<OsString>>;
+
+/// The flags that the command line of `shoal daemon` sets.
+#[derive(Debug, Clone)]
+pub struct DaemonFlags(Values);
+
+/// The settings from both sources.
+#[derive(Debug)]
+pub struct DaemonConfig {
+    pub args: DaemonArgs,
+    /// Settings that were accepted but have no effect.
+    pub warnings: Vec<String>,
+    values: Values,
+}
+
+impl Args for DaemonFlags {
+    fn augment_args(command: Command) -> Command {
+        let hidden = UNSUPPORTED.iter().map(|setting| {
+            let action = match setting.neutral {
+                "true" | "false" => ArgAction::SetTrue,
+                _ => ArgAction::Append,
+            };
+            let short = (setting.flag == "bridge").then_some('b');
+            let arg = Arg::new(setting.flag).long(setting.flag).short(short);
+            arg.action(action).hide(true)
+        });
+        DaemonArgs::augment_args(command).args(hidden)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for DaemonFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let command = Self::augment_args(Command::new("daemon"));
+        let given = command.get_arguments().filter_map(|arg| {
+            let id = arg.get_id().as_str();
+            let is_given = matches.value_source(id) == Some(ValueSource::CommandLine);
+            let values = matches.get_raw(id).filter(|_| is_given)?;
+            Some((
+                arg.get_long()?.to_owned(),
+                values.map(OsString::from).collect(),
+            ))
+        });
+        Ok(Self(given.collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl DaemonFlags {
+    /// Reads the configuration file. Only the default file may be missing.
+    pub fn load(&self) -> Result<DaemonConfig> {
+        let named = self.0.get("config-file").and_then(|values| values.last());
+        let path = named.map_or_else(|| PathBuf::from(DEFAULT_FILE), PathBuf::from);
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && named.is_none() => {
+                String::new()
+            }
+            text => text.with_context(|| failed(&path))?,
+        };
+        self.merge(&text, &path)
+    }
+
+    fn merge(&self, text: &str, path: &Path) -> Result<DaemonConfig> {
+        let mut warnings = Vec::new();
+        let mut values = self.0.clone();
+        for setting in UNSUPPORTED {
+            for value in values.remove(setting.flag).into_iter().flatten() {
+                let value = value.to_string_lossy();
+                let value = match (setting.neutral, crate::opts::boolean(&value)) {
+                    ("true" | "false", Ok(on)) => Value::Bool(on),
+                    _ => Value::from(value),
+                };
+                warnings.extend(judge(setting, &format!("--{}", setting.flag), &value)?);
+            }
+        }
+        let parser = parser()?;
+        let from_file = self.read_keys(&parser, text, &mut warnings);
+        values.extend(from_file.with_context(|| failed(path))?);
+        Ok(DaemonConfig {
+            args: parse(&parser, &values)?,
+            warnings,
+            values,
+        })
+    }
+
+    fn read_keys(
+        &self,
+        parser: &Command,
+        text: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<Values> {
+        let (mut values, mut unknown, mut conflicts) = (Values::new(), Vec::new(), Vec::new());
+        for (key, value) in file::keys(text)? {
+            let flag = if let Some((_, flag, form)) = SUPPORTED.iter().find(|known| known.0 == key)
+            {
+                let mut words = file::flag_values(*form, &value).with_context(|| key.clone())?;
+                // An empty list turns CDI off.
+                if words.is_empty() && key == "cdi-spec-dirs" {
+                    words.push(String::new());
+                }
+                let words: Vec<OsString> = words.into_iter().map(OsString::from).collect();
+                let alone = Values::from([((*flag).to_owned(), words.clone())]);
+                parse(parser, &alone).with_context(|| key.clone())?;
+                values.entry((*flag).to_owned()).or_default().extend(words);
+                flag
+            } else if let Some(setting) = UNSUPPORTED.iter().find(|known| known.key == key) {
+                warnings.extend(judge(setting, &format!("{key:?}"), &value)?);
+                &setting.flag
+            } else {
+                unknown.push(match SUPPORTED.iter().find(|known| known.1 == key) {
+                    Some((meant, ..)) => format!("{key} (use {meant})"),
+                    None => key,
+                });
+                continue;
+            };
+            if self.0.contains_key(*flag) {
+                conflicts.push(format!("{key} (--{flag})"));
+            }
+        }
+        // Both messages start as dockerd's do.
+        ensure!(
+            unknown.is_empty(),
+            "the following directives don't match any configuration option: {}",
+            unknown.join(", ")
+        );
+        ensure!(
+            conflicts.is_empty(),
+            "the following directives are specified both as a flag and in the configuration file: {}",
+            conflicts.join(", ")
+        );
+        values.retain(|_, words| !words.is_empty());
+        Ok(values)
+    }
+}
+
+impl DaemonConfig {
+    /// Returns the settings of a running daemon after it has read `new`: a key that needs a restart keeps its value and is
+    /// named in a warning.
+    pub fn reloaded(&self, new: Self) -> Result<Self> {
+        let Self {
+            mut warnings,
+            mut values,
+            ..
+        } = new;
+        let flags: BTreeSet<String> = self.values.keys().chain(values.keys()).cloned().collect();
+        for flag in flags {
+            let old = self.values.get(&flag);
+            if RELOADABLE.contains(&flag.as_str()) || old == values.get(&flag) {
+                continue;
+            }
+            let key = SUPPORTED.iter().find(|known| known.1 == flag);
+            let key = key.map_or(flag.as_str(), |known| known.0);
+            warnings.push(format!(
+                "the change of {key:?} takes effect when the daemon restarts"
+            ));
+            match old {
+                Some(old) => values.insert(flag, old.clone()),
+                None => values.remove(&flag),
+            };
+        }
+        Ok(Self {
+            args: parse(&parser()?, &values)?,
+            warnings,
+            values,
+        })
+    }
+}
+
+fn failed(path: &Path) -> String {
+    format!(
+        "unable to configure the daemon with file {}",
+        path.display()
+    )
+}
+
+/// Returns the warning for a setting that has no effect, or fails if ignoring the setting would be unsafe.
+fn judge(setting: &Unsupported, name: &str, value: &Value) -> Result<Option<String>> {
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned);
+    if file::is_empty(value) || text == setting.neutral {
+        return Ok(None);
+    }
+    match setting.refusal {
+        Some(reason) => bail!("{name} is not supported with the value {text}: {reason}"),
+        None => Ok(Some(format!("{name} has no effect in Shoal"))),
+    }
+}
+
+fn parser() -> Result<Command> {
+    let daemon = crate::cli::command().find_subcommand("daemon").cloned();
+    Ok(daemon.context("no daemon command")?.no_binary_name(true))
+}
+
+fn parse(parser: &Command, values: &Values) -> Result<DaemonArgs> {
+    let words = values.iter().flat_map(|(flag, values)| {
+        values.iter().map(move |value| {
+            let mut word = OsString::from(format!("--{flag}="));
+            word.push(value);
+            word
+        })
+    });
+    let matches = parser.clone().try_get_matches_from(words);
+    let args = matches.and_then(|matches| DaemonArgs::from_arg_matches(&matches));
+    args.map_err(|error| {
+        if let Some(cause) = error.source() {
+            return anyhow!("{cause}");
+        }
+        let text = error.to_string();
+        let summary = text.split("\n\n").next().unwrap_or_default();
+        let words: Vec<&str> = summary
+            .trim_start_matches("error: ")
+            .split_whitespace()
+            .collect();
+        anyhow!("{}", words.join(" "))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::{self, TopCommand};
+
+    fn config(flags: &str, file: &str) -> Result<DaemonConfig, String> {
+        let line = format!("shoal daemon {flags}");
+        let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
+        let Ok(cli::Cli {
+            command: TopCommand::Daemon(flags),
+            ..
+        }) = cli::parse(&words)
+        else {
+            panic!("{line} was refused");
+        };
+        let merged = flags.merge(file, Path::new("daemon.json"));
+        merged.map_err(|error| format!("{error:#}"))
+    }
+
+    #[test]
+    fn keys_mean_the_same_as_their_flags() {
+        let file = r#"{
+            "hosts": ["unix:///a", "tcp://1.2.3.4:5"], "data-root": "/d", "exec-root": "", "debug": true, "mtu": 1400,
+            "labels": ["a=b"], "log-opts": {"max-size": "10m"}, "icc": false, "default-shm-size": "128M", "dns": null,
+            "default-ulimits": {"nofile": {"Name": "nofile", "hard": 20, "Soft": 10}},
+            "default-address-pools": [{"base": "10.9.0.0/16", "size": 24}], "bip": "10.8.0.1/24",
+            "default-network-opts": {"bridge": {"com.docker.network.driver.mtu": "1300"}},
+            "runtimes": {"nvidia": {"path": "/bin/sh", "args": [], "runtimeArgs": []}},
+            "proxies": {"no-proxy": "a,b"}, "host-gateway-ips": ["10.0.0.1"]
+        }"#;
+        let flags = "-H unix:///a -H tcp://1.2.3.4:5 --data-root /d -D --mtu 1400 --label a=b --log-opt max-size=10m \
+            --icc=false --default-shm-size 128m --default-ulimit nofile=10:20 --bip 10.8.0.1/24 \
+            --default-address-pool base=10.9.0.0/16,size=24 --default-network-opt bridge=com.docker.network.driver.mtu=1300 \
+            --add-runtime nvidia=/bin/sh --no-proxy a,b --host-gateway-ip 10.0.0.1";
+        let (from_file, from_flags) = (config("", file).unwrap(), config(flags, "").unwrap());
+        assert_eq!(
+            format!("{:?}", from_file.args),
+            format!("{:?}", from_flags.args)
+        );
+        assert_eq!(from_file.args.host, ["unix:///a", "tcp://1.2.3.4:5"]);
+        assert_eq!(from_file.args.default_shm_size, Some(128 << 20));
+        assert!(from_file.args.debug && from_file.warnings.is_empty());
+    }
+
+    #[test]
+    fn every_supported_key_has_a_flag() {
+        let parser = parser().unwrap();
+        let has = |flag| {
+            parser
+                .get_arguments()
+                .any(|arg| arg.get_long() == Some(flag))
+        };
+        for flag in SUPPORTED
+            .iter()
+            .map(|known| known.1)
+            .chain(RELOADABLE.iter().copied())
+        {
+            assert!(has(flag), "{flag}");
+        }
+    }
+
+    #[test]
+    fn settings_without_effect_are_named() {
+        let file = r#"{"live-restore": true, "storage-driver": "overlay2", "tlsverify": false, "userns-remap": "",
+            "authorization-plugins": [], "exec-opts": ["native.cgroupdriver=systemd"]}"#;
+        let warnings = config("--userland-proxy --iptables=1", file)
+            .unwrap()
+            .warnings;
+        let expected = ["--userland-proxy", "\"exec-opts\""];
+        assert_eq!(
+            warnings,
+            expected.map(|name| format!("{name} has no effect in Shoal"))
+        );
+    }
+
+    #[test]
+    fn bad_and_unsafe_settings_are_refused_by_name() {
+        for (flags, file, expected) in [
+            ("", "{", "invalid JSON"),
+            ("", "[]", "invalid JSON"),
+            (
+                "",
+                r#"{"a": 1, "label": []}"#,
+                "option: a, label (use labels)",
+            ),
+            (
+                "",
+                r#"{"proxies": {"ftp-proxy": ""}}"#,
+                "option: proxies.ftp-proxy",
+            ),
+            (
+                "--label a=b",
+                r#"{"labels": ["c=d"]}"#,
+                "both as a flag and in the configuration file: labels",
+            ),
+            ("-D", r#"{"debug": false}"#, "configuration file: debug"),
+            ("", r#"{"debug": "yes"}"#, "debug: expected true or false"),
+            ("", r#"{"dns": "1.1.1.1"}"#, "dns: expected a list"),
+            (
+                "",
+                r#"{"dns": ["one"]}"#,
+                "dns: IP address is not correctly formatted",
+            ),
+            (
+                "",
+                r#"{"log-level": "loud"}"#,
+                "log-level: invalid value 'loud'",
+            ),
+            (
+                "",
+                r#"{"log-opts": {"max-file": 3}}"#,
+                "log-opts: max-file: expected a string",
+            ),
+            ("", r#"{"bip": "10.0.0.0/24"}"#, "bip: "),
+            ("", r#"{"mtu": 20}"#, "mtu: "),
+            (
+                "",
+                r#"{"default-ulimits": {"files": {}}}"#,
+                "invalid ulimit type: files",
+            ),
+            (
+                "",
+                r#"{"runtimes": {"a": {"path": "a", "runtimeArgs": ["-x"]}}}"#,
+                "a.runtimeArgs is not supported",
+            ),
+            (
+                "",
+                r#"{"tlsverify": true}"#,
+                "\"tlsverify\" is not supported",
+            ),
+            (
+                "",
+                r#"{"userns-remap": "default"}"#,
+                "\"userns-remap\" is not supported",
+            ),
+            (
+                "",
+                r#"{"authorization-plugins": ["opa"]}"#,
+                "\"authorization-plugins\" is not supported",
+            ),
+            (
+                "",
+                r#"{"iptables": false}"#,
+                "\"iptables\" is not supported",
+            ),
+            ("--tlsverify", "", "--tlsverify is not supported"),
+            ("--ipv6", "", "--ipv6 is not supported"),
+            ("-b none", "", "--bridge is not supported"),
+        ] {
+            let error = config(flags, file).expect_err(expected);
+            assert!(error.contains(expected), "{flags} {file}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_reload_changes_only_reloadable_keys() {
+        let old = config(
+            "--init",
+            r#"{"labels": ["a=1"], "debug": true, "mtu": 1400}"#,
+        )
+        .unwrap();
+        let new = config("--init", r#"{"labels": ["a=2"], "dns": ["10.0.0.1"]}"#).unwrap();
+        let DaemonConfig { args, warnings, .. } = old.reloaded(new).unwrap();
+        assert_eq!(args.label, ["a=2"]);
+        assert!(args.init && !args.debug && args.dns.is_empty());
+        assert_eq!(args.mtu, Some(1400));
+        assert!(warnings[0].contains("\"dns\"") && warnings[1].contains("\"mtu\""));
+    }
+}

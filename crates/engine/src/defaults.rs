@@ -1,0 +1,111 @@
+//! Daemon-wide defaults for containers, tasks and build steps.
+
+use std::{
+    net::IpAddr,
+    path::PathBuf,
+    sync::{Arc, PoisonError},
+};
+
+use serde::{Deserialize, Serialize};
+use shoal_types::spec::{DnsConfig, SeccompMode, Ulimit};
+
+use crate::{
+    Tools,
+    blueprint::{Blueprint, Share},
+    container::runtimes::Runtimes,
+};
+
+/// The settings that apply when a container does not set its own.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Defaults {
+    pub runtimes: Runtimes,
+    pub dns: DnsConfig,
+    pub ulimits: Vec<Ulimit>,
+    pub init: bool,
+    /// Size of `/dev/shm`; 0 means 64 MiB.
+    pub shm_bytes: u64,
+    pub host_cgroupns: bool,
+    pub shareable_ipc: bool,
+    pub no_new_privileges: bool,
+    pub seccomp: SeccompMode,
+    /// The addresses that `host-gateway` resolves to; empty means the network's gateway.
+    pub host_gateway: Vec<IpAddr>,
+    /// Directories with CDI specifications, in increasing priority.
+    pub cdi_dirs: Vec<PathBuf>,
+}
+
+/// Security options that a container set explicitly. Their values cannot tell `seccomp=builtin` or
+/// `no-new-privileges=false` from an absent option.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Explicit {
+    pub seccomp: bool,
+    pub no_new_privileges: bool,
+}
+
+impl Defaults {
+    /// Returns the blueprint with every unset value replaced by its default. `own_runtime` is false if another OCI
+    /// runtime runs the container, which rules out the init process.
+    pub(crate) fn apply(&self, blueprint: &Blueprint, own_runtime: bool) -> Blueprint {
+        let mut filled = blueprint.clone();
+        let (spec, host) = (&mut filled.spec, &mut filled.host);
+        for (own, default) in [
+            (&mut spec.dns.nameservers, &self.dns.nameservers),
+            (&mut spec.dns.search, &self.dns.search),
+            (&mut spec.dns.options, &self.dns.options),
+        ] {
+            if own.is_empty() {
+                own.clone_from(default);
+            }
+        }
+        for ulimit in &self.ulimits {
+            if !spec.ulimits.iter().any(|own| own.name == ulimit.name) {
+                spec.ulimits.push(ulimit.clone());
+            }
+        }
+        if self.init && own_runtime && host.pid == Share::Own {
+            spec.init.get_or_insert(true);
+        }
+        let privileges = &mut spec.privileges;
+        privileges.no_new_privileges |= self.no_new_privileges && !host.explicit.no_new_privileges;
+        if privileges.seccomp == SeccompMode::Default && !host.explicit.seccomp && !host.privileged
+        {
+            privileges.seccomp = self.seccomp.clone();
+        }
+        // A standalone container stores these at creation, together with its runtime.
+        if host.runtime.is_empty() {
+            if host.shm_bytes == 0 {
+                host.shm_bytes = self.shm_bytes;
+            }
+            if self.host_cgroupns {
+                host.cgroup = Share::Host;
+            }
+        }
+        if !self.host_gateway.is_empty() {
+            let lines = spec.hosts.iter().flat_map(|line| self.hosts_lines(line));
+            spec.hosts = lines.collect();
+        }
+        filled
+    }
+
+    fn hosts_lines(&self, line: &str) -> Vec<String> {
+        let Some(names) = line.strip_prefix("host-gateway ") else {
+            return vec![line.to_owned()];
+        };
+        let addresses = self.host_gateway.iter();
+        addresses.map(|ip| format!("{ip} {names}")).collect()
+    }
+}
+
+impl Tools {
+    pub fn defaults(&self) -> Arc<Defaults> {
+        let defaults = self.defaults.read();
+        defaults.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces the defaults. Running containers are not affected.
+    pub fn set_defaults(&self, defaults: Defaults) {
+        let current = self.defaults.write();
+        *current.unwrap_or_else(PoisonError::into_inner) = Arc::new(defaults);
+    }
+}

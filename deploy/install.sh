@@ -4,6 +4,8 @@
 #   install.sh                  installs the program beside this script; in a checkout, builds what is checked out
 #   install.sh --binary FILE    installs that program
 #   install.sh --no-start       installs, enables, and leaves starting to you
+#   install.sh --no-docker      does not provide the docker command and /var/run/docker.sock
+#   install.sh --docker         provides them on an upgrade too; a first installation does so where Docker is absent
 #
 # Needs root and Linux with systemd; in a checkout, also rustup. With DESTDIR=/some/where it only puts the files below
 # that directory, as a packager wants it, and PREFIX=/usr puts them there instead of /usr/local. uninstall.sh takes
@@ -14,7 +16,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 die() { echo "install: $*" >&2; exit 1; }
 say() { echo "install: $*"; }
 
-binary= start=yes
+binary= start=yes docker=
 while [ $# -gt 0 ]; do
     case $1 in
     --binary)
@@ -23,11 +25,13 @@ while [ $# -gt 0 ]; do
         shift
         ;;
     --no-start) start=no ;;
+    --docker) docker=yes ;;
+    --no-docker) docker=no ;;
     -h | --help)
         sed -n '2,/^set /{s/^# \{0,1\}//p}' "$0"
         exit 0
         ;;
-    *) die "unknown argument $1; there are --binary FILE, --no-start and --help" ;;
+    *) die "unknown argument $1; there are --binary FILE, --no-start, --docker, --no-docker and --help" ;;
     esac
     shift
 done
@@ -65,6 +69,8 @@ elif [ -z "$binary" ]; then
 fi
 [ -f "$binary" ] && [ -x "$binary" ] || die "$binary is not a program"
 "$binary" --version >/dev/null || die "$binary does not run on this machine"
+
+[ -n "$docker" ] || [ -e "$DESTDIR$PREFIX/bin/shoal" ] || docker=yes
 
 changed=no
 # place MODE FILE TARGET: copies what differs; a program that runs is replaced, not written into
@@ -104,7 +110,19 @@ for shell in bash zsh fish; do "$binary" completion "$shell" >"$pages/$shell"; d
     done
 } >/dev/null
 [ "$changed" = no ] || say "installed man pages, completions for bash, zsh and fish, and the manual in $DESTDIR$share/doc/shoal"
+
+compat=$PREFIX/bin/shoal-docker-compat
+place 755 "$here/docker-compat.sh" "$compat"
+case $docker in
+yes) DESTDIR=$DESTDIR "$DESTDIR$compat" enable ;;
+no) DESTDIR=$DESTDIR "$DESTDIR$compat" disable ;;
+*) [ -e "$DESTDIR$PREFIX/bin/docker" ] || command -v docker >/dev/null ||
+    say "\"shoal-docker-compat enable\" provides the docker command and /var/run/docker.sock" ;;
+esac
 [ -z "$DESTDIR" ] || exit 0
+
+[ -s /etc/ssl/certs/ca-certificates.crt ] || [ -s /etc/pki/tls/certs/ca-bundle.crt ] || [ -s /etc/ssl/ca-bundle.pem ] ||
+    say "no CA certificates were found: install the package ca-certificates, or pulls from public registries fail"
 
 # Who may command containers is root on this machine; the group is for those who may.
 getent group shoal >/dev/null || { groupadd --system shoal && say "made the group shoal"; }

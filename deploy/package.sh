@@ -63,7 +63,7 @@ mkdir -p "$OUT"
 name=shoal-$version-linux-$machine
 mkdir "$work/$name"
 install -m 755 "$binary" "$work/$name/shoal"
-cp deploy/{install.sh,uninstall.sh,shoal.service,firewall.md} LICENSE README.md "$work/$name/"
+cp deploy/{install.sh,uninstall.sh,docker-compat.sh,shoal.service,firewall.md} LICENSE README.md "$work/$name/"
 mkdir "$work/$name/docs"
 cp docs/*.md "$work/$name/docs/"
 tar -C "$work" --owner=0 --group=0 --sort=name -czf "$OUT/$name.tar.gz" "$name"
@@ -72,7 +72,8 @@ say "made $OUT/$name.tar.gz"
 command -v dpkg-deb >/dev/null || { say "no .deb was made: dpkg-deb is missing"; exit 0; }
 root=$work/deb
 mkdir -p "$root/DEBIAN"
-DESTDIR=$root PREFIX=/usr UNITS=/usr/lib/systemd/system "$work/$name/install.sh" >/dev/null
+# postinst creates the docker link: as a file of the package it would conflict with Docker's packages.
+DESTDIR=$root PREFIX=/usr UNITS=/usr/lib/systemd/system "$work/$name/install.sh" --no-docker >/dev/null
 gzip -n9 "$root"/usr/share/man/man1/*.1
 # That is where Debian looks for it.
 mv "$root/usr/share/doc/shoal/LICENSE" "$root/usr/share/doc/shoal/copyright"
@@ -84,7 +85,7 @@ Maintainer: The Shoal project
 Section: admin
 Priority: optional
 Installed-Size: $(du -sk "$root/usr" | cut -f 1)
-Depends: libc6 (>= $GLIBC)
+Depends: libc6 (>= $GLIBC), ca-certificates
 Description: container orchestrator with the commands of Docker Swarm
  Runs services across machines in one program with nothing underneath:
  replicated state, containers, networks and the Docker Engine API.

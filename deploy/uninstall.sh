@@ -57,7 +57,9 @@ if [ "$keep" = no ] && { [ -e "$DATA" ] || [ -e "$RUN" ]; }; then
     /usr/local/bin/shoal purge --data-root "$DATA" --exec-root "$RUN"
     say "took away containers, networks and state"
 fi
-rm -f /etc/systemd/system/shoal.service /usr/local/bin/shoal
+compat=/usr/local/bin/shoal-docker-compat
+[ ! -x $compat ] || $compat disable
+rm -f /etc/systemd/system/shoal.service /usr/local/bin/shoal $compat
 share=/usr/local/share
 rm -rf "$share/doc/shoal" "$share"/man/man1/{shoal,shoal-*}.1 "$share/bash-completion/completions/shoal" \
     "$share/zsh/site-functions/_shoal" "$share/fish/vendor_completions.d/shoal.fish"

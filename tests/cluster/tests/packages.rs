@@ -53,6 +53,13 @@ fn both_packages_hold_program_unit_completions_pages_and_manual() {
         assert!(package.contains(path), "{path} is not in\n{package}");
     }
 
+    assert!(!package.contains("/usr/bin/docker"), "{package}");
+    let depends = run(Command::new("dpkg-deb")
+        .arg("--field")
+        .arg(made(".deb"))
+        .arg("Depends"));
+    assert!(depends.contains("ca-certificates"), "{depends}");
+
     // The archive installs itself, below a directory here.
     let target = directory.path().join("target");
     run(Command::new("tar")
@@ -74,6 +81,53 @@ fn both_packages_hold_program_unit_completions_pages_and_manual() {
         "{unit}"
     );
     assert!(target.join("usr/local/share/man/man1/shoal.1").exists());
+    let link = fs::read_link(target.join("usr/local/bin/docker")).unwrap();
+    assert_eq!(link, Path::new("shoal"));
+}
+
+#[test]
+fn the_docker_command_and_socket_never_replace_dockers() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = |path: &str| directory.path().join(path);
+    for path in ["usr/local/bin", "usr/bin", "run"] {
+        fs::create_dir_all(at(path)).unwrap();
+    }
+    let script = at("usr/local/bin/shoal-docker-compat");
+    std::os::unix::fs::symlink(root().join("deploy/docker-compat.sh"), &script).unwrap();
+    std::os::unix::fs::symlink(binary(), at("usr/local/bin/shoal")).unwrap();
+    let compat = |action| {
+        run(Command::new(&script)
+            .arg(action)
+            .env("DESTDIR", directory.path()))
+    };
+    let provided = [
+        "usr/local/bin/docker",
+        "run/docker.sock",
+        "etc/tmpfiles.d/shoal-docker.conf",
+    ];
+    let present = || provided.map(|path| at(path).symlink_metadata().is_ok());
+
+    compat("enable");
+    compat("enable");
+    assert_eq!(present(), [true; 3]);
+    let version = run(Command::new(at(provided[0])).arg("--version"));
+    assert!(version.starts_with("Docker version 28."), "{version}");
+    compat("disable");
+    assert_eq!(present(), [false; 3]);
+
+    for of_docker in [
+        "usr/bin/docker",
+        "usr/bin/dockerd",
+        provided[0],
+        provided[1],
+    ] {
+        fs::write(at(of_docker), "Docker's").unwrap();
+        compat("enable");
+        assert_eq!(present(), provided.map(|path| path == of_docker));
+        compat("disable");
+        assert_eq!(fs::read_to_string(at(of_docker)).unwrap(), "Docker's");
+        fs::remove_file(at(of_docker)).unwrap();
+    }
 }
 
 #[test]

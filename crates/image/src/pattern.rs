@@ -1,5 +1,10 @@
 //! Patterns for names of files: those of `COPY` and of `.dockerignore`.
 
+/// Bytes of one pattern, as in `PATH_MAX`.
+const LENGTH_MAX: usize = 4096;
+/// Patterns of one `.dockerignore`.
+const RULES_MAX: usize = 10_000;
+
 /// A pattern with `*`, `?`, `[a-z]` and a backslash before what has no meaning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern(Vec<Token>);
@@ -21,16 +26,25 @@ enum Token {
     },
 }
 
-/// A pattern that does not end.
+/// A pattern or a list of patterns cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("syntax error in pattern {0:?}: a [ needs its ], and a \\ something behind it")]
-pub struct PatternError(String);
+pub enum PatternError {
+    #[error("syntax error in pattern {0:?}: a [ needs its ], and a \\ something behind it")]
+    Syntax(String),
+    #[error("a path or pattern is longer than the limit of {LENGTH_MAX} bytes")]
+    TooLong,
+    #[error("there are more patterns than the limit of {RULES_MAX}")]
+    TooMany,
+}
 
 impl Pattern {
     /// Of a path. `**` stands for any number of directories.
     pub fn of_path(text: &str) -> Result<Self, PatternError> {
+        if text.len() > LENGTH_MAX {
+            return Err(PatternError::TooLong);
+        }
         let (mut tokens, bytes) = (Vec::new(), text.as_bytes());
-        let wrong = || PatternError(text.to_owned());
+        let wrong = || PatternError::Syntax(text.to_owned());
         let mut at = 0;
         while let Some(&byte) = bytes.get(at) {
             at += 1;
@@ -54,22 +68,15 @@ impl Pattern {
                 byte => Token::Byte(byte),
             });
         }
+        // A repeated wildcard matches nothing more, but costs time.
+        tokens.dedup_by(|token, before| {
+            matches!(
+                (&*before, &*token),
+                (Token::All, Token::All | Token::Some | Token::Directories)
+                    | (Token::Directories, Token::Directories)
+            )
+        });
         Ok(Self(tokens))
-    }
-
-    /// Of any text: `*` stands for slashes, too.
-    pub(crate) fn of_text(text: &str) -> Self {
-        let mut bytes = text.bytes();
-        let mut tokens = Vec::new();
-        while let Some(byte) = bytes.next() {
-            tokens.push(match byte {
-                b'*' => Token::All,
-                b'?' => Token::One,
-                b'\\' => Token::Byte(bytes.next().unwrap_or(b'\\')),
-                byte => Token::Byte(byte),
-            });
-        }
-        Self(tokens)
     }
 
     /// Whether there is anything to match, so that the text is no plain name.
@@ -79,25 +86,42 @@ impl Pattern {
 
     /// Takes time for the length of the text times that of the pattern, whatever they are.
     pub fn matches(&self, text: &[u8]) -> bool {
-        // Most names differ from most patterns in the plain bytes at either end.
+        self.may_match(text) && self.prefixes(text)[text.len()]
+    }
+
+    /// Whether the path or one of its parent directories matches.
+    fn matches_or_contains(&self, path: &[u8], ends: &[usize]) -> bool {
+        if !ends.iter().any(|end| self.may_match(&path[..*end])) {
+            return false;
+        }
+        let matching = self.prefixes(path);
+        ends.iter().any(|end| matching[*end])
+    }
+
+    /// Most names differ from most patterns in the plain bytes at either end.
+    fn may_match(&self, text: &[u8]) -> bool {
         let (mut tokens, mut text) = (&self.0[..], text);
         while let [Token::Byte(byte), rest @ ..] = tokens {
-            let Some(shorter) = text.strip_prefix(&[*byte]) else {
-                return false;
-            };
-            (tokens, text) = (rest, shorter);
+            match text {
+                [first, shorter @ ..] if first == byte => (tokens, text) = (rest, shorter),
+                _ => return false,
+            }
         }
         while let [rest @ .., Token::Byte(byte)] = tokens {
-            let Some(shorter) = text.strip_suffix(&[*byte]) else {
-                return false;
-            };
-            (tokens, text) = (rest, shorter);
+            match text {
+                [shorter @ .., last] if last == byte => (tokens, text) = (rest, shorter),
+                _ => return false,
+            }
         }
-        // For each position, whether the tokens so far can end there.
+        text.is_empty() || !tokens.is_empty()
+    }
+
+    /// For each length, whether the prefix of that length matches.
+    fn prefixes(&self, text: &[u8]) -> Vec<bool> {
         let mut ends = vec![false; text.len() + 1];
         let mut next = ends.clone();
         ends[0] = true;
-        for token in tokens {
+        for token in &self.0 {
             let mut open = false;
             for at in 0..=text.len() {
                 let before = at.checked_sub(1).map(|before| text[before]);
@@ -117,8 +141,11 @@ impl Pattern {
                 }
             }
             std::mem::swap(&mut ends, &mut next);
+            if !ends.contains(&true) {
+                break;
+            }
         }
-        ends[text.len()]
+        ends
     }
 
     /// Whether a path below this directory could match. In doubt it could.
@@ -208,6 +235,9 @@ impl Ignored {
             if line.is_empty() || path.is_empty() {
                 continue;
             }
+            if ignored.rules.len() == RULES_MAX {
+                return Err(PatternError::TooMany);
+            }
             ignored.rules.push((Pattern::of_path(&path)?, is_kept));
             let mark = if is_kept { "!" } else { "" };
             ignored.lines.push(format!("{mark}{path}"));
@@ -226,11 +256,14 @@ impl Ignored {
 
     /// Whether something is left out, itself or with a directory around it.
     pub fn has(&self, path: &[u8]) -> bool {
+        if self.rules.is_empty() {
+            return false;
+        }
         let ends = (1..=path.len()).filter(|end| path.get(*end).is_none_or(|byte| *byte == b'/'));
-        let around = ends.map(|end| &path[..end]);
+        let ends: Vec<usize> = ends.collect();
         let mut is_ignored = false;
         for (pattern, is_kept) in &self.rules {
-            if *is_kept == is_ignored && around.clone().any(|path| pattern.matches(path)) {
+            if *is_kept == is_ignored && pattern.matches_or_contains(path, &ends) {
                 is_ignored = !is_kept;
             }
         }
@@ -291,7 +324,10 @@ mod tests {
         ] {
             assert_eq!(matches(pattern, path), expected, "{pattern} {path}");
         }
-        assert_eq!(Pattern::of_path("[a"), Err(PatternError("[a".into())));
+        assert_eq!(
+            Pattern::of_path("[a"),
+            Err(PatternError::Syntax("[a".into()))
+        );
         assert!(Pattern::of_path("a\\").is_err());
     }
 
@@ -306,6 +342,19 @@ mod tests {
         assert!(ignored.may_keep_below(b"src") && !ignored.may_keep_below(b"docs"));
         let anywhere = Ignored::parse("docs\n!**/keep\n").unwrap();
         assert!(anywhere.may_keep_below(b"docs/a"));
+    }
+
+    #[test]
+    fn lists_have_limits_and_repeated_wildcards_cost_nothing() {
+        let parse = |text: String| Ignored::parse(&text);
+        assert_eq!(parse("*a".repeat(3000)).err(), Some(PatternError::TooLong));
+        assert_eq!(
+            parse("a\n".repeat(10_001)).err(),
+            Some(PatternError::TooMany)
+        );
+        assert_eq!(Pattern::of_path(&"**/".repeat(1000)).unwrap().0.len(), 1);
+        let (stars, deep) = ("**a".repeat(100) + "*b*", "a/".repeat(2000) + "a");
+        assert!(!parse(stars).unwrap().has(deep.as_bytes()));
     }
 
     proptest! {

@@ -1,5 +1,22 @@
 //! Variables and quotes in the words of instructions, by the rules of Docker's own shell-like language.
 
+mod glob;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use self::glob::Glob;
+
+/// Levels of `${a:-${b:-…}}`.
+const DEPTH_MAX: usize = 64;
+/// Bytes that variables may add to one word or here-document.
+const INSERTED_MAX: usize = 1 << 20;
+/// Bytes that one [`Expander`] may produce in total.
+const PRODUCED_MAX: usize = 32 << 20;
+/// Character comparisons that the patterns of one [`Expander`] may take in total.
+const COMPARISONS_MAX: usize = 5_000_000;
+/// Characters of a word that an error shows.
+const SHOWN_MAX: usize = 200;
+
 /// A word that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("failed to process \"{word}\": {problem}")]
@@ -8,28 +25,82 @@ pub struct WordError {
     problem: String,
 }
 
-/// Gives the value of a variable; `None`: it is not set.
+/// An [`Expander`] has produced too much text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the Dockerfile expands to more than the limit of {} MiB: use fewer or smaller variables and stages",
+    PRODUCED_MAX >> 20
+)]
+pub struct TooMuchText;
+
+/// Returns the value of a variable, or `None` if it is not set.
 pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Replaces variables and takes the quotes away.
+/// Expands a single word. See [`Expander::word`].
 pub fn expand(text: &str, escape: char, lookup: Lookup<'_>) -> Result<String, WordError> {
-    Ok(read(text, escape, lookup)?.whole)
+    Expander::new(escape).word(text, lookup)
 }
 
-/// Replaces variables in a text where quotes stand for themselves.
-pub fn expand_text(text: &str, escape: char, lookup: Lookup<'_>) -> Result<String, WordError> {
-    let mut reader = Reader::new(text, escape, lookup);
-    reader.has_quotes = false;
-    let whole = reader.until(None, &mut Words::default());
-    whole.map_err(|problem| WordError {
-        word: text.to_owned(),
-        problem,
-    })
+/// Expands the words of one Dockerfile, and limits the memory and time that they take together.
+#[derive(Debug)]
+pub struct Expander {
+    escape: char,
+    produced: AtomicUsize,
+    comparisons: AtomicUsize,
 }
 
-/// The same for a list: what is not quoted is split at blanks, in values of variables too.
-pub fn expand_list(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Vec<String>, WordError> {
-    Ok(read(text, escape, lookup)?.words)
+impl Expander {
+    pub fn new(escape: char) -> Self {
+        Self {
+            escape,
+            produced: AtomicUsize::new(0),
+            comparisons: AtomicUsize::new(0),
+        }
+    }
+
+    /// Replaces variables and removes quotes.
+    pub fn word(&self, text: &str, lookup: Lookup<'_>) -> Result<String, WordError> {
+        Reader::new(self, text, lookup).all(None)
+    }
+
+    /// Replaces variables in a text in which quotes have no meaning.
+    pub fn text(&self, text: &str, lookup: Lookup<'_>) -> Result<String, WordError> {
+        let mut reader = Reader::new(self, text, lookup);
+        reader.has_quotes = false;
+        reader.all(None)
+    }
+
+    /// Like [`Self::word`], but splits at unquoted whitespace, also in the values of variables.
+    pub fn list(&self, text: &str, lookup: Lookup<'_>) -> Result<Vec<String>, WordError> {
+        let mut words = Words::default();
+        Reader::new(self, text, lookup).all(Some(&mut words))?;
+        Ok(words.finish())
+    }
+
+    /// Counts text that the caller generates or copies against the limit.
+    pub fn charge(&self, bytes: usize) -> Result<(), TooMuchText> {
+        if self.produced.fetch_add(bytes, Ordering::Relaxed) + bytes > PRODUCED_MAX {
+            return Err(TooMuchText);
+        }
+        Ok(())
+    }
+
+    fn charge_comparisons(&self, count: usize) -> Result<(), String> {
+        if self.comparisons.fetch_add(count, Ordering::Relaxed) + count > COMPARISONS_MAX {
+            return Err(format!(
+                "patterns in variables take more than the limit of {COMPARISONS_MAX} comparisons: use simpler patterns or shorter values"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// The beginning of a text that may be too long for a message.
+pub fn abbreviated(text: &str) -> String {
+    match text.char_indices().nth(SHOWN_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
 }
 
 /// The words of a line with their quotes.
@@ -58,27 +129,6 @@ pub fn raw_words(line: &str, escape: char) -> Vec<String> {
         words.push(word);
     }
     words
-}
-
-struct Read {
-    whole: String,
-    words: Vec<String>,
-}
-
-fn read(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Read, WordError> {
-    let mut reader = Reader::new(text, escape, lookup);
-    let mut words = Words::default();
-    let whole = reader.until(None, &mut words);
-    match whole {
-        Ok(whole) => Ok(Read {
-            whole,
-            words: words.finish(),
-        }),
-        Err(problem) => Err(WordError {
-            word: text.to_owned(),
-            problem,
-        }),
-    }
 }
 
 #[derive(Default)]
@@ -110,67 +160,99 @@ impl Words {
 }
 
 struct Reader<'a> {
-    chars: Vec<char>,
+    expander: &'a Expander,
+    text: &'a str,
+    /// Byte offset of the next character.
     at: usize,
-    escape: char,
     lookup: Lookup<'a>,
     /// Quotes have a meaning.
     has_quotes: bool,
+    /// Number of open `${`.
+    depth: usize,
+    /// Bytes that variables have added so far.
+    inserted: usize,
 }
 
 impl<'a> Reader<'a> {
-    fn new(text: &str, escape: char, lookup: Lookup<'a>) -> Self {
+    fn new(expander: &'a Expander, text: &'a str, lookup: Lookup<'a>) -> Self {
         Self {
-            chars: text.chars().collect(),
+            expander,
+            text,
             at: 0,
-            escape,
             lookup,
             has_quotes: true,
+            depth: 0,
+            inserted: 0,
         }
     }
 
+    fn all(mut self, words: Option<&mut Words>) -> Result<String, WordError> {
+        self.until(None, words).map_err(|problem| WordError {
+            word: abbreviated(self.text),
+            problem,
+        })
+    }
+
     fn peek(&self) -> Option<char> {
-        self.chars.get(self.at).copied()
+        self.text[self.at..].chars().next()
     }
 
     fn next(&mut self) -> Option<char> {
         let next = self.peek();
-        self.at += usize::from(next.is_some());
+        self.at += next.map_or(0, char::len_utf8);
         next
     }
 
+    fn insert(&mut self, bytes: usize) -> Result<(), String> {
+        self.inserted += bytes;
+        let charged = self.expander.charge(bytes);
+        charged.map_err(|error| error.to_string())?;
+        if self.inserted > INSERTED_MAX {
+            let limit = INSERTED_MAX >> 20;
+            return Err(format!(
+                "its variables expand to more than the limit of {limit} MiB"
+            ));
+        }
+        Ok(())
+    }
+
+    fn value(&mut self, name: &str) -> Result<Option<String>, String> {
+        let value = (self.lookup)(name);
+        self.insert(value.as_ref().map_or(0, String::len))?;
+        Ok(value)
+    }
+
     /// Reads up to `end` or, with `None`, all.
-    fn until(&mut self, end: Option<char>, words: &mut Words) -> Result<String, String> {
+    fn until(
+        &mut self,
+        end: Option<char>,
+        mut words: Option<&mut Words>,
+    ) -> Result<String, String> {
         let mut out = String::new();
         while let Some(c) = self.next() {
+            let (start, mut is_quoted) = (out.len(), true);
             match c {
                 c if Some(c) == end => return Ok(out),
-                '\'' if self.has_quotes => {
-                    let text = self.single_quoted()?;
-                    words.quoted(&text);
-                    out.push_str(&text);
-                }
-                '"' if self.has_quotes => {
-                    let text = self.double_quoted()?;
-                    words.quoted(&text);
-                    out.push_str(&text);
-                }
+                '\'' if self.has_quotes => out.push_str(&self.single_quoted()?),
+                '"' if self.has_quotes => out.push_str(&self.double_quoted()?),
                 '$' => {
-                    let text = self.variable()?;
-                    words.plain(&text);
-                    out.push_str(&text);
+                    is_quoted = false;
+                    out.push_str(&self.variable()?);
                 }
-                c if c == self.escape => {
+                c if c == self.expander.escape => match self.next() {
+                    Some(next) => out.push(next),
                     // At the end it means nothing.
-                    if let Some(next) = self.next() {
-                        words.quoted(next.encode_utf8(&mut [0; 4]));
-                        out.push(next);
-                    }
-                }
+                    None => break,
+                },
                 c => {
-                    words.plain(c.encode_utf8(&mut [0; 4]));
+                    is_quoted = false;
                     out.push(c);
                 }
+            }
+            match &mut words {
+                Some(words) if is_quoted => words.quoted(&out[start..]),
+                Some(words) => words.plain(&out[start..]),
+                None => {}
             }
         }
         match end {
@@ -202,7 +284,7 @@ impl<'a> Reader<'a> {
             match self.next() {
                 Some('"') => return Ok(out),
                 Some('$') => out.push_str(&self.variable()?),
-                Some(c) if c == self.escape => match self.peek() {
+                Some(c) if c == self.expander.escape => match self.peek() {
                     Some(next) if next == '"' || next == '$' || next == c => {
                         self.at += 1;
                         out.push(next);
@@ -226,14 +308,27 @@ impl<'a> Reader<'a> {
             if name.is_empty() {
                 return Ok("$".to_owned());
             }
-            return Ok((self.lookup)(&name).unwrap_or_default());
+            return Ok(self.value(name)?.unwrap_or_default());
         }
         self.at += 1;
+        if self.depth == DEPTH_MAX {
+            return Err(format!(
+                "variables are nested deeper than the limit of {DEPTH_MAX} levels"
+            ));
+        }
+        self.depth += 1;
+        let value = self.braced();
+        self.depth -= 1;
+        value
+    }
+
+    /// What follows `${`.
+    fn braced(&mut self) -> Result<String, String> {
         let name = self.name();
         if name.is_empty() {
             return Err("syntax error: bad substitution".to_owned());
         }
-        let value = (self.lookup)(&name);
+        let value = self.value(name)?;
         let Some(modifier) = self.next() else {
             return Err("syntax error: missing '}'".to_owned());
         };
@@ -242,24 +337,24 @@ impl<'a> Reader<'a> {
             ':' => {
                 let modifier = self.next();
                 let value = value.filter(|value| !value.is_empty());
-                self.default(&name, modifier, value, "is not allowed to be empty")
+                self.default(name, modifier, value, "is not allowed to be empty")
             }
             '-' | '+' | '?' => {
-                self.default(&name, Some(modifier), value, "is not allowed to be unset")
+                self.default(name, Some(modifier), value, "is not allowed to be unset")
             }
             '#' | '%' => {
                 let longest = self.peek() == Some(modifier);
                 self.at += usize::from(longest);
-                let pattern = self.until(Some('}'), &mut Words::default())?;
+                let pattern = self.until(Some('}'), None)?;
                 let value = value.unwrap_or_default();
-                Ok(cut(&value, &pattern, modifier == '#', longest).to_owned())
+                self.trim(&value, &pattern, modifier == '#', longest)
             }
             '/' => {
                 let all = self.peek() == Some('/');
                 self.at += usize::from(all);
-                let pattern = self.until(Some('/'), &mut Words::default())?;
-                let new = self.until(Some('}'), &mut Words::default())?;
-                Ok(replace(&value.unwrap_or_default(), &pattern, &new, all))
+                let pattern = self.until(Some('/'), None)?;
+                let new = self.until(Some('}'), None)?;
+                self.replace(&value.unwrap_or_default(), &pattern, &new, all)
             }
             other => Err(format!("unsupported modifier ({other}) in substitution")),
         }
@@ -276,7 +371,7 @@ impl<'a> Reader<'a> {
             let modifier = modifier.map_or_else(String::new, String::from);
             return Err(format!("unsupported modifier ({modifier}) in substitution"));
         };
-        let word = self.until(Some('}'), &mut Words::default())?;
+        let word = self.until(Some('}'), None)?;
         match (modifier, value) {
             ('-' | '?', Some(value)) => Ok(value),
             ('-', None) | ('+', Some(_)) => Ok(word),
@@ -287,7 +382,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Letters, digits and underscores; or digits alone; or one character of the shell's own.
-    fn name(&mut self) -> String {
+    fn name(&mut self) -> &'a str {
         let start = self.at;
         let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
         match self.peek() {
@@ -304,60 +399,55 @@ impl<'a> Reader<'a> {
             Some('@' | '*' | '#' | '?' | '-' | '$' | '!') => self.at += 1,
             _ => {}
         }
-        self.chars[start..self.at].iter().collect()
+        &self.text[start..self.at]
     }
-}
 
-/// Without the beginning or the end that a pattern matches.
-fn cut<'a>(value: &'a str, pattern: &str, from_start: bool, longest: bool) -> &'a str {
-    let ends = value.char_indices().map(|(at, _)| at).chain([value.len()]);
-    let mut ends: Vec<usize> = ends.collect();
-    // The first that matches is taken.
-    if from_start == longest {
-        ends.reverse();
-    }
-    for at in ends {
-        let (before, after) = value.split_at(at);
-        let (gone, left) = if from_start {
-            (before, after)
+    /// Removes the prefix or suffix that a pattern matches.
+    fn trim(
+        &self,
+        value: &str,
+        pattern: &str,
+        is_prefix: bool,
+        longest: bool,
+    ) -> Result<String, String> {
+        let charge = |count| self.expander.charge_comparisons(count);
+        let mut glob = Glob::new(pattern);
+        let rest = if is_prefix {
+            let length = glob.prefix(value.chars(), longest, &charge)?;
+            &value[length.unwrap_or(0)..]
         } else {
-            (after, before)
+            glob.reverse();
+            let length = glob.prefix(value.chars().rev(), longest, &charge)?;
+            &value[..value.len() - length.unwrap_or(0)]
         };
-        if matches(pattern, gone) {
-            return left;
-        }
+        Ok(rest.to_owned())
     }
-    value
-}
 
-fn replace(value: &str, pattern: &str, new: &str, all: bool) -> String {
-    let mut out = String::new();
-    let mut rest = value;
-    while !rest.is_empty() {
-        let ends = rest.char_indices().map(|(at, _)| at).skip(1);
-        let ends: Vec<usize> = ends.chain([rest.len()]).collect();
-        let found = ends
-            .into_iter()
-            .rev()
-            .find(|at| matches(pattern, &rest[..*at]));
-        if let Some(end) = found {
+    fn replace(
+        &mut self,
+        value: &str,
+        pattern: &str,
+        new: &str,
+        all: bool,
+    ) -> Result<String, String> {
+        let expander = self.expander;
+        let charge = |count| expander.charge_comparisons(count);
+        let (glob, mut out, mut rest) = (Glob::new(pattern), String::new(), value);
+        while let Some(first) = rest.chars().next() {
+            let Some(length @ 1..) = glob.prefix(rest.chars(), true, &charge)? else {
+                out.push(first);
+                rest = &rest[first.len_utf8()..];
+                continue;
+            };
+            self.insert(new.len())?;
             out.push_str(new);
-            rest = &rest[end..];
+            rest = &rest[length..];
             if !all {
                 break;
             }
-        } else {
-            let next = rest.chars().next().map_or(0, char::len_utf8);
-            out.push_str(&rest[..next]);
-            rest = &rest[next..];
         }
+        Ok(out + rest)
     }
-    out + rest
-}
-
-/// `*` and `?`; a backslash takes their meaning away.
-fn matches(pattern: &str, text: &str) -> bool {
-    crate::pattern::Pattern::of_text(pattern).matches(text.as_bytes())
 }
 
 #[cfg(test)]
@@ -380,7 +470,9 @@ mod tests {
     #[test]
     fn quotes_of_a_text_stay() {
         let lookup = |name: &str| (name == "a").then(|| "1".to_owned());
-        let text = expand_text("{\"it's\": \"$a\"} \\$a", '\\', &lookup).unwrap();
+        let text = Expander::new('\\')
+            .text("{\"it's\": \"$a\"} \\$a", &lookup)
+            .unwrap();
         assert_eq!(text, "{\"it's\": \"1\"} $a");
     }
 
@@ -398,6 +490,10 @@ mod tests {
             ),
             ("${path/y/z} ${path//./_}", "/x/z.tar.gz /x/y_tar_gz"),
             ("${path//\\//_}", "_x_y.tar.gz"),
+            (
+                "${path#?x} ${path%none} ${path/*./é}",
+                "/y.tar.gz /x/y.tar.gz égz",
+            ),
             ("5$ 100%", "5$ 100%"),
             ("end\\", "end"),
         ] {
@@ -425,17 +521,37 @@ mod tests {
 
     #[test]
     fn lists_are_split_where_nothing_is_quoted() {
-        let list = |text| expand_list(text, '\\', &lookup).unwrap();
+        let list = |text| Expander::new('\\').list(text, &lookup).unwrap();
         assert_eq!(
             list("$two \"$two\" '' x\\ y$a"),
             ["b", "c", "b  c", "", "x y1"]
         );
     }
 
+    #[test]
+    fn costly_words_are_refused_with_their_limit() {
+        let lookup = |name: &str| (name == "a").then(|| "a".repeat(100_000));
+        let nested = |depth| format!("{}x{}", "\"${b:-".repeat(depth), "}\"".repeat(depth));
+        assert_eq!(expand(&nested(DEPTH_MAX), '\\', &lookup).unwrap(), "x");
+        assert_eq!(expand("${a##*a}${a%%a*}", '\\', &lookup).unwrap(), "");
+        for (text, limit) in [
+            (nested(10_000), "64 levels"),
+            ("$a".repeat(11), "1 MiB"),
+            ("${a//a/$a}".to_owned(), "1 MiB"),
+            ("${a//*b/c}".to_owned(), "5000000 comparisons"),
+        ] {
+            let error = expand(&text, '\\', &lookup).unwrap_err().to_string();
+            assert!(error.contains(limit) && error.len() < 400, "{error}");
+        }
+        let expander = Expander::new('\\');
+        let error = (0..400).find_map(|_| expander.word("$a", &lookup).err());
+        assert!(error.unwrap().to_string().contains("32 MiB"));
+    }
+
     proptest! {
         #[test]
         fn no_text_makes_it_panic(text in "[${}a:#%/'\"\\\\*? +-]{0,24}") {
-            let _ = expand_list(&text, '\\', &lookup);
+            let _ = Expander::new('\\').list(&text, &lookup);
         }
     }
 }

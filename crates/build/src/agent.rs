@@ -11,21 +11,34 @@ use std::{
     sync::Arc,
 };
 
-use tokio::{net::UnixListener, task::JoinSet};
+use futures_util::future::BoxFuture;
+use tokio::{
+    net::{UnixListener, UnixStream},
+    task::JoinSet,
+};
 
 use crate::{
-    BuildError, Client,
+    BuildError,
     builder::{Begun, Build},
     mounts::Mounted,
     parse::Mount,
 };
 
 /// The agent that `--ssh default` names.
-const DEFAULT: &str = "default";
-const VARIABLE: &str = "SSH_AUTH_SOCK";
-const SOCKET_MODE: u32 = 0o600;
+pub(crate) const DEFAULT: &str = "default";
+pub(crate) const VARIABLE: &str = "SSH_AUTH_SOCK";
+pub(crate) const SOCKET_MODE: u32 = 0o600;
+
+/// Connects a program to an SSH agent of the client, until either side closes.
+pub type Agent = Arc<dyn Fn(UnixStream) -> BoxFuture<'static, ()> + Send + Sync>;
 
 impl Build {
+    /// The client's agent of this name.
+    pub(crate) fn agent_of_client(&self, id: &str) -> Agent {
+        let (client, id) = (self.client.clone(), id.to_owned());
+        Arc::new(move |program| client.agent(id.clone(), program))
+    }
+
     pub(crate) async fn agent(
         &self,
         mounted: &mut Mounted,
@@ -49,7 +62,8 @@ impl Build {
             mount.target.clone()
         };
         let scratch = self.engine.tools().images.scratch();
-        let listener = listen(scratch.path(), mount);
+        let mode = mount.mode.unwrap_or(SOCKET_MODE);
+        let listener = listen(scratch.path(), mode, Some((mount.uid, mount.gid)));
         let listener =
             listener.map_err(|error| begun.error(format!("--mount=type=ssh: {error}")))?;
         mounted.add(&scratch.path().join(DEFAULT), &target, false);
@@ -57,33 +71,39 @@ impl Build {
         if mounted.agents.is_empty() {
             mounted.env.push((VARIABLE.to_owned(), target));
         }
-        let (client, id) = (self.client.clone(), id.to_owned());
-        let mut serving = JoinSet::new();
-        serving.spawn(serve(listener, client, id));
-        mounted.agents.push(serving);
+        mounted
+            .agents
+            .push(serve(listener, self.agent_of_client(id)));
         Ok(())
     }
 }
 
-fn listen(directory: &Path, mount: &Mount) -> io::Result<UnixListener> {
+/// Creates `directory` with a socket named [`DEFAULT`].
+pub(crate) fn listen(
+    directory: &Path,
+    mode: u32,
+    owner: Option<(u32, u32)>,
+) -> io::Result<UnixListener> {
     fs::create_dir(directory)?;
     let opened = File::open(directory)?;
     // The path itself may be longer than that of a socket can be (unix(7)).
     let short = format!("/proc/self/fd/{}/{DEFAULT}", opened.as_raw_fd());
     let listener = UnixListener::bind(&short)?;
-    fs::set_permissions(
-        &short,
-        Permissions::from_mode(mount.mode.unwrap_or(SOCKET_MODE)),
-    )?;
-    chown(&short, Some(mount.uid), Some(mount.gid))?;
+    fs::set_permissions(&short, Permissions::from_mode(mode))?;
+    let (uid, gid) = owner.unzip();
+    chown(&short, uid, gid)?;
     Ok(listener)
 }
 
-/// Each connection has the agent for itself. All end with this.
-async fn serve(listener: UnixListener, client: Arc<dyn Client>, id: String) {
-    let mut connections = JoinSet::new();
-    while let Ok((program, _)) = listener.accept().await {
-        connections.spawn(client.agent(id.clone(), program));
-        while connections.try_join_next().is_some() {}
-    }
+/// Connects each client of the socket to the agent, until the returned set is dropped.
+pub(crate) fn serve(listener: UnixListener, agent: Agent) -> JoinSet<()> {
+    let mut serving = JoinSet::new();
+    serving.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((program, _)) = listener.accept().await {
+            connections.spawn(agent(program));
+            while connections.try_join_next().is_some() {}
+        }
+    });
+    serving
 }

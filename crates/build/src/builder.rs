@@ -2,36 +2,34 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
-    },
+    sync::{Arc, atomic::AtomicBool},
 };
 
-use futures_util::{
-    FutureExt,
-    future::{BoxFuture, try_join, try_join_all},
-};
+use serde_json::json;
 use shoal_engine::{
     Engine, StepNetwork, Tree,
     blueprint::HostOptions,
-    image::{Digest, Image, ImageId, Platform, ProgressSink, Reference, Workshop},
+    image::{Digest, ImageId, Platform, Workshop},
 };
 use shoal_types::spec::{Resources, Ulimit};
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::{
-    BuildError, Built, Checked, Client, Context, Contexts, Event, GitAccess, check,
+    BuildError, Built, Checked, Client, Context, Contexts, Event, check,
     client::StepId,
     context::{named, replace_stages},
-    parse::{Copy, Dockerfile, Instruction, Kind, Lines, parse_one},
+    parse::{Dockerfile, Kind, Lines},
     pattern::Ignored,
-    plan::{Plan, Source, source, sources},
+    plan::Plan,
     prune::trim,
     remote,
     reuse::Steps,
+    stages::Stages,
     state::State,
+    steps::key,
     used::Used,
+    words::Expander,
+    work::blocking,
 };
 
 /// Arguments that every step knows without an `ARG`, and that do not make it another step.
@@ -81,8 +79,10 @@ pub struct Request {
     pub host: HostOptions,
     /// Files that steps add are no newer than `SOURCE_DATE_EPOCH`.
     pub rewrites_times: bool,
-    /// One stage after the other, for clients that show one step at a time.
-    pub in_order: bool,
+    /// The client permits `RUN --network=host`.
+    pub allows_host_network: bool,
+    /// Follows Docker's classic builder where it differs from BuildKit, and builds one stage at a time.
+    pub is_classic: bool,
 }
 
 /// Steps that are done again although they were done before.
@@ -96,13 +96,19 @@ pub enum NoCache {
 }
 
 /// What may be wrong with the Dockerfile of a request, judged by the images that are here.
-pub fn check_for(engine: &Engine, request: &Request) -> Result<Checked, BuildError> {
+pub async fn check_for(engine: &Engine, request: Arc<Request>) -> Result<Checked, BuildError> {
+    let engine = engine.clone();
+    blocking(move || check_with_images(&engine, &request)).await
+}
+
+fn check_with_images(engine: &Engine, request: &Request) -> Result<Checked, BuildError> {
     let images = &engine.tools().images;
     let variables_of = |name: &str| {
         // What a context has may change with it.
         let is_image = named(&request.contexts, name).is_none();
         let image = images.get(name).ok().filter(|_| is_image)?;
-        let env = State::of(&image).settings.env().into_iter();
+        let state = State::of(&image);
+        let env = state.settings.env().iter();
         let names = env.filter_map(|entry| Some(entry.split_once('=')?.0.to_owned()));
         Some(names.collect())
     };
@@ -115,19 +121,25 @@ pub async fn build(
     request: Request,
     client: Arc<dyn Client>,
 ) -> Result<Built, BuildError> {
-    let mut file = Dockerfile::parse(&request.dockerfile)?;
-    replace_stages(&mut file, &request.contexts);
-    let plan = Plan::new(&file, &request, &Platform::host())?;
-    if let Some(refusal) = check_for(engine, &request)?.refusal() {
+    let request = Arc::new(request);
+    let asked = request.clone();
+    let planned = blocking(move || {
+        let mut file = Dockerfile::parse(&asked.dockerfile)?;
+        replace_stages(&mut file, &asked.contexts);
+        let plan = Plan::new(&file, &asked, &Platform::host())?;
+        Ok::<_, BuildError>((file, plan))
+    });
+    let (file, plan) = planned.await?;
+    if let Some(refusal) = check_for(engine, request.clone()).await?.refusal() {
         return Err(BuildError::Request(refusal));
     }
-    let needed = plan.needed().into_iter();
-    let count: usize = needed.map(|stage| file.stages[stage].steps.len() + 1).sum();
     let unused_args = unused(&file, &request.args);
+    let (stages, requested) = Stages::new(&file, &plan);
     let build = Build {
         engine: engine.clone(),
         workshop: engine.tools().images.workshop(),
-        states: file.stages.iter().map(|_| OnceCell::new()).collect(),
+        stages,
+        expander: Expander::new(file.escape),
         used: Used::by(
             plan.needed()
                 .iter()
@@ -138,21 +150,19 @@ pub async fn build(
         context: Mutex::default(),
         contexts: Mutex::default(),
         imported: OnceCell::new(),
-        next_step: AtomicU32::new(1),
         keeps_more: AtomicBool::new(false),
-        total: u32::try_from(count).unwrap_or(u32::MAX),
         request,
         client,
         file,
         plan,
     };
-    let state = build.stage(build.plan.target).await;
+    let state = build.run_stages(requested).await;
     // The images have been pulled, so that more is known.
-    for warning in check_for(engine, &build.request)?.warnings {
+    for warning in check_for(engine, build.request.clone()).await?.warnings {
         build.client.tell(Event::Warning(&warning));
     }
     let state = state?;
-    let (state, configuration) = build.finish(&state);
+    let (state, configuration) = build.finish(&state).await?;
     let Build {
         workshop,
         keeps_more,
@@ -174,11 +184,12 @@ pub async fn build(
 pub(crate) struct Build {
     pub(crate) engine: Engine,
     pub(crate) workshop: Workshop,
-    pub(crate) request: Request,
+    pub(crate) request: Arc<Request>,
     pub(crate) client: Arc<dyn Client>,
     pub(crate) file: Dockerfile,
     pub(crate) plan: Plan,
-    states: Vec<OnceCell<Arc<State>>>,
+    pub(crate) stages: Stages,
+    pub(crate) expander: Expander,
     /// What the Dockerfile is known to read of the context.
     used: Used,
     pub(crate) began: jiff::Timestamp,
@@ -190,11 +201,8 @@ pub(crate) struct Build {
     contexts: Mutex<BTreeMap<String, Arc<Tree>>>,
     /// The steps of those images, once one was missed here.
     pub(crate) imported: OnceCell<Steps>,
-    next_step: AtomicU32,
     /// Something was done that is kept for later builds.
-    keeps_more: AtomicBool,
-    /// Instructions of all stages that are needed.
-    total: u32,
+    pub(crate) keeps_more: AtomicBool,
 }
 
 /// A step that was begun, so that its end can be told.
@@ -204,202 +212,6 @@ pub(crate) struct Begun {
 }
 
 impl Build {
-    /// What a stage comes to. It is built once, when it is first asked for.
-    pub(crate) fn stage(&self, number: usize) -> BoxFuture<'_, Result<Arc<State>, BuildError>> {
-        async move {
-            let state = self.states[number].get_or_try_init(|| async {
-                let needs = self.plan.needs[number].iter().copied();
-                if self.request.in_order {
-                    for stage in needs {
-                        self.stage(stage).await?;
-                    }
-                    return self.build_stage(number).await.map(Arc::new);
-                }
-                // Its own steps go on until one of them waits for another stage.
-                let others = try_join_all(needs.map(|stage| self.stage(stage)));
-                let (_, state) = try_join(others, self.build_stage(number)).await?;
-                Ok(Arc::new(state))
-            });
-            state.await.cloned()
-        }
-        .boxed()
-    }
-
-    async fn build_stage(&self, number: usize) -> Result<State, BuildError> {
-        let stage = &self.file.stages[number];
-        let mut places = Places::new(self, number);
-        if let Source::Stage(base) = self.plan.bases[number] {
-            self.stage(base).await?;
-        }
-        let begun = self.begin(&stage.from, &places.next(&stage.from.kind));
-        let base = self.base(number, &begun).await;
-        let mut state = match base {
-            Ok(state) => {
-                self.end(&begun, false, &state.image);
-                state
-            }
-            Err(error) => return Err(self.failed(&begun, error)),
-        };
-        for text in state.settings.take_triggers() {
-            let trigger = parse_one(&text).map_err(|error| BuildError::Step {
-                problem: format!("ONBUILD {text}: {}", error.problem),
-                lines: stage.from.lines,
-            })?;
-            let trigger = Instruction {
-                lines: stage.from.lines,
-                ..trigger
-            };
-            self.step(&mut state, number, &trigger, &places.next(&trigger.kind))
-                .await?;
-        }
-        for step in &stage.steps {
-            self.step(&mut state, number, step, &places.next(&step.kind))
-                .await?;
-        }
-        Ok(state)
-    }
-
-    async fn step(
-        &self,
-        state: &mut State,
-        stage: usize,
-        step: &Instruction,
-        place: &str,
-    ) -> Result<(), BuildError> {
-        // A step is shown once the stages that it reads are done.
-        for name in sources(&step.kind) {
-            let before = &self.file.stages[..stage];
-            if let Ok(Source::Stage(other)) = source(before, &self.request.contexts, name) {
-                self.stage(other).await?;
-            }
-        }
-        let begun = self.begin(step, place);
-        let done = async {
-            let is_cached = self.carry_out(state, stage, step, &begun).await?;
-            if is_setting(&step.kind) {
-                return self.settled(state, stage, &begun).await;
-            }
-            Ok((is_cached, state.image.clone()))
-        };
-        match done.await {
-            Ok((is_cached, image)) => {
-                if !is_cached {
-                    self.keeps_more.store(true, Ordering::Relaxed);
-                }
-                self.end(&begun, is_cached, &image);
-                Ok(())
-            }
-            Err(error) => Err(self.failed(&begun, error)),
-        }
-    }
-
-    fn begin(&self, step: &Instruction, place: &str) -> Begun {
-        let begun = Begun {
-            id: self.next_step.fetch_add(1, Ordering::Relaxed),
-            lines: step.lines,
-        };
-        self.client.tell(Event::Begun {
-            step: begun.id,
-            total: self.total,
-            source: &step.source,
-            place,
-            is_setting: is_setting(&step.kind),
-            lines: step.lines,
-        });
-        begun
-    }
-
-    fn end(&self, begun: &Begun, is_cached: bool, image: &str) {
-        self.client.tell(Event::Ended {
-            step: begun.id,
-            is_cached,
-            image,
-            error: None,
-        });
-    }
-
-    fn failed(&self, begun: &Begun, error: BuildError) -> BuildError {
-        self.client.tell(Event::Ended {
-            step: begun.id,
-            is_cached: false,
-            image: "",
-            error: Some(&error.to_string()),
-        });
-        error
-    }
-
-    /// What a stage begins with.
-    async fn base(&self, number: usize, begun: &Begun) -> Result<State, BuildError> {
-        let platform = &self.plan.platforms[number];
-        let name = match &self.plan.bases[number] {
-            Source::Scratch => return Ok(State::scratch(platform)),
-            Source::Stage(stage) => return Ok(self.stage(*stage).await?.inherited()),
-            Source::Image(name) => name,
-            Source::Context(name) => match &self.request.contexts[name] {
-                Context::Image(image) if image == "scratch" => return Ok(State::scratch(platform)),
-                Context::Image(image) => image,
-                Context::Built(built) => return Ok(built.state.inherited()),
-                Context::Remote(_) | Context::Lent => {
-                    let all = Copy {
-                        from: Some(name.clone()),
-                        sources: vec!["/".to_owned()],
-                        target: "/".to_owned(),
-                        ..Copy::default()
-                    };
-                    let mut state = State::scratch(platform);
-                    let what = format!("FROM {name}");
-                    self.copy(&mut state, number, &all, &what, begun).await?;
-                    return Ok(state);
-                }
-            },
-        };
-        Ok(State::of(&*self.image_for(number, name, begun).await?))
-    }
-
-    /// The node's own image of this name, else the registry's.
-    pub(crate) async fn image(
-        &self,
-        name: &str,
-        platform: &Platform,
-        begun: &Begun,
-    ) -> Result<Arc<Image>, BuildError> {
-        let images = &self.engine.tools().images;
-        let named = images.get(name).ok();
-        let known = named
-            .clone()
-            .filter(|image| !self.request.pull && image.config.platform().runs_on(platform));
-        if let Some(image) = known.and_then(|image| self.workshop.hold(&image)) {
-            return Ok(image);
-        }
-        let reference = Reference::parse(name);
-        let reference = reference.map_err(|error| {
-            begun.error(format!("failed to parse stage name {name:?}: {error}"))
-        })?;
-        let auth = self.client.login(reference.domain()).await;
-        let (client, step) = (self.client.clone(), begun.id);
-        let progress = ProgressSink::new(move |line| {
-            client.tell(Event::Progress {
-                step,
-                what: &line.status,
-                id: line.id.as_deref().unwrap_or_default(),
-                current: line.current,
-                total: line.total,
-            });
-        });
-        let pulled = images.pull_for(name, platform.clone(), auth, progress);
-        let pulled = pulled.await;
-        let image = pulled.map_err(|error| begun.error(shoal_engine::error_chain(&error)))?;
-        if let Some(own) = named
-            && !image.config.platform().runs_on(&Platform::host())
-        {
-            // The name stays with what runs here.
-            let kept = images.tag(own.id.as_str(), name).await;
-            kept.map_err(|error| begun.error(shoal_engine::error_chain(&error)))?;
-        }
-        let held = self.workshop.hold(&image);
-        held.ok_or_else(|| begun.error(format!("{name} was removed while it was pulled")))
-    }
-
     /// Files of the build's client, with `sources` among them.
     pub(crate) async fn context(
         &self,
@@ -429,8 +241,10 @@ impl Build {
         Ok(files)
     }
 
-    pub(crate) fn secret_of_client(&self, id: String) -> BoxFuture<'_, Option<Vec<u8>>> {
-        async move { self.client.secret(&id).await.ok().flatten() }.boxed()
+    /// Counts text that a step generates or copies against the limit of the build.
+    pub(crate) fn charge(&self, bytes: usize, begun: &Begun) -> Result<(), BuildError> {
+        let charged = self.expander.charge(bytes);
+        charged.map_err(|error| begun.error(error))
     }
 
     /// The time of files that the builder makes itself, in seconds since the epoch.
@@ -468,7 +282,7 @@ impl Build {
                 files.map(Arc::new).map_err(|error| error.to_string())
             }
             Context::Remote(url) => {
-                let access = GitAccess::of(url, false, &|id| self.secret_of_client(id)).await;
+                let access = self.git_access(url, false).await;
                 remote::named(images, url, &access).await.map(Arc::new)
             }
             Context::Lent => self.client.named_context(name).await,
@@ -479,13 +293,23 @@ impl Build {
     }
 
     /// The state with what the user adds to it, and the configuration document of the image.
-    fn finish(&self, state: &State) -> (State, Vec<u8>) {
+    async fn finish(&self, state: &State) -> Result<(State, Vec<u8>), BuildError> {
         let mut state = state.clone();
         if !self.request.platform.is_empty() {
             state.set_platform(&self.plan.platform);
         }
         for (name, value) in &self.request.labels {
             state.settings.set_label(name.clone(), value.clone());
+        }
+        if state.created.is_none() && self.epoch.is_none() {
+            // No step has dated the image. The time is cached, so that the same build returns the same ID.
+            let key = key(&json!(["created", state.layers, state.settings.config()]));
+            let begun = Begun {
+                id: 0,
+                lines: self.file.stages[self.plan.target].from.lines,
+            };
+            let kept = self.kept(self.plan.target, &key, Vec::new(), &begun, |_| Ok(()));
+            state.created = kept.await?.0.created.map(|time| time.to_string());
         }
         let epoch = self.epoch.map(|time| time.to_string());
         let authors = self.file.stages[self.plan.target].steps.iter().rev();
@@ -494,7 +318,7 @@ impl Build {
             _ => None,
         });
         let document = state.document(epoch.as_deref(), author);
-        (state, document)
+        Ok((state, document))
     }
 }
 
@@ -504,45 +328,6 @@ impl Begun {
             problem: problem.to_string(),
             lines: self.lines,
         }
-    }
-}
-
-/// Changes the image's configuration alone.
-fn is_setting(kind: &Kind) -> bool {
-    !matches!(
-        kind,
-        Kind::From { .. } | Kind::Run(_) | Kind::Copy(_) | Kind::Workdir(_)
-    )
-}
-
-/// Where the steps of a stage are, for people: `build 2/4`.
-struct Places {
-    stage: String,
-    count: usize,
-    at: usize,
-}
-
-impl Places {
-    fn new(build: &Build, number: usize) -> Self {
-        let stages = &build.file.stages;
-        let stage = &stages[number];
-        let steps = stage.steps.iter().filter(|step| !is_setting(&step.kind));
-        Self {
-            stage: match &stage.name {
-                Some(name) => format!("{name} "),
-                None if stages.len() > 1 => format!("stage-{number} "),
-                None => String::new(),
-            },
-            count: steps.count() + 1,
-            at: 0,
-        }
-    }
-
-    fn next(&mut self, kind: &Kind) -> String {
-        self.at += usize::from(!is_setting(kind));
-        // Triggers of the image come on top.
-        let count = self.count.max(self.at);
-        format!("{}{}/{count}", self.stage, self.at)
     }
 }
 

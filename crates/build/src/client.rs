@@ -90,5 +90,10 @@ pub enum Event<'a> {
         image: &'a str,
         error: Option<&'a str>,
     },
+    /// A stage other than the target is complete.
+    StageBuilt {
+        /// The ID of its last step; empty if it has none.
+        image: &'a str,
+    },
     Warning(&'a Warning),
 }

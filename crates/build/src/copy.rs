@@ -12,7 +12,9 @@ use shoal_engine::{FileStatus, Tree};
 use crate::{
     chmod::chmod,
     layer::{LayerWriter, Look},
+    limits::{FILE_LIST_MAX, LINKED_MATCHES_MAX, check_count, check_size},
     pattern::{Ignored, Pattern, clean},
+    work::check_cancelled,
 };
 
 /// One file or directory on its way into an image.
@@ -24,6 +26,26 @@ pub(crate) struct Item {
     pub(crate) status: FileStatus,
     /// A directory that was named itself: what is in it is copied, and its own mode and owner are not.
     pub(crate) is_top: bool,
+}
+
+/// A list of files whose memory is limited.
+#[derive(Default)]
+struct List {
+    items: Vec<Item>,
+    bytes: usize,
+}
+
+impl List {
+    fn push(&mut self, item: Item) -> io::Result<()> {
+        self.count(item.from.len() + item.to.len())?;
+        self.items.push(item);
+        Ok(())
+    }
+
+    fn count(&mut self, path_bytes: usize) -> io::Result<()> {
+        self.bytes += size_of::<Item>() + path_bytes;
+        check_size(self.bytes, FILE_LIST_MAX, "the names of the files").map_err(io::Error::other)
+    }
 }
 
 /// What is asked for, with all variables replaced.
@@ -56,12 +78,14 @@ impl Changes {
 
 /// Lists everything that goes into the image, directories before what is in them.
 pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Vec<Item>> {
-    let mut items = Vec::new();
+    let mut items = List::default();
     let target = clean(wish.target);
     let mut named = Vec::new();
     for source in wish.sources {
-        let names = names(from, source)?;
-        named.extend(names.into_iter().map(|name| (source, name)));
+        for name in names(from, source)? {
+            items.count(name.len())?;
+            named.push((source, name));
+        }
     }
     let is_directory = wish.parents
         || wish.has_several
@@ -73,6 +97,7 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Ve
             .is_some_and(|status| status.kind == FileType::Directory);
     let mut parents = HashSet::new();
     for (source, name) in named {
+        check_cancelled()?;
         // What is after `/./` is kept with `--parents`.
         let pivot = source
             .find("/./")
@@ -127,7 +152,7 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Ve
                         to,
                         status,
                         is_top: false,
-                    });
+                    })?;
                 }
             }
         }
@@ -140,7 +165,7 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Ve
         let above = if wish.parents { &shown[..] } else { b"" };
         add(from, top, above, wish.exclude, &mut items)?;
     }
-    Ok(items)
+    Ok(items.items)
 }
 
 fn missing(source: &str) -> io::Error {
@@ -174,40 +199,57 @@ pub(crate) fn names(from: &Tree, source: &str) -> io::Result<Vec<Vec<u8>>> {
             None => Err(missing(source)),
         };
     }
-    let mut found = vec![Vec::new()];
+    let (mut found, mut linked) = (vec![Vec::new()], 0);
     for part in path.split('/') {
         let pattern = Pattern::of_path(part).map_err(invalid)?;
-        let mut next = Vec::new();
+        let (mut next, mut seen) = (Vec::new(), HashSet::new());
         for directory in &found {
+            check_cancelled()?;
             let real = from.resolve(directory)?;
             let status = from.status(&real)?;
             if status.is_none_or(|status| status.kind != FileType::Directory) {
                 continue;
             }
+            let before = next.len();
             if part == "**" {
-                below(from, &real, directory, &mut next)?;
-                continue;
+                below(from, &real, directory, &mut seen, &mut next)?;
+            } else {
+                let names = from.names(&real)?.into_iter();
+                let matching = names.filter(|name| pattern.matches(name));
+                next.extend(matching.map(|name| join(directory, &name)));
             }
-            let names = from.names(&real)?.into_iter();
-            let matching = names.filter(|name| pattern.matches(name));
-            next.extend(matching.map(|name| join(directory, &name)));
+            if real != *directory {
+                linked += next.len() - before;
+                check_count(linked, LINKED_MATCHES_MAX, "matches through symbolic links")
+                    .map_err(io::Error::other)?;
+            }
         }
         found = next;
     }
     Ok(found)
 }
 
-/// A directory and all directories in it.
-fn below(from: &Tree, real: &[u8], path: &[u8], found: &mut Vec<Vec<u8>>) -> io::Result<()> {
-    found.push(path.to_vec());
-    for name in from.names(real)? {
-        let child = join(real, &name);
-        if from
-            .status(&child)?
-            .is_some_and(|status| status.kind == FileType::Directory)
-        {
-            below(from, &child, &join(path, &name), found)?;
+/// Adds a directory and all directories in it, except those that were `seen`.
+fn below(
+    from: &Tree,
+    real: &[u8],
+    path: &[u8],
+    seen: &mut HashSet<Vec<u8>>,
+    found: &mut Vec<Vec<u8>>,
+) -> io::Result<()> {
+    let mut open = vec![(real.to_vec(), path.to_vec())];
+    while let Some((real, path)) = open.pop() {
+        if !seen.insert(path.clone()) {
+            continue;
         }
+        for name in from.names(&real)?.into_iter().rev() {
+            let child = join(&real, &name);
+            let status = from.status(&child)?;
+            if status.is_some_and(|status| status.kind == FileType::Directory) {
+                open.push((child, join(&path, &name)));
+            }
+        }
+        found.push(path);
     }
     Ok(())
 }
@@ -218,7 +260,7 @@ fn add(
     top: Item,
     above: &[u8],
     exclude: &Ignored,
-    items: &mut Vec<Item>,
+    items: &mut List,
 ) -> io::Result<()> {
     let start = top.from.len();
     // With whether it is only read for what the exclusions take back.
@@ -227,6 +269,7 @@ fn add(
         if item.status.kind == FileType::Directory {
             // The last is taken first.
             for name in from.names(&item.from)?.into_iter().rev() {
+                check_cancelled()?;
                 let child = join(&item.from, &name);
                 let shown = (!exclude.is_empty()).then(|| join(above, &child[start..]));
                 let excluded = shown.filter(|shown| exclude.has(shown));
@@ -249,7 +292,7 @@ fn add(
             }
         }
         if !is_excluded {
-            items.push(item);
+            items.push(item)?;
         }
     }
     Ok(())
@@ -260,6 +303,7 @@ pub(crate) fn set_modes(items: &mut [Item], mode: &str, into: &Tree) -> io::Resu
     let is_number = mode.bytes().all(|byte| byte.is_ascii_digit());
     let mut last = None;
     for item in items {
+        check_cancelled()?;
         // With `--parents` it has come before, with the owner that it has.
         let is_again = last
             .replace(item.to.clone())
@@ -284,6 +328,7 @@ pub(crate) fn digest(from: &Tree, items: &[Item], changes: Changes) -> io::Resul
         all.update(bytes);
     };
     for item in items {
+        check_cancelled()?;
         let look = changes.apply(&item.status);
         put(&item.to);
         let numbers = [
@@ -359,6 +404,7 @@ pub(crate) fn write(
 ) -> io::Result<()> {
     let mut links: HashMap<(u64, u64), Vec<u8>> = HashMap::new();
     for item in items {
+        check_cancelled()?;
         let look = changes.apply(&item.status);
         match item.status.kind {
             // One that is there stays as it is, and a new one has nothing of the source but what is in it.

@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use rustix::fs::FileType;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use shoal_engine::Tree;
@@ -14,11 +15,12 @@ use crate::{
     builder::{Begun, Build},
     chmod::chmod,
     copy::{self, Changes, Item, Wish},
-    layer::LayerWriter,
+    layer::{LayerWriter, check_name},
     parse::Copy,
     pattern::Ignored,
     state::State,
-    steps::{blocking, key, owner},
+    steps::{key, owner},
+    work::blocking,
 };
 
 /// Files of one origin: their sources, and how they look unless the instruction says otherwise.
@@ -60,30 +62,51 @@ impl Build {
         };
         let (over, implied) = (placing.into.clone(), placing.owner.unwrap_or((0, 0)));
         let times = (self.epoch, placing.latest);
+        // The sources are left out: the same files give the same layer, however they are named.
         let step = key(&json!([
             "copy",
             below,
             copy.link,
-            copy.sources,
+            placing.target,
             implied,
             times
         ]));
+        let describe = |kind: &str, key: &str| {
+            if self.request.is_classic {
+                by_content(copy, kind, key)
+            } else {
+                what.to_owned()
+            }
+        };
         // A checksum says what a download is, so that a kept step needs none.
         let by_checksum = checksum(copy).map(|sum| {
-            let how = json!([sum, placing.target, placing.mode, copy.unpack, copy.exclude]);
+            let how = json!([
+                sum,
+                copy.sources,
+                placing.owner,
+                placing.mode,
+                copy.unpack,
+                copy.exclude
+            ]);
             format!("{step}/{}", key(&how))
         });
         if let Some(key) = &by_checksum {
             let _alone = self.workshop.claim(key).await;
             if let Some(image) = self.done_before(stage, key, &below, begun).await {
-                state.adopt(key.clone(), &image, what);
+                state.adopt(key.clone(), &image, &describe("file", key));
                 return Ok(true);
             }
         }
         let lent = self.sources(copy, stage, begun).await?;
         let listed = blocking(move || placing.list(lent)).await;
         let (parts, digest) = listed.map_err(|error| failed(copy, &error.to_string(), begun))?;
+        let kind = if by_checksum.is_some() {
+            "file"
+        } else {
+            kind_of(&parts)
+        };
         let key = by_checksum.unwrap_or_else(|| format!("{step}/{digest}"));
+        let what = describe(kind, &key);
         let now = self.now();
         let kept = self.kept(stage, &key, below, begun, move |out| {
             let mut layer = LayerWriter::new(out, &over, implied, now);
@@ -94,9 +117,9 @@ impl Build {
         });
         let (image, is_cached) = kept.await?;
         if copy.link {
-            state.lay(key, &image, what);
+            state.lay(key, &image, &what);
         } else {
-            state.adopt(key, &image, what);
+            state.adopt(key, &image, &what);
         }
         Ok(is_cached)
     }
@@ -149,6 +172,7 @@ impl Placing {
                 exclude: &self.exclude,
             };
             let mut items = copy::select(&files, &self.into, &wish)?;
+            items.iter().try_for_each(|item| check_name(&item.to))?;
             if let Some(mode) = self.mode.as_ref().filter(|_| !changes.keeps_modes) {
                 copy::set_modes(&mut items, mode, &self.into)?;
             }
@@ -164,6 +188,24 @@ impl Placing {
             parts.push((files, items, changes));
         }
         Ok((parts, hex::encode(all.finalize())))
+    }
+}
+
+/// The history entry of the classic builder, which names files by their content: `COPY file:DIGEST in /app`.
+fn by_content(copy: &Copy, kind: &str, key: &str) -> String {
+    let name = if copy.add { "ADD" } else { "COPY" };
+    let digest = key.rsplit('/').next().unwrap_or(key);
+    let owner = copy.chown.as_ref().map(|user| format!("--chown={user} "));
+    let owner = owner.unwrap_or_default();
+    format!("{name} {owner}{kind}:{digest} in {}", copy.target)
+}
+
+fn kind_of(parts: &[Listed]) -> &'static str {
+    let mut items = parts.iter().flat_map(|(_, items, _)| items);
+    match (items.next(), items.next()) {
+        (Some(first), _) if first.status.kind == FileType::Directory => "dir",
+        (Some(_), None) => "file",
+        _ => "multi",
     }
 }
 

@@ -11,13 +11,13 @@ use shoal_engine::{
 };
 
 use crate::{
-    BuildError, GitAccess,
+    BuildError,
     builder::{Begun, Build},
     copy::{self, Changes},
     copying::Part,
     parse::Copy,
     remote::{self, is_remote, without_login},
-    steps::blocking,
+    work::blocking,
 };
 
 /// Files of the context belong to root, whatever their owner there.
@@ -47,11 +47,11 @@ impl Build {
                 .iter()
                 .find(|heredoc| is_heredoc(source, &heredoc.name));
             if let Some(heredoc) = heredoc {
+                self.charge(heredoc.content.len(), begun)?;
                 let part = self.written(&heredoc.name, &heredoc.content);
                 parts.push(part.map_err(|error| begun.error(error))?);
             } else if copy.add && is_remote(source) {
-                let access =
-                    GitAccess::of(source, copy.keep_git_dir, &|id| self.secret_of_client(id)).await;
+                let access = self.git_access(source, copy.keep_git_dir).await;
                 let added = remote::added(&self.engine.tools().images, copy, source, &access).await;
                 let (tree, name) = added.map_err(|problem| {
                     begun.error(without_login(&format!("ADD {source}: {problem}")))

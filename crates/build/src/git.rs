@@ -1,13 +1,25 @@
-//! Git repositories, fetched by the node's own `git`.
+//! Git repositories, fetched by the node's `git` program with the credentials of the client only.
 
-use std::{io::Seek as _, path::Path, process::Stdio};
+use std::{
+    fs,
+    io::{self, Seek as _},
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    process::Stdio,
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use shoal_engine::{Bundle, image::ImageStore};
-use tokio::process::Command;
+use tempfile::TempDir;
+use tokio::{process::Command, task::JoinSet};
 
-use crate::{remote::without_login, steps::blocking};
+use crate::{
+    Agent, agent,
+    builder::{Build, PROXIES},
+    remote::without_login,
+    work::blocking,
+};
 
 /// A server that sends less than a thousand bytes a second for half a minute has gone; and nothing of a repository is run.
 const SETTINGS: [&str; 8] = [
@@ -21,6 +33,33 @@ const SETTINGS: [&str; 8] = [
     "protocol.file.allow=never",
 ];
 
+/// The daemon's variables that git keeps, beside the proxies. None of them holds a credential for a repository.
+const INHERITED: [&str; 5] = [
+    "PATH",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+    "GIT_SSL_CAINFO",
+    "GIT_SSL_CAPATH",
+];
+
+/// Keeps git from the node's configuration, credential helpers and `.netrc`, and ssh from the node's configuration and keys. A host
+/// that is not listed in `/etc/ssh/ssh_known_hosts` is accepted.
+const ISOLATION: [(&str, &str); 8] = [
+    ("HOME", "/dev/null"),
+    ("GIT_CONFIG_NOSYSTEM", "1"),
+    ("GIT_CONFIG_GLOBAL", "/dev/null"),
+    ("GIT_ATTR_NOSYSTEM", "1"),
+    ("GIT_TEMPLATE_DIR", ""),
+    ("GIT_TERMINAL_PROMPT", "0"),
+    ("GIT_ALLOW_PROTOCOL", "http:https:ssh:git"),
+    (
+        "GIT_SSH_COMMAND",
+        "ssh -F /dev/null -o BatchMode=yes -o IdentityFile=none -o PreferredAuthentications=publickey \
+         -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=accept-new -o LogLevel=ERROR \
+         -o ConnectTimeout=30 -o ServerAliveInterval=10",
+    ),
+];
+
 /// Asks a build's client for a secret.
 type Secrets<'a, 'b> = &'a (dyn Fn(String) -> BoxFuture<'b, Option<Vec<u8>>> + Sync);
 
@@ -29,6 +68,20 @@ pub struct GitAccess {
     keeps_history: bool,
     /// Settings of git with the login. They go by the environment, which other users cannot see.
     settings: Vec<(String, String)>,
+    agent: Option<Agent>,
+}
+
+impl Build {
+    /// The client's credentials for a source that may be a repository.
+    pub(crate) async fn git_access(&self, url: &str, keeps_history: bool) -> GitAccess {
+        let secret =
+            |id: String| async move { self.client.secret(&id).await.ok().flatten() }.boxed();
+        let access = GitAccess::of(url, keeps_history, &secret).await;
+        if Repository::parse(url).is_some() && self.client.has_agent(agent::DEFAULT).await.is_ok() {
+            return access.with_agent(self.agent_of_client(agent::DEFAULT));
+        }
+        access
+    }
 }
 
 impl GitAccess {
@@ -47,6 +100,16 @@ impl GitAccess {
         Self {
             keeps_history,
             settings,
+            agent: None,
+        }
+    }
+
+    /// Authenticates SSH connections, also those of submodules, with this agent.
+    #[must_use]
+    pub fn with_agent(self, agent: Agent) -> Self {
+        Self {
+            agent: Some(agent),
+            ..self
         }
     }
 
@@ -110,8 +173,10 @@ impl<'a> Repository<'a> {
         if self.url.contains('?') {
             return Err("a query in a git URL (?ref=) is not supported by shoal yet: write URL#REFERENCE:DIRECTORY".to_owned());
         }
-        let place = tempfile::tempdir().map_err(|error| error.to_string())?;
-        let at = place.path();
+        let place = Checkout::new(access);
+        let place =
+            place.map_err(|error| format!("failed to create a directory for git: {error}"))?;
+        let at = &place;
         let wanted = if self.reference.is_empty() {
             "HEAD"
         } else {
@@ -152,22 +217,33 @@ impl<'a> Repository<'a> {
         )
         .await?;
         let modules = ["submodule", "update", "--quiet", "--init", "--recursive"];
-        if at.join(".gitmodules").exists() {
+        if at.repository().join(".gitmodules").exists() {
             self.git(access, at, &modules).await?;
         }
         let commit = self.git(access, at, &["rev-parse", "HEAD"]).await?;
         let (images, directory) = (images.clone(), self.directory.to_owned());
         let keeps_history = access.keeps_history;
         let bundle = blocking(move || {
-            let bundle = pack(&images, place.path(), &directory, keeps_history);
+            let bundle = pack(&images, &place.repository(), &directory, keeps_history);
             bundle.map_err(|error| format!("{directory}: {error}"))
         });
         Ok((bundle.await?, commit.trim().to_owned()))
     }
 
-    async fn git(&self, access: &GitAccess, at: &Path, args: &[&str]) -> Result<String, String> {
+    async fn git(
+        &self,
+        access: &GitAccess,
+        at: &Checkout,
+        args: &[&str],
+    ) -> Result<String, String> {
         let mut command = Command::new("git");
-        command.arg("-C").arg(at).args(SETTINGS);
+        command.arg("-C").arg(at.repository()).args(SETTINGS);
+        let inherited = INHERITED.into_iter().chain(PROXIES);
+        let inherited = inherited.filter_map(|name| Some((name, std::env::var_os(name)?)));
+        command.env_clear().envs(inherited).envs(ISOLATION);
+        if let Some((socket, _)) = &at.agent {
+            command.env(agent::VARIABLE, socket);
+        }
         for (number, (key, value)) in access.settings.iter().enumerate() {
             command.env("GIT_CONFIG_COUNT", (number + 1).to_string());
             command.env(format!("GIT_CONFIG_KEY_{number}"), key);
@@ -180,14 +256,9 @@ impl<'a> Repository<'a> {
         {
             command.args(["-c", "http.proxy="]);
         }
-        command
-            .args(args)
-            .env("GIT_TERMINAL_PROMPT", "0")
-            .env("GIT_SSH_COMMAND", "ssh -o BatchMode=yes")
-            .stdin(Stdio::null())
-            .kill_on_drop(true);
+        command.args(args).stdin(Stdio::null()).kill_on_drop(true);
         let output = command.output().await.map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => {
+            io::ErrorKind::NotFound => {
                 "git repositories need git, which is not installed on this node".to_owned()
             }
             _ => format!("run git: {error}"),
@@ -197,7 +268,42 @@ impl<'a> Repository<'a> {
         }
         let said = String::from_utf8_lossy(&output.stderr);
         let said = said.replace(self.url, &without_login(self.url));
-        Err(said.trim().replace('\n', " "))
+        let is_ssh = self.url.starts_with("git@") || self.url.starts_with("ssh://");
+        let hint = if is_ssh && at.agent.is_none() {
+            " (the node's SSH keys are not used: forward your agent with --ssh default)"
+        } else {
+            ""
+        };
+        Err(said.trim().replace('\n', " ") + hint)
+    }
+}
+
+/// A temporary directory, closed to other users, for one fetch.
+struct Checkout {
+    directory: TempDir,
+    /// The socket of the client's SSH agent, and the task that serves it.
+    agent: Option<(PathBuf, JoinSet<()>)>,
+}
+
+impl Checkout {
+    fn new(access: &GitAccess) -> io::Result<Self> {
+        let private = fs::Permissions::from_mode(0o700);
+        let mut checkout = Self {
+            directory: tempfile::Builder::new().permissions(private).tempdir()?,
+            agent: None,
+        };
+        fs::create_dir(checkout.repository())?;
+        if let Some(forwarded) = &access.agent {
+            let sockets = checkout.directory.path().join("agent");
+            let listener = agent::listen(&sockets, agent::SOCKET_MODE, None)?;
+            let serving = agent::serve(listener, forwarded.clone());
+            checkout.agent = Some((sockets.join(agent::DEFAULT), serving));
+        }
+        Ok(checkout)
+    }
+
+    fn repository(&self) -> PathBuf {
+        self.directory.path().join("repository")
     }
 }
 
@@ -206,16 +312,16 @@ fn pack(
     place: &Path,
     directory: &str,
     keeps_history: bool,
-) -> std::io::Result<Bundle> {
+) -> io::Result<Bundle> {
     let place = place.canonicalize()?;
     if !keeps_history {
-        std::fs::remove_dir_all(place.join(".git"))?;
+        fs::remove_dir_all(place.join(".git"))?;
     }
     let root = place.join(directory.trim_matches('/')).canonicalize()?;
     if !root.starts_with(&place) {
-        return Err(std::io::ErrorKind::NotFound.into());
+        return Err(io::ErrorKind::NotFound.into());
     }
-    let mut archive = tar::Builder::new(std::io::BufWriter::new(images.spool()?));
+    let mut archive = tar::Builder::new(io::BufWriter::new(images.spool()?));
     archive.follow_symlinks(false);
     archive.append_dir_all("", root)?;
     let mut archive = archive.into_inner()?.into_inner()?;

@@ -210,6 +210,17 @@ impl<'a, W: Write> LayerWriter<'a, W> {
     }
 }
 
+/// Refuses a path that a layer cannot hold: a name that begins with `.wh.` marks another file as removed.
+pub(crate) fn check_name(path: &[u8]) -> io::Result<()> {
+    let mut names = path.split(|byte| *byte == b'/');
+    if names.any(|name| name.starts_with(b".wh.")) {
+        let problem =
+            "has a name that begins with .wh., which an image cannot hold; rename or exclude it";
+        return Err(in_the_way(path.strip_prefix(b"/").unwrap_or(path), problem));
+    }
+    Ok(())
+}
+
 fn in_the_way(path: &[u8], what: &str) -> io::Error {
     let path = String::from_utf8_lossy(path);
     io::Error::new(

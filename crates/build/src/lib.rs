@@ -19,10 +19,13 @@ mod client;
 mod context;
 mod copy;
 mod copying;
+mod definition;
 mod error;
 mod fetch;
 mod git;
+mod images;
 mod layer;
+mod limits;
 mod mounts;
 pub mod parse;
 mod plan;
@@ -31,25 +34,27 @@ mod remote;
 mod reuse;
 mod run;
 mod settings;
+mod stages;
 mod state;
 mod steps;
 mod used;
+mod work;
 
 pub use shoal_engine::image::pattern;
 use shoal_engine::image::words;
 
 pub use self::{
+    agent::Agent,
     builder::{NoCache, Request, build, check_for},
     built::Built,
     check::{Checked, Rule, VariablesOf, Warning, check, excerpt},
     client::{Client, Event, StepId},
     context::{Context, Contexts},
+    definition::{IGNORE_FILE, read_dockerfile, read_ignored, read_ignored_for},
     error::BuildError,
     git::GitAccess,
+    limits::DOCKERFILE_MAX,
     parse::Lines,
     prune::{Choice, Kept, Pruned, Room, kept, prune},
     remote::{is_remote, leave_out, remote_context, remote_files, without_login},
 };
-
-/// No Dockerfile is larger.
-pub const DOCKERFILE_MAX: u64 = 16 << 20;

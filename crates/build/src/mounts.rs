@@ -29,10 +29,9 @@ use crate::{
     parse::{Command, Mount, MountKind, Run},
     pattern::{Ignored, clean},
     remote::literal,
-    run::SCRIPTS,
+    run::{SCRIPTS, script_name},
     state::State,
-    steps::blocking,
-    words::expand,
+    work::blocking,
 };
 
 const SECRET_MODE: u32 = 0o400;
@@ -102,8 +101,7 @@ impl Build {
         begun: &Begun,
     ) -> Result<Vec<Arc<Asked>>, BuildError> {
         let lookup = |name: &str| state.variable(name);
-        let expanded =
-            |text: &str| expand(text, self.file.escape, &lookup).map_err(|e| e.to_string());
+        let expanded = |text: &str| self.expander.word(text, &lookup).map_err(|e| e.to_string());
         let mut asked = Vec::new();
         for mount in &run.mounts {
             let mut mount = mount.expanded(&expanded).map_err(|e| begun.error(e))?;
@@ -167,7 +165,7 @@ impl Build {
             && script.content.starts_with("#!")
         {
             let scratch = self.engine.tools().images.scratch();
-            let path = scratch.path().join(&script.name);
+            let path = scratch.path().join(script_name(script));
             let made = fs::create_dir(scratch.path())
                 .and_then(|()| fs::write(&path, &script.content))
                 .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)));

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_engine::image::Platform;
+use shoal_engine::{StepNetwork, image::Platform};
 
 use crate::{
     BuildError, Contexts, Request,
     context::named,
-    parse::{Dockerfile, Kind, ParseError, Stage},
-    words::expand,
+    parse::{Dockerfile, Kind, ParseError, Run, Stage},
+    words::Expander,
 };
 
 /// What a name in `FROM`, `--from` and mounts stands for.
@@ -49,6 +49,7 @@ impl Plan {
             "" => machine.clone(),
             text => read_platform(text).map_err(BuildError::Request)?,
         };
+        let expander = Expander::new(file.escape);
         let mut globals = given(&platform, machine);
         let target = find_target(&file.stages, &request.target)?;
         let name = file.stages[target].name.as_deref().unwrap_or("default");
@@ -59,9 +60,7 @@ impl Plan {
             };
             for (name, default) in named {
                 let lookup = |name: &str| globals.get(name).cloned();
-                let default = default
-                    .as_deref()
-                    .map(|text| expand(text, file.escape, &lookup));
+                let default = default.as_deref().map(|text| expander.word(text, &lookup));
                 let default = default.transpose();
                 let default = default
                     .map_err(|error| ParseError::in_lines(instruction.lines, error.to_string()))?;
@@ -75,7 +74,7 @@ impl Plan {
         for (number, stage) in file.stages.iter().enumerate() {
             let lookup = |name: &str| globals.get(name).cloned();
             let wrong = |text: String| ParseError::in_lines(stage.from.lines, text);
-            let image = expand(&stage.image, file.escape, &lookup);
+            let image = expander.word(&stage.image, &lookup);
             let image = image.map_err(|error| wrong(error.to_string()))?;
             if image.is_empty() {
                 let text = format!("base name ({}) should not be blank", stage.image);
@@ -92,8 +91,9 @@ impl Plan {
                 (None, None) => Source::Image(image),
             };
             let own = stage.platform.as_deref().unwrap_or_default();
-            let own =
-                expand(own, file.escape, &lookup).map_err(|error| wrong(error.to_string()))?;
+            let own = expander
+                .word(own, &lookup)
+                .map_err(|error| wrong(error.to_string()))?;
             platforms.push(match (own.as_str(), &base) {
                 ("", Source::Stage(base)) => platforms[*base].clone(),
                 ("", _) => platform.clone(),
@@ -123,20 +123,26 @@ impl Plan {
             platform,
             platforms,
         };
-        plan.check_programs(file, machine)?;
+        plan.check_programs(file, request, machine)?;
         Ok(plan)
     }
 
-    /// Without programs, images can be made for any machine.
-    fn check_programs(&self, file: &Dockerfile, machine: &Platform) -> Result<(), BuildError> {
-        let others = self.needed().into_iter();
-        for stage in others.filter(|stage| !self.platforms[*stage].runs_on(machine)) {
-            let mut steps = file.stages[stage].steps.iter();
-            if let Some(step) = steps.find(|step| matches!(step.kind, Kind::Run(_))) {
-                return Err(BuildError::Step {
-                    problem: cannot_run(machine, &self.platforms[stage]),
-                    lines: step.lines,
-                });
+    /// Refuses a `RUN` that cannot or may not run, before any step has started.
+    fn check_programs(
+        &self,
+        file: &Dockerfile,
+        request: &Request,
+        machine: &Platform,
+    ) -> Result<(), BuildError> {
+        for stage in self.needed() {
+            for step in &file.stages[stage].steps {
+                if let Kind::Run(run) = &step.kind {
+                    let checked = check_run(run, request, &self.platforms[stage], machine);
+                    checked.map_err(|problem| BuildError::Step {
+                        problem,
+                        lines: step.lines,
+                    })?;
+                }
             }
         }
         Ok(())
@@ -155,10 +161,30 @@ impl Plan {
     }
 }
 
-pub(crate) fn cannot_run(machine: &Platform, platform: &Platform) -> String {
-    format!(
-        "RUN needs a machine that is {platform}, and this node is {machine}: build on such a node, or run it in a stage that begins with FROM --platform=$BUILDPLATFORM"
-    )
+/// Checks that a `RUN` can execute on this machine, and that the client allows the network it asks for.
+pub(crate) fn check_run(
+    run: &Run,
+    request: &Request,
+    platform: &Platform,
+    machine: &Platform,
+) -> Result<(), String> {
+    if !platform.runs_on(machine) {
+        return Err(format!(
+            "RUN needs a machine that is {platform}, and this node is {machine}: build on such a node, or run it in a stage that begins with FROM --platform=$BUILDPLATFORM"
+        ));
+    }
+    let is_allowed = request.allows_host_network || request.network == StepNetwork::Host;
+    if run.network.as_deref() == Some("host") && !is_allowed {
+        let flags = if request.is_classic {
+            "--network host"
+        } else {
+            "--allow network.host or --network host"
+        };
+        return Err(format!(
+            "network.host is not allowed: to permit RUN --network=host, build with {flags}"
+        ));
+    }
+    Ok(())
 }
 
 fn read_platform(text: &str) -> Result<Platform, String> {
@@ -307,6 +333,29 @@ mod tests {
             let error = plan_for(text, "", platform).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn the_host_network_needs_the_consent_of_the_client() {
+        let file = Dockerfile::parse("FROM a AS b\nFROM b\nRUN --network=host c").unwrap();
+        let plan = |target: &str, allows_host_network, network| {
+            let request = Request {
+                target: target.to_owned(),
+                allows_host_network,
+                network,
+                ..Request::default()
+            };
+            Plan::new(&file, &request, &Platform::host())
+        };
+        let error = plan("", false, StepNetwork::Bridge).unwrap_err();
+        assert!(
+            error.to_string().contains("--allow network.host"),
+            "{error}"
+        );
+        assert!(plan("", false, StepNetwork::None).is_err());
+        plan("", true, StepNetwork::Bridge).unwrap();
+        plan("", false, StepNetwork::Host).unwrap();
+        plan("b", false, StepNetwork::Bridge).unwrap();
     }
 
     #[test]

@@ -8,7 +8,7 @@ use shoal_engine::{
     image::{Digest, ImageId, ImageStore, Scratch},
 };
 
-use crate::{BuildError, steps::blocking};
+use crate::{BuildError, work::blocking};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pruned {

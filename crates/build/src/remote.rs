@@ -12,11 +12,12 @@ use shoal_engine::{
 };
 
 use crate::{
+    definition::{IGNORE_FILE, read_ignored_for},
     fetch::is_archive,
     git::{GitAccess, Repository},
     parse::Copy,
     pattern::Ignored,
-    steps::blocking,
+    work::{blocking, check_cancelled},
 };
 
 /// As Docker's builder has it: who copies secrets by mistake shows them to no other user.
@@ -120,20 +121,15 @@ pub async fn remote_context(
     access: &GitAccess,
 ) -> Result<Tree, String> {
     let failed = |problem: String| format!("build from {}: {problem}", without_login(url));
-    let mut tree = remote_files(images, url, dockerfile, access).await?;
-    let (own, usual) = (format!("{dockerfile}.dockerignore"), ".dockerignore");
-    let read = |name: &str| tree.read(name.as_bytes(), crate::DOCKERFILE_MAX);
-    let text = match read(&own) {
-        Ok(None) => read(usual),
-        found => found,
-    };
-    let text = text.map_err(|error| failed(error.to_string()))?;
-    let text = text.unwrap_or_default();
-    let ignored = Ignored::parse(&String::from_utf8_lossy(&text))
-        .map_err(|error| failed(format!("error reading .dockerignore: {error}")))?;
-    let left = leave_out(&mut tree, &ignored, &[dockerfile, &own, usual]);
-    left.map_err(|error| failed(error.to_string()))?;
-    Ok(tree)
+    let tree = remote_files(images, url, dockerfile, access).await?;
+    let ignored = read_ignored_for(&tree, dockerfile).map_err(failed)?;
+    let own = format!("{dockerfile}{IGNORE_FILE}");
+    let mut always = vec![dockerfile.to_owned(), own, IGNORE_FILE.to_owned()];
+    if dockerfile == "Dockerfile" {
+        always.push("dockerfile".to_owned());
+    }
+    let left = leave_out(tree, ignored, always).await;
+    left.map_err(|error| failed(error.to_string()))
 }
 
 /// The files of a context that has a name. One that is a file alone keeps its own.
@@ -192,13 +188,18 @@ pub(crate) fn literal(name: &str) -> String {
 }
 
 /// Takes what is ignored out of a context, but for the files `always`.
-pub fn leave_out(tree: &mut Tree, ignored: &Ignored, always: &[&str]) -> io::Result<()> {
+pub async fn leave_out(mut tree: Tree, ignored: Ignored, always: Vec<String>) -> io::Result<Tree> {
+    blocking(move || remove_ignored(&mut tree, &ignored, &always).map(|()| tree)).await
+}
+
+fn remove_ignored(tree: &mut Tree, ignored: &Ignored, always: &[String]) -> io::Result<()> {
     if ignored.is_empty() {
         return Ok(());
     }
     let (mut open, mut left_out) = (vec![Vec::new()], Vec::new());
     while let Some(directory) = open.pop() {
         for name in tree.names(&directory)? {
+            check_cancelled()?;
             let mut path = directory.clone();
             if !path.is_empty() {
                 path.push(b'/');
@@ -240,7 +241,7 @@ mod tests {
             }
             let mut tree = Tree::bundle(bundle);
             let ignored = Ignored::parse(rules).unwrap();
-            leave_out(&mut tree, &ignored, &["Dockerfile"]).unwrap();
+            remove_ignored(&mut tree, &ignored, &["Dockerfile".to_owned()]).unwrap();
             let there = |path: &&str| tree.status(path.as_bytes()).unwrap().is_some();
             let all = ["Dockerfile", "a", "a/b", "a/b/c", "a/d", "e"];
             all.into_iter().filter(there).collect::<Vec<_>>().join(" ")

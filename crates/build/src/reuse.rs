@@ -31,7 +31,11 @@ impl Build {
             let kept = self.workshop.step(key);
             return kept.filter(|step| step.created > Some(self.began));
         }
-        if let Some(kept) = self.workshop.step(key) {
+        // The classic builder trusts only the images that `--cache-from` names.
+        let is_restricted = self.request.is_classic && !self.request.cache_from.is_empty();
+        let kept = self.workshop.step(key);
+        let is_trusted = |step: &Arc<Image>| !is_restricted || step.created > Some(self.began);
+        if let Some(kept) = kept.filter(is_trusted) {
             return Some(kept);
         }
         let imported = self.imported.get_or_init(|| self.import(begun)).await;

@@ -10,8 +10,8 @@ use crate::{
     BuildError, Event,
     builder::{Begun, Build, PROXIES},
     mounts::Mounted,
-    parse::{Command, Run},
-    plan::cannot_run,
+    parse::{Command, Heredoc, Run, with_heredocs},
+    plan::check_run,
     state::State,
     steps::key,
     without_login,
@@ -19,6 +19,9 @@ use crate::{
 
 /// What a program gets that the supervisor kills for the node's want of memory.
 const KILLED: i32 = 137;
+/// The host name of steps in BuildKit. A fixed name keeps random bytes out of images.
+const HOSTNAME: &str = "buildkitsandbox";
+const HOSTNAME_ARG: &str = "BUILDKIT_SANDBOX_HOSTNAME";
 
 impl Build {
     pub(crate) async fn run(
@@ -28,27 +31,29 @@ impl Build {
         run: &Run,
         begun: &Begun,
     ) -> Result<bool, BuildError> {
-        let (machine, platform) = (Platform::host(), &self.plan.platforms[stage]);
-        if !platform.runs_on(&machine) {
-            // Asked for by a trigger of the image.
-            return Err(begun.error(cannot_run(&machine, platform)));
-        }
+        // The plan has not seen the triggers of images.
+        let checked = check_run(
+            run,
+            &self.request,
+            &self.plan.platforms[stage],
+            &Platform::host(),
+        );
+        checked.map_err(|problem| begun.error(problem))?;
         let (words, script) = program(run, state);
-        let what = without_login(&format!("RUN {}", words.join(" ")));
-        let mut env: BTreeMap<String, String> = state.args.clone();
-        for entry in state.settings.env() {
-            let (name, value) = entry.split_once('=').unwrap_or((&entry, ""));
-            if !state.later_args.contains(name) {
-                env.insert(name.to_owned(), value.to_owned());
-            }
+        if words.is_empty() {
+            return self.note_setting(state, stage, "RUN []", begun).await;
         }
+        let args = state.shown_args(self.request.is_classic);
+        let what = without_login(&format!("RUN {args}{}", words.join(" ")));
+        self.charge(what.len(), begun)?;
+        let mut env = state.environment();
         let network = match run.network.as_deref() {
             Some("host") => StepNetwork::Host,
             Some("none") => StepNetwork::None,
             _ => self.request.network.clone(),
         };
         let asked = self.asked(run, state, stage, begun).await?;
-        let key = key(&json!([
+        let mut inputs = json!([
             "run",
             state.layers,
             words,
@@ -60,7 +65,20 @@ impl Build {
             format!("{network:?}"),
             self.request.hosts,
             self.latest(),
-        ]));
+        ]);
+        // Added only when set, so that steps cached by earlier releases stay valid.
+        let ulimits = self.request.ulimits.iter();
+        let ulimits: Vec<_> = ulimits
+            .map(|limit| (&limit.name, limit.soft, limit.hard))
+            .collect();
+        let (shm, hostname) = (
+            self.request.host.shm_bytes,
+            self.request.args.get(HOSTNAME_ARG),
+        );
+        if !ulimits.is_empty() || shm != 0 || hostname.is_some() {
+            inputs = json!([inputs, ulimits, shm, hostname]);
+        }
+        let key = key(&inputs);
         let _alone = self.workshop.claim(&key).await;
         if let Some(image) = self.done_before(stage, &key, &state.layers, begun).await {
             state.adopt(key, &image, &what);
@@ -136,11 +154,16 @@ impl Build {
             .map(|(name, value)| format!("{name}={value}"));
         spec.env = env.collect();
         state.settings.text("User").clone_into(&mut spec.user);
-        state.settings.text("WorkingDir").clone_into(&mut spec.dir);
-        if let Some(name) = self.request.args.get("BUILDKIT_SANDBOX_HOSTNAME") {
-            spec.hostname = name.replace(|c: char| c.is_whitespace() || c.is_control(), "-");
-        }
+        spec.dir = state.settings.directory();
         spec.hosts.clone_from(&self.request.hosts);
+        let fixed = (!self.request.is_classic).then_some(HOSTNAME);
+        let given = self.request.args.get(HOSTNAME_ARG).map(String::as_str);
+        if let Some(name) = given.or(fixed) {
+            spec.hostname = name.replace(|c: char| c.is_whitespace() || c.is_control(), "-");
+            if matches!(network, StepNetwork::Host | StepNetwork::None) {
+                spec.hosts.push(format!("127.0.0.1 {}", spec.hostname));
+            }
+        }
         spec.ulimits.clone_from(&self.request.ulimits);
         let step = Step {
             lower: state.lower.clone(),
@@ -190,18 +213,20 @@ fn program(run: &Run, state: &State) -> (Vec<String>, Option<String>) {
     match &run.heredocs[..] {
         [] => (settings.words(&run.command), None),
         [one] if is_alone(line) && one.content.starts_with("#!") => {
-            let path = format!("{SCRIPTS}/{}", one.name);
+            let path = format!("{SCRIPTS}/{}", script_name(one));
             (vec![path], Some(one.content.clone()))
         }
         [one] if is_alone(line) => (shell(one.content.clone()), None),
         // The shell reads them itself.
-        all => {
-            let mut whole = line.clone();
-            for heredoc in all {
-                whole = format!("{whole}\n{}{}", heredoc.content, heredoc.name);
-            }
-            (shell(whole), None)
-        }
+        all => (shell(with_heredocs(line, all)), None),
+    }
+}
+
+/// The file name of a script. The delimiter of its here-document may be any word, also a path.
+pub(crate) fn script_name(script: &Heredoc) -> String {
+    match script.name.as_str() {
+        "." | ".." => "script".to_owned(),
+        name => name.replace('/', "_"),
     }
 }
 
@@ -245,5 +270,6 @@ mod tests {
         let (words, script) = of("RUN <<E\n#!/bin/x\nE\n");
         assert_eq!(words, ["/dev/pipes/E"]);
         assert_eq!(script.as_deref(), Some("#!/bin/x\n"));
+        assert_eq!(of("RUN <<../E\n#!/bin/x\n../E\n").0, ["/dev/pipes/.._E"]);
     }
 }

@@ -1,29 +1,63 @@
 //! The configuration of an image while instructions change it.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Map, Value, json};
 
-use crate::parse::{Command, Healthcheck};
+use crate::{
+    parse::{Command, Healthcheck},
+    pattern::clean,
+};
+
+/// Bytes that an entry counts beside its text.
+pub(crate) const ENTRY: usize = 16;
 
 /// The `config` of an image, in Docker's names.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Settings {
+    /// All but `Env`.
     config: Map<String, Value>,
+    /// `NAME=value`.
+    env: Vec<String>,
+    /// The index in `env` of each name.
+    positions: BTreeMap<String, usize>,
+    /// Approximate size in bytes.
+    size: usize,
     /// This build gave it a command, which another entry point leaves alone.
     has_own_command: bool,
 }
 
 impl Settings {
     pub(crate) fn new(config: Map<String, Value>) -> Self {
-        Self {
+        let mut settings = Self {
+            size: config.values().map(size_of_value).sum(),
             config,
-            has_own_command: false,
+            ..Self::default()
+        };
+        settings.env = settings.list("Env");
+        if !settings.env.is_empty() {
+            settings.config.remove("Env");
         }
+        for (position, entry) in settings.env.iter().enumerate() {
+            let name = entry.split('=').next().unwrap_or_default();
+            settings
+                .positions
+                .entry(name.to_owned())
+                .or_insert(position);
+        }
+        settings
     }
 
-    pub(crate) fn config(&self) -> &Map<String, Value> {
-        &self.config
+    pub(crate) fn config(&self) -> Map<String, Value> {
+        let mut config = self.config.clone();
+        if !self.env.is_empty() {
+            config.insert("Env".to_owned(), json!(self.env));
+        }
+        config
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.size
     }
 
     pub(crate) fn text(&self, key: &str) -> &str {
@@ -37,38 +71,46 @@ impl Settings {
     }
 
     /// `NAME=value`.
-    pub(crate) fn env(&self) -> Vec<String> {
-        self.list("Env")
+    pub(crate) fn env(&self) -> &[String] {
+        &self.env
     }
 
-    pub(crate) fn variable(&self, name: &str) -> Option<String> {
-        let mut env = self.env().into_iter();
-        env.find_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
+        self.env[*self.positions.get(name)?].get(name.len() + 1..)
     }
 
     pub(crate) fn set_env(&mut self, name: &str, value: &str) {
-        let mut env = self.env();
         let entry = format!("{name}={value}");
-        let known = env
-            .iter_mut()
-            .find(|entry| entry.split('=').next() == Some(name));
-        match known {
-            Some(known) => *known = entry,
-            None => env.push(entry),
+        self.size += entry.len();
+        if let Some(position) = self.positions.get(name) {
+            self.size -= std::mem::replace(&mut self.env[*position], entry).len();
+        } else {
+            self.size += ENTRY;
+            self.positions.insert(name.to_owned(), self.env.len());
+            self.env.push(entry);
         }
-        self.set("Env", json!(env));
     }
 
     pub(crate) fn set(&mut self, key: &str, value: Value) {
-        self.config.insert(key.to_owned(), value);
+        self.size += size_of_value(&value);
+        let old = self.config.insert(key.to_owned(), value);
+        self.size -= old.as_ref().map_or(0, size_of_value);
+    }
+
+    fn remove(&mut self, key: &str) {
+        self.size -= self.config.remove(key).as_ref().map_or(0, size_of_value);
     }
 
     fn add(&mut self, key: &str, name: String, value: Value) {
-        let known = self.config.entry(key).or_insert_with(|| json!({}));
-        if !known.is_object() {
-            *known = json!({});
+        if !self.config.get(key).is_some_and(Value::is_object) {
+            self.set(key, json!({}));
         }
-        known[name] = value;
+        if let Some(Value::Object(entries)) = self.config.get_mut(key) {
+            let length = name.len();
+            self.size += length + size_of_value(&value);
+            let old = entries.insert(name, value);
+            self.size -= old.map_or(0, |old| length + size_of_value(&old));
+        }
     }
 
     pub(crate) fn set_label(&mut self, name: String, value: String) {
@@ -86,7 +128,7 @@ impl Settings {
         let words = self.words(command);
         self.set("Entrypoint", json!(words));
         if !self.has_own_command {
-            self.config.remove("Cmd");
+            self.remove("Cmd");
         }
     }
 
@@ -106,27 +148,33 @@ impl Settings {
         }
     }
 
-    pub(crate) fn expose(&mut self, word: &str) -> Result<(), String> {
-        for port in ports(word).ok_or_else(|| format!("invalid containerPort: {word}"))? {
+    /// Adds a port or a range, and returns the number of ports.
+    pub(crate) fn expose(&mut self, word: &str) -> Result<usize, String> {
+        let ports = ports(word).ok_or_else(|| format!("invalid containerPort: {word}"))?;
+        let count = ports.len();
+        for port in ports {
             self.add("ExposedPorts", port, json!({}));
         }
-        Ok(())
+        Ok(count)
     }
 
     pub(crate) fn add_volume(&mut self, path: String) {
         self.add("Volumes", path, json!({}));
     }
 
-    /// The new directory, from the root.
-    pub(crate) fn enter(&mut self, path: &str) -> String {
-        let whole = if path.starts_with('/') {
-            path.to_owned()
-        } else {
-            format!("{}/{path}", self.text("WorkingDir"))
+    /// The working directory as a clean absolute path.
+    pub(crate) fn directory(&self) -> String {
+        format!("/{}", clean(self.text("WorkingDir")))
+    }
+
+    /// Changes the working directory. BuildKit stores an absolute path as it is written; the classic builder cleans it.
+    pub(crate) fn enter(&mut self, path: &str, is_classic: bool) {
+        let directory = match (path.starts_with('/'), is_classic) {
+            (true, false) => path.to_owned(),
+            (true, true) => format!("/{}", clean(path)),
+            (false, _) => format!("/{}", clean(&format!("{}/{path}", self.directory()))),
         };
-        let dir = format!("/{}", crate::pattern::clean(&whole));
-        self.set("WorkingDir", json!(dir));
-        dir
+        self.set("WorkingDir", json!(directory));
     }
 
     pub(crate) fn set_health(&mut self, check: Option<&Healthcheck>) {
@@ -163,17 +211,35 @@ impl Settings {
     }
 
     pub(crate) fn add_trigger(&mut self, text: &str) {
-        let mut triggers = self.list("OnBuild");
-        triggers.push(text.to_owned());
-        self.set("OnBuild", json!(triggers));
+        if let Some(Value::Array(triggers)) = self.config.get_mut("OnBuild") {
+            self.size += ENTRY + text.len();
+            triggers.push(json!(text));
+        } else {
+            self.set("OnBuild", json!([text]));
+        }
     }
 
     /// Instructions that builds on this image begin with. They are gone from what is built.
     pub(crate) fn take_triggers(&mut self) -> Vec<String> {
         let triggers = self.list("OnBuild");
-        self.config.remove("OnBuild");
+        self.remove("OnBuild");
         triggers
     }
+}
+
+fn size_of_value(value: &Value) -> usize {
+    let content = match value {
+        Value::String(text) => text.len(),
+        Value::Array(values) => values.iter().map(size_of_value).sum(),
+        Value::Object(entries) => {
+            let entries = entries.iter();
+            entries
+                .map(|(name, value)| name.len() + size_of_value(value))
+                .sum()
+        }
+        _ => 0,
+    };
+    ENTRY + content
 }
 
 /// `80`, `80/udp`, `8000-8010`.
@@ -262,9 +328,28 @@ mod tests {
     #[test]
     fn directories_are_entered_from_where_one_is() {
         let mut settings = Settings::default();
-        assert_eq!(settings.enter("a/"), "/a");
-        assert_eq!(settings.enter("b/../c"), "/a/c");
-        assert_eq!(settings.enter("/"), "/");
+        for (path, is_classic, stored) in [
+            ("a/", false, "/a"),
+            ("b/../c", false, "/a/c"),
+            ("/d/", false, "/d/"),
+            ("e", false, "/d/e"),
+            ("/d/", true, "/d"),
+            ("/", true, "/"),
+        ] {
+            settings.enter(path, is_classic);
+            assert_eq!(settings.text("WorkingDir"), stored);
+        }
+    }
+
+    #[test]
+    fn a_replaced_value_counts_once() {
+        let mut settings = Settings::default();
+        for _ in 0..3 {
+            settings.set_env("a", &"x".repeat(1000));
+            settings.set_label("b".to_owned(), "x".repeat(1000));
+            settings.set("User", json!("x".repeat(1000)));
+        }
+        assert!((3000..3200).contains(&settings.size()));
     }
 
     #[test]
@@ -274,7 +359,7 @@ mod tests {
         settings.set_env("ab", "2");
         settings.set_env("a", "3=4");
         assert_eq!(settings.env(), ["a=3=4", "ab=2"]);
-        assert_eq!(settings.variable("a").as_deref(), Some("3=4"));
+        assert_eq!(settings.variable("a"), Some("3=4"));
         assert_eq!(settings.variable("b"), None);
         settings.expose("80-81/UDP").unwrap();
         assert!(settings.expose("0").is_err() && settings.expose("9/x").is_err());

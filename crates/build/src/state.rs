@@ -1,13 +1,16 @@
 //! What a stage has come to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde_json::{Map, Value, json};
 use shoal_engine::image::{Digest, Image, Platform};
 
 use crate::{
     reuse::{self, Steps},
-    settings::Settings,
+    settings::{ENTRY, Settings},
 };
 
 /// Where programs are, unless an image says otherwise.
@@ -18,21 +21,32 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 pub(crate) struct State {
     pub(crate) settings: Settings,
     /// Values of `ARG`s that were named so far.
-    pub(crate) args: BTreeMap<String, String>,
-    /// Those of them that came after an `ENV` of their name, and count instead of it.
-    pub(crate) later_args: BTreeSet<String>,
+    args: BTreeMap<String, Option<String>>,
+    /// Their names in the order of declaration.
+    declared: Vec<String>,
+    /// Bytes of `args`.
+    args_size: usize,
+    /// The arguments that override an `ENV` of their name.
+    later_args: BTreeSet<String>,
     /// Digests of the layers, lowest first.
     pub(crate) layers: Vec<Digest>,
     /// Their directories, the top one first.
     pub(crate) lower: Vec<String>,
     /// The configuration document that it began with.
-    document: Map<String, Value>,
-    history: Vec<Value>,
-    steps: Steps,
+    document: Arc<Map<String, Value>>,
+    /// One record for each stage from the base image on. Later stages share those of earlier ones.
+    records: Vec<Arc<Record>>,
     /// Id of the image or the step that the files are of; empty: they are of several.
     pub(crate) image: String,
     /// When the latest layer was made: a build that finds everything done gives the same image again.
-    created: Option<String>,
+    pub(crate) created: Option<String>,
+}
+
+/// The steps of one stage.
+#[derive(Debug, Clone, Default)]
+struct Record {
+    history: Vec<Value>,
+    steps: Steps,
 }
 
 impl State {
@@ -50,58 +64,133 @@ impl State {
         let mut settings = Settings::default();
         settings.set_env("PATH", DEFAULT_PATH);
         settings.set("WorkingDir", json!("/"));
+        Self::new(settings, document.as_object().cloned().unwrap_or_default())
+    }
+
+    fn new(settings: Settings, document: Map<String, Value>) -> Self {
         Self {
             settings,
             args: BTreeMap::new(),
+            declared: Vec::new(),
+            args_size: 0,
             later_args: BTreeSet::new(),
             layers: Vec::new(),
             lower: Vec::new(),
-            document: document.as_object().cloned().unwrap_or_default(),
-            history: Vec::new(),
-            steps: Steps::new(),
+            document: Arc::new(document),
+            records: vec![Arc::default()],
             image: String::new(),
             created: None,
         }
     }
 
     pub(crate) fn of(image: &Image) -> Self {
-        let document: Value =
+        let mut document: Map<String, Value> =
             serde_json::from_slice(image.config.raw()).expect("the store has read it before");
-        let field = |key: &str| document.get(key).cloned().unwrap_or_default();
+        let mut field = |key: &str| document.remove(key).unwrap_or_default();
+        let settings = Settings::new(field("config").as_object().cloned().unwrap_or_default());
+        let record = Record {
+            history: field("history").as_array().cloned().unwrap_or_default(),
+            steps: Steps::new(),
+        };
         Self {
-            settings: Settings::new(field("config").as_object().cloned().unwrap_or_default()),
-            args: BTreeMap::new(),
-            later_args: BTreeSet::new(),
             layers: image.diff_ids().to_vec(),
             lower: image.lower.clone(),
             image: image.id.to_string(),
-            steps: Steps::new(),
-            history: field("history").as_array().cloned().unwrap_or_default(),
+            records: vec![Arc::new(record)],
             created: field("created").as_str().map(str::to_owned),
-            document: document.as_object().cloned().unwrap_or_default(),
+            ..Self::new(settings, document)
         }
     }
 
     /// Declares what the image is for, whatever its last stage began with.
     pub(crate) fn set_platform(&mut self, platform: &Platform) {
         if self.document.get("architecture") != Some(&json!(platform.architecture)) {
-            self.document.remove("variant");
-            self.document.extend(Self::scratch(platform).document);
+            let document = Arc::make_mut(&mut self.document);
+            document.remove("variant");
+            document.extend(Arc::unwrap_or_clone(Self::scratch(platform).document));
         }
     }
 
-    /// Another stage goes on from here.
+    /// The state that a stage built on this one begins with. The image's variables apply again there.
     pub(crate) fn inherited(&self) -> Self {
         let mut next = self.clone();
-        next.settings = Settings::new(self.settings.config().clone());
+        next.settings = Settings::new(self.settings.config());
+        next.later_args.clear();
+        next.records.push(Arc::default());
         next
     }
 
-    /// What a variable is worth: the latest of `ENV` and `ARG` counts.
+    /// Approximate bytes of the settings and arguments.
+    pub(crate) fn size(&self) -> usize {
+        self.settings.size() + self.args_size
+    }
+
+    /// Declares a build argument. Without a value it keeps the one it has. With `overrides`, it hides an `ENV` of its name.
+    pub(crate) fn set_arg(&mut self, name: &str, value: Option<String>, overrides: bool) {
+        let slot = self.args.entry(name.to_owned()).or_insert_with(|| {
+            self.declared.push(name.to_owned());
+            self.args_size += ENTRY + name.len();
+            None
+        });
+        if let Some(value) = value {
+            self.args_size += value.len();
+            self.args_size -= slot.replace(value).map_or(0, |old| old.len());
+            if overrides {
+                self.later_args.insert(name.to_owned());
+            }
+        }
+    }
+
+    pub(crate) fn set_env(&mut self, name: &str, value: &str) {
+        self.settings.set_env(name, value);
+        self.later_args.remove(name);
+    }
+
+    /// The value of an `ENV` or `ARG`.
     pub(crate) fn variable(&self, name: &str) -> Option<String> {
         let set = self.settings.variable(name);
         let set = set.filter(|_| !self.later_args.contains(name));
-        set.or_else(|| self.args.get(name).cloned())
+        let value = set.or_else(|| self.args.get(name)?.as_deref());
+        value.map(str::to_owned)
+    }
+
+    /// The environment of a `RUN`.
+    pub(crate) fn environment(&self) -> BTreeMap<String, String> {
+        let args = self.args.iter();
+        let args = args.filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+        let mut env: BTreeMap<String, String> = args.collect();
+        for entry in self.settings.env() {
+            let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
+            if !self.later_args.contains(name) {
+                env.insert(name.to_owned(), value.to_owned());
+            }
+        }
+        env
+    }
+
+    /// The build arguments as the history shows them before the command of a `RUN`: `|2 a=1 b=2 `.
+    pub(crate) fn shown_args(&self, is_classic: bool) -> String {
+        let mut names: Vec<&String> = self.declared.iter().collect();
+        if is_classic {
+            names.retain(|name| {
+                self.args[*name].is_some() && self.settings.variable(name).is_none()
+            });
+            names.sort();
+        }
+        if names.is_empty() {
+            return String::new();
+        }
+        let mut shown = format!("|{} ", names.len());
+        for name in names {
+            let value = self.variable(name).unwrap_or_default();
+            shown.extend([name, "=", &value, " "]);
+        }
+        shown
+    }
+
+    fn record(&mut self) -> &mut Record {
+        let last = self.records.last_mut();
+        Arc::make_mut(last.expect("every state has a record"))
     }
 
     /// Notes a step that changed the configuration alone.
@@ -112,15 +201,11 @@ impl State {
     /// Goes on with the files that a step left.
     pub(crate) fn adopt(&mut self, key: String, image: &Image, what: &str) {
         self.image = image.id.to_string();
-        self.steps.insert(
-            key,
-            (
-                image.diff_ids().get(self.layers.len()).cloned(),
-                image.created.unwrap_or_default(),
-            ),
-        );
-        let is_changed = self.layers != image.diff_ids();
-        self.layers = image.diff_ids().to_vec();
+        let added = image.diff_ids().get(self.layers.len()).cloned();
+        let is_changed = added.is_some();
+        self.layers.extend(added.clone());
+        let created = image.created.unwrap_or_default();
+        self.record().steps.insert(key, (added, created));
         self.lower.clone_from(&image.lower);
         self.created = image.created.map(|created| created.to_string());
         self.remember(what, !is_changed);
@@ -129,7 +214,7 @@ impl State {
     /// Lays a layer on top that was made by itself.
     pub(crate) fn lay(&mut self, key: String, image: &Image, what: &str) {
         self.image.clear();
-        self.steps.insert(
+        self.record().steps.insert(
             key,
             (
                 image.diff_ids().first().cloned(),
@@ -152,12 +237,12 @@ impl State {
         if is_empty {
             step["empty_layer"] = json!(true);
         }
-        self.history.push(step);
+        self.record().history.push(step);
     }
 
     /// The configuration document of the image. `epoch` replaces the time at which it was made.
     pub(crate) fn document(&self, epoch: Option<&str>, author: Option<&str>) -> Vec<u8> {
-        let mut document = self.document.clone();
+        let mut document = (*self.document).clone();
         for gone in [
             "container",
             "container_config",
@@ -167,8 +252,11 @@ impl State {
         ] {
             document.remove(gone);
         }
-        let mut history = self.history.clone();
-        let mut steps = self.steps.clone();
+        let (mut history, mut steps) = (Vec::new(), Steps::new());
+        for record in &self.records {
+            history.extend(record.history.iter().cloned());
+            steps.extend(record.steps.clone());
+        }
         if let Some(epoch) = epoch {
             for (_, created) in steps.values_mut() {
                 *created = epoch.parse().unwrap_or_default();
@@ -177,11 +265,10 @@ impl State {
                 step["created"] = json!(epoch);
             }
         }
-        let now = || jiff::Timestamp::now().to_string();
         let created = epoch.map(str::to_owned).or_else(|| self.created.clone());
         let fields = [
-            ("created", json!(created.unwrap_or_else(now))),
-            ("config", Value::Object(self.settings.config().clone())),
+            ("created", json!(created)),
+            ("config", Value::Object(self.settings.config())),
             ("rootfs", json!({"type": "layers", "diff_ids": self.layers})),
             (reuse::FIELD, json!(steps)),
             ("history", Value::Array(history)),
@@ -191,5 +278,26 @@ impl State {
             document.insert("author".to_owned(), json!(author));
         }
         serde_json::to_vec(&document).expect("a JSON value prints")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_arg_hides_an_env_in_its_own_stage_only() {
+        let mut state = State::scratch(&Platform::host());
+        state.set_env("MODE", "env");
+        state.set_arg("MODE", Some("arg".to_owned()), true);
+        state.set_arg("UNSET", None, true);
+        state.set_arg("A", Some("1".to_owned()), true);
+        assert_eq!(state.environment()["MODE"], "arg");
+        assert_eq!(state.shown_args(false), "|3 MODE=arg UNSET= A=1 ");
+        assert_eq!(state.shown_args(true), "|1 A=1 ");
+        let next = state.inherited();
+        assert_eq!(next.variable("MODE").as_deref(), Some("env"));
+        assert_eq!(next.environment()["MODE"], "env");
+        assert_eq!(next.environment()["A"], "1");
     }
 }

@@ -18,12 +18,15 @@ use shoal_engine::{
 use crate::{
     BuildError,
     builder::{Begun, Build},
-    layer::{LayerWriter, Look},
+    layer::{LayerWriter, Look, check_name},
     parse::{Copy, Instruction, Kind},
     plan::{Source, source},
     state::State,
-    words::{expand, expand_list, expand_text},
+    words::abbreviated,
 };
+
+/// Bytes of memory that an exposed port takes.
+const PORT_BYTES: usize = 100;
 
 impl Build {
     /// Does one instruction; whether nothing had to be done for it.
@@ -34,103 +37,108 @@ impl Build {
         step: &Instruction,
         begun: &Begun,
     ) -> Result<bool, BuildError> {
-        let escape = self.file.escape;
-        let before = state.clone();
-        let lookup = |name: &str| before.variable(name);
-        let expanded =
-            |text: &str| expand(text, escape, &lookup).map_err(|error| begun.error(error));
-        let settings = &mut state.settings;
+        let expanded = |state: &State, text: &str| {
+            let word = self.expander.word(text, &|name| state.variable(name));
+            word.map_err(|error| begun.error(error))
+        };
+        // All pairs of one instruction see the variables as they were before it.
+        let expanded_pairs = |state: &State, pairs: &[(String, String)]| {
+            let pairs = pairs.iter();
+            pairs
+                .map(|(name, value)| Ok((expanded(state, name)?, expanded(state, value)?)))
+                .collect::<Result<Vec<_>, BuildError>>()
+        };
         match &step.kind {
             Kind::Run(run) => return self.run(state, stage, run, begun).await,
             Kind::Copy(copy) => {
                 let in_text = |text: &str| {
-                    expand_text(text, escape, &lookup).map_err(|error| begun.error(error))
+                    let text = self.expander.text(text, &|name| state.variable(name));
+                    text.map_err(|error| begun.error(error))
                 };
-                let copy = expand_copy(copy, &expanded, &in_text)?;
+                let copy = expand_copy(copy, &|text| expanded(state, text), &in_text)?;
                 return self.copy(state, stage, &copy, &step.source, begun).await;
             }
             Kind::Workdir(path) => {
-                let path = expanded(path)?;
-                let directory = settings.enter(&path);
-                return self.workdir(state, stage, &directory, begun).await;
+                let path = expanded(state, path)?;
+                state.settings.enter(&path, self.request.is_classic);
+                return self.workdir(state, stage, begun).await;
             }
             Kind::Arg(args) => {
                 for (name, default) in args {
-                    let given = self.request.args.get(name).cloned();
-                    let value = match (given, default) {
-                        (Some(given), _) => Some(given),
+                    let value = match (self.request.args.get(name), default) {
+                        (Some(given), _) => Some(given.clone()),
                         // Unlike `ENV`, it sees those before it in its own line.
-                        (None, Some(default)) => {
-                            let value = expand(default, escape, &|name| state.variable(name));
-                            Some(value.map_err(|error| begun.error(error))?)
-                        }
+                        (None, Some(default)) => Some(expanded(state, default)?),
                         (None, None) => self.plan.globals.get(name).cloned(),
                     };
-                    if let Some(value) = value {
-                        state.args.insert(name.clone(), value);
-                        state.later_args.insert(name.clone());
-                    }
+                    self.charge(value.as_ref().map_or(0, String::len), begun)?;
+                    state.set_arg(name, value, !self.request.is_classic);
                 }
             }
             Kind::Env(pairs) => {
-                for (name, value) in pairs {
-                    let name = expanded(name)?;
-                    settings.set_env(&name, &expanded(value)?);
-                    state.later_args.remove(&name);
+                for (name, value) in expanded_pairs(state, pairs)? {
+                    state.set_env(&name, &value);
                 }
             }
             Kind::Label(pairs) => {
-                for (name, value) in pairs {
-                    settings.set_label(expanded(name)?, expanded(value)?);
+                for (name, value) in expanded_pairs(state, pairs)? {
+                    state.settings.set_label(name, value);
                 }
             }
-            Kind::User(user) => settings.set("User", json!(expanded(user)?)),
-            Kind::Cmd(command) => settings.set_command(command),
-            Kind::Entrypoint(command) => settings.set_entrypoint(command),
+            Kind::User(user) => {
+                let user = expanded(state, user)?;
+                state.settings.set("User", json!(user));
+            }
+            Kind::Cmd(command) => state.settings.set_command(command),
+            Kind::Entrypoint(command) => state.settings.set_entrypoint(command),
             Kind::Expose(words) => {
-                let words = expand_list(words, escape, &lookup);
+                let words = self.expander.list(words, &|name| state.variable(name));
                 for word in words.map_err(|error| begun.error(error))? {
-                    settings.expose(&word).map_err(|error| begun.error(error))?;
+                    let count = state.settings.expose(&word);
+                    self.charge(
+                        count.map_err(|error| begun.error(error))? * PORT_BYTES,
+                        begun,
+                    )?;
                 }
             }
             Kind::Volume(paths) => {
                 for path in paths {
-                    let path = expanded(path)?;
+                    let path = expanded(state, path)?;
                     if path.trim().is_empty() {
                         return Err(begun.error("VOLUME specified can not be an empty string"));
                     }
-                    settings.add_volume(path);
+                    state.settings.add_volume(path);
                 }
             }
             Kind::StopSignal(name) => {
-                let name = expanded(name)?;
+                let name = expanded(state, name)?;
                 if signal::number(&name).is_none() {
                     return Err(begun.error(format!("invalid signal: {name}")));
                 }
-                settings.set("StopSignal", json!(name));
+                state.settings.set("StopSignal", json!(name));
             }
-            Kind::Shell(words) => settings.set("Shell", json!(words)),
-            Kind::Healthcheck(check) => settings.set_health(check.as_ref()),
-            Kind::Onbuild(text) => settings.add_trigger(text),
+            Kind::Shell(words) => state.settings.set("Shell", json!(words)),
+            Kind::Healthcheck(check) => state.settings.set_health(check.as_ref()),
+            Kind::Onbuild(text) => state.settings.add_trigger(text),
             Kind::From { .. } | Kind::Maintainer(_) => {}
         }
-        state.note(&step.source);
-        Ok(true)
+        self.note_setting(state, stage, &step.source, begun).await
     }
 
     async fn workdir(
         &self,
         state: &mut State,
         stage: usize,
-        directory: &str,
         begun: &Begun,
     ) -> Result<bool, BuildError> {
-        let what = format!("WORKDIR {directory}");
+        let directory = state.settings.directory();
+        let what = format!("WORKDIR {}", state.settings.text("WorkingDir"));
+        self.charge(what.len(), begun)?;
         let over = self.files(state, begun)?;
-        let is_there = is_directory(&over, directory);
-        if is_there.map_err(|error| begun.error(format!("{what}: {error}")))? {
-            state.note(&what);
-            return Ok(true);
+        let is_there =
+            check_name(directory.as_bytes()).and_then(|()| is_directory(&over, &directory));
+        if is_there.map_err(|error| begun.error(format!("{}: {error}", abbreviated(&what))))? {
+            return self.note_setting(state, stage, &what, begun).await;
         }
         let user = state.settings.text("User").to_owned();
         let owner = if user.is_empty() {
@@ -163,21 +171,31 @@ impl Build {
         Ok(is_cached)
     }
 
-    /// Clients that show one step at a time are told which settings are as in an earlier build, and what the image is by then.
-    pub(crate) async fn settled(
+    /// Records a step that changes no file, and returns whether it was cached. In the classic builder such a step has an ID and a
+    /// time of its own.
+    pub(crate) async fn note_setting(
         &self,
-        state: &State,
+        state: &mut State,
         stage: usize,
+        what: &str,
         begun: &Begun,
-    ) -> Result<(bool, String), BuildError> {
-        if !self.request.in_order {
-            return Ok((true, String::new()));
+    ) -> Result<bool, BuildError> {
+        if !self.request.is_classic {
+            state.note(what);
+            return Ok(true);
         }
-        let config = state.settings.config();
-        let key = key(&json!(["setting", state.layers, config, state.args]));
+        let key = key(&json!([
+            "setting",
+            state.layers,
+            state.created,
+            state.settings.config(),
+            state.shown_args(true),
+            what
+        ]));
         let kept = self.kept(stage, &key, state.layers.clone(), begun, |_| Ok(()));
         let (image, is_cached) = kept.await?;
-        Ok((is_cached, image.id.to_string()))
+        state.adopt(key, &image, what);
+        Ok(is_cached)
     }
 
     /// The files that a stage has by now.
@@ -240,7 +258,7 @@ impl Build {
         let tree = match found.map_err(|error| begun.error(error))? {
             Source::Context(name) => return self.named_context(&name, begun).await,
             Source::Scratch => self.engine.tree(&[]),
-            Source::Stage(stage) => self.engine.tree(&self.stage(stage).await?.lower),
+            Source::Stage(stage) => self.engine.tree(&self.stage(stage).await.lower),
             Source::Image(name) => {
                 let image = self.image_for(stage, &name, begun).await?;
                 self.engine.tree(&image.lower)
@@ -315,9 +333,4 @@ fn expand_copy(
 /// Names what went into a step.
 pub(crate) fn key(parts: &serde_json::Value) -> String {
     hex::encode(Sha256::digest(parts.to_string()))
-}
-
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }

@@ -47,6 +47,8 @@ pub enum StepNetwork {
     None,
     /// One of the node, by name or id.
     Of(String),
+    /// That of a running container, by name or id.
+    Container(String),
 }
 
 /// Takes the program's output as it comes: the number of the stream, 1 or 2, and the bytes.
@@ -204,6 +206,14 @@ impl Engine {
         match network {
             StepNetwork::Host => return Ok((NetworkMode::Host, Place::default())),
             StepNetwork::None => return Ok((NetworkMode::None, Place::default())),
+            StepNetwork::Container(name) => {
+                let other = self.entry(&name)?.id;
+                let process = self.inner.process_of(other, "network").await;
+                let process = process.map_err(|error| EngineError::Failed(error.into_text()))?;
+                let mut place = Place::default();
+                place.joins.network = Some((process, self.inner.etc_of(other)));
+                return Ok((NetworkMode::Of(other), place));
+            }
             StepNetwork::Bridge | StepNetwork::Of(_) => {}
         }
         let networks = &self.inner.networks;

@@ -118,6 +118,18 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
         progress: ProgressSink,
     ) -> BoxFuture<'a, Result<Arc<Image>, PullError>> {
+        self.pull_for_build(reference, platform, true, auth, progress)
+    }
+
+    /// As [`ImageStore::pull_for`]. Without `sets_tag`, the tag keeps naming the image that it names now.
+    pub fn pull_for_build<'a>(
+        &'a self,
+        reference: &'a str,
+        platform: Platform,
+        sets_tag: bool,
+        auth: Option<RegistryAuth>,
+        progress: ProgressSink,
+    ) -> BoxFuture<'a, Result<Arc<Image>, PullError>> {
         Box::pin(async move {
             let reference = Reference::parse(reference)?.with_default_tag();
             let pull = Pull {
@@ -126,6 +138,7 @@ impl ImageStore {
                 operation: Arc::new(Operation::new(&self.inner)),
                 reference,
                 platform,
+                sets_tag,
                 progress,
             };
             pull.run(auth).await
@@ -137,6 +150,7 @@ struct Pull {
     store: ImageStore,
     reference: Reference,
     platform: Platform,
+    sets_tag: bool,
     shown: String,
     operation: Arc<Operation>,
     progress: ProgressSink,
@@ -238,6 +252,7 @@ impl Pull {
         let mut status = "Image is up to date";
         // A pinned reference gives no tag, as in Docker.
         if let (None, Some(key)) = (self.reference.digest(), self.reference.tag_key())
+            && self.sets_tag
             && catalog.tag(&key) != Some(&id)
         {
             status = "Downloaded newer image";
@@ -395,7 +410,7 @@ impl Pull {
         let operation = Arc::clone(&self.operation);
         let tag = match self.reference.digest() {
             Some(_) => None,
-            None => self.reference.tag_key(),
+            None => self.reference.tag_key().filter(|_| self.sets_tag),
         };
         let digest = Some(self.reference.digest_key(&found.digest));
         let id = self

@@ -112,6 +112,13 @@ impl Host {
         self
     }
 
+    /// Sets a variable in the daemon's environment.
+    #[must_use]
+    pub fn with_daemon_variable(mut self, name: &str, value: &str) -> Self {
+        self.env.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
     /// From the next start on, the daemon is this program.
     pub fn set_binary(&mut self, binary: &Path) {
         binary.clone_into(&mut self.binary);

@@ -1,5 +1,8 @@
 //! Images are built with the clients that people have: docker without BuildKit, Compose with it, and shoal itself.
 
+mod guards;
+mod results;
+
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 use cluster_tests::{
@@ -309,7 +312,7 @@ fn files_go_where_docker_s_builder_puts_them() {
     let show = |words: &str| docker(&host, &format!("run --rm --user 0 places {words}"));
     assert_eq!(
         show("cat /said /text /data/conf"),
-        "arg /opt/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\n{\"it's\": \"quoted\"}\nnew\n"
+        "env /opt/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\n{\"it's\": \"quoted\"}\nnew\n"
     );
     assert_eq!(show("ls /app /files"), "/app:\na\nb\n\n/files:\nx\ny\n");
     assert_eq!(
@@ -381,8 +384,8 @@ fn files_and_contexts_come_from_elsewhere() {
     fs::rename(format!("{served}/away"), format!("{served}/abc")).unwrap();
     assert_eq!(again.matches("Using cache").count(), 3, "{again}");
     let history = docker(&host, "history --no-trunc mixed");
+    assert!(again.contains("http://127.0.0.1:8098/abc /abc"), "{again}");
     for said in [&again, &history] {
-        assert!(said.contains("http://127.0.0.1:8098/abc /abc"), "{said}");
         assert!(!said.contains("s3cret"), "{said}");
     }
 

@@ -10,7 +10,7 @@ use cluster_tests::{
 use crate::build::{Child, build, compose, directory, host, run};
 
 /// Starts an agent of the host with one key; gives its socket and the key as `ssh-add -l` shows it.
-fn agent(host: &Host) -> (Child, String, String) {
+pub(crate) fn agent(host: &Host) -> (Child, String, String) {
     let (socket, key) = (host.path("agent"), host.path("key"));
     let serving = Command::new("ssh-agent")
         .args(["-D", "-a", &socket])

@@ -13,7 +13,11 @@ use self::{
     rules::{AS_CASING, CASING, GAP, LEGACY, MAINTAINER, STAGE_CASING},
     stage::Surroundings,
 };
-use crate::parse::{Dockerfile, Lines, ParseError, Statement, Text, cut, raw_words};
+use crate::{
+    limits::WARNINGS_MAX,
+    parse::{Dockerfile, Lines, ParseError, Statement, Text, cut, raw_words},
+    words::abbreviated,
+};
 
 /// Names what is not to be checked, as the directive `check` does.
 const ARGUMENT: &str = "BUILDKIT_DOCKERFILE_CHECK";
@@ -22,6 +26,8 @@ const ARGUMENT: &str = "BUILDKIT_DOCKERFILE_CHECK";
 const EDGE: &str = "--------------------";
 /// Lines that are shown around them.
 const NEAR: u32 = 2;
+/// The most lines in an excerpt.
+const EXCERPT_MAX: usize = 200;
 
 /// Something in a Dockerfile that may not be meant.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,14 +46,19 @@ impl fmt::Display for Warning {
 
 /// Some lines of the Dockerfile `name`, marked, among their neighbours.
 pub fn excerpt(name: &str, text: &str, lines: Lines) -> String {
+    let numbered = (1..).zip(text.lines());
+    excerpt_of(name, numbered, lines)
+}
+
+fn excerpt_of<'a>(name: &str, text: impl Iterator<Item = (u32, &'a str)>, lines: Lines) -> String {
     let mut out = format!("{name}:{}\n{EDGE}\n", lines.first);
-    for (number, line) in (1..).zip(text.lines()) {
+    let near = text
+        .skip_while(|(number, _)| number + NEAR < lines.first)
+        .take_while(|(number, _)| *number <= lines.last.saturating_add(NEAR));
+    for (number, line) in near.take(EXCERPT_MAX) {
         let is_meant = (lines.first..=lines.last).contains(&number);
-        let is_near = number + NEAR >= lines.first && number <= lines.last.saturating_add(NEAR);
-        if is_near {
-            let mark = if is_meant { ">>>" } else { "   " };
-            let _ = writeln!(out, "{number:4} | {mark} {line}");
-        }
+        let mark = if is_meant { ">>>" } else { "   " };
+        let _ = writeln!(out, "{number:4} | {mark} {}", abbreviated(line));
     }
     out + EDGE + "\n"
 }
@@ -64,13 +75,18 @@ impl Checked {
     /// For people, with the lines that are meant. `name` is that of the Dockerfile, `text` what is in it.
     pub fn explained(&self, name: &str, text: &str) -> String {
         let mut out = String::new();
+        let mut rest = (1..).zip(text.lines()).peekable();
         for Warning {
             rule,
             text: found,
             lines,
         } in &self.warnings
         {
-            let (url, excerpt) = (rule.url(), excerpt(name, text, *lines));
+            while rest
+                .next_if(|(number, _)| number + NEAR < lines.first)
+                .is_some()
+            {}
+            let (url, excerpt) = (rule.url(), excerpt_of(name, rest.clone(), *lines));
             let _ = writeln!(out, "WARNING: {} - {url}\n{found}\n{excerpt}", rule.name);
         }
         let found = match self.warnings.len() {
@@ -109,7 +125,7 @@ pub fn check(
         check_statement(statement, cut.escape, &mut found);
     }
     Surroundings::new(&file, args, variables_of).check(&mut found);
-    let mut warnings = found.0;
+    let mut warnings: Vec<Warning> = found.warnings;
     warnings.retain(|found| !wish.skips_all && !wish.skipped.contains(found.rule.name));
     warnings.sort_by_key(|found| found.lines.first);
     Ok(Checked {
@@ -119,12 +135,23 @@ pub fn check(
 }
 
 #[derive(Default)]
-struct Found(Vec<Warning>);
+struct Found {
+    warnings: Vec<Warning>,
+    /// Number of warnings by the name of their rule.
+    counts: BTreeMap<&'static str, usize>,
+}
 
 impl Found {
     fn add(&mut self, rule: &'static Rule, lines: Lines, text: impl Into<String>) {
-        let text = text.into();
-        self.0.push(Warning { rule, text, lines });
+        if !self.is_full(rule) {
+            *self.counts.entry(rule.name).or_default() += 1;
+            let text = text.into();
+            self.warnings.push(Warning { rule, text, lines });
+        }
+    }
+
+    fn is_full(&self, rule: &Rule) -> bool {
+        self.counts.get(rule.name) == Some(&WARNINGS_MAX)
     }
 }
 

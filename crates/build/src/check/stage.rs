@@ -1,6 +1,9 @@
 //! Checks what instructions mean within their stages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use shoal_engine::image::Reference;
 
@@ -13,7 +16,7 @@ use super::{
 };
 use crate::{
     parse::{Command, Copy, Dockerfile, Instruction, Kind, Lines, Stage, nearest},
-    words::expand,
+    words::Expander,
 };
 
 /// Names that stages cannot have without confusion.
@@ -44,11 +47,17 @@ const SECRETS: [&str; 11] = [
     "token",
 ];
 const NO_SECRETS: [&str; 3] = ["public", "file", "version"];
+/// A stage with more variables is not checked for undefined ones: each later stage copies the set.
+const VARIABLES_MAX: usize = 1000;
 
 /// What is known outside of a stage.
 pub(super) struct Surroundings<'a> {
     file: &'a Dockerfile,
-    args: &'a BTreeMap<String, String>,
+    expander: Expander,
+    /// The `ARG`s before the first stage, with the user's values.
+    globals: BTreeMap<&'a str, String>,
+    /// The same with their default values.
+    defaults: BTreeMap<&'a str, String>,
     variables_of: VariablesOf<'a>,
 }
 
@@ -56,7 +65,7 @@ pub(super) struct Surroundings<'a> {
 #[derive(Clone, Default)]
 struct Known {
     /// Set by the image and by `ENV`; `None`: those of the image are not known.
-    variables: Option<BTreeSet<String>>,
+    variables: Option<BTreeSet<Rc<str>>>,
     args: BTreeSet<String>,
     has_workdir: bool,
     has_shell: bool,
@@ -68,9 +77,12 @@ impl<'a> Surroundings<'a> {
         args: &'a BTreeMap<String, String>,
         variables_of: VariablesOf<'a>,
     ) -> Self {
+        let expander = Expander::new(file.escape);
         Self {
             file,
-            args,
+            globals: globals(file, args, &expander),
+            defaults: globals(file, &BTreeMap::new(), &expander),
+            expander,
             variables_of,
         }
     }
@@ -93,31 +105,17 @@ impl<'a> Surroundings<'a> {
                 }
             }
             known.args.clear();
+            known.variables.take_if(|names| names.len() > VARIABLES_MAX);
             stages.push(known);
         }
     }
 
-    /// The values of `ARG`s before the first stage.
-    fn globals(&self, with_users: bool) -> BTreeMap<&str, String> {
-        let mut globals = BTreeMap::new();
-        let args = self.file.globals.iter().filter_map(|arg| match &arg.kind {
-            Kind::Arg(args) => Some(args),
-            _ => None,
-        });
-        for (name, default) in args.flatten() {
-            let given = self.args.get(name).filter(|_| with_users).cloned();
-            let lookup = |name: &str| globals.get(name).cloned();
-            let default = default.as_deref().unwrap_or_default();
-            let default = expand(default, self.file.escape, &lookup).unwrap_or_default();
-            globals.insert(name.as_str(), given.unwrap_or(default));
-        }
-        globals
-    }
-
     fn base(&self, number: usize, stage: &Stage, stages: &[Known]) -> Known {
-        let globals = self.globals(true);
-        let lookup = |name: &str| globals.get(name).cloned();
-        let image = expand(&stage.image, self.file.escape, &lookup).unwrap_or_default();
+        let lookup = |name: &str| self.globals.get(name).cloned();
+        let image = self
+            .expander
+            .word(&stage.image, &lookup)
+            .unwrap_or_default();
         let before = self.file.stages[..number].iter();
         let name = Some(image.to_ascii_lowercase());
         if let Some(base) = before.into_iter().rposition(|stage| stage.name == name) {
@@ -128,7 +126,7 @@ impl<'a> Surroundings<'a> {
             image => (self.variables_of)(image),
         };
         Known {
-            variables,
+            variables: variables.map(|names| names.into_iter().map(Rc::from).collect()),
             ..Known::default()
         }
     }
@@ -147,12 +145,13 @@ impl<'a> Surroundings<'a> {
                 found.add(RESERVED, lines, text);
             }
         }
-        let globals = self.globals(false);
+        let globals = &self.defaults;
         let known = || globals.keys().copied().chain(PLATFORM_ARGS);
         let platform = stage.platform.as_deref().unwrap_or_default();
         for text in [stage.image.as_str(), platform] {
             for name in self.plain_variables(text) {
-                if !known().any(|known| known == name) {
+                let is_known = globals.contains_key(&*name) || PLATFORM_ARGS.contains(&&*name);
+                if !is_known && !found.is_full(FROM_ARG) {
                     let hint = nearest(&name, known());
                     let hint = hint.map_or_else(String::new, |n| format!(" (did you mean {n}?)"));
                     let text = format!("FROM argument '{name}' is not declared{hint}");
@@ -162,7 +161,10 @@ impl<'a> Surroundings<'a> {
         }
         if stage.image.contains('$') {
             let lookup = |name: &str| globals.get(name).cloned();
-            let image = expand(&stage.image, self.file.escape, &lookup).unwrap_or_default();
+            let image = self
+                .expander
+                .word(&stage.image, &lookup)
+                .unwrap_or_default();
             if Reference::parse(&image).is_err() {
                 let text = format!(
                     "Default value for ARG {} results in empty or invalid base image name",
@@ -200,7 +202,7 @@ impl<'a> Surroundings<'a> {
                 for (name, _) in pairs {
                     check_secret("ENV", name, lines, found);
                     if let Some(variables) = &mut known.variables {
-                        variables.insert(name.clone());
+                        variables.insert(name.as_str().into());
                     }
                 }
             }
@@ -232,10 +234,11 @@ impl<'a> Surroundings<'a> {
             return;
         };
         for name in self.plain_variables(text) {
-            if variables.contains(&name) || known.args.contains(&name) {
+            if variables.contains(&*name) || known.args.contains(&name) || found.is_full(VARIABLE) {
                 continue;
             }
-            let all = variables.iter().chain(&known.args).map(String::as_str);
+            let all = variables.iter().map(|name| &**name);
+            let all = all.chain(known.args.iter().map(String::as_str));
             let hint = nearest(&name, all);
             let hint = hint.map_or_else(String::new, |n| format!(" (did you mean ${n}?)"));
             let text = format!("Usage of undefined variable '${name}'{hint}");
@@ -246,19 +249,41 @@ impl<'a> Surroundings<'a> {
     /// The variables in a text that must be set, since nothing is said for when they are not.
     fn plain_variables(&self, text: &str) -> BTreeSet<String> {
         let names = std::cell::RefCell::new(BTreeSet::new());
+        let with_modifier = text.split("${").skip(1).filter_map(|rest| {
+            let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')?;
+            (!rest[end..].starts_with('}')).then(|| &rest[..end])
+        });
+        let with_modifier: BTreeSet<&str> = with_modifier.collect();
         let lookup = |name: &str| {
-            let is_plain = text
-                .match_indices(&format!("${{{name}"))
-                .all(|(at, before)| text[at + before.len()..].starts_with('}'));
-            if is_plain {
+            if !with_modifier.contains(name) {
                 names.borrow_mut().insert(name.to_owned());
             }
             None
         };
         // One that cannot be read fails the build with a better text.
-        let _ = expand(text, self.file.escape, &lookup);
+        let _ = self.expander.word(text, &lookup);
         names.into_inner()
     }
+}
+
+/// The values of the `ARG`s before the first stage.
+fn globals<'a>(
+    file: &'a Dockerfile,
+    given: &BTreeMap<String, String>,
+    expander: &Expander,
+) -> BTreeMap<&'a str, String> {
+    let mut globals = BTreeMap::new();
+    let args = file.globals.iter().filter_map(|arg| match &arg.kind {
+        Kind::Arg(args) => Some(args),
+        _ => None,
+    });
+    for (name, default) in args.flatten() {
+        let lookup = |name: &str| globals.get(name).cloned();
+        let default = expander.word(default.as_deref().unwrap_or_default(), &lookup);
+        let value = given.get(name).cloned().or_else(|| default.ok());
+        globals.insert(name.as_str(), value.unwrap_or_default());
+    }
+    globals
 }
 
 /// The texts of an instruction in which variables are replaced.

@@ -132,3 +132,11 @@ Check complete, 1 warning has been found!
 ";
     assert_eq!(checked.explained("Dockerfile", text), expected);
 }
+
+#[test]
+fn a_rule_is_reported_a_limited_number_of_times() {
+    let text = format!("FROM a\n{}MAINTAINER b\n", "LABEL a=$none\n".repeat(500));
+    let warnings = found(&text);
+    assert_eq!(warnings.len(), WARNINGS_MAX + 1);
+    assert!(warnings[WARNINGS_MAX].starts_with("MaintainerDeprecated"));
+}

@@ -45,6 +45,23 @@ fn a_path_without_end_is_refused_and_the_deepest_one_is_taken() {
     bundle().add_archive(&deep(2047)[..]).unwrap();
 }
 
+#[test]
+fn wildcards_do_not_multiply_their_matches() {
+    let mut files = bundle();
+    let file = shoal_engine::NewFile::default;
+    files
+        .add_file(("d/".repeat(30) + "f").as_bytes(), file())
+        .unwrap();
+    for number in 0..400 {
+        let link = format!("loop/{number}");
+        files.add_link(link.as_bytes(), file(), b".").unwrap();
+    }
+    let files = Tree::bundle(files);
+    assert_eq!(names(&files, &("**/".repeat(20) + "f")).unwrap().len(), 1);
+    let error = names(&files, &format!("loop{}", "/*".repeat(30))).unwrap_err();
+    assert!(error.to_string().contains("limit is 100000"), "{error}");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 

@@ -4,11 +4,15 @@ use std::time::Duration;
 
 use super::{
     Heredoc, Lines, ParseError,
-    lines::{Statement, cut, raw_words, with_whole_heredocs},
+    lines::{Statement, cut, raw_words, with_heredocs, with_whole_heredocs},
     mount,
     options::{Options, Takes},
 };
-use crate::without_login;
+use crate::{
+    limits::{OPERANDS_MAX, check_count},
+    without_login,
+    words::abbreviated,
+};
 pub use mount::{Mount, MountKind, Sharing};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -202,7 +206,7 @@ fn kind(statement: Statement, escape: char) -> Result<Kind, String> {
         "ONBUILD" => onbuild(rest, &heredocs)?,
         other => {
             let hint = hint(other, WORDS.into_iter());
-            return Err(format!("unknown instruction: {other}{hint}"));
+            return Err(format!("unknown instruction: {}{hint}", abbreviated(other)));
         }
     })
 }
@@ -237,7 +241,10 @@ pub(crate) fn hint<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Stri
 pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let lower = word.to_ascii_lowercase();
     let distance = |other: &str| strsim::osa_distance(&lower, &other.to_ascii_lowercase());
-    let all = known.map(|other| (distance(other), other));
+    // The distance takes quadratic time, and a hint is optional.
+    let is_close = |other: &&str| word.len() <= 128 && other.len().abs_diff(word.len()) <= 2;
+    let candidates = known.take(1000).filter(is_close);
+    let all = candidates.map(|other| (distance(other), other));
     // As many letters as that may be wrong, and most of the word is right.
     let near = all.filter(|(distance, _)| *distance <= 2 && distance * 2 < word.len());
     near.min().map(|(_, other)| other)
@@ -345,6 +352,7 @@ fn copy(
             "{what} requires at least two arguments, but only one was provided. Destination could not be determined"
         ));
     };
+    check_count(sources.len(), OPERANDS_MAX, "sources")?;
     Ok(Kind::Copy(Box::new(Copy {
         add: what == "ADD",
         from: options.text("from"),
@@ -415,10 +423,7 @@ fn onbuild(rest: &str, heredocs: &[Heredoc]) -> Result<Kind, String> {
             Err(format!("{word} isn't allowed as an ONBUILD trigger"))
         }
         _ => {
-            let mut text = rest.to_owned();
-            for heredoc in heredocs {
-                text = format!("{text}\n{}{}", heredoc.content, heredoc.name);
-            }
+            let text = with_heredocs(rest, heredocs);
             // Errors belong to who writes it, not to who uses the image.
             parse_one(&text).map_err(|error| error.problem)?;
             Ok(Kind::Onbuild(text))

@@ -1,6 +1,9 @@
 //! A Dockerfile cut into instructions: directives, continued lines, comments and here-documents.
 
 use super::{Lines, ParseError};
+use crate::limits::{
+    INSTRUCTION_BYTES_MAX, INSTRUCTIONS_MAX, OPERANDS_MAX, check_count, check_size,
+};
 pub(crate) use crate::words::raw_words;
 
 /// One instruction as it is written.
@@ -70,7 +73,7 @@ pub(crate) fn cut(text: &str) -> Result<Text, ParseError> {
         seen.push(key);
         lines.next();
     }
-    let mut statements = Vec::new();
+    let (mut statements, mut bytes) = (Vec::new(), 0);
     while let Some((first, line)) = lines.next() {
         let line = line.trim_start();
         if line.is_empty() || line.starts_with('#') {
@@ -98,11 +101,17 @@ pub(crate) fn cut(text: &str) -> Result<Text, ParseError> {
         if whole.is_empty() {
             continue;
         }
+        let exceeded = |problem: String| ParseError::at(first, problem);
+        bytes += whole.len();
+        check_size(bytes, INSTRUCTION_BYTES_MAX, "the instructions").map_err(exceeded)?;
+        check_count(statements.len() + 1, INSTRUCTIONS_MAX, "instructions").map_err(exceeded)?;
         let (word, rest) = whole.split_once(char::is_whitespace).unwrap_or((whole, ""));
         let (written, word) = (word.to_owned(), word.to_ascii_uppercase());
         let mut heredocs = Vec::new();
         if can_have_heredocs(&word, rest) {
-            for (name, expand, chomp) in heredocs_of(rest, escape) {
+            let begun = heredocs_of(rest, escape);
+            check_count(begun.len(), OPERANDS_MAX, "here-documents").map_err(exceeded)?;
+            for (name, expand, chomp) in begun {
                 let mut content = String::new();
                 loop {
                     let Some((number, line)) = lines.next() else {
@@ -161,14 +170,20 @@ fn continued(line: &str, escape: char) -> (&str, bool) {
 }
 
 fn can_have_heredocs(word: &str, rest: &str) -> bool {
-    match word {
-        "RUN" | "COPY" | "ADD" => true,
-        "ONBUILD" => {
-            let (word, rest) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-            word != "ONBUILD" && can_have_heredocs(&word.to_ascii_uppercase(), rest)
-        }
-        _ => false,
+    let word = match word {
+        "ONBUILD" => rest.split_whitespace().next().unwrap_or_default(),
+        word => word,
+    };
+    matches!(word.to_ascii_uppercase().as_str(), "RUN" | "COPY" | "ADD")
+}
+
+/// An instruction followed by its here-documents, as it was written.
+pub(crate) fn with_heredocs(line: &str, heredocs: &[Heredoc]) -> String {
+    let mut text = line.to_owned();
+    for heredoc in heredocs {
+        text.extend(["\n", &heredoc.content, &heredoc.name]);
     }
+    text
 }
 
 /// The here-documents that a line begins: name, whether variables are replaced, and whether leading tabs go.

@@ -15,8 +15,9 @@ pub use self::{
 };
 pub(crate) use self::{
     instruction::{hint, nearest},
-    lines::{Statement, Text, cut, raw_words},
+    lines::{Statement, Text, cut, raw_words, with_heredocs},
 };
+use crate::limits::{STAGES_MAX, check_count};
 
 /// First and last line of something in a Dockerfile, from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -96,6 +97,8 @@ impl Dockerfile {
                 platform,
             } = &instruction.kind
             {
+                check_count(stages.len() + 1, STAGES_MAX, "stages")
+                    .map_err(|problem| ParseError::in_lines(instruction.lines, problem))?;
                 stages.push(Stage {
                     image: image.clone(),
                     name: name.clone(),
@@ -130,12 +133,11 @@ impl Dockerfile {
     }
 }
 
-/// Whether the image is Docker's own reader of Dockerfiles, of any release and from any mirror: that language is the one here.
+/// Whether the image is Docker's Dockerfile frontend, in any release, or a copy of it under another registry or owner.
 pub fn is_own_syntax(image: &str) -> bool {
-    let (owner, name) = image.rsplit_once('/').unwrap_or_default();
+    let name = image.rsplit('/').next().unwrap_or_default();
     let name = name.split(['@', ':']).next().unwrap_or_default();
-    owner.rsplit('/').next() == Some("docker")
-        && matches!(name, "dockerfile" | "dockerfile-upstream")
+    matches!(name, "dockerfile" | "dockerfile-upstream")
 }
 
 fn check_syntax(line: u32, syntax: &str) -> Result<(), ParseError> {

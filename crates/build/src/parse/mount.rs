@@ -84,10 +84,10 @@ impl Mount {
             env: None,
         };
         let mut sharing = None;
-        for field in text.split(',') {
+        for field in &csv_fields(text)? {
             let (key, value) = match field.split_once('=') {
                 Some((key, value)) => (key, Some(value)),
-                None => (field, None),
+                None => (field.as_str(), None),
             };
             let key = key.trim().to_ascii_lowercase();
             let value = match (value, expand) {
@@ -98,9 +98,9 @@ impl Mount {
                 _ => value.map(str::to_owned),
             };
             let value = value.as_deref();
-            let flag = match value {
-                None | Some("true" | "1") => Some(true),
-                Some("false" | "0") => Some(false),
+            let flag = match value.map(str::to_ascii_lowercase).as_deref() {
+                None | Some("true" | "t" | "1") => Some(true),
+                Some("false" | "f" | "0") => Some(false),
                 Some(_) => None,
             };
             let bad = || format!("invalid value for '{key}' in '{field}'");
@@ -112,7 +112,7 @@ impl Mount {
                     return Err(format!("invalid field '{field}' must be a key=value pair"));
                 }
                 ("type", Some(value)) => {
-                    mount.kind = match value {
+                    mount.kind = match value.to_ascii_lowercase().as_str() {
                         "bind" => MountKind::Bind,
                         "cache" => MountKind::Cache(Sharing::default()),
                         "tmpfs" => MountKind::Tmpfs,
@@ -138,7 +138,7 @@ impl Mount {
                     mount.size = crate::settings::bytes(value).ok_or_else(bad)?;
                 }
                 ("sharing", Some(value)) => {
-                    sharing = Some(match value {
+                    sharing = Some(match value.to_ascii_lowercase().as_str() {
                         "shared" => Sharing::Shared,
                         "locked" => Sharing::Locked,
                         "private" => Sharing::Private,
@@ -174,4 +174,23 @@ impl Mount {
         }
         Ok(mount)
     }
+}
+
+/// Splits one CSV record (RFC 4180): a field in double quotes may contain commas, and `""` for a quote.
+fn csv_fields(text: &str) -> Result<Vec<String>, String> {
+    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        match c {
+            '"' if is_quoted && chars.next_if_eq(&'"').is_some() => field.push('"'),
+            '"' if is_quoted || field.is_empty() => is_quoted = !is_quoted,
+            ',' if !is_quoted => fields.push(std::mem::take(&mut field)),
+            c => field.push(c),
+        }
+    }
+    if is_quoted {
+        return Err(format!("missing closing quote in --mount={text}"));
+    }
+    fields.push(field);
+    Ok(fields)
 }

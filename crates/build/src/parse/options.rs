@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::limits::{OPERANDS_MAX, check_count};
+
 /// What an instruction knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Takes {
@@ -39,8 +41,9 @@ impl Options {
                 .ok_or_else(|| format!("unknown flag: --{name}{}", hint()))?
                 .1;
             let value = match (takes, value) {
-                (Takes::Flag, None | Some("true")) => "true",
-                (Takes::Flag, Some("false")) => "false",
+                (Takes::Flag, None) => "true",
+                (Takes::Flag, Some(value)) if value.eq_ignore_ascii_case("true") => "true",
+                (Takes::Flag, Some(value)) if value.eq_ignore_ascii_case("false") => "false",
                 (Takes::Flag, Some(value)) => {
                     return Err(format!(
                         "expecting boolean value for flag --{name}, not: {value}"
@@ -54,6 +57,7 @@ impl Options {
                 return Err(format!("duplicate flag specified: --{name}"));
             }
             values.push(value.to_owned());
+            check_count(values.len(), OPERANDS_MAX, &format!("--{name} flags"))?;
         }
         Ok((options, rest))
     }

@@ -160,6 +160,43 @@ fn errors_name_the_line() {
         "{error}"
     );
     Dockerfile::parse("# syntax=docker.io/docker/dockerfile:1.7-labs\nFROM a").unwrap();
+    Dockerfile::parse("# syntax=corp.example/tools/dockerfile:1\nFROM a").unwrap();
+}
+
+#[test]
+fn mounts_are_csv_in_any_case() {
+    let found = steps(
+        r#"RUN --mount='Type=CACHE,"target=/a,""b""",sharing=Locked' --mount=type=ssh,required=True x"#,
+    );
+    let Kind::Run(run) = &found[0] else {
+        panic!("{found:?}")
+    };
+    assert_eq!(run.mounts[0].kind, MountKind::Cache(Sharing::Locked));
+    assert_eq!(run.mounts[0].target, "/a,\"b\"");
+    assert!(run.mounts[1].required);
+    assert!(Dockerfile::parse("FROM a\nRUN --mount='\"target=/a' x").is_err());
+}
+
+#[test]
+fn oversized_files_are_refused_with_their_limit() {
+    for (text, expected) in [
+        ("FROM a\n".repeat(1000), "stages: the limit is 1000"),
+        ("ARG a\n".repeat(10_000), "instructions: the limit is 10000"),
+        (format!("ENV a={}", "b".repeat(2 << 20)), "limit of 2 MiB"),
+        (format!("COPY {}/", "a ".repeat(1001)), "sources: the limit"),
+        (
+            format!("RUN {}", "<<a ".repeat(1001)),
+            "here-documents: the limit",
+        ),
+        (
+            format!("RUN {}x", "--mount=target=/a ".repeat(1001)),
+            "--mount flags: the limit",
+        ),
+        ("onbuild ".repeat(50_000), "Chaining ONBUILD"),
+    ] {
+        let error = Dockerfile::parse(&format!("FROM a\n{text}")).unwrap_err();
+        assert!(error.problem.contains(expected), "{error}");
+    }
 }
 
 proptest! {

@@ -11,6 +11,9 @@ pub(crate) struct BuildArgs {
     /// Add a custom host-to-IP mapping (format: "host:ip")
     #[arg(long, value_name = "list")]
     pub(super) add_host: Vec<String>,
+    /// Allow an extra privilege: "network.host" permits RUN --network=host
+    #[arg(long, value_name = "list", value_delimiter = ',')]
+    pub(super) allow: Vec<String>,
     /// Set build-time variables
     #[arg(long, value_name = "list")]
     pub(super) build_arg: Vec<String>,

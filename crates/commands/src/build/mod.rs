@@ -163,6 +163,7 @@ fn prepare(
         session: fresh(),
         frontend: "dockerfile.v0".to_owned(),
         attributes: options,
+        entitlements: args.allow.clone(),
         exporters: vec![TypedAttributes {
             kind: output.exporter().to_owned(),
             attributes: output::attributes(args.output.as_deref().unwrap_or_default())

@@ -20,7 +20,7 @@ const NODES_MAX: usize = 2_000_000;
 /// Bytes of all paths, targets of links and attributes, which are kept in memory.
 const DESCRIBED_MAX: usize = 256 << 20;
 /// As in `PATH_MAX`, less its final zero.
-const PATH_MAX: usize = 4095;
+pub(super) const PATH_MAX: usize = 4095;
 const PIECE: usize = 128 << 10;
 /// Directories that nobody describes.
 const IMPLIED_MODE: u32 = 0o755;

@@ -191,6 +191,13 @@ impl Tree {
                 _ => {}
             }
             let next = join(&real, &name);
+            if next.len() > bundle::PATH_MAX {
+                let text = format!(
+                    "a path is longer than the limit of {} bytes",
+                    bundle::PATH_MAX
+                );
+                return Err(io::Error::new(io::ErrorKind::InvalidFilename, text));
+            }
             let is_end = rest.is_empty() && !last;
             let link = if is_end { None } else { self.link(&next)? };
             let Some(target) = link else {

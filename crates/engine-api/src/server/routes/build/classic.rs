@@ -11,14 +11,14 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
-use shoal_build::{BuildError, Built, Client, DOCKERFILE_MAX, Event, Request, pattern::Ignored};
+use shoal_build::{BuildError, Built, Client, Event, Request, read_dockerfile, read_ignored_for};
 use shoal_engine::{Bundle, Tree, image::RegistryAuth};
 use shoal_types::text::without_error_numbers;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use super::{
     kit::{git_access, no_agent, older},
-    own, request,
+    note_built, own, request,
 };
 use crate::server::{
     Engine,
@@ -62,7 +62,7 @@ pub(crate) async fn classic(
         }
     };
     let files = files.map_err(ApiError::bad_request)?;
-    let (request, context) = with_files(request, files, &dockerfile)?;
+    let (request, context) = with_files(request, files, &dockerfile).await?;
     let (lines, receiver) = mpsc::unbounded_channel();
     let client = Arc::new(Classic {
         context,
@@ -74,10 +74,7 @@ pub(crate) async fn classic(
     let work = async move {
         let built = shoal_build::build(&own, request, client).await?;
         built.keep(&names).await?;
-        for name in &names {
-            let id = built.id.to_string();
-            engine.journal.note("image", "tag", &id, [("name", name)]);
-        }
+        note_built(&engine, built.id.as_str(), &names);
         tell_built(&lines, &built, &names, is_quiet);
         Ok(())
     };
@@ -90,23 +87,15 @@ fn failed(error: std::io::Error) -> ApiError {
 }
 
 /// Reads the Dockerfile, and what is not to be copied.
-fn with_files(request: Request, mut files: Tree, name: &str) -> ApiResult<(Request, Arc<Tree>)> {
-    let read = |name: &str| {
-        let text = files.read(name.as_bytes(), DOCKERFILE_MAX);
-        let text = text.map_err(|error| ApiError::bad_request(format!("read {name}: {error}")));
-        text.map(|text| Some(String::from_utf8_lossy(&text?).into_owned()))
-    };
+async fn with_files(request: Request, files: Tree, name: &str) -> ApiResult<(Request, Arc<Tree>)> {
     let missing = || ApiError::bad_request(format!("Cannot locate specified Dockerfile: {name}"));
-    let dockerfile = read(name)?.ok_or_else(missing)?;
-    let ignored = match read(&format!("{name}.dockerignore"))? {
-        Some(own) => own,
-        None => read(".dockerignore")?.unwrap_or_default(),
-    };
-    let ignored = Ignored::parse(&ignored)
-        .map_err(|error| ApiError::bad_request(format!("error reading .dockerignore: {error}")))?;
+    let dockerfile = read_dockerfile(&files, name).map_err(ApiError::bad_request)?;
+    let dockerfile = dockerfile.ok_or_else(missing)?;
+    let ignored = read_ignored_for(&files, name).map_err(ApiError::bad_request)?;
     // Clients send the Dockerfile and the list whatever it says, and some do not know the Dockerfile's own list.
-    let left = shoal_build::leave_out(&mut files, &ignored, &[]);
-    left.map_err(|error| ApiError::bad_request(format!("read the build context: {error}")))?;
+    let files = shoal_build::leave_out(files, ignored.clone(), Vec::new()).await;
+    let files =
+        files.map_err(|error| ApiError::bad_request(format!("read the build context: {error}")))?;
     let request = Request {
         dockerfile,
         ignored,
@@ -174,7 +163,7 @@ impl Client for Classic {
             return;
         }
         let mut reached = self.reached.lock().unwrap_or_else(PoisonError::into_inner);
-        if matches!(event, Event::Begun { .. })
+        if matches!(event, Event::Begun { .. } | Event::StageBuilt { .. })
             && let Some(line) = reached.take()
         {
             let _ = self.lines.send(line);
@@ -220,6 +209,8 @@ impl Client for Classic {
                 }
                 said(" ---> Using cache\n")
             }
+            Event::StageBuilt { image: "" } => return,
+            Event::StageBuilt { image } => json!({"aux": {"ID": image}}),
             Event::Warning(warning) => said(&format!("[Warning] {warning}\n")),
         };
         // Nobody reads any more, and the build is about to be dropped.

@@ -31,6 +31,14 @@ fn own(engine: &Engine) -> ApiResult<shoal_engine::Engine> {
     own.ok_or_else(|| EngineError::NotSupported("building images on this node".to_owned()).into())
 }
 
+/// Records the events of an image that a build has stored.
+fn note_built(engine: &Engine, id: &str, names: &[String]) {
+    engine.journal.note("image", "create", id, [("name", id)]);
+    for name in names {
+        engine.journal.note("image", "tag", id, [("name", name)]);
+    }
+}
+
 /// Ends a build; one that is not there has ended.
 pub(crate) async fn cancel(State(engine): State<Engine>, query: Query) {
     engine.kit.cancel(query.text("id"));

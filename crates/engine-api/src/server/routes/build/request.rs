@@ -97,7 +97,7 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
             limits,
             ..HostOptions::default()
         },
-        in_order: true,
+        is_classic: true,
         ..Request::default()
     };
     check_limits(&request)?;
@@ -148,10 +148,15 @@ pub(super) fn network(mode: &str) -> ApiResult<StepNetwork> {
         "" | "default" | "bridge" | "sandbox" => Ok(StepNetwork::Bridge),
         "host" => Ok(StepNetwork::Host),
         "none" => Ok(StepNetwork::None),
-        other if other.starts_with("container:") => {
-            Err(ApiError::not_yet(&format!("building in network {other}")))
-        }
-        other => Ok(StepNetwork::Of(other.to_owned())),
+        other => Ok(match other.strip_prefix("container:") {
+            Some("") => {
+                return Err(ApiError::bad_request(
+                    "invalid network mode: container: needs a name or ID",
+                ));
+            }
+            Some(name) => StepNetwork::Container(name.to_owned()),
+            None => StepNetwork::Of(other.to_owned()),
+        }),
     }
 }
 
@@ -215,7 +220,7 @@ mod tests {
             "outputs=%5B%7B%22Type%22%3A%22tar%22%7D%5D",
             "memory=x",
             "extrahosts=x",
-            "networkmode=container%3Ax",
+            "networkmode=container%3A",
         ] {
             assert!(read(&Query::parse(refused)).is_err(), "{refused}");
         }

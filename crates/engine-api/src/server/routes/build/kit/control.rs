@@ -19,8 +19,11 @@ use super::{
 };
 use crate::server::{
     Engine,
-    routes::build::{output::Output, own, request::names},
+    routes::build::{note_built, output::Output, own, request::names},
 };
+
+/// The entitlement that permits `RUN --network=host`.
+pub(super) const HOST_NETWORK: &str = "network.host";
 
 /// The label of a worker whose images are those of the engine is left out: then clients refuse by themselves what asks for another
 /// store (`snapshotter`).
@@ -129,7 +132,7 @@ fn check(request: &SolveRequest) -> Result<(), Status> {
     {
         return Err(refused("a policy for sources"));
     }
-    if let Some(other) = request.entitlements.iter().find(|e| *e != "network.host") {
+    if let Some(other) = request.entitlements.iter().find(|e| *e != HOST_NETWORK) {
         return Err(refused(&format!("the entitlement {other}")));
     }
     match request
@@ -215,9 +218,7 @@ async fn keep(
     let kept = built.keep(names).await;
     kept.map_err(|error| Status::new(Status::UNKNOWN, error.to_string()))?;
     let id = built.id.to_string();
-    for name in names {
-        engine.journal.note("image", "tag", &id, [("name", name)]);
-    }
+    note_built(engine, &id, names);
     let mut told = HashMap::from([
         ("containerimage.digest".to_owned(), id.clone()),
         ("containerimage.config.digest".to_owned(), id),

@@ -7,11 +7,13 @@ use prost::Message as _;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use shoal_build::{
-    BuildError, Checked, Context, DOCKERFILE_MAX, Request, parse::is_own_syntax, pattern::Ignored,
+    BuildError, Checked, Context, IGNORE_FILE, Request, parse::is_own_syntax, pattern::Ignored,
+    read_dockerfile, read_ignored,
 };
-use shoal_engine::{Tree, image::Platform};
+use shoal_engine::image::Platform;
 
 use super::{
+    control::HOST_NETWORK,
     grpc::Status,
     lent::{UPLOADS, git_access},
     messages::{
@@ -113,6 +115,10 @@ pub(super) async fn solve(
     for (directory, session) in &options.sessions {
         shared.insert(directory.clone(), sessions.get(session).await?);
     }
+    let lent = match asked.session.as_str() {
+        "" => None,
+        session => Some(sessions.get(session).await?),
+    };
     let images = &own.tools().images;
     let uploads = format!("http://{UPLOADS}/");
     let mut is_filtered = options.filters_archive;
@@ -140,8 +146,7 @@ pub(super) async fn solve(
             let step = running
                 .progress
                 .internal(&format!("[internal] load remote build context {shown}"));
-            let lent = sessions.get(&asked.session).await?;
-            let access = git_access(Some(&lent), url, &options.request.args).await;
+            let access = git_access(lent.as_ref(), url, &options.request.args).await;
             let files =
                 shoal_build::remote_context(images, url, &options.dockerfile, &access).await;
             step.end(files.as_ref().err().map(String::as_str));
@@ -152,7 +157,7 @@ pub(super) async fn solve(
     let mut lender = Lender {
         remote,
         lends_dockerfile: options.lends_dockerfile,
-        lent: sessions.get(&asked.session).await?,
+        lent,
         shared,
         images: images.clone(),
         progress: running.progress.clone(),
@@ -162,13 +167,19 @@ pub(super) async fn solve(
     let name = options.dockerfile;
     let (text, ignored) = read(&lender, &name).await?;
     // The Dockerfile and the list itself were spared until they were read.
-    if is_filtered && let Some(files) = lender.remote.as_mut().and_then(Arc::get_mut) {
-        let left = shoal_build::leave_out(files, &ignored, &[]);
-        left.map_err(|error| Status::new(Status::UNKNOWN, error.to_string()))?;
+    if is_filtered && let Some(files) = lender.remote.take() {
+        lender.remote = Some(match Arc::try_unwrap(files) {
+            Ok(files) => {
+                let left = shoal_build::leave_out(files, ignored.clone(), Vec::new()).await;
+                Arc::new(left.map_err(|error| Status::new(Status::UNKNOWN, error.to_string()))?)
+            }
+            Err(shared) => shared,
+        });
     }
     let request = Request {
         dockerfile: text.clone(),
         ignored,
+        allows_host_network: asked.entitlements.iter().any(|name| name == HOST_NETWORK),
         rewrites_times: asked.exporters.iter().any(|exporter| {
             let wish = exporter.attributes.get("rewrite-timestamp");
             wish.is_some_and(|wish| matches!(wish.as_str(), "" | "1" | "true"))
@@ -176,7 +187,7 @@ pub(super) async fn solve(
         ..options.request
     };
     if options.question == LINT {
-        let checked = shoal_build::check_for(&own, &request);
+        let checked = shoal_build::check_for(&own, Arc::new(request)).await;
         let checked = checked.map_err(|error| located(&error, &name, &text))?;
         return Ok(told(&checked, &name, &text));
     }
@@ -285,48 +296,23 @@ async fn read(lender: &Lender, name: &str) -> Result<(String, Ignored), Status> 
     let own = format!("{name}.dockerignore");
     let follow = [name, &own, "dockerfile"];
     let directory = lender.files("dockerfile", &follow, &[]).await;
-    let text = match &directory {
-        Ok(directory) => match read_file(directory, name)? {
-            None if name == "Dockerfile" => read_file(directory, "dockerfile")?,
-            text => text,
-        },
-        Err(_) => None,
-    };
-    let directory = match directory {
-        Ok(directory) if text.is_some() => directory,
-        Ok(_) => {
-            let text = format!("failed to read dockerfile: open {name}: no such file or directory");
-            step.end(Some(&text));
-            return Err(Status::new(Status::NOT_FOUND, text));
-        }
-        Err(status) => {
-            step.end(Some(&status.message));
-            return Err(status);
-        }
-    };
-    let text = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
-    lender.progress.define(&step, name, &text);
-    step.end(None);
-    let mut ignored = read_file(&directory, &own)?;
+    let invalid = |problem: String| Status::new(Status::INVALID, problem);
+    let found = directory.and_then(|directory| {
+        let missing = format!("failed to read dockerfile: open {name}: no such file or directory");
+        let text = read_dockerfile(&directory, name).map_err(invalid)?;
+        let text = text.ok_or_else(|| Status::new(Status::NOT_FOUND, missing))?;
+        lender.progress.define(&step, name, &text);
+        Ok((text, read_ignored(&directory, &own).map_err(invalid)?))
+    });
+    step.end(found.as_ref().err().map(|status| status.message.as_str()));
+    let (text, mut ignored) = found?;
     if ignored.is_none() {
         let step = lender.progress.internal("[internal] load .dockerignore");
-        let context = lender.files("context", &[".dockerignore"], &[]).await;
+        let context = lender.files("context", &[IGNORE_FILE], &[]).await;
         step.end(context.as_ref().err().map(|status| status.message.as_str()));
-        ignored = read_file(&*context?, ".dockerignore")?;
+        ignored = read_ignored(&*context?, IGNORE_FILE).map_err(invalid)?;
     }
-    let ignored = String::from_utf8_lossy(&ignored.unwrap_or_default()).into_owned();
-    let ignored = Ignored::parse(&ignored).map_err(|error| {
-        Status::new(
-            Status::INVALID,
-            format!("error reading .dockerignore: {error}"),
-        )
-    })?;
-    Ok((text, ignored))
-}
-
-fn read_file(directory: &Tree, name: &str) -> Result<Option<Vec<u8>>, Status> {
-    let text = directory.read(name.as_bytes(), DOCKERFILE_MAX);
-    text.map_err(|error| Status::new(Status::UNKNOWN, format!("read {name}: {error}")))
+    Ok((text, ignored.unwrap_or_default()))
 }
 
 /// The error with the lines of the Dockerfile, which clients show.

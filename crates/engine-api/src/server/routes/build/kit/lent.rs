@@ -1,6 +1,6 @@
 //! What a client offers through its session beside directories: secrets, logins, SSH agents, archives, and places for what was built.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use futures_util::FutureExt as _;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -189,7 +189,14 @@ pub(in crate::server::routes::build) async fn git_access(
     args: &BTreeMap<String, String>,
 ) -> GitAccess {
     let secret = |id: String| async move { lent?.secret(&id).await.ok().flatten() }.boxed();
-    GitAccess::of(url, GitAccess::is_history_asked(args), &secret).await
+    let access = GitAccess::of(url, GitAccess::is_history_asked(args), &secret).await;
+    match lent.cloned() {
+        Some(lent) if lent.has_agent("default").await.is_ok() => {
+            let agent = move |program| lent.clone().agent("default".to_owned(), program).boxed();
+            access.with_agent(Arc::new(agent))
+        }
+        _ => access,
+    }
 }
 
 pub(in crate::server::routes::build) fn no_agent(id: &str) -> String {

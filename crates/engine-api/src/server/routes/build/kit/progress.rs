@@ -20,6 +20,8 @@ use super::messages::{
 
 /// Output that waits for a client who does not read; the oldest is dropped.
 const UNREAD_MAX: usize = 16 << 20;
+/// The largest Dockerfile that is sent along with each of its warnings.
+const QUOTED_MAX: usize = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct Progress {
@@ -199,6 +201,7 @@ impl Progress {
                     ..StatusResponse::default()
                 });
             }
+            Event::StageBuilt { .. } => {}
             Event::Warning(warning) => self.warn_of(VertexWarning {
                 short: warning.to_string().into(),
                 detail: vec![warning.rule.about.into()],
@@ -226,7 +229,8 @@ impl Progress {
             warnings: vec![VertexWarning {
                 vertex,
                 level: 1,
-                source: source.filter(|_| !warning.ranges.is_empty()),
+                source: source
+                    .filter(|source| !warning.ranges.is_empty() && source.data.len() <= QUOTED_MAX),
                 ..warning
             }],
             ..StatusResponse::default()

@@ -1,11 +1,11 @@
 //! Connections by which a client lends its files, secrets and logins to its builds.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, future::ready, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use http::HeaderMap;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use shoal_build::{Client, DOCKERFILE_MAX, Event, pattern::Ignored};
+use shoal_build::{Client, Event, IGNORE_FILE, read_ignored};
 use shoal_engine::{
     Tree,
     image::{ImageStore, RegistryAuth},
@@ -21,13 +21,12 @@ use super::{
     contexts::{Contexts, Known},
     files,
     grpc::{self, Call, Status},
-    lent::{Lent, put},
+    lent::{Lent, no_agent, put},
     progress::Progress,
 };
 
 /// A build may ask before its session is there.
 const PATIENCE: Duration = Duration::from_secs(10);
-const IGNORE_FILE: &str = ".dockerignore";
 
 type Connections = HashMap<String, Lent>;
 
@@ -76,6 +75,9 @@ impl Sessions {
     }
 
     pub(in crate::server::routes::build) async fn get(&self, id: &str) -> Result<Lent, Status> {
+        if id.is_empty() {
+            return Err(no_session());
+        }
         let mut all = self.0.subscribe();
         let found = all.wait_for(|all| all.contains_key(id));
         let found = time::timeout(PATIENCE, found).await;
@@ -85,9 +87,15 @@ impl Sessions {
     }
 }
 
+fn no_session() -> Status {
+    let text = "the build names no session, and needs one to exchange files with the client: open one with POST /session";
+    Status::new(Status::INVALID, text)
+}
+
 /// The client of one build.
 pub(super) struct Lender {
-    pub(super) lent: Lent,
+    /// `None` for a build without a session, whose context is uploaded or remote.
+    pub(super) lent: Option<Lent>,
     /// Where directories come from that several builds share.
     pub(super) shared: HashMap<String, Lent>,
     pub(super) images: ImageStore,
@@ -124,7 +132,8 @@ impl Lender {
             "exclude-patterns",
             ignored.iter().map(String::as_str),
         );
-        let lent = self.shared.get(directory).unwrap_or(&self.lent);
+        let lent = self.shared.get(directory).or(self.lent.as_ref());
+        let lent = lent.ok_or_else(no_session)?;
         let method = "/moby.filesync.v1.FileSync/DiffCopy";
         let call = Call::begin(lent.connection.clone(), method, metadata, None).await?;
         let spool = self.images.spool();
@@ -147,10 +156,7 @@ impl Lender {
     async fn without_ignored(&self, directory: &str) -> Result<Arc<Tree>, String> {
         let list = self.files(directory, &[IGNORE_FILE], &[]).await;
         let list = list.map_err(|status| status.message)?;
-        let list = list.read(IGNORE_FILE.as_bytes(), DOCKERFILE_MAX);
-        let list = list.map_err(|error| format!("read {IGNORE_FILE}: {error}"))?;
-        let ignored = Ignored::parse(&String::from_utf8_lossy(&list.unwrap_or_default()));
-        let ignored = ignored.map_err(|error| format!("error reading {IGNORE_FILE}: {error}"))?;
+        let ignored = read_ignored(&list, IGNORE_FILE)?.unwrap_or_default();
         let files = self.files(directory, &[], ignored.lines()).await;
         files.map_err(|status| status.message)
     }
@@ -187,19 +193,28 @@ impl Client for Lender {
     }
 
     fn secret<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, String>> {
-        self.lent.secret(id).boxed()
+        match &self.lent {
+            Some(lent) => lent.secret(id).boxed(),
+            None => ready(Ok(None)).boxed(),
+        }
     }
 
     fn has_agent<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), String>> {
-        self.lent.has_agent(id).boxed()
+        match &self.lent {
+            Some(lent) => lent.has_agent(id).boxed(),
+            None => ready(Err(no_agent(id))).boxed(),
+        }
     }
 
     fn agent(&self, id: String, program: UnixStream) -> BoxFuture<'static, ()> {
-        self.lent.clone().agent(id, program).boxed()
+        match self.lent.clone() {
+            Some(lent) => lent.agent(id, program).boxed(),
+            None => ready(()).boxed(),
+        }
     }
 
     fn login<'a>(&'a self, host: &'a str) -> BoxFuture<'a, Option<RegistryAuth>> {
-        self.lent.login(host).boxed()
+        async { self.lent.as_ref()?.login(host).await }.boxed()
     }
 
     fn tell(&self, event: Event<'_>) {

@@ -1,0 +1,68 @@
+//! Finds or pulls the images that a build uses.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use shoal_engine::{
+    error_chain,
+    image::{Image, Platform, ProgressSink, Reference},
+};
+
+use crate::{
+    BuildError, Event,
+    builder::{Begun, Build},
+    steps::key,
+};
+
+impl Build {
+    /// Returns the node's image of this name, or else pulls it.
+    pub(crate) async fn image(
+        &self,
+        name: &str,
+        platform: &Platform,
+        begun: &Begun,
+    ) -> Result<Arc<Image>, BuildError> {
+        let images = &self.engine.tools().images;
+        let local = images.get(name).ok();
+        let usable = local
+            .as_ref()
+            .filter(|image| !self.request.pull && image.config.platform().runs_on(platform));
+        if let Some(image) = usable.and_then(|image| self.workshop.hold(image)) {
+            return Ok(image);
+        }
+        let reference = Reference::parse(name).map_err(|error| {
+            begun.error(format!("failed to parse stage name {name:?}: {error}"))
+        })?;
+        let auth = self.client.login(reference.domain()).await;
+        let (client, step) = (self.client.clone(), begun.id);
+        let progress = ProgressSink::new(move |line| {
+            client.tell(Event::Progress {
+                step,
+                what: &line.status,
+                id: line.id.as_deref().unwrap_or_default(),
+                current: line.current,
+                total: line.total,
+            });
+        });
+        let full_name = reference.with_default_tag().familiar();
+        let marker = |image: &Image| key(&json!(["pulled", full_name, image.id.as_str()]));
+        // As in Docker, only the classic builder moves a tag of the user. A tag that a build has created follows the registry.
+        let sets_tag = local.is_none_or(|local| {
+            platform.runs_on(&Platform::host())
+                && (self.request.is_classic || self.workshop.step(&marker(&local)).is_some())
+        });
+        let pulled = images.pull_for_build(name, platform.clone(), sets_tag, auth, progress);
+        let image = pulled
+            .await
+            .map_err(|error| begun.error(error_chain(&error)))?;
+        let held = self.workshop.hold(&image);
+        let held =
+            held.ok_or_else(|| begun.error(format!("{name} was removed while it was pulled")))?;
+        let marker = marker(&held);
+        if sets_tag && self.workshop.step(&marker).is_none() {
+            let kept = self.workshop.keep(&marker, Vec::new(), |_| Ok(())).await;
+            kept.map_err(|error| begun.error(error_chain(&error)))?;
+        }
+        Ok(held)
+    }
+}

@@ -1,0 +1,43 @@
+//! Limits that keep a Dockerfile from exhausting the daemon's memory, stack or threads. All are listed in `docs/limits.md`; those of
+//! variable expansion are in [`crate::words`].
+
+/// Bytes of a Dockerfile.
+pub const DOCKERFILE_MAX: u64 = 16 << 20;
+/// Bytes of a `.dockerignore`.
+pub(crate) const IGNORE_FILE_MAX: u64 = 1 << 20;
+/// Bytes of all instructions, without comments and here-documents.
+pub(crate) const INSTRUCTION_BYTES_MAX: usize = 2 << 20;
+/// Instructions of a Dockerfile, and steps of a build including `ONBUILD` triggers.
+pub(crate) const INSTRUCTIONS_MAX: usize = 10_000;
+pub(crate) const STAGES_MAX: usize = 1_000;
+/// Sources, here-documents or repeated flags of one instruction.
+pub(crate) const OPERANDS_MAX: usize = 1_000;
+/// Bytes of the variables, labels, ports, volumes and triggers of one stage.
+pub(crate) const SETTINGS_MAX: usize = 4 << 20;
+/// The deepest stack that overlayfs mounts.
+pub(crate) const LAYERS_MAX: usize = 500;
+/// Steps of one build that run at the same time. Others wait.
+pub(crate) const PARALLEL_STEPS: usize = 32;
+/// Paths that the wildcards of one source reach through symbolic links, which may form loops.
+pub(crate) const LINKED_MATCHES_MAX: usize = 100_000;
+/// Bytes of memory for the list of files that one instruction copies.
+pub(crate) const FILE_LIST_MAX: usize = 512 << 20;
+/// Warnings reported for each check.
+pub(crate) const WARNINGS_MAX: usize = 50;
+
+/// Fails if there are more than `limit` of `things`.
+pub(crate) fn check_count(count: usize, limit: usize, things: &str) -> Result<(), String> {
+    if count > limit {
+        return Err(format!("too many {things}: the limit is {limit}"));
+    }
+    Ok(())
+}
+
+/// Fails if `things` take more than `limit` bytes, a multiple of one MiB.
+pub(crate) fn check_size(bytes: usize, limit: usize, things: &str) -> Result<(), String> {
+    if bytes > limit {
+        let limit = limit >> 20;
+        return Err(format!("{things} exceed the limit of {limit} MiB"));
+    }
+    Ok(())
+}

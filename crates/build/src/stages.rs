@@ -1,0 +1,294 @@
+//! Schedules the stages of a build and runs their steps in order.
+//!
+//! Each stage is a future of its own, and a stage that needs another one waits for its result. No stage runs inside another, so the
+//! length of a chain costs no stack.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+};
+
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use tokio::sync::{
+    Semaphore, SetOnce,
+    mpsc::{self, UnboundedReceiver, UnboundedSender},
+};
+
+use crate::{
+    BuildError, Context, Event,
+    builder::{Begun, Build},
+    limits::{INSTRUCTIONS_MAX, LAYERS_MAX, PARALLEL_STEPS, SETTINGS_MAX, check_count, check_size},
+    parse::{Copy, Dockerfile, Instruction, Kind, parse_one},
+    plan::{Plan, Source, source, sources},
+    state::State,
+    words::abbreviated,
+};
+
+/// Bytes that a stage takes for each layer.
+const LAYER_BYTES: usize = 128;
+
+/// The progress of all stages of a build.
+pub(crate) struct Stages {
+    results: Vec<SetOnce<Arc<State>>>,
+    /// Starts stages that the plan does not know to be needed: an `ONBUILD` trigger may name one.
+    requests: UnboundedSender<usize>,
+    running_steps: Semaphore,
+    next_step: AtomicU32,
+    /// Instructions of all planned stages.
+    total: u32,
+}
+
+impl Stages {
+    /// Also returns the receiver for [`Build::run_stages`].
+    pub(crate) fn new(file: &Dockerfile, plan: &Plan) -> (Self, UnboundedReceiver<usize>) {
+        let needed = plan.needed().into_iter();
+        let count: usize = needed.map(|stage| file.stages[stage].steps.len() + 1).sum();
+        let (requests, requested) = mpsc::unbounded_channel();
+        let stages = Self {
+            results: file.stages.iter().map(|_| SetOnce::new()).collect(),
+            requests,
+            running_steps: Semaphore::new(PARALLEL_STEPS),
+            next_step: AtomicU32::new(1),
+            total: u32::try_from(count).unwrap_or(u32::MAX),
+        };
+        (stages, requested)
+    }
+}
+
+impl Build {
+    /// Builds every stage that the target needs, and returns the target. The first error ends all stages.
+    pub(crate) async fn run_stages(
+        &self,
+        mut requested: UnboundedReceiver<usize>,
+    ) -> Result<Arc<State>, BuildError> {
+        let mut planned = self.plan.needed().into_iter();
+        let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+        loop {
+            let may_start = !self.request.is_classic || running.is_empty();
+            let number = match may_start.then(|| planned.next()).flatten() {
+                Some(number) => number,
+                None => tokio::select! {
+                    biased;
+                    Some(number) = requested.recv() => number,
+                    done = running.next() => match done {
+                        Some(Ok(())) => continue,
+                        Some(Err(error)) => return Err(error),
+                        None => break,
+                    },
+                },
+            };
+            if started.insert(number) {
+                running.push(self.run_stage(number).boxed());
+            }
+        }
+        Ok(self.stage(self.plan.target).await)
+    }
+
+    /// Waits for the result of a stage.
+    pub(crate) async fn stage(&self, number: usize) -> Arc<State> {
+        // The receiver lives until all stages have ended.
+        let _ = self.stages.requests.send(number);
+        self.stages.results[number].wait().await.clone()
+    }
+
+    async fn run_stage(&self, number: usize) -> Result<(), BuildError> {
+        let state = self.build_stage(number).await?;
+        if number != self.plan.target {
+            self.client.tell(Event::StageBuilt {
+                image: &state.image,
+            });
+        }
+        // Each stage is started once.
+        let _ = self.stages.results[number].set(Arc::new(state));
+        Ok(())
+    }
+
+    async fn build_stage(&self, number: usize) -> Result<State, BuildError> {
+        let stage = &self.file.stages[number];
+        let mut places = Places::new(self, number);
+        if let Source::Stage(base) = self.plan.bases[number] {
+            self.stage(base).await;
+        }
+        let permit = self.stages.running_steps.acquire().await;
+        let begun = self.begin(&stage.from, &places.next(&stage.from.kind));
+        let base = self.base(number, &begun).await.and_then(|state| {
+            self.charge(state.size() + state.layers.len() * LAYER_BYTES, &begun)?;
+            Ok(state)
+        });
+        drop(permit);
+        let mut state = match base {
+            Ok(state) => {
+                self.end(&begun, false, &state.image);
+                state
+            }
+            Err(error) => return Err(self.failed(&begun, error)),
+        };
+        for text in state.settings.take_triggers() {
+            let trigger = parse_one(&text).map_err(|error| BuildError::Step {
+                problem: format!("ONBUILD {}: {}", abbreviated(&text), error.problem),
+                lines: stage.from.lines,
+            })?;
+            let trigger = Instruction {
+                lines: stage.from.lines,
+                ..trigger
+            };
+            self.step(&mut state, number, &trigger, &places.next(&trigger.kind))
+                .await?;
+        }
+        for step in &stage.steps {
+            self.step(&mut state, number, step, &places.next(&step.kind))
+                .await?;
+        }
+        Ok(state)
+    }
+
+    async fn step(
+        &self,
+        state: &mut State,
+        stage: usize,
+        step: &Instruction,
+        place: &str,
+    ) -> Result<(), BuildError> {
+        // A step is shown once the stages that it reads are done.
+        for name in sources(&step.kind) {
+            let before = &self.file.stages[..stage];
+            if let Ok(Source::Stage(other)) = source(before, &self.request.contexts, name) {
+                self.stage(other).await;
+            }
+        }
+        // Cached steps never wait, and must not keep other tasks from running.
+        tokio::task::yield_now().await;
+        // Acquired after the wait for other stages, which need permits themselves.
+        let _permit = self.stages.running_steps.acquire().await;
+        let begun = self.begin(step, place);
+        let done = self.carry_out(state, stage, step, &begun).await;
+        match done.and_then(|is_cached| check_limits(state, &begun).map(|()| is_cached)) {
+            Ok(is_cached) => {
+                if !is_cached {
+                    self.keeps_more.store(true, Ordering::Relaxed);
+                }
+                self.end(&begun, is_cached, &state.image);
+                Ok(())
+            }
+            Err(error) => Err(self.failed(&begun, error)),
+        }
+    }
+
+    fn begin(&self, step: &Instruction, place: &str) -> Begun {
+        let begun = Begun {
+            id: self.stages.next_step.fetch_add(1, Ordering::Relaxed),
+            lines: step.lines,
+        };
+        self.client.tell(Event::Begun {
+            step: begun.id,
+            total: self.stages.total,
+            source: &step.source,
+            place,
+            is_setting: is_setting(&step.kind),
+            lines: step.lines,
+        });
+        begun
+    }
+
+    fn end(&self, begun: &Begun, is_cached: bool, image: &str) {
+        self.client.tell(Event::Ended {
+            step: begun.id,
+            is_cached,
+            image,
+            error: None,
+        });
+    }
+
+    fn failed(&self, begun: &Begun, error: BuildError) -> BuildError {
+        self.client.tell(Event::Ended {
+            step: begun.id,
+            is_cached: false,
+            image: "",
+            error: Some(&error.to_string()),
+        });
+        error
+    }
+
+    /// What a stage begins with.
+    async fn base(&self, number: usize, begun: &Begun) -> Result<State, BuildError> {
+        let platform = &self.plan.platforms[number];
+        let name = match &self.plan.bases[number] {
+            Source::Scratch => return Ok(State::scratch(platform)),
+            Source::Stage(stage) => return Ok(self.stage(*stage).await.inherited()),
+            Source::Image(name) => name,
+            Source::Context(name) => match &self.request.contexts[name] {
+                Context::Image(image) if image == "scratch" => return Ok(State::scratch(platform)),
+                Context::Image(image) => image,
+                Context::Built(built) => return Ok(built.state.inherited()),
+                Context::Remote(_) | Context::Lent => {
+                    let all = Copy {
+                        from: Some(name.clone()),
+                        sources: vec!["/".to_owned()],
+                        target: "/".to_owned(),
+                        ..Copy::default()
+                    };
+                    let mut state = State::scratch(platform);
+                    let what = format!("FROM {name}");
+                    self.copy(&mut state, number, &all, &what, begun).await?;
+                    return Ok(state);
+                }
+            },
+        };
+        Ok(State::of(&*self.image_for(number, name, begun).await?))
+    }
+}
+
+/// Checks the limits that a step may have exceeded.
+fn check_limits(state: &State, begun: &Begun) -> Result<(), BuildError> {
+    let settings = "the variables, labels and other settings of the stage";
+    check_count(
+        begun.id as usize,
+        INSTRUCTIONS_MAX,
+        "steps, including ONBUILD triggers",
+    )
+    .and_then(|()| check_count(state.layers.len(), LAYERS_MAX, "layers"))
+    .and_then(|()| check_size(state.size(), SETTINGS_MAX, settings))
+    .map_err(|problem| begun.error(problem))
+}
+
+/// Changes the image's configuration alone.
+fn is_setting(kind: &Kind) -> bool {
+    !matches!(
+        kind,
+        Kind::From { .. } | Kind::Run(_) | Kind::Copy(_) | Kind::Workdir(_)
+    )
+}
+
+/// Where the steps of a stage are, for people: `build 2/4`.
+struct Places {
+    stage: String,
+    count: usize,
+    at: usize,
+}
+
+impl Places {
+    fn new(build: &Build, number: usize) -> Self {
+        let stages = &build.file.stages;
+        let stage = &stages[number];
+        let steps = stage.steps.iter().filter(|step| !is_setting(&step.kind));
+        Self {
+            stage: match &stage.name {
+                Some(name) => format!("{name} "),
+                None if stages.len() > 1 => format!("stage-{number} "),
+                None => String::new(),
+            },
+            count: steps.count() + 1,
+            at: 0,
+        }
+    }
+
+    fn next(&mut self, kind: &Kind) -> String {
+        self.at += usize::from(!is_setting(kind));
+        // Triggers of the image come on top.
+        let count = self.count.max(self.at);
+        format!("{}{}/{count}", self.stage, self.at)
+    }
+}

@@ -1,0 +1,158 @@
+//! A Dockerfile gets no access that its client has not granted, and cannot exhaust the daemon.
+
+use std::{fmt::Write as _, fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
+
+use cluster_tests::{
+    Host,
+    line::{contains_all, docker, refused, shoal, try_shoal},
+};
+
+use crate::{
+    build::{build, directory, host, run, try_build},
+    build_lent::agent,
+};
+
+fn context(host: &Host, dockerfile: &str) -> String {
+    directory(host, "app", &[("Dockerfile", dockerfile)])
+}
+
+/// One line for each number from 1 to `count`.
+pub(crate) fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
+    (1..=count).fold(String::new(), |mut text, number| {
+        writeln!(text, "{}", line(number)).unwrap();
+        text
+    })
+}
+
+#[test]
+fn steps_reach_the_host_only_with_consent() {
+    let host = host();
+    let step = "RUN --network=host busybox readlink /proc/self/ns/net >/seen";
+    let app = context(&host, &format!("FROM busybox:1\n{step}\n"));
+    let of_host = fs::read_link(format!("/proc/{}/ns/net", host.daemon_pid())).unwrap();
+    for flag in ["--allow network.host", "--network host"] {
+        shoal(&host, &format!("build -q --no-cache -t app {flag} {app}"));
+        let seen = docker(&host, "run --rm app cat /seen");
+        assert_eq!(Path::new(seen.trim()), of_host);
+    }
+    build(&host, &format!("--network host {app}"));
+    // A cached step needs the consent, too.
+    let denied = "network.host is not allowed";
+    refused(&try_shoal(&host, &format!("build {app}")), denied);
+    refused(&try_build(&host, &app), denied);
+    context(
+        &host,
+        &format!("FROM busybox:1 AS a\nONBUILD {step}\nFROM a\n"),
+    );
+    refused(&try_shoal(&host, &format!("build {app}")), denied);
+    let insecure = try_shoal(&host, &format!("build --allow security.insecure {app}"));
+    refused(&insecure, "security.insecure");
+
+    // The delimiter of a script is no path on the node.
+    let outside = host.path("outside");
+    context(
+        &host,
+        &format!("FROM busybox:1\nRUN <<{outside}\n#!/bin/sh\n{outside}\n"),
+    );
+    shoal(&host, &format!("build -q {app}"));
+    assert!(!Path::new(&outside).exists());
+}
+
+#[test]
+fn git_uses_the_agent_of_the_client_and_nothing_of_the_node() {
+    let mut host = Host::new().unwrap();
+    let (_agent, socket, key) = agent(&host);
+    let (log, repository) = (host.path("ssh.log"), host.path("node/repository"));
+    // Records what it can reach, and serves the repository if it has an agent.
+    let ssh = format!(
+        "#!/bin/sh\n[ \"$1\" = -F ] || exit 9\necho \"$* $HOME\" >{log}\nssh-add -l >>{log} || exit 255\nexec git upload-pack {repository}\n"
+    );
+    let rewrite = "[url \"ssh://git@127.0.0.1/rewritten/\"]\ninsteadOf = git@127.0.0.1:\n";
+    let files = [
+        ("bin/ssh", &*ssh),
+        (".gitconfig", rewrite),
+        ("repository/dockerfile", "FROM scratch\nCOPY file /\n"),
+        ("repository/file", "private"),
+    ];
+    let node = directory(&host, "node", &files);
+    fs::set_permissions(format!("{node}/bin/ssh"), fs::Permissions::from_mode(0o755)).unwrap();
+    let script =
+        "git init -q && git add . && git -c user.name=a -c user.email=a@example.org commit -qm a";
+    run(Command::new("sh")
+        .args(["-c", script])
+        .current_dir(&repository))
+    .success(script);
+    let path = format!("{node}/bin:{}", std::env::var("PATH").unwrap());
+    for (name, value) in [("PATH", &path), ("HOME", &node), ("SSH_AUTH_SOCK", &socket)] {
+        host = host.with_daemon_variable(name, value);
+    }
+    host.start();
+
+    let url = "git@127.0.0.1:team/private.git";
+    let app = context(&host, &format!("FROM scratch\nADD {url} /\n"));
+    for (number, source) in [&app, url].into_iter().enumerate() {
+        refused(
+            &try_shoal(&host, &format!("build {source}")),
+            "--ssh default",
+        );
+        let out = host.path(&format!("out{number}"));
+        shoal(
+            &host,
+            &format!("build --ssh default={socket} -o {out} {source}"),
+        );
+        assert_eq!(
+            fs::read_to_string(format!("{out}/file")).unwrap(),
+            "private"
+        );
+        let seen = fs::read_to_string(&log).unwrap();
+        contains_all(&seen, &[&key, "-F /dev/null", "IdentityFile=none"]);
+        assert!(
+            !seen.contains("rewritten") && !seen.contains(&node),
+            "{seen}"
+        );
+    }
+}
+
+#[test]
+fn no_dockerfile_exhausts_the_daemon() {
+    let host = host();
+    let chain = |count| lines(count, |n| format!("FROM s{} AS s{n}", n - 1));
+    let doubled =
+        |word: &str, count| format!("{word} a=x\n{}", format!("{word} a=$a$a\n").repeat(count));
+    let large = doubled("ENV", 19);
+    for (steps, limit) in [
+        (chain(3000), "stages: the limit is 1000"),
+        (
+            format!("ENV a={}{}", "${b:-".repeat(10_000), "}".repeat(10_000)),
+            "limit of 64 levels",
+        ),
+        (doubled("ENV", 30), "limit of 1 MiB"),
+        (doubled("ARG", 30), "limit of 1 MiB"),
+        (format!("{large}COPY <<E /f\n$a$a$a\nE\n"), "limit of 1 MiB"),
+        (
+            large.clone() + &lines(20, |n| format!("LABEL l{n}=$a")),
+            "limit of 4 MiB",
+        ),
+        (large.clone() + &chain(900), "limit of 32 MiB"),
+        (
+            format!("WORKDIR {}", "a/".repeat(50_000)),
+            "limit of 4095 bytes",
+        ),
+        (
+            format!("ONBUILD ARG a\n{}", "ONBUILD ARG a\n".repeat(1000))
+                + &lines(10, |n| format!("FROM s0 AS t{n}"))
+                + &lines(9, |n| format!("COPY --from=t{n} none* /")),
+            "ONBUILD triggers: the limit is 10000",
+        ),
+    ] {
+        let app = context(&host, &format!("FROM scratch AS s0\n{steps}\n"));
+        refused(&try_shoal(&host, &format!("build -q {app}")), limit);
+    }
+    // The longest chain builds, and a trigger may name a stage that nothing else needs.
+    let first = "FROM scratch AS extra\nCOPY Dockerfile /f\nFROM scratch AS s0\nONBUILD COPY --from=extra /f /\n";
+    let app = context(&host, &format!("{first}{}", chain(998)));
+    let out = host.path("out");
+    shoal(&host, &format!("build -q -o {out} {app}"));
+    assert!(Path::new(&out).join("f").exists());
+    build(&host, &format!("-q {app}"));
+}

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use axum::{extract::State, response::Response};
+use axum::{Extension, extract::State, response::Response};
 use futures_util::{StreamExt, future, stream};
 use shoal_manager::ObjectChange;
 use shoal_types::{
@@ -21,6 +21,7 @@ use super::{
     query::Query,
     routes::repository,
     stream::json_lines,
+    version::ApiVersion,
 };
 use crate::{
     engine::{Change, LocalEvent},
@@ -47,7 +48,11 @@ const FILTERS: &[&str] = &[
 
 /// The kept ones since `since`, and all that follow until `until`; an end that has passed leaves the kept ones. With an end
 /// alone, all that are kept come first, as in Docker; with neither time none.
-pub(crate) async fn events(State(engine): State<Engine>, query: Query) -> ApiResult<Response> {
+pub(crate) async fn events(
+    State(engine): State<Engine>,
+    version: Option<Extension<ApiVersion>>,
+    query: Query,
+) -> ApiResult<Response> {
     let filters = query.filters(FILTERS)?;
     let since = query.time("since")?;
     let end = query.time("until")?;
@@ -59,6 +64,8 @@ pub(crate) async fn events(State(engine): State<Engine>, query: Query) -> ApiRes
             "`since` time ({since}) cannot be after `until` time ({end})"
         )));
     }
+    // Builds have sent `image create` since API 1.46.
+    let is_old = version.is_some_and(|version| version.minor < 46);
     engine.journal.catch_up().await;
     let nothing = end.map_or(Timestamp(i64::MAX), |_| Timestamp::EPOCH);
     let (past, live) = engine.journal.read(since.unwrap_or(nothing));
@@ -68,6 +75,9 @@ pub(crate) async fn events(State(engine): State<Engine>, query: Query) -> ApiRes
     let events = stream::iter(past)
         .chain(live.chain(stream::pending()).take_until(deadline(end)))
         .filter(move |event| future::ready(in_time(event, end) && wanted(&filters, event)))
+        .filter(move |event| {
+            future::ready(!(is_old && event.kind == "image" && event.action == "create"))
+        })
         .map(Arc::unwrap_or_clone);
     Ok(json_lines(events))
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet, btree_map::Entry},
     io::{self, Write},
+    sync::OnceLock,
 };
 
 use rustix::fs::FileType;
@@ -18,6 +19,7 @@ use crate::{
 };
 
 /// One file or directory on its way into an image.
+#[derive(Clone)]
 pub(crate) struct Item {
     /// Its real path in the tree that it comes from.
     pub(crate) from: Vec<u8>,
@@ -28,23 +30,108 @@ pub(crate) struct Item {
     pub(crate) is_top: bool,
 }
 
-/// A list of files whose memory is limited.
-#[derive(Default)]
-struct List {
-    items: Vec<Item>,
-    bytes: usize,
+/// The files that an instruction copies. The contents of directories are read on each pass and never listed: there may be millions.
+pub(crate) struct Selection {
+    /// The paths that the sources name. If the contents of one are copied, too, it has the path below which `exclude` sees them.
+    named: Vec<(Item, Option<Vec<u8>>)>,
+    exclude: Ignored,
+    /// The value of `--chmod`.
+    mode: Option<String>,
+    /// No file is newer than this time.
+    pub(crate) latest: Option<i64>,
 }
 
-impl List {
-    fn push(&mut self, item: Item) -> io::Result<()> {
-        self.count(item.from.len() + item.to.len())?;
-        self.items.push(item);
+impl Selection {
+    pub(crate) fn named(&self) -> impl Iterator<Item = &Item> {
+        self.named.iter().map(|(item, _)| item)
+    }
+
+    /// Also copies the mode and owner of the directories that were named.
+    pub(crate) fn keep_directories(&mut self) {
+        for (item, _) in &mut self.named {
+            item.is_top = false;
+        }
+    }
+
+    /// Gives the files the mode of `--chmod`, and if it is a number, also a target directory that the image lacks.
+    pub(crate) fn set_mode(&mut self, mode: &str, into: &Tree) -> io::Result<()> {
+        let is_number = mode.bytes().all(|byte| byte.is_ascii_digit());
+        let mut last = None;
+        for (item, _) in &mut self.named {
+            // With `--parents` it has come before, with the owner that it has.
+            let is_again = last
+                .replace(item.to.clone())
+                .is_some_and(|last| last == item.to);
+            if item.is_top
+                && is_number
+                && !is_again
+                && into.status(&into.resolve(&item.to)?)?.is_none()
+            {
+                item.is_top = false;
+                (item.status.uid, item.status.gid) = (0, 0);
+            }
+        }
+        self.mode = Some(mode.to_owned());
         Ok(())
     }
 
-    fn count(&mut self, path_bytes: usize) -> io::Result<()> {
-        self.bytes += size_of::<Item>() + path_bytes;
-        check_size(self.bytes, FILE_LIST_MAX, "the names of the files").map_err(io::Error::other)
+    /// Visits every file, directories before their contents.
+    fn each(&self, from: &Tree, mut visit: impl FnMut(&Item) -> io::Result<()>) -> io::Result<()> {
+        let mut visit = |item: &mut Item| {
+            let status = &mut item.status;
+            if let Some(mode) = &self.mode {
+                let is_directory = status.kind == FileType::Directory;
+                status.mode = chmod(mode, status.mode, is_directory).unwrap_or(status.mode);
+            }
+            status.modified = status.modified.min(self.latest.unwrap_or(i64::MAX));
+            visit(item)
+        };
+        for (top, above) in &self.named {
+            check_cancelled()?;
+            visit(&mut top.clone())?;
+            let Some(above) = above
+                .as_ref()
+                .filter(|_| top.status.kind == FileType::Directory)
+            else {
+                continue;
+            };
+            let mut open = vec![(top.clone(), from.names(&top.from)?.into_iter())];
+            while let Some((directory, names)) = open.last_mut() {
+                check_cancelled()?;
+                let Some(name) = names.next() else {
+                    open.pop();
+                    continue;
+                };
+                let real = join(&directory.from, &name);
+                let shown =
+                    (!self.exclude.is_empty()).then(|| join(above, &real[top.from.len()..]));
+                // An excluded directory is still read for the files that a later pattern takes back.
+                let excluded = shown.filter(|shown| self.exclude.has(shown));
+                if excluded
+                    .as_ref()
+                    .is_some_and(|shown| !self.exclude.may_keep_below(shown))
+                {
+                    continue;
+                }
+                let Some(status) = from.status(&real)? else {
+                    continue;
+                };
+                let mut item = Item {
+                    to: join(&directory.to, &name),
+                    from: real,
+                    status,
+                    is_top: false,
+                };
+                if excluded.is_none() {
+                    visit(&mut item)?;
+                }
+                if status.kind == FileType::Directory {
+                    let names = from.names(&item.from)?.into_iter();
+                    open.push((item, names));
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -76,14 +163,16 @@ impl Changes {
     }
 }
 
-/// Lists everything that goes into the image, directories before what is in them.
-pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Vec<Item>> {
-    let mut items = List::default();
+/// Finds the paths that the sources name, and where they go in the image.
+pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Selection> {
+    let (mut items, mut bytes) = (Vec::new(), 0);
     let target = clean(wish.target);
     let mut named = Vec::new();
     for source in wish.sources {
         for name in names(from, source)? {
-            items.count(name.len())?;
+            bytes += size_of::<Item>() + 2 * name.len() + target.len();
+            check_size(bytes, FILE_LIST_MAX, "the paths of the sources")
+                .map_err(io::Error::other)?;
             named.push((source, name));
         }
     }
@@ -147,12 +236,13 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Ve
                     && parents.insert(to.clone())
                     && into.status(&into.resolve(&to)?)?.is_none()
                 {
-                    items.push(Item {
+                    let parent = Item {
                         from: real,
                         to,
                         status,
                         is_top: false,
-                    })?;
+                    };
+                    items.push((parent, None));
                 }
             }
         }
@@ -163,9 +253,14 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Ve
             is_top,
         };
         let above = if wish.parents { &shown[..] } else { b"" };
-        add(from, top, above, wish.exclude, &mut items)?;
+        items.push((top, Some(above.to_vec())));
     }
-    Ok(items.items)
+    Ok(Selection {
+        named: items,
+        exclude: wish.exclude.clone(),
+        mode: None,
+        latest: None,
+    })
 }
 
 fn missing(source: &str) -> io::Error {
@@ -254,81 +349,14 @@ fn below(
     Ok(())
 }
 
-/// Adds `top` and what is in it. `exclude` sees the paths below `top`, with `above` before them.
-fn add(
-    from: &Tree,
-    top: Item,
-    above: &[u8],
-    exclude: &Ignored,
-    items: &mut List,
-) -> io::Result<()> {
-    let start = top.from.len();
-    // With whether it is only read for what the exclusions take back.
-    let mut open = vec![(top, false)];
-    while let Some((item, is_excluded)) = open.pop() {
-        if item.status.kind == FileType::Directory {
-            // The last is taken first.
-            for name in from.names(&item.from)?.into_iter().rev() {
-                check_cancelled()?;
-                let child = join(&item.from, &name);
-                let shown = (!exclude.is_empty()).then(|| join(above, &child[start..]));
-                let excluded = shown.filter(|shown| exclude.has(shown));
-                if excluded
-                    .as_ref()
-                    .is_some_and(|shown| !exclude.may_keep_below(shown))
-                {
-                    continue;
-                }
-                let Some(status) = from.status(&child)? else {
-                    continue;
-                };
-                let child = Item {
-                    to: join(&item.to, &name),
-                    from: child,
-                    status,
-                    is_top: false,
-                };
-                open.push((child, excluded.is_some()));
-            }
-        }
-        if !is_excluded {
-            items.push(item)?;
-        }
-    }
-    Ok(())
-}
-
-/// Gives the files the mode of `--chmod`, and if it is a number, also a target directory that the image lacks.
-pub(crate) fn set_modes(items: &mut [Item], mode: &str, into: &Tree) -> io::Result<()> {
-    let is_number = mode.bytes().all(|byte| byte.is_ascii_digit());
-    let mut last = None;
-    for item in items {
-        check_cancelled()?;
-        // With `--parents` it has come before, with the owner that it has.
-        let is_again = last
-            .replace(item.to.clone())
-            .is_some_and(|last| last == item.to);
-        if item.is_top && is_number && !is_again && into.status(&into.resolve(&item.to)?)?.is_none()
-        {
-            item.is_top = false;
-            (item.status.uid, item.status.gid) = (0, 0);
-        }
-        let status = &mut item.status;
-        let is_directory = status.kind == FileType::Directory;
-        status.mode = chmod(mode, status.mode, is_directory).unwrap_or(status.mode);
-    }
-    Ok(())
-}
-
 /// Says what the files are, whenever they were changed: the same digest means that a layer can be used again.
-pub(crate) fn digest(from: &Tree, items: &[Item], changes: Changes) -> io::Result<String> {
+pub(crate) fn digest(from: &Tree, items: &Selection, changes: Changes) -> io::Result<String> {
     let mut all = Sha256::new();
     let mut put = |bytes: &[u8]| {
         all.update((bytes.len() as u64).to_le_bytes());
         all.update(bytes);
     };
-    for item in items {
-        check_cancelled()?;
+    items.each(from, |item| {
         let look = changes.apply(&item.status);
         put(&item.to);
         let numbers = [
@@ -346,8 +374,8 @@ pub(crate) fn digest(from: &Tree, items: &[Item], changes: Changes) -> io::Resul
                     put(name.as_bytes());
                     put(&value);
                 }
-                let known = file.remembered();
-                if let Some(digest) = known.as_ref().and_then(|known| known.get()) {
+                let known = from.digest_cache(&item.from);
+                if let Some(digest) = known.and_then(OnceLock::get) {
                     put(digest);
                 } else {
                     let mut content = Sha256::new();
@@ -361,25 +389,31 @@ pub(crate) fn digest(from: &Tree, items: &[Item], changes: Changes) -> io::Resul
             FileType::Directory => {}
             _ => put(format!("{:?}", item.status.device).as_bytes()),
         }
-    }
+        Ok(())
+    })?;
     Ok(hex::encode(all.finalize()))
 }
 
 /// Says what an image has where the files go. Their layer may lie on every image of which this says the same.
-pub(crate) fn ground(over: &Tree, items: &[Item]) -> io::Result<String> {
-    let mut ground = BTreeMap::new();
-    for item in items {
+pub(crate) fn ground(from: &Tree, items: &Selection, over: &Tree) -> io::Result<String> {
+    let (mut ground, mut resolved) = (BTreeMap::new(), Sha256::new());
+    items.each(from, |item| {
         let real = over.resolve(&item.to)?;
+        resolved.update(&real);
+        resolved.update([0]);
         for end in (1..=real.len()).filter(|end| real.get(*end).is_none_or(|byte| *byte == b'/')) {
             if let Entry::Vacant(place) = ground.entry(real[..end].to_vec()) {
                 let status = over.status(&real[..end])?;
-                place.insert(
-                    status.map(|is| format!("{:?} {:o} {} {}", is.kind, is.mode, is.uid, is.gid)),
-                );
+                let Some(is) = status else {
+                    break;
+                };
+                place.insert(format!("{:?} {:o} {} {}", is.kind, is.mode, is.uid, is.gid));
             }
         }
-    }
-    Ok(hex::encode(Sha256::digest(format!("{ground:?}"))))
+        Ok(())
+    })?;
+    resolved.update(format!("{ground:?}"));
+    Ok(hex::encode(resolved.finalize()))
 }
 
 pub(crate) struct HashWriter<'a>(pub(crate) &'a mut Sha256);
@@ -398,13 +432,12 @@ impl Write for HashWriter<'_> {
 /// Writes the files into a layer.
 pub(crate) fn write(
     from: &Tree,
-    items: &[Item],
+    items: &Selection,
     changes: Changes,
     layer: &mut LayerWriter<'_, impl Write>,
 ) -> io::Result<()> {
     let mut links: HashMap<(u64, u64), Vec<u8>> = HashMap::new();
-    for item in items {
-        check_cancelled()?;
+    items.each(from, |item| {
         let look = changes.apply(&item.status);
         match item.status.kind {
             // One that is there stays as it is, and a new one has nothing of the source but what is in it.
@@ -414,8 +447,7 @@ pub(crate) fn write(
             FileType::Directory => layer.directory(&item.to, look)?,
             FileType::RegularFile => {
                 if let Some(first) = links.get(&item.status.inode) {
-                    layer.hard_link(&item.to, look, first)?;
-                    continue;
+                    return layer.hard_link(&item.to, look, first);
                 }
                 let file = from.open(&item.from)?;
                 let attributes = file.attributes()?;
@@ -428,8 +460,8 @@ pub(crate) fn write(
             FileType::Socket | FileType::Unknown => {}
             _ => layer.node(&item.to, &item.status, look)?,
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 #[cfg(test)]

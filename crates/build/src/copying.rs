@@ -14,8 +14,8 @@ use crate::{
     BuildError,
     builder::{Begun, Build},
     chmod::chmod,
-    copy::{self, Changes, Item, Wish},
-    layer::{LayerWriter, check_name},
+    copy::{self, Changes, Selection, Wish},
+    layer::LayerWriter,
     parse::Copy,
     pattern::Ignored,
     state::State,
@@ -27,7 +27,7 @@ use crate::{
 pub(crate) type Part = (Arc<Tree>, Vec<String>, Changes);
 
 /// The same, file by file.
-type Listed = (Arc<Tree>, Vec<Item>, Changes);
+type Listed = (Arc<Tree>, Selection, Changes);
 
 /// Where the files go and how they are to look.
 struct Placing {
@@ -109,7 +109,7 @@ impl Build {
         let what = describe(kind, &key);
         let now = self.now();
         let kept = self.kept(stage, &key, below, begun, move |out| {
-            let mut layer = LayerWriter::new(out, &over, implied, now);
+            let mut layer = LayerWriter::new(out, &over, implied, now).for_image();
             for (files, items, changes) in parts {
                 copy::write(&files, &items, changes, &mut layer)?;
             }
@@ -124,7 +124,12 @@ impl Build {
         Ok(is_cached)
     }
 
-    fn placing(&self, state: &State, copy: &Copy, begun: &Begun) -> Result<Placing, BuildError> {
+    fn placing(
+        &self,
+        state: &mut State,
+        copy: &Copy,
+        begun: &Begun,
+    ) -> Result<Placing, BuildError> {
         let into = self.files(state, begun)?;
         let user = copy.chown.as_ref().filter(|user| !user.is_empty());
         let owner = user.map(|user| owner(&into, user, begun)).transpose()?;
@@ -144,7 +149,7 @@ impl Build {
         };
         let exclude = Ignored::of(copy.exclude.iter().map(String::as_str));
         Ok(Placing {
-            into: Arc::new(into),
+            into,
             target,
             owner,
             mode,
@@ -172,18 +177,13 @@ impl Placing {
                 exclude: &self.exclude,
             };
             let mut items = copy::select(&files, &self.into, &wish)?;
-            items.iter().try_for_each(|item| check_name(&item.to))?;
             if let Some(mode) = self.mode.as_ref().filter(|_| !changes.keeps_modes) {
-                copy::set_modes(&mut items, mode, &self.into)?;
+                items.set_mode(mode, &self.into)?;
             }
-            if let Some(latest) = self.latest {
-                for Item { status, .. } in &mut items {
-                    status.modified = status.modified.min(latest);
-                }
-            }
+            items.latest = self.latest;
             all.update(copy::digest(&files, &items, changes)?);
             if self.is_linked {
-                all.update(copy::ground(&self.into, &items)?);
+                all.update(copy::ground(&files, &items, &self.into)?);
             }
             parts.push((files, items, changes));
         }
@@ -201,7 +201,7 @@ fn by_content(copy: &Copy, kind: &str, key: &str) -> String {
 }
 
 fn kind_of(parts: &[Listed]) -> &'static str {
-    let mut items = parts.iter().flat_map(|(_, items, _)| items);
+    let mut items = parts.iter().flat_map(|(_, items, _)| items.named());
     match (items.next(), items.next()) {
         (Some(first), _) if first.status.kind == FileType::Directory => "dir",
         (Some(_), None) => "file",

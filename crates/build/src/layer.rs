@@ -41,6 +41,8 @@ pub(crate) struct LayerWriter<'a, W: Write> {
     written: HashSet<Vec<u8>>,
     /// Of directories that are not there yet.
     implied: Look,
+    /// The archive becomes a layer, in which some names are reserved.
+    is_for_image: bool,
 }
 
 impl<'a, W: Write> LayerWriter<'a, W> {
@@ -56,6 +58,15 @@ impl<'a, W: Write> LayerWriter<'a, W> {
                 gid: implied.1,
                 modified: now,
             },
+            is_for_image: false,
+        }
+    }
+
+    /// Refuses names that an image cannot hold.
+    pub(crate) fn for_image(self) -> Self {
+        Self {
+            is_for_image: true,
+            ..self
         }
     }
 
@@ -188,6 +199,9 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         attributes: &[(String, Vec<u8>)],
         content: impl Read,
     ) -> io::Result<()> {
+        if self.is_for_image {
+            check_name(name)?;
+        }
         let fields = header.as_old_mut();
         let mut extended: Vec<(&str, &[u8])> = Vec::new();
         for (field, key, text) in [
@@ -211,12 +225,12 @@ impl<'a, W: Write> LayerWriter<'a, W> {
 }
 
 /// Refuses a path that a layer cannot hold: a name that begins with `.wh.` marks another file as removed.
-pub(crate) fn check_name(path: &[u8]) -> io::Result<()> {
+fn check_name(path: &[u8]) -> io::Result<()> {
     let mut names = path.split(|byte| *byte == b'/');
     if names.any(|name| name.starts_with(b".wh.")) {
         let problem =
             "has a name that begins with .wh., which an image cannot hold; rename or exclude it";
-        return Err(in_the_way(path.strip_prefix(b"/").unwrap_or(path), problem));
+        return Err(in_the_way(path, problem));
     }
     Ok(())
 }

@@ -20,8 +20,8 @@ pub(crate) const LAYERS_MAX: usize = 500;
 pub(crate) const PARALLEL_STEPS: usize = 32;
 /// Paths that the wildcards of one source reach through symbolic links, which may form loops.
 pub(crate) const LINKED_MATCHES_MAX: usize = 100_000;
-/// Bytes of memory for the list of files that one instruction copies.
-pub(crate) const FILE_LIST_MAX: usize = 512 << 20;
+/// Bytes of memory for the paths that the sources of one instruction name.
+pub(crate) const FILE_LIST_MAX: usize = 256 << 20;
 /// Warnings reported for each check.
 pub(crate) const WARNINGS_MAX: usize = 50;
 

@@ -24,7 +24,7 @@ use crate::{
     BuildError,
     builder::{Begun, Build},
     caches,
-    copy::{self, Changes, Item, Wish},
+    copy::{self, Changes, Selection, Wish},
     layer::LayerWriter,
     parse::{Command, Mount, MountKind, Run},
     pattern::{Ignored, clean},
@@ -283,7 +283,7 @@ impl Mounted {
 /// Files of the context, a stage or an image that a mount names.
 pub(crate) struct Files {
     tree: Arc<Tree>,
-    items: Vec<Item>,
+    items: Selection,
     pub(crate) digest: String,
 }
 
@@ -298,9 +298,7 @@ impl Files {
         };
         let mut items = copy::select(&tree, &Tree::nothing(), &wish)?;
         // A mount shows a directory with its own mode and owner.
-        for item in &mut items {
-            item.is_top = false;
-        }
+        items.keep_directories();
         let digest = copy::digest(&tree, &items, Changes::default())?;
         Ok(Self {
             tree,

@@ -113,7 +113,7 @@ impl Build {
     /// Files and directories that are made for what is mounted, the inner ones first.
     fn stubs(
         &self,
-        state: &State,
+        state: &mut State,
         mounted: &Mounted,
         begun: &Begun,
     ) -> Result<Vec<Vec<u8>>, BuildError> {

@@ -95,7 +95,9 @@ impl Build {
     }
 
     async fn run_stage(&self, number: usize) -> Result<(), BuildError> {
-        let state = self.build_stage(number).await?;
+        let mut state = self.build_stage(number).await?;
+        // Closes the directories of its layers.
+        state.files = None;
         if number != self.plan.target {
             self.client.tell(Event::StageBuilt {
                 image: &state.image,

@@ -6,7 +6,10 @@ use std::{
 };
 
 use serde_json::{Map, Value, json};
-use shoal_engine::image::{Digest, Image, Platform};
+use shoal_engine::{
+    Tree,
+    image::{Digest, Image, Platform},
+};
 
 use crate::{
     reuse::{self, Steps},
@@ -17,7 +20,7 @@ use crate::{
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// An image in the making: files and configuration. Cheap enough to be copied where another stage begins with it.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct State {
     pub(crate) settings: Settings,
     /// Values of `ARG`s that were named so far.
@@ -32,6 +35,8 @@ pub(crate) struct State {
     pub(crate) layers: Vec<Digest>,
     /// Their directories, the top one first.
     pub(crate) lower: Vec<String>,
+    /// The files as an earlier step of the stage has opened them.
+    pub(crate) files: Option<Arc<Tree>>,
     /// The configuration document that it began with.
     document: Arc<Map<String, Value>>,
     /// One record for each stage from the base image on. Later stages share those of earlier ones.
@@ -76,6 +81,7 @@ impl State {
             later_args: BTreeSet::new(),
             layers: Vec::new(),
             lower: Vec::new(),
+            files: None,
             document: Arc::new(document),
             records: vec![Arc::default()],
             image: String::new(),

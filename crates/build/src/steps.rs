@@ -18,7 +18,7 @@ use shoal_engine::{
 use crate::{
     BuildError,
     builder::{Begun, Build},
-    layer::{LayerWriter, Look, check_name},
+    layer::{LayerWriter, Look},
     parse::{Copy, Instruction, Kind},
     plan::{Source, source},
     state::State,
@@ -135,8 +135,7 @@ impl Build {
         let what = format!("WORKDIR {}", state.settings.text("WorkingDir"));
         self.charge(what.len(), begun)?;
         let over = self.files(state, begun)?;
-        let is_there =
-            check_name(directory.as_bytes()).and_then(|()| is_directory(&over, &directory));
+        let is_there = is_directory(&over, &directory);
         if is_there.map_err(|error| begun.error(format!("{}: {error}", abbreviated(&what))))? {
             return self.note_setting(state, stage, &what, begun).await;
         }
@@ -156,7 +155,7 @@ impl Build {
         let now = self.now();
         let path = directory.trim_matches('/').to_owned();
         let kept = self.kept(stage, &key, state.layers.clone(), begun, move |out| {
-            let mut layer = LayerWriter::new(out, &over, owner, now);
+            let mut layer = LayerWriter::new(out, &over, owner, now).for_image();
             let look = Look {
                 mode: 0o755,
                 uid: owner.0,
@@ -199,9 +198,14 @@ impl Build {
     }
 
     /// The files that a stage has by now.
-    pub(crate) fn files(&self, state: &State, begun: &Begun) -> Result<Tree, BuildError> {
-        let tree = self.engine.tree(&state.lower);
-        tree.map_err(|error| begun.error(format!("open the files of the image: {error}")))
+    pub(crate) fn files(&self, state: &mut State, begun: &Begun) -> Result<Arc<Tree>, BuildError> {
+        let tree = match state.files.take().and_then(Arc::into_inner) {
+            Some(earlier) => self.engine.tree_after(earlier, &state.lower),
+            None => self.engine.tree(&state.lower),
+        };
+        let tree =
+            tree.map_err(|error| begun.error(format!("open the files of the image: {error}")))?;
+        Ok(state.files.insert(Arc::new(tree)).clone())
     }
 
     /// What a step left earlier, or what `write` packs now; and which of them it was.

@@ -6,7 +6,7 @@
 //! should look.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, Write as _},
     os::fd::OwnedFd,
     path::Path,
@@ -69,12 +69,13 @@ fn fs_write(path: &Path, content: &[u8]) -> io::Result<()> {
 /// The layers that show something, uppermost first.
 pub(crate) fn stack(catalog: &Catalog, diff_ids: &[Digest]) -> Vec<Arc<LayerRecord>> {
     let mut stack: Vec<Arc<LayerRecord>> = Vec::new();
+    let mut seen = BTreeSet::new();
     let layers = diff_ids.iter().rev().filter_map(|id| catalog.layer(id));
     let base_of = |layer: &LayerRecord| catalog.layer(layer.base.as_ref()?);
     for layer in layers.flat_map(|layer| [layer].into_iter().chain(base_of(layer))) {
         // Overlay refuses one directory twice in a stack. The lower of two equal layers adds
         // nothing: whatever it shows or hides, the upper one shows or hides above it.
-        if !stack.iter().any(|known| known.short == layer.short) {
+        if seen.insert(Arc::as_ptr(layer)) {
             stack.push(Arc::clone(layer));
         }
         // Overlay itself takes no notice of this mark on the root.

@@ -9,7 +9,7 @@ use std::{
     fs::File,
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use serde_json::json;
@@ -49,6 +49,7 @@ pub enum AssembleError {
 pub struct Workshop {
     images: ImageStore,
     operation: Arc<Operation>,
+    last_pinned: Mutex<Vec<Digest>>,
 }
 
 /// A path for unfinished work on the store's filesystem. What is there goes with this value, or with the next start.
@@ -84,6 +85,7 @@ impl ImageStore {
         Workshop {
             images: self.clone(),
             operation: Arc::new(Operation::new(&self.inner)),
+            last_pinned: Mutex::default(),
         }
     }
 
@@ -152,10 +154,22 @@ impl ImageStore {
 impl Workshop {
     /// Sees to it that an image's files stay; `None`: they have gone already.
     pub fn hold(&self, image: &Image) -> Option<Arc<Image>> {
-        for layer in image.diff_ids() {
-            self.operation.pins.add(layer);
-        }
+        self.pin(image.diff_ids());
         self.images.inner.catalog().image(&image.id)
+    }
+
+    /// Pins layers. Each step has those of the step before it, which are pinned already.
+    fn pin(&self, layers: &[Digest]) {
+        let mut last = self
+            .last_pinned
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let shared = last.iter().zip(layers).take_while(|(a, b)| a == b).count();
+        last.truncate(shared);
+        for layer in &layers[shared..] {
+            self.operation.pins.add(layer);
+            last.push(layer.clone());
+        }
     }
 
     /// What a step left that was kept under this key.
@@ -165,7 +179,8 @@ impl Workshop {
         // Without it the step is pruned sooner.
         let file = self.images.inner.blobs.open_blob(&id.0);
         let _ = file.and_then(|file| file.set_modified(jiff::Timestamp::now().into()));
-        self.hold(&*catalog.image(id)?)
+        self.pin(catalog.stored(id)?.document.diff_ids());
+        self.images.inner.catalog().image(id)
     }
 
     /// Waits until no other stage or build works on the step of this key.

@@ -1,9 +1,11 @@
 //! Files that a client sent, kept together in one file of the node: thousands of them cost no more than their bytes, and whatever
 //! their names are, nothing else is written.
 
+mod paths;
+
 use std::{
     borrow::Cow,
-    collections::{BTreeSet, HashMap},
+    collections::HashMap,
     fs::File,
     io::{self, Read},
     os::unix::fs::FileExt,
@@ -13,6 +15,7 @@ use std::{
 use rustix::fs::FileType;
 use shoal_image::archive::{Kind, Member, TarReader, plain};
 
+use self::paths::{PathId, Paths, ROOT};
 use super::tree::{FileStatus, Tree};
 
 /// More is no source of an image.
@@ -37,40 +40,74 @@ pub struct NewFile {
 }
 
 /// Names the content of a file while it comes.
-pub type ContentId = usize;
+pub type ContentId = u32;
 
 pub struct Bundle {
-    spool: Arc<File>,
+    /// Its own first, then those of earlier bundles whose contents it shares.
+    spools: Vec<Arc<File>>,
     end: u64,
     /// See [`DESCRIBED_MAX`].
     described: usize,
-    nodes: HashMap<Vec<u8>, Node, foldhash::fast::RandomState>,
+    paths: Paths,
+    /// By [`PathId`].
+    nodes: Vec<Node>,
+    /// By [`ContentId`].
     contents: Vec<Content>,
+    // Few files need these, so they take no room in the others.
+    targets: HashMap<PathId, Vec<u8>>,
+    devices: HashMap<PathId, (u32, u32)>,
+    attributes: HashMap<PathId, Vec<(String, Vec<u8>)>>,
+    later_parts: HashMap<ContentId, Vec<Part>>,
 }
 
+#[derive(Clone, Copy)]
 struct Node {
-    file: NewFile,
+    mode: u32,
+    uid: u32,
+    gid: u32,
+    modified: i64,
     what: What,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum What {
-    Directory(BTreeSet<Vec<u8>>),
+    Directory,
     File(ContentId),
-    Link(Vec<u8>),
+    Link,
     /// A device or a pipe.
-    Other(FileType, (u32, u32)),
+    Other(FileType),
+    Removed,
 }
 
-/// The digest of a file's content, once it has been computed; shared by all bundles that have the file.
-pub(super) type Remembered = Arc<OnceLock<[u8; 32]>>;
+/// The offset and length of some bytes in a spool.
+type Part = (u64, u64);
 
 #[derive(Clone)]
 struct Content {
-    spool: Arc<File>,
-    digest: Remembered,
-    /// Where its parts are in the spool, and how long each is.
-    parts: Vec<(u64, u64)>,
-    names: u64,
+    first_part: Part,
+    /// Index in `spools`.
+    spool: u32,
+    names: u32,
+    digest: OnceLock<[u8; 32]>,
+}
+
+fn implied() -> NewFile {
+    NewFile {
+        mode: IMPLIED_MODE,
+        ..NewFile::default()
+    }
+}
+
+impl Node {
+    fn new(file: &NewFile, what: What) -> Self {
+        Self {
+            mode: file.mode,
+            uid: file.uid,
+            gid: file.gid,
+            modified: file.modified,
+            what,
+        }
+    }
 }
 
 fn invalid(path: &[u8], problem: &str) -> io::Error {
@@ -81,97 +118,115 @@ fn invalid(path: &[u8], problem: &str) -> io::Error {
 impl Bundle {
     /// `spool` is empty, and nobody else's.
     pub fn new(spool: File) -> Self {
-        let root = Node {
-            file: NewFile {
-                mode: IMPLIED_MODE,
-                ..NewFile::default()
-            },
-            what: What::Directory(BTreeSet::new()),
-        };
         Self {
-            spool: Arc::new(spool),
+            spools: vec![Arc::new(spool)],
             end: 0,
             described: 0,
-            nodes: [(Vec::new(), root)].into_iter().collect(),
+            paths: Paths::new(),
+            nodes: vec![Node::new(&implied(), What::Directory)],
             contents: Vec::new(),
+            targets: HashMap::new(),
+            devices: HashMap::new(),
+            attributes: HashMap::new(),
+            later_parts: HashMap::new(),
         }
     }
 
     pub fn add_directory(&mut self, path: &[u8], file: NewFile) -> io::Result<()> {
-        let real = self.place(path)?;
-        self.count(&real, &file, 0)?;
-        let known = self.nodes.get_mut(&real);
-        if let Some(Node {
-            file: known,
-            what: What::Directory(_),
-        }) = known
-        {
-            *known = file;
-            return Ok(());
-        }
-        self.insert(real, file, What::Directory(BTreeSet::new()))
+        self.insert(path, file, What::Directory).map(drop)
     }
 
     /// Its bytes come by [`Self::append`].
     pub fn add_file(&mut self, path: &[u8], file: NewFile) -> io::Result<ContentId> {
-        let real = self.place(path)?;
-        let content = self.contents.len();
-        self.contents.push(Content {
-            spool: self.spool.clone(),
-            digest: Remembered::default(),
-            parts: Vec::new(),
+        let content = Content {
+            first_part: (0, 0),
+            spool: 0,
             names: 1,
-        });
-        self.insert(real, file, What::File(content))?;
-        Ok(content)
+            digest: OnceLock::new(),
+        };
+        self.add_content(path, file, content)
+    }
+
+    fn add_content(
+        &mut self,
+        path: &[u8],
+        file: NewFile,
+        content: Content,
+    ) -> io::Result<ContentId> {
+        let id = ContentId::try_from(self.contents.len()).map_err(io::Error::other)?;
+        self.insert(path, file, What::File(id))?;
+        self.contents.push(content);
+        Ok(id)
     }
 
     /// Adds a file with the content that it has in an earlier bundle.
     pub fn keep(&mut self, path: &[u8], file: NewFile, earlier: &Tree) -> io::Result<()> {
-        let known = earlier.bundled().and_then(|earlier| {
-            match earlier.nodes.get(&*real(path).ok()?)?.what {
-                What::File(content) => Some(earlier.contents[content].clone()),
-                _ => None,
-            }
+        let found = earlier
+            .bundled()
+            .and_then(|earlier| Some((earlier, earlier.file(&real(path).ok()?)?.1)));
+        let (earlier, old) = found.ok_or_else(|| invalid(path, "was not sent before"))?;
+        let content = earlier.contents[old as usize].clone();
+        let spool = &earlier.spools[content.spool as usize];
+        let known = self.spools.iter().position(|own| Arc::ptr_eq(own, spool));
+        let index = known.unwrap_or_else(|| {
+            self.spools.push(spool.clone());
+            self.spools.len() - 1
         });
-        let known = known.ok_or_else(|| invalid(path, "was not sent before"))?;
-        let real = self.place(path)?;
-        let content = self.contents.len();
-        self.contents.push(Content { names: 1, ..known });
-        self.insert(real, file, What::File(content))
+        let content = Content {
+            spool: u32::try_from(index).map_err(io::Error::other)?,
+            names: 1,
+            ..content
+        };
+        let id = self.add_content(path, file, content)?;
+        if let Some(parts) = earlier.later_parts.get(&old) {
+            self.later_parts.insert(id, parts.clone());
+        }
+        Ok(())
     }
 
     pub fn add_link(&mut self, path: &[u8], file: NewFile, target: &[u8]) -> io::Result<()> {
-        let real = self.place(path)?;
-        self.insert(real, file, What::Link(target.to_vec()))
+        if target.len() > PATH_MAX {
+            return Err(invalid(
+                &real(path)?,
+                "is a link to a path that is too long",
+            ));
+        }
+        self.described += target.len();
+        let id = self.insert(path, file, What::Link)?;
+        self.targets.insert(id, target.to_vec());
+        Ok(())
     }
 
     /// Gives a file another name.
     pub fn add_name(&mut self, path: &[u8], first: &[u8]) -> io::Result<()> {
-        let found = self.nodes.get(&*real(first)?);
-        let Some(Node {
-            file,
-            what: What::File(content),
-        }) = found
-        else {
+        let Some((id, content)) = self.file(&real(first)?) else {
             return Err(invalid(path, "is a link to a file that was not sent"));
         };
-        let (file, content) = (file.clone(), *content);
-        let real = self.place(path)?;
-        self.contents[content].names += 1;
-        self.insert(real, file, What::File(content))
+        let node = self.nodes[id as usize];
+        let file = NewFile {
+            mode: node.mode,
+            uid: node.uid,
+            gid: node.gid,
+            modified: node.modified,
+            attributes: self.attributes.get(&id).cloned().unwrap_or_default(),
+        };
+        self.insert(path, file, What::File(content))?;
+        self.contents[content as usize].names += 1;
+        Ok(())
     }
 
     pub fn append(&mut self, content: ContentId, data: &[u8]) -> io::Result<()> {
-        self.spool.write_all_at(data, self.end)?;
-        let (at, length) = (self.end, data.len() as u64);
-        self.end += length;
-        let parts = &mut self.contents[content].parts;
-        match parts.last_mut() {
-            Some((start, known)) if *start + *known == at => *known += length,
-            Some(_) => parts.push((at, length)),
-            // Most files have no second part, for which a push would leave room.
-            None => *parts = vec![(at, length)],
+        self.spools[0].write_all_at(data, self.end)?;
+        let part = (self.end, data.len() as u64);
+        self.end += part.1;
+        let later = self
+            .later_parts
+            .get_mut(&content)
+            .and_then(|parts| parts.last_mut());
+        match later.unwrap_or(&mut self.contents[content as usize].first_part) {
+            empty @ (_, 0) => *empty = part,
+            (start, length) if *start + *length == part.0 => *length += part.1,
+            _ => self.later_parts.entry(content).or_default().push(part),
         }
         Ok(())
     }
@@ -205,8 +260,9 @@ impl Bundle {
         };
         let path = &member.path;
         let node = |this: &mut Self, kind| {
-            let real = this.place(path)?;
-            this.insert(real, file.clone(), What::Other(kind, member.device))
+            let id = this.insert(path, file.clone(), What::Other(kind))?;
+            this.devices.insert(id, member.device);
+            Ok(())
         };
         match member.kind {
             Kind::Directory => self.add_directory(path, file),
@@ -232,134 +288,124 @@ impl Bundle {
         }
     }
 
-    /// The path by names alone; the directories around it are made if they were not sent.
-    fn place(&mut self, path: &[u8]) -> io::Result<Vec<u8>> {
-        let real = real(path)?.into_owned();
-        let (mut above, mut missing) = (split(&real).0, Vec::new());
-        loop {
-            match self.nodes.get(above).map(|node| &node.what) {
-                Some(What::Directory(_)) => break,
-                Some(_) => return Err(invalid(path, "is in something that is no directory")),
-                None => missing.push(above),
-            }
-            above = split(above).0;
-        }
-        for directory in missing.into_iter().rev() {
-            let file = NewFile {
-                mode: IMPLIED_MODE,
-                ..NewFile::default()
-            };
-            self.insert(directory.to_vec(), file, What::Directory(BTreeSet::new()))?;
-        }
-        Ok(real)
-    }
-
-    /// Counts what a file costs in memory.
-    fn count(&mut self, real: &[u8], file: &NewFile, more: usize) -> io::Result<()> {
+    /// Adds or replaces an entry, and creates the directories around it that were not sent.
+    fn insert(&mut self, path: &[u8], file: NewFile, what: What) -> io::Result<PathId> {
+        let real = real(path)?;
         let attributes = file.attributes.iter();
         let attributes = attributes.map(|pair| size_of_val(pair) + pair.0.len() + pair.1.len());
-        self.described += real.len() + more + attributes.sum::<usize>();
+        self.described += real.len() + attributes.sum::<usize>();
         if self.nodes.len().max(self.contents.len()) >= NODES_MAX || self.described > DESCRIBED_MAX
         {
-            return Err(invalid(real, "is one file too many"));
+            return Err(invalid(&real, "is one file too many"));
         }
-        Ok(())
-    }
-
-    fn insert(&mut self, real: Vec<u8>, file: NewFile, what: What) -> io::Result<()> {
-        let target = match &what {
-            What::Link(target) if target.len() > PATH_MAX => {
-                return Err(invalid(&real, "is a link to a path that is too long"));
+        let mut id = ROOT;
+        for name in names_of(&real) {
+            match self.nodes[id as usize].what {
+                What::Directory => {}
+                What::Removed => self.nodes[id as usize] = Node::new(&implied(), What::Directory),
+                _ => return Err(invalid(path, "is in something that is no directory")),
             }
-            What::Link(target) => target.len(),
-            _ => 0,
-        };
-        self.count(&real, &file, target)?;
-        let is_full =
-            |node: &Node| matches!(&node.what, What::Directory(names) if !names.is_empty());
-        if real.is_empty() || self.nodes.get(&real).is_some_and(is_full) {
+            id = self.paths.child(id, name).unwrap_or_else(|| {
+                self.nodes.push(Node::new(&file, What::Removed));
+                self.paths.add(id, name)
+            });
+        }
+        if what != What::Directory && (id == ROOT || self.children(id).next().is_some()) {
             return Err(invalid(&real, "is a directory already"));
         }
-        let (above, name) = split(&real);
-        if let Some(Node {
-            what: What::Directory(names),
-            ..
-        }) = self.nodes.get_mut(above)
-        {
-            names.insert(name.to_vec());
+        self.nodes[id as usize] = Node::new(&file, what);
+        if file.attributes.is_empty() {
+            self.attributes.remove(&id);
+        } else {
+            self.attributes.insert(id, file.attributes);
         }
-        self.nodes.insert(real, Node { file, what });
-        Ok(())
+        Ok(id)
     }
 
-    /// Takes a file away.
+    /// Removes a file or an empty directory.
     pub fn remove(&mut self, path: &[u8]) {
-        let (above, name) = split(path);
-        if let Some(Node {
-            what: What::Directory(names),
-            ..
-        }) = self.nodes.get_mut(above)
-        {
-            names.remove(name);
-        }
-        self.nodes.remove(path);
-    }
-
-    pub(super) fn status(&self, real: &[u8]) -> Option<FileStatus> {
-        let Node { file, what } = self.nodes.get(real)?;
-        let (kind, content, device) = match what {
-            What::Directory(_) => (FileType::Directory, None, (0, 0)),
-            What::File(content) => (FileType::RegularFile, Some(*content), (0, 0)),
-            What::Link(_) => (FileType::Symlink, None, (0, 0)),
-            What::Other(kind, device) => (*kind, None, *device),
-        };
-        let known = content.map(|content| &self.contents[content]);
-        Some(FileStatus {
-            kind,
-            mode: file.mode,
-            uid: file.uid,
-            gid: file.gid,
-            size: known.map_or(0, |known| {
-                known.parts.iter().map(|(_, length)| length).sum()
-            }),
-            modified: file.modified,
-            device,
-            inode: (0, content.map_or(0, |content| content as u64)),
-            names: known.map_or(1, |known| known.names),
-        })
-    }
-
-    pub(super) fn names(&self, real: &[u8]) -> Vec<Vec<u8>> {
-        match self.nodes.get(real).map(|node| &node.what) {
-            Some(What::Directory(names)) => names.iter().cloned().collect(),
-            _ => Vec::new(),
+        if let Some(id) = self.find(path) {
+            self.nodes[id as usize].what = What::Removed;
         }
     }
 
-    pub(super) fn link(&self, real: &[u8]) -> Option<&[u8]> {
-        match &self.nodes.get(real)?.what {
-            What::Link(target) => Some(target),
+    fn exists(&self, id: PathId) -> bool {
+        self.nodes[id as usize].what != What::Removed
+    }
+
+    fn children(&self, id: PathId) -> impl Iterator<Item = PathId> {
+        self.paths.children(id).filter(|child| self.exists(*child))
+    }
+
+    fn find(&self, real: &[u8]) -> Option<PathId> {
+        let id = names_of(real).try_fold(ROOT, |id, name| self.paths.child(id, name))?;
+        self.exists(id).then_some(id)
+    }
+
+    /// Finds a regular file.
+    fn file(&self, real: &[u8]) -> Option<(PathId, ContentId)> {
+        let id = self.find(real)?;
+        match self.nodes[id as usize].what {
+            What::File(content) => Some((id, content)),
             _ => None,
         }
     }
 
+    fn parts(&self, content: ContentId) -> impl Iterator<Item = Part> {
+        let later = self.later_parts.get(&content).into_iter().flatten();
+        std::iter::once(self.contents[content as usize].first_part).chain(later.copied())
+    }
+
+    pub(super) fn status(&self, real: &[u8]) -> Option<FileStatus> {
+        let id = self.find(real)?;
+        let node = self.nodes[id as usize];
+        let (kind, content, device) = match node.what {
+            What::Directory => (FileType::Directory, None, (0, 0)),
+            What::File(content) => (FileType::RegularFile, Some(content), (0, 0)),
+            What::Link => (FileType::Symlink, None, (0, 0)),
+            What::Other(kind) => (kind, None, *self.devices.get(&id)?),
+            What::Removed => return None,
+        };
+        Some(FileStatus {
+            kind,
+            mode: node.mode,
+            uid: node.uid,
+            gid: node.gid,
+            size: content.map_or(0, |content| self.parts(content).map(|part| part.1).sum()),
+            modified: node.modified,
+            device,
+            inode: (0, content.map_or(0, u64::from)),
+            names: content.map_or(1, |content| self.contents[content as usize].names.into()),
+        })
+    }
+
+    pub(super) fn names(&self, real: &[u8]) -> Vec<Vec<u8>> {
+        let children = self.find(real).into_iter().flat_map(|id| self.children(id));
+        let mut names: Vec<_> = children.map(|id| self.paths.name(id).to_vec()).collect();
+        names.sort_unstable();
+        names
+    }
+
+    pub(super) fn link(&self, real: &[u8]) -> Option<&[u8]> {
+        let id = self.find(real)?;
+        let is_link = self.nodes[id as usize].what == What::Link;
+        self.targets.get(&id).filter(|_| is_link).map(Vec::as_slice)
+    }
+
+    pub(super) fn digest(&self, real: &[u8]) -> Option<&OnceLock<[u8; 32]>> {
+        Some(&self.contents[self.file(real)?.1 as usize].digest)
+    }
+
     pub(super) fn open(&self, real: &[u8]) -> io::Result<Reader> {
-        match self.nodes.get(real) {
-            Some(Node {
-                file,
-                what: What::File(content),
-            }) => {
-                let content = &self.contents[*content];
-                Ok(Reader {
-                    spool: content.spool.clone(),
-                    parts: content.parts.clone(),
-                    attributes: file.attributes.clone(),
-                    digest: content.digest.clone(),
-                })
-            }
-            Some(_) => Err(io::ErrorKind::InvalidInput.into()),
-            None => Err(io::ErrorKind::NotFound.into()),
-        }
+        let Some((id, content)) = self.file(real) else {
+            let kind = self.find(real).map(|_| io::ErrorKind::InvalidInput);
+            return Err(kind.unwrap_or(io::ErrorKind::NotFound).into());
+        };
+        Ok(Reader {
+            spool: self.spools[self.contents[content as usize].spool as usize].clone(),
+            parts: self.parts(content).collect(),
+            attributes: self.attributes.get(&id).cloned().unwrap_or_default(),
+        })
     }
 }
 
@@ -368,7 +414,6 @@ pub(super) struct Reader {
     spool: Arc<File>,
     parts: Vec<(u64, u64)>,
     pub(super) attributes: Vec<(String, Vec<u8>)>,
-    pub(super) digest: Remembered,
 }
 
 impl Read for Reader {
@@ -410,11 +455,9 @@ fn real(path: &[u8]) -> io::Result<Cow<'_, [u8]>> {
     Ok(names.filter(is_name).collect::<Vec<_>>().join(&b'/').into())
 }
 
-fn split(real: &[u8]) -> (&[u8], &[u8]) {
-    match real.iter().rposition(|byte| *byte == b'/') {
-        Some(slash) => (&real[..slash], &real[slash + 1..]),
-        None => (b"", real),
-    }
+fn names_of(real: &[u8]) -> impl Iterator<Item = &[u8]> {
+    real.split(|byte| *byte == b'/')
+        .filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]
@@ -459,26 +502,20 @@ mod tests {
             first.append(content.unwrap(), data.as_bytes()).unwrap();
         }
         let first = Tree::bundle(first);
+        let digest = [7; 32];
+        first.digest_cache(b"d/same").unwrap().set(digest).unwrap();
         let mut second = bundle();
         let other = second.add_file(b"other", NewFile::default()).unwrap();
         second.append(other, b"3").unwrap();
         second.keep(b"d/same", NewFile::default(), &first).unwrap();
         assert!(second.keep(b"d", NewFile::default(), &first).is_err());
         assert!(second.keep(b"new", NewFile::default(), &first).is_err());
-        let digest = [7; 32];
-        let _ = first
-            .open(b"d/same")
-            .unwrap()
-            .remembered()
-            .unwrap()
-            .set(digest);
         drop(first);
         assert_eq!(
             (read(&second, b"d/same"), read(&second, b"other")),
             (b"1".to_vec(), b"3".to_vec())
         );
-        let kept = second.open(b"d/same").unwrap();
-        assert_eq!(kept.digest.get(), Some(&digest));
+        assert_eq!(second.digest(b"d/same").unwrap().get(), Some(&digest));
     }
 
     #[test]

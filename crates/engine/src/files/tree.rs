@@ -3,13 +3,15 @@
 //! The layers of an image are read where they lie, with overlayfs' rules (Documentation/filesystems/overlayfs.rst): nothing is
 //! mounted, and nothing can be left behind.
 
+mod index;
+
 use std::{
     collections::HashMap,
     fs::File,
     io::{self, BufWriter, Read, Write},
     os::fd::OwnedFd,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use rustix::{
@@ -18,9 +20,10 @@ use rustix::{
 };
 use tokio::io::AsyncRead;
 
+use self::index::Index;
 use super::{
     blocking,
-    bundle::{self, Bundle, Remembered},
+    bundle::{self, Bundle},
     open, owner,
     pack::{Form, is_opaque, is_whiteout, pack},
     root::{Root, join, kind, names, reopen},
@@ -31,6 +34,8 @@ use crate::{Engine, EngineError, error_chain, lock};
 
 /// As many links as the kernel follows for one path (path_resolution(7)).
 const LINKS_MAX: u32 = 40;
+/// Up to this many layers, asking each one is cheaper than an index.
+const UNINDEXED_MAX: usize = 8;
 /// More is no list of users.
 const LIST_MAX: u64 = 16 << 20;
 /// The longest value (xattr(7)).
@@ -44,6 +49,10 @@ pub struct Tree {
     bundle: Option<Bundle>,
     /// The top one first.
     layers: Vec<OwnedFd>,
+    /// More layers above those.
+    index: Index,
+    /// The names of all layers, the top one first.
+    lower: Vec<String>,
     /// The layers that have a part in a directory, for those that were asked for.
     parts: Mutex<HashMap<Vec<u8>, Arc<[usize]>>>,
 }
@@ -76,7 +85,26 @@ impl Engine {
     pub fn tree(&self, lower: &[String]) -> io::Result<Tree> {
         let directory = self.inner.tools.images.layers_dir();
         let layers = lower.iter().map(|name| open(&directory.join(name)));
-        Ok(Tree::new(layers.collect::<Result<_, _>>()?))
+        Ok(Tree {
+            lower: lower.to_vec(),
+            ..Tree::new(layers.collect::<Result<_, _>>()?)
+        })
+    }
+
+    /// As [`Self::tree`], but reuses `earlier` if `lower` only adds layers to it.
+    pub fn tree_after(&self, mut earlier: Tree, lower: &[String]) -> io::Result<Tree> {
+        let added = lower.strip_suffix(&earlier.lower[..]);
+        let Some(added) = added.filter(|_| earlier.layers.len() > UNINDEXED_MAX) else {
+            return self.tree(lower);
+        };
+        let directory = self.inner.tools.images.layers_dir();
+        for name in added.iter().rev() {
+            if !earlier.push(open(&directory.join(name))?)? {
+                return self.tree(lower);
+            }
+            earlier.lower.insert(0, name.clone());
+        }
+        Ok(earlier)
     }
 }
 
@@ -85,6 +113,8 @@ impl Tree {
         Self {
             bundle: None,
             layers,
+            index: Index::default(),
+            lower: Vec::new(),
             parts: Mutex::default(),
         }
     }
@@ -112,7 +142,19 @@ impl Tree {
         }
     }
 
+    /// Where to note the digest of a file's content, if a later build may see the same file.
+    pub fn digest_cache(&self, real: &[u8]) -> Option<&OnceLock<[u8; 32]>> {
+        self.bundle.as_ref()?.digest(real)
+    }
+
     fn find(&self, real: &[u8]) -> io::Result<Option<Found>> {
+        match self.index.find(real)? {
+            None => self.find_unindexed(real),
+            found => Ok(found),
+        }
+    }
+
+    fn find_unindexed(&self, real: &[u8]) -> io::Result<Option<Found>> {
         let above = real.iter().rposition(|byte| *byte == b'/').unwrap_or(0);
         let layers = match real {
             b"" => (0..self.layers.len()).collect(),
@@ -152,7 +194,7 @@ impl Tree {
         if let Some(known) = lock(&self.parts).get(directory) {
             return Ok(known.clone());
         }
-        let found = self.find(directory)?;
+        let found = self.find_unindexed(directory)?;
         let parts: Arc<[usize]> = found.map_or_else(Vec::new, |found| found.parts).into();
         lock(&self.parts).insert(directory.to_vec(), parts.clone());
         Ok(parts)
@@ -259,8 +301,8 @@ impl Tree {
         if found.parts.len() == 1 && self.layers.len() == 1 {
             return Ok(names(&found.file)?);
         }
-        let mut all = Vec::new();
-        for number in found.parts {
+        let mut all: Vec<_> = self.index.names(real).collect();
+        for &number in &*self.parts_of(real)? {
             all.extend(names(&open_below(&self.layers[number], real)?)?);
         }
         all.sort_unstable();
@@ -324,14 +366,6 @@ enum Content {
 }
 
 impl FileContent {
-    /// Where the digest of the content may be noted, if the same file may come again.
-    pub fn remembered(&self) -> Option<Remembered> {
-        match &self.0 {
-            Content::Own(_) => None,
-            Content::Bundled(reader) => Some(reader.digest.clone()),
-        }
-    }
-
     /// Extended attributes that mean the same elsewhere, as archives name them.
     pub fn attributes(&self) -> io::Result<Vec<(String, Vec<u8>)>> {
         let all = match &self.0 {

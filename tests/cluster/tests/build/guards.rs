@@ -17,7 +17,7 @@ fn context(host: &Host, dockerfile: &str) -> String {
 }
 
 /// One line for each number from 1 to `count`.
-pub(crate) fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
+pub(super) fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
     (1..=count).fold(String::new(), |mut text, number| {
         writeln!(text, "{}", line(number)).unwrap();
         text

@@ -8,7 +8,7 @@ use cluster_tests::{
 };
 use serde_json::Value;
 
-use crate::build::{build, directory, host, run, try_build};
+use crate::build::{build, directory, guards::lines, host, run, try_build};
 
 fn context(host: &Host, dockerfile: &str) -> String {
     directory(host, "app", &[("Dockerfile", dockerfile), ("f1.txt", "1")])
@@ -160,4 +160,22 @@ fn pull_moves_a_tag_only_if_a_build_has_created_it() {
     push();
     docker(&host, &format!("tag pulled {base}"));
     assert_eq!(build_on_it("--pull"), ("3".into(), "3".into()));
+}
+
+#[test]
+fn steps_see_the_files_of_many_layers() {
+    let host = host();
+    let copies = |name: &str| lines(12, |n| format!("COPY f1.txt /d/{name}{n}"));
+    let (a, b) = (copies("a"), copies("b"));
+    let text = format!(
+        "FROM busybox:1\n{a}RUN ln -s d /link\nCOPY f1.txt /link/linked\nRUN rm -r /d/a* /link\n{b}\
+         WORKDIR /d/a1\nCOPY f1.txt /d/a1\nCOPY f1.txt /link/own\n"
+    );
+    shoal(&host, &format!("build -q -t app {}", context(&host, &text)));
+    let seen = docker(
+        &host,
+        "run --rm app cat /d/linked /d/b12 /d/a1/f1.txt /link/own",
+    );
+    assert_eq!(seen, "1111");
+    assert_eq!(docker(&host, "run --rm app ls /d").lines().count(), 14);
 }

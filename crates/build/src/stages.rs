@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::{
     Semaphore, SetOnce,
     mpsc::{self, UnboundedReceiver, UnboundedSender},
@@ -65,7 +65,8 @@ impl Build {
         mut requested: UnboundedReceiver<usize>,
     ) -> Result<Arc<State>, BuildError> {
         let mut planned = self.plan.needed().into_iter();
-        let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut started = BTreeSet::new();
+        let mut running = FuturesUnordered::<BoxFuture<'_, Result<(), BuildError>>>::new();
         loop {
             let may_start = !self.request.is_classic || running.is_empty();
             let number = match may_start.then(|| planned.next()).flatten() {

@@ -90,8 +90,12 @@ impl State {
     }
 
     pub(crate) fn of(image: &Image) -> Self {
-        let mut document: Map<String, Value> =
-            serde_json::from_slice(image.config.raw()).expect("the store has read it before");
+        let mut document = image
+            .config
+            .to_value()
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
         let mut field = |key: &str| document.remove(key).unwrap_or_default();
         let settings = Settings::new(field("config").as_object().cloned().unwrap_or_default());
         let record = Record {
@@ -189,7 +193,7 @@ impl State {
         let mut shown = format!("|{} ", names.len());
         for name in names {
             let value = self.variable(name).unwrap_or_default();
-            shown.extend([name, "=", &value, " "]);
+            shown.extend([name.as_str(), "=", &value, " "]);
         }
         shown
     }

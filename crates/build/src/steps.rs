@@ -55,7 +55,7 @@ impl Build {
                     let text = self.expander.text(text, &|name| state.variable(name));
                     text.map_err(|error| begun.error(error))
                 };
-                let copy = expand_copy(copy, &|text| expanded(state, text), &in_text)?;
+                let copy = expand_copy(copy, &|text: &str| expanded(state, text), &in_text)?;
                 return self.copy(state, stage, &copy, &step.source, begun).await;
             }
             Kind::Workdir(path) => {

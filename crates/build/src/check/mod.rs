@@ -75,7 +75,7 @@ impl Checked {
     /// For people, with the lines that are meant. `name` is that of the Dockerfile, `text` what is in it.
     pub fn explained(&self, name: &str, text: &str) -> String {
         let mut out = String::new();
-        let mut rest = (1..).zip(text.lines()).peekable();
+        let mut rest = (1_u32..).zip(text.lines()).peekable();
         for Warning {
             rule,
             text: found,

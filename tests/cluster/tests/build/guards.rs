@@ -90,7 +90,7 @@ fn git_uses_the_agent_of_the_client_and_nothing_of_the_node() {
 
     let url = "git@127.0.0.1:team/private.git";
     let app = context(&host, &format!("FROM scratch\nADD {url} /\n"));
-    for (number, source) in [&app, url].into_iter().enumerate() {
+    for (number, source) in [app.as_str(), url].into_iter().enumerate() {
         refused(
             &try_shoal(&host, &format!("build {source}")),
             "--ssh default",

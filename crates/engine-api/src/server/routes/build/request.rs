@@ -131,7 +131,7 @@ pub(super) struct WireOutput {
 /// Each with its tag.
 pub(super) fn names<'a>(names: impl Iterator<Item = &'a str>) -> ApiResult<Vec<String>> {
     let names = names.filter(|name| !name.is_empty());
-    let names = names.map(|name| match shoal_engine::image::Reference::parse(name) {
+    let names = names.map(|name| match shoal_engine::image::Reference::parse_target(name) {
         Ok(reference) if reference.digest().is_none() => {
             Ok(reference.with_default_tag().familiar())
         }

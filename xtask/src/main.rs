@@ -3,8 +3,12 @@
 #![expect(clippy::print_stdout, reason = "a tool talks to its user")]
 
 mod arrows;
+mod skips;
 
-use std::process::{Command, ExitCode};
+use std::{
+    ffi::OsString,
+    process::{Command, ExitCode},
+};
 
 use anyhow::{Context, bail};
 
@@ -15,6 +19,7 @@ const USAGE: &str = "\
 cargo xtask check          formatting, lints, crate arrows, licences and sources; writes nothing
                            --without-lints: for builds whose compiler is clippy's, as in .ci/run
 cargo xtask test [ARGS]    builds the binary and runs every test (needs root); ARGS go to the runner
+                           --full: includes the slow tier
 cargo xtask fix            formats, and applies the lints' own suggestions";
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -64,40 +69,52 @@ fn check(lints: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The end-to-end tests drive the real binary. It is built with the tests of its own package, and lands beside them; to
-/// build it alone before would choose other features of what it needs, and build all of that twice.
+/// The end-to-end tests drive the real binary, which is built with the tests of its own package. Building it separately
+/// would select other features of its dependencies and compile them twice.
 fn test(args: &[String]) -> anyhow::Result<()> {
-    let extra: Vec<&str> = args.iter().map(String::as_str).collect();
-    if has("cargo-nextest") {
-        // `.config/nextest.toml` says what they are for.
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let threads = ("NEXTEST_TEST_THREADS", (2 * processors + 1).to_string());
-        let threads = std::env::var_os(threads.0).is_none().then_some(threads);
-        return cargo_with(
-            &[
-                &["nextest", "run", "--workspace", "--locked"][..],
-                &extra[..],
-            ]
-            .concat(),
-            threads,
-        );
+    let mut args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let full = args.contains(&"--full");
+    args.retain(|arg| *arg != "--full");
+    let releases = skips::releases();
+    let skips = skips::skips(skips::Conditions {
+        full,
+        wireguard: skips::kernel_has_wireguard(),
+        releases: releases.is_some(),
+    });
+
+    if !args.contains(&"--") {
+        args.push("--");
     }
-    println!(
-        "cargo-nextest is not installed, with which this is faster: cargo install --locked cargo-nextest"
-    );
+    args.push("--include-ignored");
+    args.extend(skips.iter().flat_map(|skip| ["--skip", skip.pattern]));
+    let releases = releases.map(|directory| ("SHOAL_RELEASES", directory.into_os_string()));
+    let result = run_tests(&args, releases.into_iter().collect());
+    for skip in skips {
+        println!("skipped {}: {}", skip.pattern, skip.reason);
+    }
+    result
+}
+
+/// `args` ends with the arguments of the test programs, after `--`.
+fn run_tests(args: &[&str], mut env: Vec<(&str, OsString)>) -> anyhow::Result<()> {
+    if has("cargo-nextest") {
+        const THREADS: &str = "NEXTEST_TEST_THREADS";
+        if std::env::var_os(THREADS).is_none() {
+            // `.config/nextest.toml` explains the number.
+            let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+            env.push((THREADS, (2 * cpus + 1).to_string().into()));
+        }
+        let nextest = ["nextest", "run", "--workspace", "--locked"];
+        return cargo_with(&[&nextest, args].concat(), &env);
+    }
+    println!("cargo-nextest would be faster: cargo install --locked cargo-nextest");
     cargo(&["test", "--workspace", "--locked", "--no-run"])?;
-    let all = ["test", "--workspace", "--locked", "--no-fail-fast"];
-    let others = cargo(&[&all[..], &["--exclude", CLUSTER_TESTS], &extra[..]].concat());
-    // Whole clusters, of which the machine bears one at a time.
-    let mine = [
-        "test",
-        "--package",
-        CLUSTER_TESTS,
-        "--locked",
-        "--no-fail-fast",
-    ];
-    let serially = ["--", "--test-threads", "1"];
-    let clusters = cargo(&[&mine[..], &extra[..], &serially].concat());
+    let test = ["test", "--locked", "--no-fail-fast"];
+    let others = ["--workspace", "--exclude", CLUSTER_TESTS];
+    let others = cargo_with(&[&test[..], &others, args].concat(), &env);
+    // A small machine can run only one cluster at a time.
+    let (clusters, serially) = (["--package", CLUSTER_TESTS], ["--test-threads", "1"]);
+    let clusters = cargo_with(&[&test[..], &clusters, args, &serially].concat(), &env);
     others.and(clusters)
 }
 
@@ -107,15 +124,15 @@ fn has(tool: &str) -> bool {
 }
 
 fn cargo(args: &[&str]) -> anyhow::Result<()> {
-    cargo_with(args, None)
+    cargo_with(args, &[])
 }
 
-fn cargo_with(args: &[&str], variable: Option<(&str, String)>) -> anyhow::Result<()> {
+fn cargo_with(args: &[&str], env: &[(&str, OsString)]) -> anyhow::Result<()> {
     println!("$ cargo {}", args.join(" "));
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(program)
         .args(args)
-        .envs(variable)
+        .envs(env.iter().cloned())
         .status()
         .context("start cargo")?;
     if !status.success() {

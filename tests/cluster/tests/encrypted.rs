@@ -4,15 +4,6 @@ use std::collections::BTreeSet;
 
 use cluster_tests::{Cluster, Host, Role, TaskLine, fetch, field, line::shoal, wait_for};
 
-/// Whether the kernel has `WireGuard`.
-fn can_encrypt(host: &Host) -> bool {
-    let link = |words: &[&str]| {
-        let output = host.in_network("ip").args(["link"]).args(words).output();
-        output.is_ok_and(|output| output.status.success())
-    };
-    link(&["add", "probe", "type", "wireguard"]) && link(&["delete", "probe"])
-}
-
 const SUBNET: &str = "10.77.0.";
 
 fn create(host: &Host) {
@@ -74,12 +65,9 @@ fn all_meet(host: &Host, tasks: &[TaskLine]) {
 }
 
 #[test]
-fn what_passes_between_nodes_in_an_encrypted_network_is_encrypted() {
+#[ignore = "needs a kernel with WireGuard"]
+fn with_wireguard_traffic_between_nodes_is_encrypted() {
     let mut cluster = Cluster::new(2);
-    if !can_encrypt(cluster.host(0)) {
-        println!("skipped: this kernel has no WireGuard");
-        return;
-    }
     cluster.form(1);
     cluster.hosts().iter().for_each(count);
     create(cluster.host(0));
@@ -144,12 +132,9 @@ fn what_passes_between_nodes_in_an_encrypted_network_is_encrypted() {
 }
 
 #[test]
+#[ignore = "needs a kernel without WireGuard"]
 fn without_wireguard_an_encrypted_network_stays_on_its_node() {
     let cluster = Cluster::new(2);
-    if can_encrypt(cluster.host(0)) {
-        println!("skipped: this kernel has WireGuard");
-        return;
-    }
     cluster.init(0, &[]);
     create(cluster.host(0));
     shoal(

@@ -36,8 +36,8 @@ fn small(dir: &Path) -> StoreConfig {
     }
 }
 
-/// Not a test of its own: without the variables it has nothing to do.
 #[test]
+#[ignore = "never ends; the crash test starts and kills it"]
 fn child_that_writes_until_it_is_killed() {
     let (Ok(dir), Ok(start)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_START)) else {
         return;
@@ -119,6 +119,7 @@ fn run_and_kill(dir: &Path, start: u64, delay: Duration) -> Vec<u64> {
         .args([
             "tests::crash::child_that_writes_until_it_is_killed",
             "--exact",
+            "--ignored",
             "--nocapture",
         ])
         .env(CHILD_DIR, dir)

@@ -1,0 +1,168 @@
+//! Tests that need the binaries and large data roots of the releases, in the directory that `SHOAL_RELEASES` names.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use cluster_tests::{
+    Cluster, Host, Load, NodeLine, binary,
+    line::{load_busybox, shoal},
+    start_time, wait_for,
+};
+
+/// Returns the directories of the releases, oldest first.
+fn releases() -> Vec<PathBuf> {
+    let directory = std::env::var_os("SHOAL_RELEASES").expect("SHOAL_RELEASES is set");
+    let entries = fs::read_dir(directory).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let mut releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
+    assert!(!releases.is_empty(), "SHOAL_RELEASES has no releases");
+    releases.sort();
+    releases
+}
+
+/// Runs a script that lies beside the releases, in a network of its own.
+#[track_caller]
+fn run(release: &Path, script: &str, argument: &Path) {
+    let host = Host::new().unwrap();
+    let script = release.with_file_name(script);
+    let mut python = host.in_network("python3");
+    let output = python.arg(script).arg(binary()).arg(argument).output();
+    let output = output.unwrap();
+    assert!(output.status.success(), "{output:#?}");
+}
+
+/// A container that the release started and that runs through the upgrade.
+struct Standalone {
+    pid: String,
+}
+
+impl Standalone {
+    const PID: &str = "inspect --format {{.State.Pid}} kept";
+
+    fn start(host: &Host) -> Self {
+        load_busybox(host);
+        let run = "run --detach --name kept --init --memory 64m --publish 8090:80 --volume kept:/www busybox:1 sh -c";
+        let script = "echo started; echo page >/www/index.html; exec httpd -f -h /www";
+        host.shoal(&[&run.split(' ').collect::<Vec<_>>()[..], &[script]].concat());
+        Self::serves(host);
+        let pid = shoal(host, Self::PID);
+        Self { pid }
+    }
+
+    #[track_caller]
+    fn serves(host: &Host) {
+        let page = || host.get("http://127.0.0.1:8090/");
+        wait_for("the page", page, |page| page.as_deref() == Ok("page\n")).unwrap();
+    }
+
+    fn is_managed_by_the_new_build(&self, host: &Host) {
+        assert_eq!(shoal(host, Self::PID), self.pid);
+        Self::serves(host);
+        assert_eq!(shoal(host, "logs kept"), "started\n");
+        assert_eq!(shoal(host, "exec kept cat /www/index.html"), "page\n");
+        shoal(host, "update --memory 80m --memory-swap 80m kept");
+        shoal(host, "pause kept");
+        shoal(host, "unpause kept");
+        let usage = shoal(host, "stats --no-stream --format {{.MemUsage}} kept");
+        assert!(usage.ends_with("/ 80MiB\n"), "{usage}");
+        shoal(host, "restart kept");
+        assert_ne!(shoal(host, Self::PID), self.pid);
+        Self::serves(host);
+        shoal(host, "rm --force kept");
+    }
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn everything_in_a_large_data_root_is_there_and_runs() {
+    for release in releases() {
+        run(
+            &release,
+            "check.py",
+            Path::new(release.file_name().unwrap()),
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn every_released_command_and_flag_is_taken() {
+    for release in releases() {
+        run(&release, "commands.py", &release.join("commands.txt"));
+    }
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn a_cluster_of_the_last_release_is_upgraded_without_a_restarted_task_or_a_lost_request() {
+    let release = releases().pop().unwrap();
+    let programs = tempfile::tempdir().unwrap();
+    let released = programs.path().join("shoal");
+    let mut zstd = Command::new("zstd");
+    zstd.args(["-dq"]).arg(release.join("shoal.zst"));
+    assert!(zstd.arg("-o").arg(&released).status().unwrap().success());
+
+    let mut cluster = Cluster::with_hosts(3, |_, mut host| {
+        host.set_binary(&released);
+        Ok(host)
+    });
+    cluster.form(3);
+    // A daemon that starts slowly on a busy machine is not a lost one, whose tasks would be replaced.
+    let heartbeat = ["swarm", "update", "--dispatcher-heartbeat", "20s"];
+    cluster.host(0).shoal(&heartbeat);
+    let service = ["service", "create", "--detach", "--name", "hello"];
+    let flags = ["--replicas", "6", "--publish", "8080:80", "shoal/hello"];
+    cluster.host(0).shoal(&[&service[..], &flags].concat());
+    let identities = |cluster: &Cluster, via| -> Vec<_> {
+        let tasks = cluster.wait_running(via, "hello", 6).into_iter();
+        tasks
+            .map(|task| (task.id, task.pid, start_time(task.pid)))
+            .collect()
+    };
+    let before = identities(&cluster, 0);
+    let standalone = Standalone::start(cluster.host(1));
+    let loads = [0, 2].map(|i| {
+        let published = SocketAddr::from((cluster.addr(i), 8080));
+        Load::start(cluster.client(), published)
+    });
+    let answered = || loads.iter().map(Load::answered).min();
+    wait_for("some answers", answered, |count| *count > Some(50));
+
+    cluster.is_upgraded();
+    let leader = cluster.leader(0);
+    let followers = (0..3).filter(|i| *i != leader);
+    for i in followers.chain([leader]) {
+        let host = cluster.host_mut(i);
+        host.stop_daemon();
+        host.set_binary(&binary());
+        host.start();
+        let via = usize::from(i == 0);
+        cluster.wait_ready(via, 3);
+        let answer = |node: &NodeLine| ["Leader", "Reachable"].contains(&node.manager.as_str());
+        let managers = || cluster.nodes(via).into_iter().filter(answer).count();
+        wait_for("three managers", managers, |count| *count == 3);
+        // Both builds agree on what is new.
+        let name = format!("made-{i}");
+        cluster
+            .host(i)
+            .shoal(&["network", "create", "--driver", "overlay", &name]);
+    }
+    let sofar = answered();
+    wait_for("answers after it", answered, |count| {
+        *count > sofar.map(|n| n + 50)
+    });
+    for load in loads {
+        let answers = load.finish();
+        assert!(answers.failures.is_empty(), "{answers:?}");
+    }
+    assert_eq!(identities(&cluster, 1), before);
+    standalone.is_managed_by_the_new_build(cluster.host(1));
+    cluster
+        .host(2)
+        .shoal(&["service", "scale", "--detach", "hello=8"]);
+    cluster.wait_running(1, "hello", 8);
+}

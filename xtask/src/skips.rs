@@ -1,0 +1,114 @@
+//! Selects the tests that a run skips, each with its reason.
+//!
+//! A test that cannot run everywhere is marked `#[ignore]` and listed here. `cargo xtask test` runs all other tests,
+//! ignored or not, so a test never passes without running and is never skipped without a reason.
+
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+/// The properties of a run that decide which tests it can include.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Conditions {
+    /// The slow tier was requested.
+    pub(crate) full: bool,
+    pub(crate) wireguard: bool,
+    /// The binaries and data roots of earlier releases are available.
+    pub(crate) releases: bool,
+}
+
+/// Tests whose names contain `pattern` are skipped.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Skip {
+    pub(crate) pattern: &'static str,
+    pub(crate) reason: &'static str,
+}
+
+const BENCHMARK: &str = "a benchmark; run it with --release";
+const CHILD: &str = "the child process of another test";
+const RECORDER: &str = "records expected results from dockerd";
+
+/// Ignored tests that check nothing, and so are never part of a test run.
+const NOT_CHECKS: &[(&str, &str)] = &[
+    ("throughput_between_nodes", BENCHMARK),
+    ("a_changed_endpoint_of_ten_thousand_services", BENCHMARK),
+    ("saves_forever", CHILD),
+    ("child_that_writes_until_it_is_killed", CHILD),
+    ("dockerd_writes_its_images_down", RECORDER),
+];
+
+pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
+    let conditional = [
+        (
+            !conditions.full,
+            "_slow::",
+            "slow tier; run tests/run.sh --full",
+        ),
+        (
+            !conditions.wireguard,
+            "encrypted::with_wireguard",
+            "this kernel has no WireGuard; tests/vm.sh runs it",
+        ),
+        (
+            conditions.wireguard,
+            "encrypted::without_wireguard",
+            "this kernel has WireGuard",
+        ),
+        (
+            !conditions.releases,
+            "released::with_releases::",
+            "SHOAL_RELEASES names no directory with earlier releases",
+        ),
+    ];
+    conditional
+        .into_iter()
+        .filter_map(|(applies, pattern, reason)| applies.then_some((pattern, reason)))
+        .chain(NOT_CHECKS.iter().copied())
+        .map(|(pattern, reason)| Skip { pattern, reason })
+        .collect()
+}
+
+/// Tries to create a WireGuard interface in a temporary network namespace.
+pub(crate) fn kernel_has_wireguard() -> bool {
+    Command::new("unshare")
+        .args(["--net", "ip", "link", "add", "probe", "type", "wireguard"])
+        .output()
+        .is_ok_and(|output| output.status.success())
+}
+
+/// Returns the directory with earlier releases, if it exists.
+pub(crate) fn releases() -> Option<PathBuf> {
+    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/released");
+    let directory = std::env::var_os("SHOAL_RELEASES").map_or_else(default, PathBuf::from);
+    directory.canonicalize().ok().filter(|path| path.is_dir())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn conditional(conditions: Conditions) -> Vec<&'static str> {
+        let skips = skips(conditions);
+        let conditional = &skips[..skips.len() - NOT_CHECKS.len()];
+        conditional.iter().map(|skip| skip.pattern).collect()
+    }
+
+    #[test]
+    fn a_test_is_skipped_only_while_its_requirement_is_missing() {
+        let all = |present| Conditions {
+            full: present,
+            wireguard: present,
+            releases: present,
+        };
+        assert_eq!(conditional(all(true)), ["encrypted::without_wireguard"]);
+        assert_eq!(
+            conditional(all(false)),
+            [
+                "_slow::",
+                "encrypted::with_wireguard",
+                "released::with_releases::"
+            ]
+        );
+    }
+}

@@ -45,13 +45,20 @@ pub fn busybox_tar(directory: &Path) -> Result<PathBuf> {
 }
 
 /// A root filesystem of nothing but `source`, a C program, as `/program`; as a tar file in `directory`.
+///
+/// On a machine without a compiler, `SHOAL_TEST_PROGRAMS` names a directory with the compiled programs.
 pub fn program_tar(directory: &Path, source: &Path) -> Result<PathBuf> {
     let root = directory.join("program-rootfs");
     fs::create_dir_all(root.join("tmp"))?;
-    run(Command::new("cc")
-        .args(["-static", "-O1", "-Wall", "-o"])
-        .arg(root.join("program"))
-        .arg(source))?;
+    if let Some(compiled) = std::env::var_os("SHOAL_TEST_PROGRAMS") {
+        let name = source.file_stem().context("a source file has a name")?;
+        fs::copy(Path::new(&compiled).join(name), root.join("program"))?;
+    } else {
+        run(Command::new("cc")
+            .args(["-static", "-O1", "-Wall", "-o"])
+            .arg(root.join("program"))
+            .arg(source))?;
+    }
     let tar = directory.join("program.tar");
     run(Command::new("tar")
         .arg("-C")
@@ -59,6 +66,20 @@ pub fn program_tar(directory: &Path, source: &Path) -> Result<PathBuf> {
         .arg("-cf")
         .arg(&tar)
         .arg("."))?;
+    Ok(tar)
+}
+
+/// Returns the root filesystem that `tests/images.sh NAME` built from Debian packages, as a tar file.
+pub fn debian_tar(name: &str) -> Result<PathBuf> {
+    let home = || std::env::home_dir().map(|home| home.join(".cache"));
+    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+    let cache = cache.or_else(home).context("HOME is not set")?;
+    let tar = cache.join(format!("shoal-tests/images/{name}.tar"));
+    ensure!(
+        tar.exists(),
+        "{} is missing: tests/images.sh {name} builds it",
+        tar.display()
+    );
     Ok(tar)
 }
 

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # Installs what the tests need and runs them all. Needs root, a Debian or Ubuntu machine and rustup.
-#   tests/run.sh             every test
+#   tests/run.sh             the first tier: every test that CI runs
+#   tests/run.sh --full      both tiers: also the slow tests and a real host in a virtual machine (tests/vm.sh)
 #   tests/run.sh --prepare   only install what is missing
 #   tests/run.sh ARGS        pass ARGS on to the test runner, for example a name to filter by
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. tests/phase.sh
 
 die() { echo "tests/run.sh: $*" >&2; exit 1; }
 [ "$(id -u)" = 0 ] || die "the tests make containers, so they need root: sudo -E tests/run.sh"
@@ -25,6 +27,7 @@ need zstd zstd
 need xz xz-utils
 need openssl openssl
 need ssh-agent openssh-client
+need mmdebstrap mmdebstrap
 if [ "${#packages[@]}" -gt 0 ]; then
     echo "installing ${packages[*]}"
     apt-get update -qq
@@ -71,5 +74,16 @@ done
 # The distribution's docker, whatever other one is installed.
 [ -x "$python/bin/older-docker" ] || extract docker "$python/bin/older-docker" docker-cli docker.io
 
-[ "${1:-}" != --prepare ] || exit 0
-exec cargo xtask test "$@"
+tests/images.sh programs
+case ${1:-} in
+--prepare) ;;
+--full)
+    # A failure in one phase does not hide the results of the next.
+    status=0
+    phase "images of the slow tier" tests/images.sh systems
+    phase "tests of both tiers" cargo xtask test "$@" || status=1
+    phase "virtual machine" tests/vm.sh --tests confinement,encrypted::with_wireguard,isolation || status=1
+    exit "$status"
+    ;;
+*) phase tests cargo xtask test "$@" ;;
+esac

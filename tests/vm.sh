@@ -4,21 +4,22 @@
 #
 #   tests/vm.sh                    builds shoal and its tests, and runs everything
 #   tests/vm.sh --shoal FILE       takes that program
-#   tests/vm.sh --tests A,B        also runs these end-to-end tests in there: isolation,health,…
+#   tests/vm.sh --tests A,B        also runs the end-to-end tests whose names contain A or B: isolation,health,…
 #   tests/vm.sh --only A,B         only these parts of host.sh, after the installation: firewalls,users_containers,…
 #   tests/vm.sh --prepare          only installs what is missing and makes the image
 #
 # Needs root, a Debian or Ubuntu machine, 3 GB of disk and, without hardware virtualisation, some ten minutes; with
 # it: ACCEL=kvm tests/vm.sh. The machine has no network but its own. Its image stays in VM_DIR
-# (target/vm); every run starts from the same one.
+# (~/.cache/shoal-tests/vm); every run starts from the same one.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. tests/bootstrap.sh
 
 TARGET=${CARGO_TARGET_DIR:-$PWD/target}
-VM_DIR=${VM_DIR:-$TARGET/vm}
+VM_DIR=${VM_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/vm}
 ACCEL=${ACCEL:-tcg,thread=multi}
 # What a user's host may have; those that would start something are disabled.
-PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc
+PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc,apparmor
 KERNEL=linux-image-cloud-amd64
 
 die() { echo "tests/vm.sh: $*" >&2; exit 1; }
@@ -27,21 +28,17 @@ die() { echo "tests/vm.sh: $*" >&2; exit 1; }
 prepare() {
     local packages=()
     command -v qemu-system-x86_64 >/dev/null || packages+=(qemu-system-x86 seabios)
-    command -v debootstrap >/dev/null || packages+=(debootstrap)
+    command -v mmdebstrap >/dev/null || packages+=(mmdebstrap)
     command -v mke2fs >/dev/null || packages+=(e2fsprogs)
     if [ "${#packages[@]}" -gt 0 ]; then
         apt-get update -qq
         DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null
     fi
-    [ ! -e "$VM_DIR/disk.img" ] || return 0
+    [ "$(cat "$VM_DIR/packages" 2>/dev/null)" != "$PACKAGES,$KERNEL" ] || return 0
     mkdir -p "$VM_DIR"
     local root=$VM_DIR/rootfs
-    if [ ! -e "$VM_DIR/rootfs.ready" ]; then
-        rm -rf "$root"
-        debootstrap --variant=minbase --include="$PACKAGES,$KERNEL,zstd" bookworm "$root" >"$VM_DIR/debootstrap.log" 2>&1 ||
-            die "debootstrap failed: $VM_DIR/debootstrap.log"
-        touch "$VM_DIR/rootfs.ready"
-    fi
+    rm -rf --one-file-system "$root"
+    bootstrap "$PACKAGES,$KERNEL,zstd,mount" "$root"
     cp "$root"/boot/vmlinuz-* "$VM_DIR/vmlinuz"
     cp "$root"/boot/initrd.img-* "$VM_DIR/initrd"
     echo host >"$root/etc/hostname"
@@ -78,7 +75,8 @@ UNIT
     truncate -s 3G "$VM_DIR/disk.new"
     mke2fs -q -t ext4 -E lazy_itable_init=1 -d "$root" "$VM_DIR/disk.new"
     mv "$VM_DIR/disk.new" "$VM_DIR/disk.img"
-    rm -rf "$root" "$VM_DIR/rootfs.ready"
+    rm -rf --one-file-system "$root"
+    echo "$PACKAGES,$KERNEL" >"$VM_DIR/packages"
 }
 
 # Boots, runs /job/run.sh of the directory $1 in there, and returns what that returns.
@@ -88,7 +86,7 @@ boot() {
     tar -cf "$run/job.tar" -C "$1" .
     truncate -s %1M "$run/job.tar"
     # What is written goes to a copy that is thrown away.
-    TMPDIR=$run timeout "${VM_TIMEOUT:-1800}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu max -smp "${CPUS:-2}" \
+    TMPDIR=$run timeout "${VM_TIMEOUT:-2400}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu max -smp "${CPUS:-2}" \
         -m "${MEM:-3072}" -nodefaults -display none -serial stdio -device virtio-rng-pci \
         -kernel "$VM_DIR/vmlinuz" -initrd "$VM_DIR/initrd" \
         -drive "file=$VM_DIR/disk.img,format=raw,if=virtio,snapshot=on" \
@@ -115,18 +113,20 @@ prepare
 job=$(mktemp -d)
 trap 'rm -rf "$job"' EXIT
 mkdir -p "$job/debug/deps"
-if [ -z "$shoal" ]; then
-    cargo build --locked --package shoal
-    shoal=$TARGET/debug/shoal
+# The whole workspace is selected so that the build of tests/run.sh is reused.
+if [ -z "$shoal" ] || [ -n "$tests" ]; then
+    built=$(cargo test --locked --workspace --no-run --message-format json-render-diagnostics |
+        sed -n 's|.*"executable":"\([^"]*/cluster-[0-9a-f]*\)".*|\1|p')
 fi
-install -m 755 "$shoal" "$job/debug/shoal"
+install -m 755 "${shoal:-$TARGET/debug/shoal}" "$job/debug/shoal"
 strip "$job/debug/shoal"
 if [ -n "$tests" ]; then
-    built=$(cargo test --locked --package cluster-tests --no-run --message-format json --test cluster |
-        sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' | tail -n 1)
     install -m 755 "$built" "$job/debug/deps/cluster"
     strip "$job/debug/deps/cluster"
-    for name in ${tests//,/ }; do echo "$name::"; done >"$job/tests"
+    echo "${tests//,/ }" >"$job/tests"
+    # The machine has neither Docker nor a compiler.
+    install -D -m 755 "$(command -v docker)" "$job/tools/docker"
+    cc -static -O1 -o "$job/tools/reach" tests/cluster/programs/reach.c
 fi
 [ -z "$only" ] || echo "${only//,/ }" >"$job/only"
 cp -a deploy "$job/deploy"

@@ -8,10 +8,11 @@ cd "$(dirname "$0")"
 DATA=/var/lib/shoal
 URL=http://127.0.0.1:8080/
 failed=0
+passed=0
 began=$(cut -d. -f1 /proc/uptime)
 
 say() { printf '%4d  %s\n' "$(($(cut -d. -f1 /proc/uptime) - began))" "$*"; }
-pass() { say "ok    $*"; }
+pass() { say "ok    $*"; passed=$((passed + 1)); }
 fail() { say "FAIL  $*"; failed=$((failed + 1)); }
 # is WHAT GOT WANTED
 is() { if [ "$2" = "$3" ]; then pass "$1"; else fail "$1: $2, not $3"; fi; }
@@ -178,6 +179,41 @@ users_containers() {
     shoal run --name greedy --memory 16m busybox /bin/tail /dev/zero >/dev/null 2>&1
     is "one that wants more is ended" "$? $(shoal inspect --format '{{.State.OOMKilled}}' greedy)" "137 true"
     shoal rm --force tool greedy >/dev/null
+    is "the default CPU shares give the default weight" "$(shoal run --rm --cpu-shares 1024 busybox /bin/cat /sys/fs/cgroup/cpu.weight)" 100
+}
+
+apparmor() {
+    local huge_pages=/sys/kernel/mm/transparent_hugepage/enabled
+    # A profile that an earlier release loaded must be replaced.
+    printf 'profile docker-default flags=(attach_disconnected) {\n file,\n network,\n capability,\n signal,\n deny /sys/kernel/** r,\n}\n' |
+        apparmor_parser --replace || fail "load an old AppArmor profile"
+    systemctl restart shoal
+    until_ok "a confined container" shoal run --detach --name confined --volume /sys/kernel/security:/sys/kernel/security busybox /bin/sleep 100000
+    is "its AppArmor profile" "$(shoal exec confined /bin/cat /proc/1/attr/current)" "docker-default (enforce)"
+    is "the AppArmor profile of exec" "$(shoal exec confined /bin/cat /proc/self/attr/current)" "docker-default (enforce)"
+    has "huge page settings are readable" "$(shoal exec confined /bin/cat $huge_pages 2>&1)" never
+    refused "securityfs is not readable" "ermission denied" shoal exec confined /bin/cat /sys/kernel/security/lsm
+    shoal rm --force confined >/dev/null
+}
+
+# systemd writes the limits of its scopes again at every reload.
+oci_scope() {
+    local scope=/sys/fs/cgroup/system.slice/shoal-box.scope
+    scope_limits() { (cd $scope && cat memory.max pids.max cpu.max cpu.weight cpuset.cpus | xargs); }
+    mkdir -p /tmp/bundle
+    cp -a /tmp/image /tmp/bundle/rootfs
+    cat >/tmp/bundle/config.json <<'JSON'
+{"ociVersion": "1.0.2", "root": {"path": "rootfs"}, "process": {"args": ["/bin/sleep", "999"], "cwd": "/"},
+ "linux": {"namespaces": [{"type": "mount"}, {"type": "pid"}], "resources": {"memory": {"limit": 67108864, "swap": 134217728},
+ "pids": {"limit": 20}, "cpu": {"quota": 50000, "period": 100000, "shares": 2048, "cpus": "0"}}}}
+JSON
+    shoal oci --systemd-cgroup run --detach --bundle /tmp/bundle box </dev/null >/dev/null 2>/tmp/bundle/log || fail "oci run: $(cat /tmp/bundle/log)"
+    systemctl daemon-reload
+    is "limits of a scope after a reload" "$(scope_limits)" "67108864 20 50000 100000 174 0"
+    ok "oci update" shoal oci update --memory 33554432 --pids-limit 30 --cpu-quota 20000 box
+    systemctl daemon-reload
+    is "updated limits after a reload" "$(scope_limits)" "33554432 30 20000 100000 174 0"
+    ok "oci delete" shoal oci delete --force box
 }
 
 # A block of rules or commands under a heading of deploy/firewall.md: recipe HEADING NUMBER
@@ -429,17 +465,23 @@ if [ ! -e rebooted ]; then
         [ -x "$test" ] || continue
         say "$test"
         # shellcheck disable=SC2046 # a word each
-        if "$test" --test-threads 1 $(cat tests); then pass "$test"; else fail "$test"; fi
+        if PATH=$PWD/tools:$PATH SHOAL_TEST_PROGRAMS=$PWD/tools "$test" --test-threads 1 --include-ignored $(cat tests); then
+            pass "$test"
+        else
+            fail "$test"
+        fi
     done
     installation
     if [ -e only ]; then
         for part in $(cat only); do "$part"; done
-        say "$failed failed"
+        say "$passed passed, $failed failed"
         exit $((failed > 0))
     fi
     limits
     services
     users_containers
+    apparmor
+    oci_scope
     systemds_view
     upgrade
     delegated
@@ -448,14 +490,16 @@ if [ ! -e rebooted ]; then
     if [ "$failed" = 0 ]; then
         touch reboot
         date +%s >rebooted
+        echo "$passed" >passed
         exit 0
     fi
     journalctl -u shoal --no-pager -o cat | tail -n 60
 else
+    passed=$(cat passed)
     say "going down took $(($(date +%s) - $(cat rebooted) - began)) s, with the boot loader's"
     after_reboot
     removal
     cloud_init
 fi
-say "$failed failed"
+say "$passed passed, $failed failed"
 exit $((failed > 0))

@@ -129,6 +129,8 @@ if [ -n "$tests" ]; then
     cc -static -O1 -o "$job/tools/reach" tests/cluster/programs/reach.c
 fi
 [ -z "$only" ] || echo "${only//,/ }" >"$job/only"
+OUT=$job/package DPKG_DEB_COMPRESSOR_TYPE=none deploy/package.sh --binary "$job/debug/shoal" >/dev/null
+rm "$job"/package/*.tar.gz
 cp -a deploy "$job/deploy"
 mkdir "$job/docs"
 cp docs/operations.md "$job/docs/"

@@ -216,6 +216,53 @@ JSON
     ok "oci delete" shoal oci delete --force box
 }
 
+docker_names() {
+    has "the docker command" "$(docker --version 2>&1)" "Docker version 28."
+    is "Docker's socket" "$(curl -s --unix-socket /var/run/docker.sock http://docker/_ping)" OK
+}
+
+other_users() {
+    useradd --system --groups shoal member
+    as() { setpriv --reuid "$1" --regid "$(id -g "$1")" --init-groups env HOME=/ "${@:2}"; }
+    ok "a member of the group uses the API" as member shoal info
+    refused "other users do not" "ermission denied" as nobody shoal info
+    refused "no user reads the data root" "ermission denied" as member cat $DATA/instance
+    refused "no user reads containers' output" "ermission denied" as member cat /run/shoal/spool
+    userdel member
+}
+
+reload() {
+    local before
+    before=$(daemon)
+    labelled() { shoal info --format '{{.Labels}}' | grep -q zone=a; }
+    mkdir -p /etc/shoal
+    echo '{"labels": ["zone=a"]}' >/etc/shoal/daemon.json
+    ok "systemctl reload" systemctl reload shoal
+    until_ok "applies daemon.json" labelled
+    echo '{"tlsverify": true}' >/etc/shoal/daemon.json
+    refused "a reload of a bad file fails" "failed" systemctl reload shoal
+    ok "and keeps the settings" labelled
+    is "no reload restarts the daemon" "$(daemon)" "$before"
+    rm -r /etc/shoal
+}
+
+# The upgrade of docs/upgrade.md for hosts with the .deb.
+debian_package() {
+    local before pid
+    ok "install the package" dpkg --install package/*.deb
+    until_ok "its daemon answers" /usr/bin/shoal info
+    ok "a container" /usr/bin/shoal run --detach --name kept --publish 8080:80 shoal/hello
+    before=$(daemon) pid=$(/usr/bin/shoal inspect --format '{{.State.Pid}}' kept)
+    ok "upgrade the package" dpkg --install package/*.deb
+    ok "the upgrade restarts the daemon" [ "$(daemon)" != "$before" ]
+    until_ok "and not the container" eval "/usr/bin/shoal inspect --format '{{.State.Pid}}' kept | grep -qx $pid"
+    is "the daemon runs the package's program" "$(readlink "/proc/$(daemon)/exe")" /usr/bin/shoal
+    ok "the port answers" answers "$URL"
+    ok "purge the package" dpkg --purge shoal
+    is "groups" "$(instances)" ""
+    is "processes" "$(pgrep -a shoal)" ""
+}
+
 # A block of rules or commands under a heading of deploy/firewall.md: recipe HEADING NUMBER
 recipe() {
     awk -v heading="## $1" -v wanted="$2" '
@@ -408,7 +455,7 @@ removal() {
     said=$(deploy/uninstall.sh --yes 2>&1) || fail "uninstall: $said"
     is "groups" "$(instances)" ""
     is "processes" "$(pgrep -a shoal)" ""
-    is "files" "$(ls -d /var/lib/shoal /run/shoal /usr/local/bin/shoal /usr/local/share/doc/shoal /etc/systemd/system/shoal.service /etc/systemd/system/multi-user.target.wants/shoal.service 2>/dev/null)" ""
+    is "files" "$(ls -d /var/lib/shoal /run/shoal /usr/local/bin/docker /run/docker.sock /usr/local/bin/shoal /usr/local/share/doc/shoal /etc/systemd/system/shoal.service /etc/systemd/system/multi-user.target.wants/shoal.service 2>/dev/null)" ""
     is "mounts" "$(grep shoal /proc/self/mountinfo)" ""
     is "links" "$(ip -o link | cut -d: -f2 | tr -d ' ' | grep -v '^lo$\|^eth\|^dummy')" ""
     is "rules" "$(nft list ruleset | grep shoal; ip rule | grep -v 'lookup \(local\|main\|default\)')" ""
@@ -477,6 +524,9 @@ if [ ! -e rebooted ]; then
         say "$passed passed, $failed failed"
         exit $((failed > 0))
     fi
+    docker_names
+    other_users
+    reload
     limits
     services
     users_containers
@@ -498,8 +548,10 @@ else
     passed=$(cat passed)
     say "going down took $(($(date +%s) - $(cat rebooted) - began)) s, with the boot loader's"
     after_reboot
+    docker_names
     removal
     cloud_init
+    debian_package
 fi
 say "$passed passed, $failed failed"
 exit $((failed > 0))

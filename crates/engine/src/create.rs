@@ -398,7 +398,10 @@ pub fn exposed(text: &str) -> Option<(u16, Protocol)> {
 
 fn volume_error(name: &str, error: VolumeError) -> EngineError {
     match error {
-        VolumeError::TooShort | VolumeError::Name { .. } | VolumeError::Options(_) => {
+        VolumeError::TooShort
+        | VolumeError::TooLong { .. }
+        | VolumeError::Name { .. }
+        | VolumeError::Options(_) => {
             EngineError::Invalid(format!("create {name}: {}", error_chain(&error)))
         }
         other => EngineError::failed(other),

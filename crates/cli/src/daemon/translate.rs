@@ -450,9 +450,10 @@ pub(crate) fn volume_error(action: &str, name: &str, error: VolumeError) -> Engi
     match error {
         VolumeError::NotFound { .. } => EngineError::Missing(error.to_string()),
         VolumeError::InUse { .. } => EngineError::Conflict(error.to_string()),
-        VolumeError::TooShort | VolumeError::Name { .. } | VolumeError::Options(_) => {
-            EngineError::Invalid(format!("{action} {name}: {error}"))
-        }
+        VolumeError::TooShort
+        | VolumeError::TooLong { .. }
+        | VolumeError::Name { .. }
+        | VolumeError::Options(_) => EngineError::Invalid(format!("{action} {name}: {error}")),
         other => failed(format!("{action} {name}"), other),
     }
 }

@@ -1,12 +1,12 @@
-//! Empty volumes get the image's files when a container is created: others may use them before it ever starts.
+//! Populates empty volumes from the image before a container first starts: other containers and `cp` may use them earlier.
 
-use std::{fs, os::unix::ffi::OsStrExt, path::Path};
+use std::{os::unix::ffi::OsStrExt, path::Path};
 
 use shoal_image::Image;
-use shoal_runtime::Rootfs;
+use shoal_runtime::{Population, Rootfs, needs_population};
 use shoal_types::ContainerId;
 
-use crate::{Engine, EngineError, blueprint::MountSource};
+use crate::{Engine, EngineError, blueprint::MountSource, files::Priority};
 
 impl Engine {
     /// Volumes with options are left to the start, which mounts them.
@@ -15,21 +15,39 @@ impl Engine {
         id: ContainerId,
         image: &Image,
     ) -> Result<(), EngineError> {
+        self.populate(id, image, false).await
+    }
+
+    /// `with_options`: volumes with a file system of their own are mounted and populated, too.
+    pub(crate) async fn populate(
+        &self,
+        id: ContainerId,
+        image: &Image,
+        with_options: bool,
+    ) -> Result<(), EngineError> {
         let (entry, tools) = (self.entry(id.as_str())?, &self.inner.tools);
         let mut empty = Vec::new();
         for mount in &entry.wanted().blueprint.mounts {
-            if let MountSource::Volume(volume) = &mount.source
-                && !volume.no_copy
-                && volume.subpath.is_empty()
-                && tools
-                    .volumes
-                    .get(&volume.name)
-                    .is_ok_and(|found| found.options.is_empty())
-                && let directory = tools.volumes.mountpoint(&volume.name)
-                && fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_none())
+            if let MountSource::Volume(used) = &mount.source
+                && !used.no_copy
+                && let Ok(volume) = tools.volumes.get(&used.name)
                 && self.has_more(image, &mount.target).unwrap_or(false)
             {
-                empty.push((mount.target.to_string_lossy().into_owned(), directory));
+                let directory = volume.mountpoint.clone();
+                let is_needed = if volume.options.is_empty() {
+                    !used.subpath.is_empty() || needs_population(&directory)
+                } else if with_options {
+                    let mounted = tools.mounted.provide(volume).await;
+                    mounted.map_err(EngineError::failed)?;
+                    true
+                } else {
+                    false
+                };
+                empty.extend(is_needed.then(|| Population {
+                    target: mount.target.to_string_lossy().into_owned(),
+                    volume: directory,
+                    subpath: used.subpath.clone(),
+                }));
             }
         }
         if empty.is_empty() {
@@ -39,7 +57,11 @@ impl Engine {
             layers_dir: tools.images.layers_dir().to_owned(),
             lower: image.lower.clone(),
         };
-        let _files = entry.files.lock().await;
+        let _files = entry.files.acquire(Priority::Transfer).await;
+        if entry.seen().run.started.is_some() {
+            // The start was faster, and has populated the volumes.
+            return Ok(());
+        }
         let filled = tools.runtime.fill(id.as_str(), &rootfs, empty).await;
         filled.map_err(EngineError::failed)
     }

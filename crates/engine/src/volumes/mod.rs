@@ -29,6 +29,9 @@ use crate::clock;
 /// The label Docker gives volumes without a name of their own.
 pub const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
+/// The longest file name.
+const NAME_LIMIT: usize = 255;
+
 const MAKING: &str = ".making";
 const REMOVING: &str = ".removing";
 
@@ -36,6 +39,8 @@ const REMOVING: &str = ".removing";
 pub enum VolumeError {
     #[error("volume name is too short, names should be at least two alphanumeric characters")]
     TooShort,
+    #[error("volume name is too long: it has {length} characters, and the limit is {NAME_LIMIT}")]
+    TooLong { length: usize },
     #[error(
         "{name:?} includes invalid characters for a local volume name, only \
          \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use \
@@ -311,7 +316,8 @@ impl Volumes {
                 remove_mountpoint(&volume.mountpoint)?;
             }
             *number += 1;
-            let aside = self.dir.join(REMOVING).join(format!("{name}.{number}"));
+            // Without the name, which may be as long as a file name can be.
+            let aside = self.dir.join(REMOVING).join(number.to_string());
             let place = self.dir.join(name);
             fs::rename(&place, &aside).map_err(failed("remove", &place))?;
             aside
@@ -369,10 +375,13 @@ pub(crate) fn check_name(name: &str) -> Result<(), VolumeError> {
     }
     let first = name.starts_with(|c: char| c.is_ascii_alphanumeric());
     let rest = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    if !first || !name.chars().all(rest) || name.len() > 255 {
+    if !first || !name.chars().all(rest) {
         return Err(VolumeError::Name {
             name: name.to_owned(),
         });
+    }
+    if name.len() > NAME_LIMIT {
+        return Err(VolumeError::TooLong { length: name.len() });
     }
     Ok(())
 }
@@ -544,6 +553,9 @@ mod tests {
         for bad in ["", "a", ".a", "a/b", "../x", "a b", "-a"] {
             assert!(check_name(bad).is_err(), "{bad:?}");
         }
+        assert!(check_name(&"a".repeat(255)).is_ok());
+        let long = check_name(&"a".repeat(256)).unwrap_err().to_string();
+        assert!(long.ends_with("the limit is 255"), "{long}");
     }
 
     proptest! {

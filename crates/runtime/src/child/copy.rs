@@ -39,7 +39,7 @@ pub(super) fn tree(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> io::Result<()> {
     copy.directory(&from, &to, Path::new(""))
 }
 
-fn directory(parent: BorrowedFd<'_>, name: &std::ffi::CStr) -> io::Result<OwnedFd> {
+pub(super) fn directory(parent: BorrowedFd<'_>, name: &std::ffi::CStr) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?)
 }
@@ -124,7 +124,7 @@ impl Copy<'_> {
 }
 
 /// Gives `to` all attributes of `from`. The owner comes first: the kernel then clears bits of the mode, and capabilities.
-fn keep(from: &impl AsFd, to: &impl AsFd) -> io::Result<()> {
+pub(super) fn keep(from: &impl AsFd, to: &impl AsFd) -> io::Result<()> {
     let stat = rustix::fs::fstat(from)?;
     let (user, group) = owner(&stat);
     rustix::fs::fchown(to, user, group)?;
@@ -133,7 +133,12 @@ fn keep(from: &impl AsFd, to: &impl AsFd) -> io::Result<()> {
     Ok(rustix::fs::futimens(to, &times(&stat))?)
 }
 
-/// The same, as far as it can be done to what is not opened.
+/// Copies only the access and modification times.
+pub(super) fn keep_times(from: &impl AsFd, to: &impl AsFd) -> io::Result<()> {
+    Ok(rustix::fs::futimens(to, &times(&rustix::fs::fstat(from)?))?)
+}
+
+/// Copies the owner and times to a file that cannot be opened.
 fn keep_unopened(at: &OwnedFd, name: &std::ffi::CStr, stat: &Stat) -> io::Result<()> {
     let ((user, group), itself) = (owner(stat), AtFlags::SYMLINK_NOFOLLOW);
     rustix::fs::chownat(at, name, user, group, itself)?;

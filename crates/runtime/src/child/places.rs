@@ -36,6 +36,18 @@ pub(super) fn open_in_root(root: BorrowedFd<'_>, path: &str) -> io::Result<Owned
     open_with(root, Path::new(path), OFlags::PATH, resolve)
 }
 
+/// Opens `path` below the directory `volume` with `O_PATH`. A link that leads out of the volume is an
+/// [`io::ErrorKind::CrossesDevices`] error.
+pub fn open_subpath(volume: BorrowedFd<'_>, path: &str) -> io::Result<OwnedFd> {
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    open_with(volume, Path::new(path), OFlags::PATH, resolve).map_err(|error| match error.kind() {
+        kind @ io::ErrorKind::CrossesDevices => {
+            io::Error::new(kind, "the subpath is a link that leads out of the volume")
+        }
+        _ => error,
+    })
+}
+
 /// Calls openat2(2).
 pub(super) fn open_with(
     root: BorrowedFd<'_>,

@@ -10,9 +10,9 @@ use rustix::fs::{CWD, Mode, OFlags};
 use rustix::mount as rmount;
 use rustix::mount::OpenTreeFlags;
 
-use super::places::{attach_to, open_directory, open_in_root};
+use super::places::{attach_to, open_directory, open_in_root, open_subpath};
 use super::rootfs::View;
-use super::{ChildFailure, Doing, copy, layers, target};
+use super::{ChildFailure, Doing, copy, layers, populate, target};
 use crate::plan::{MountKind, MountPlan};
 use crate::sys::mount::{MountAttributes, set_attributes};
 
@@ -123,10 +123,21 @@ fn clone_within(
         )
     };
     let top = open_directory(directory).doing(what)?;
-    let found = open_in_root(top.as_fd(), path).doing(what)?;
+    let found = match open_subpath(top.as_fd(), path) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            let target = &mount.target;
+            let text = format!("cannot mount {path} at {target}: {error}");
+            return Err(ChildFailure::new(text));
+        }
+        found => found.doing(what)?,
+    };
     let flags = cloning(recursive) | OpenTreeFlags::AT_EMPTY_PATH;
     let tree = rmount::open_tree(&found, "", flags).doing(what)?;
-    set_up(tree, mount)
+    let mut cloned = set_up(tree, mount)?;
+    if mount.copy_up && cloned.is_dir {
+        cloned.fill = Some(copy::directory(found.as_fd(), c".").doing(what)?);
+    }
+    Ok(cloned)
 }
 
 fn cloning(recursive: bool) -> OpenTreeFlags {
@@ -220,31 +231,15 @@ pub(crate) fn copy_up(
     volume: BorrowedFd<'_>,
 ) -> Result<(), ChildFailure> {
     let what = || format!("copy the image's files from {target} to its mount");
+    let is_directory = |found: &OwnedFd| {
+        let stat = rustix::fs::fstat(found);
+        stat.is_ok_and(|stat| rustix::fs::FileType::from_raw_mode(stat.st_mode).is_dir())
+    };
     let of_image = match open_in_root(root, target) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        other => other.doing(what)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        other => Some(other.doing(what)?).filter(is_directory),
     };
-    let mode = rustix::fs::fstat(&of_image).doing(what)?.st_mode;
-    if !rustix::fs::FileType::from_raw_mode(mode).is_dir() {
-        return Ok(());
-    }
-    rustix::fs::flock(volume, rustix::fs::FlockOperation::LockExclusive).doing(what)?;
-    let filled = match has_entries(volume) {
-        Ok(false) => copy::tree(of_image.as_fd(), volume),
-        other => other.map(|_| ()),
-    };
-    // The container may have it mounted at another path, too, and would wait for itself.
-    rustix::fs::flock(volume, rustix::fs::FlockOperation::Unlock).doing(what)?;
-    filled.doing(what)
-}
-
-fn has_entries(directory: BorrowedFd<'_>) -> io::Result<bool> {
-    for entry in rustix::fs::Dir::read_from(directory)? {
-        if !matches!(entry?.file_name().to_bytes(), b"." | b"..") {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    populate::populate(of_image.as_ref().map(AsFd::as_fd), volume).doing(what)
 }
 
 #[cfg(test)]

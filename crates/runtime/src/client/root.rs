@@ -5,12 +5,42 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 
+use nix::sched::{CloneFlags, unshare};
+use rustix::fs::{Mode, OFlags};
+
 use super::error::{HostMountError, OpenError, OperationError};
 use super::runtime::{Runtime, unexpected};
 use crate::Rootfs;
-use crate::child::{copy_up, mount_detached};
+use crate::child::{copy_up, mount_detached, open_subpath};
 use crate::protocol::{Failure, Reply, Request};
 use crate::supervisor::with_layer;
+
+/// A volume to populate from the image.
+#[derive(Clone, Debug)]
+pub struct Population {
+    /// The mount's path in the container.
+    pub target: String,
+    /// The volume's directory on the host.
+    pub volume: PathBuf,
+    /// The mounted part of the volume; empty for all of it.
+    pub subpath: String,
+}
+
+impl Population {
+    fn run(&self, root: &OwnedFd) -> io::Result<()> {
+        let mut volume = OwnedFd::from(File::open(&self.volume)?);
+        if !self.subpath.is_empty() {
+            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+            let found = open_subpath(volume.as_fd(), &self.subpath)
+                .and_then(|found| Ok(rustix::fs::openat(found, c".", flags, Mode::empty())?));
+            // A file is not populated, and the start reports a missing subpath.
+            let Ok(found) = found else { return Ok(()) };
+            volume = found;
+        }
+        let copied = copy_up(root.as_fd(), &self.target, volume.as_fd());
+        copied.map_err(|failure| io::Error::other(failure.message))
+    }
+}
 
 impl Runtime {
     /// The root directory of a container, to read and write below with `openat2(2)` and `RESOLVE_IN_ROOT`: links in it are the
@@ -46,20 +76,18 @@ impl Runtime {
         }
     }
 
-    /// Copies directories of a container that has not run yet into empty directories of the node, as its start would.
+    /// Populates empty volumes from a container that has not run yet, as its start would.
     pub async fn fill(
         &self,
         id: &str,
         rootfs: &Rootfs,
-        pairs: Vec<(String, PathBuf)>,
+        volumes: Vec<Population>,
     ) -> Result<(), OperationError> {
         let root = self.root(id, rootfs).await?;
-        // That thread has a umask of its own, which copying changes.
         let copied = self.among_mounts(move || {
-            pairs.iter().try_for_each(|(from, to)| {
-                let copied = copy_up(root.as_fd(), from, File::open(to)?.as_fd());
-                copied.map_err(|failure| io::Error::other(failure.message))
-            })
+            // Copying changes the umask, which this thread must not share.
+            unshare(CloneFlags::CLONE_FS)?;
+            volumes.iter().try_for_each(|volume| volume.run(&root))
         });
         copied.await.map_err(|error| match error {
             HostMountError::Kernel(error) => OperationError::Step(error.to_string()),

@@ -88,7 +88,7 @@ pub(super) fn mount_plan(
     if words.tmpfs_copy_up && !is_tmpfs {
         return Err(invalid("tmpcopyup is for tmpfs only".to_owned()));
     }
-    if words.bind_copy_up && !matches!(kind, MountKind::Bind { .. }) {
+    if words.bind_copy_up && !matches!(kind, MountKind::Bind { .. } | MountKind::Within { .. }) {
         return Err(invalid("copyup is for bind mounts only".to_owned()));
     }
     if words.subpath.is_some() && !kind.is_bind() {

@@ -88,7 +88,8 @@ pub(super) fn add_mount(
             let mut options = ["rbind", "rprivate", access].map(str::to_owned).to_vec();
             if !volume.subpath.is_empty() {
                 options.push(format!("subpath={}", volume.subpath));
-            } else if !volume.no_copy {
+            }
+            if !volume.no_copy {
                 options.push("copyup".to_owned());
             }
             MountBuilder::default()

@@ -1,5 +1,7 @@
 //! Reading logs: Docker's JSON lines from the files themselves, so that neither daemon nor supervisor need to have lived.
 
+mod since;
+
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
@@ -154,8 +156,8 @@ async fn begin(
         ended: false,
         past_end: false,
     };
-    if let Some(tail) = options.tail {
-        reader.skip_to(tail, newest).await?;
+    if options.tail.is_some() || options.since.is_some() {
+        reader.seek(newest).await?;
     }
     Ok(reader)
 }
@@ -265,11 +267,14 @@ impl LogOptions {
 }
 
 impl Reader {
-    /// Leaves out what comes before the last `tail` lines.
-    async fn skip_to(&mut self, tail: usize, newest: u64) -> Result<(), LogError> {
+    /// Skips the lines before the last `tail`, or before `since`.
+    async fn seek(&mut self, newest: u64) -> Result<(), LogError> {
         let (files, options) = (self.files.clone(), self.options);
-        let found =
-            tokio::task::spawn_blocking(move || start_of_tail(&files, newest, &options, tail));
+        let found = tokio::task::spawn_blocking(move || match (options.tail, options.since) {
+            (Some(tail), _) => start_of_tail(&files, newest, &options, tail),
+            (None, Some(since)) => since::start(&files, newest, since),
+            (None, None) => Ok(None),
+        });
         let found = found
             .await
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use shoal_runtime::{InputWriter, OperationError, TerminalSize};
-use tokio::{net::UnixStream, sync::oneshot};
+use shoal_runtime::{ContainerOutput, InputWriter, OperationError, TerminalSize};
+use tokio::sync::oneshot;
 
 use crate::{
     Engine, EngineError, Inner, container::StepError, events::Happening, life::not_running,
@@ -21,7 +21,7 @@ pub struct Wish {
 /// A container's streams, for one client.
 pub struct Streams {
     /// In frames as in Docker's multiplexed stream, or plain bytes of a terminal. Its end is the container's.
-    pub output: Option<UnixStream>,
+    pub output: Option<ContainerOutput>,
     /// Dropping it ends the container's standard input, if that is to end with its first client.
     pub input: Option<InputWriter>,
 }
@@ -49,6 +49,7 @@ impl Engine {
             // Its worker serves the list after it has shown that the container runs.
             let mut waiting = entry.waiting();
             if entry.seen().pid == 0 {
+                waiting.retain(|(_, sender)| !sender.is_closed());
                 waiting.push((wish, sender));
                 None
             } else {

@@ -39,6 +39,11 @@ impl Paths {
         self.exec_root.join("spool")
     }
 
+    /// Counters of log lines that could not be stored; see `supervisor::dropped`.
+    pub(crate) fn dropped(&self) -> PathBuf {
+        self.exec_root.join("dropped")
+    }
+
     pub(crate) fn bundles(&self) -> PathBuf {
         self.exec_root.join("containers")
     }
@@ -174,6 +179,11 @@ impl ContainerPaths {
     pub(crate) fn first_process(&self) -> Option<u32> {
         let text = std::fs::read_to_string(self.pid_file()).ok()?;
         text.trim().parse().ok()
+    }
+
+    /// The latest output, for attached clients; see `supervisor::replay`.
+    pub(crate) fn replay(&self) -> PathBuf {
+        self.bundle.join("replay")
     }
 
     /// The line of a stream that has no end yet.

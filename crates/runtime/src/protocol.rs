@@ -101,6 +101,9 @@ pub(crate) enum Request {
         id: String,
         stdout: bool,
         stderr: bool,
+        /// The client understands [`Reply::Attached`].
+        #[serde(default)]
+        resumable: bool,
     },
     /// Starts a process in a running container; the answer comes when its program runs. As [`Request::Exec`], it is never
     /// asked again.
@@ -152,6 +155,11 @@ pub(crate) enum Reply {
     Running(SessionId),
     /// The exit code of a process in a container, or 128 and the number of the signal that ended it.
     Ended(i32),
+    /// With a socket that carries the frames of both streams, and the replay file, in which they begin at `start`.
+    Attached {
+        start: u64,
+        terminal: bool,
+    },
     /// With the descriptors asked for.
     Descriptors,
     Failed(Failure),

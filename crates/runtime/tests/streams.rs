@@ -4,13 +4,14 @@ use crate::support;
 
 use std::time::Duration;
 
-use shoal_runtime::{CreateRequest, Input, LogConfig, OperationError, Phase, Stream, TerminalSize};
+use shoal_runtime::{
+    ContainerOutput, CreateRequest, Input, LogConfig, OperationError, Phase, Stream, TerminalSize,
+};
 use support::{Node, alive, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 
 /// The frames of a whole stream, those of one kind that follow each other together.
-async fn frames(mut socket: UnixStream) -> Vec<(u8, String)> {
+async fn frames(mut socket: ContainerOutput) -> Vec<(u8, String)> {
     let mut frames: Vec<(u8, String)> = Vec::new();
     let mut bytes = Vec::new();
     within(socket.read_to_end(&mut bytes)).await.expect("reads");
@@ -29,7 +30,7 @@ async fn frames(mut socket: UnixStream) -> Vec<(u8, String)> {
     frames
 }
 
-async fn read_until(socket: &mut UnixStream, end: &str) -> String {
+async fn read_until(socket: &mut ContainerOutput, end: &str) -> String {
     let mut text = Vec::new();
     while !text.ends_with(end.as_bytes()) {
         let read = within(socket.read_buf(&mut text)).await.expect("reads");
@@ -82,6 +83,40 @@ async fn a_client_that_attached_before_the_start_misses_nothing() {
         assert_eq!(frames(late).await, []);
         let logged = node.text(&id).await;
         assert_eq!(logged.is_empty(), discard);
+    }
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_client_misses_nothing_when_the_supervisor_is_killed() {
+    const LINES: usize = 400_000;
+    let node = Node::start().await;
+    let expected: Vec<String> = (1..=LINES).map(|number| format!("{number}\n")).collect();
+    for discard in [false, true] {
+        // Before the start: the container is gone before the client reads.
+        let mut request = node.shell("printf short");
+        request.log.discard = discard;
+        let id = create(&node, request).await;
+        let output = node.runtime.attach(&id, true, true).await;
+        node.new_supervisor_than(node.kill_supervisor().await).await;
+        node.runtime.start(&id).await.expect("starts");
+        within(node.runtime.wait(&id)).await.expect("ends");
+        node.runtime.delete(&id).await.expect("is deleted");
+        let short = [(1, "short".to_owned())];
+        assert_eq!(frames(output.expect("attaches")).await, short);
+
+        // While output is queued for a slow client.
+        let mut request = node.shell(&format!("seq 1 {LINES}"));
+        request.log.discard = discard;
+        let id = create(&node, request).await;
+        let output = node.runtime.attach(&id, true, true).await;
+        let mut output = output.expect("attaches");
+        node.runtime.start(&id).await.expect("starts");
+        let mut first = vec![0; 1 << 20];
+        within(output.read_exact(&mut first)).await.expect("reads");
+        node.new_supervisor_than(node.kill_supervisor().await).await;
+        let all = frames(Box::pin(std::io::Cursor::new(first).chain(output))).await;
+        assert!(all == [(1, expected.concat())], "{} bytes", all[0].1.len());
     }
     node.finish().await;
 }
@@ -168,7 +203,7 @@ async fn what_reads_no_input_or_has_no_terminal_says_so() {
     for unknown in [support::fresh_id().as_str(), "../x"] {
         let error = node.runtime.input(unknown).await.expect_err("is unknown");
         assert!(matches!(error, OperationError::NotFound(_)), "{error}");
-        let error = node.runtime.attach(unknown, true, true).await;
+        let error = node.runtime.attach(unknown, true, true).await.map(drop);
         let error = error.expect_err("is unknown");
         assert!(matches!(error, OperationError::NotFound(_)), "{error}");
     }
@@ -205,11 +240,6 @@ async fn a_terminal_takes_what_is_typed_and_its_size() {
     );
     let old = node.kill_supervisor().await;
     node.new_supervisor_than(old).await;
-    let mut screen = node
-        .runtime
-        .attach(&id, true, true)
-        .await
-        .expect("attaches");
     let size = TerminalSize { rows: 50, ..size };
     node.runtime
         .resize(&id, size)

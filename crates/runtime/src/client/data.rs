@@ -34,6 +34,11 @@ pub struct Places {
 }
 
 impl Runtime {
+    /// The directory that holds `ID/ID-json.log` for every container.
+    pub fn containers_dir(&self) -> PathBuf {
+        self.inner.paths.states()
+    }
+
     pub fn places(&self, id: &str) -> Places {
         let paths = self.inner.paths.container(id);
         Places {
@@ -123,15 +128,17 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
         let path = path.to_path_buf();
         move |source| DeleteError::Remove { path, source }
     };
-    let put_aside = |from: &Path, to: &Path| match std::fs::rename(from, to) {
+    let remove = |path: &Path| match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     };
+    // A full disk may have no room to put anything aside, and removal must work there.
+    let put_aside = |from: &Path, to: &Path| std::fs::rename(from, to).or_else(|_| remove(from));
     if keep == Keep::default() && std::fs::rename(state, aside).is_ok() {
         return std::fs::remove_dir_all(aside).map_err(failed(aside));
     }
     // There is no state, or no place to put it aside yet.
-    std::fs::create_dir_all(aside).map_err(failed(aside))?;
+    let _ = std::fs::create_dir_all(aside);
     if keep == Keep::default() {
         put_aside(state, &aside.join("state")).map_err(failed(state))?;
     } else {
@@ -150,5 +157,5 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
             }
         }
     }
-    std::fs::remove_dir_all(aside).map_err(failed(aside))
+    remove(aside).map_err(failed(aside))
 }

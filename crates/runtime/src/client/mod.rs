@@ -1,7 +1,9 @@
 //! The daemon's side: a handle that finds, starts and follows the supervisor.
 
+mod attach;
 mod connection;
 mod data;
+mod dropped;
 mod error;
 mod exec;
 mod host_mount;
@@ -18,6 +20,7 @@ mod streams;
 mod unmount;
 mod watches;
 
+pub use attach::ContainerOutput;
 pub use data::{Keep, Places};
 pub use error::{
     CreateError, DeleteError, ExecError, HostMountError, LogError, OpenError, OperationError,
@@ -27,6 +30,7 @@ pub use exec::{ExecOutcome, ExecSpec};
 pub use host_mount::{HostMount, own_mounts_below};
 pub use living::{LivingSupervisor, living_supervisors};
 pub use logs::{LogLine, LogOptions};
+pub use root::Population;
 pub use runtime::{CreateRequest, Runtime, RuntimeConfig, Sandbox};
 pub use session::{ExecStart, ExecStreams, ExecTerminal, RunningExec};
 pub use streams::{InputWriter, TerminalSize};

@@ -1,4 +1,4 @@
-//! A container's streams: what it writes as it writes it, what it reads, and the size of its terminal.
+//! A container's streams: its input, and the size of its terminal.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -9,14 +9,12 @@ use std::task::{Context, Poll};
 
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncWrite, Interest};
-use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
 
-use super::error::{OpenError, OperationError};
-use super::runtime::{Runtime, unexpected};
+use super::error::OperationError;
+use super::runtime::Runtime;
 use crate::Phase;
 use crate::paths::ContainerPaths;
-use crate::protocol::{Reply, Request};
 
 /// How many characters a terminal shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -32,36 +30,6 @@ pub struct TerminalSize {
 pub struct InputWriter(pipe::Sender);
 
 impl Runtime {
-    /// The container's output from now on, for a client: frames as in Docker's multiplexed stream (one byte, 1 or 2, for
-    /// the stream, three that are 0, four of big-endian length, the bytes), or the bytes alone when it has a terminal, whose
-    /// output counts as standard output.
-    ///
-    /// The stream ends when the container has ended, all is read, and [`Self::wait`] answers at once. A reader that stops
-    /// reading slows the container down after 1 MB. Nothing is missed of a container that is not started yet.
-    ///
-    /// It ends too when the supervisor is replaced: whoever sees the end of a container that still runs attaches again.
-    pub async fn attach(
-        &self,
-        id: &str,
-        stdout: bool,
-        stderr: bool,
-    ) -> Result<UnixStream, OperationError> {
-        let request = Request::Attach {
-            id: id.to_owned(),
-            stdout,
-            stderr,
-        };
-        let socket = match self.inner.ask(&request).await? {
-            (Reply::Descriptors, mut fds) => fds.pop().ok_or(OpenError::Protocol(None))?,
-            (other, _) => return Err(unexpected(id, other)),
-        };
-        let socket = std::os::unix::net::UnixStream::from(socket);
-        socket
-            .set_nonblocking(true)
-            .and_then(|()| UnixStream::from_std(socket))
-            .map_err(|error| OperationError::Step(format!("read the container's output: {error}")))
-    }
-
     /// Writes to the container's standard input, or to its terminal. With [`crate::Input::Once`] the input ends when no
     /// writer is left, and writers are to be asked for between [`Self::create`] and [`Self::start`].
     pub async fn input(&self, id: &str) -> Result<InputWriter, OperationError> {

@@ -88,7 +88,7 @@ pub struct EtcFiles {
 }
 
 /// How much of the container's output is kept, as Docker's `json-file` options.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogConfig {
     /// Bytes after which a new file is begun; `None`: never (Docker's default).
@@ -97,6 +97,8 @@ pub struct LogConfig {
     pub max_files: u32,
     /// Nothing is kept: what the container writes is read and thrown away, as with Docker's driver `none`.
     pub discard: bool,
+    /// Written with every entry, as `attrs`.
+    pub attributes: std::collections::BTreeMap<String, String>,
 }
 
 impl Default for LogConfig {
@@ -105,6 +107,7 @@ impl Default for LogConfig {
             max_size: None,
             max_files: 1,
             discard: false,
+            attributes: std::collections::BTreeMap::new(),
         }
     }
 }

@@ -111,7 +111,7 @@ pub(super) fn adopt_one(
     if !record.ready && record.exit.is_none() {
         return Ok(None);
     }
-    let output = Output::adopt(id, &own, record.log);
+    let output = Output::adopt(id, &own, &record.log);
     let cgroup = cgroups.of(&own.group()).existing();
     for exec in cgroup.execs() {
         // Nobody waits for them any more. A group that is still busy goes with the container's.

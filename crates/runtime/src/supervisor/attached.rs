@@ -12,9 +12,10 @@ use std::os::unix::net::UnixStream;
 use rustix::event::epoll;
 
 use super::container::Stage;
+use super::replay::{self, END};
 use super::server::{Server, Source, data};
 use crate::Stream;
-use crate::protocol::Failure;
+use crate::protocol::{Failure, Reply};
 
 /// How many bytes may wait for a client while its container is still read.
 const LIMIT: usize = 1 << 20;
@@ -27,6 +28,8 @@ pub(super) struct Client {
     streams: [bool; 2],
     /// Output comes from a terminal, and is sent without frames.
     terminal: bool,
+    /// It is sent exactly the frames of the replay file, and then [`END`].
+    resumable: bool,
     queue: VecDeque<u8>,
     /// epoll tells when there is room for more.
     waits: bool,
@@ -37,9 +40,7 @@ pub(super) struct Client {
 impl Client {
     fn push(&mut self, stream: Stream, bytes: &[u8]) {
         if !self.terminal {
-            let length = u32::try_from(bytes.len()).expect("a batch is far below 4 GiB");
-            self.queue.extend([stream as u8 + 1, 0, 0, 0]);
-            self.queue.extend(length.to_be_bytes());
+            self.queue.extend(replay::header(stream, bytes.len()));
         }
         self.queue.extend(bytes);
     }
@@ -61,13 +62,13 @@ impl Client {
 }
 
 impl Server {
-    /// Registers a client of a container; the other end of its socket.
+    /// Registers a client of a container. The reply carries the other end of its socket.
     pub(super) fn attach(
         &mut self,
         id: &str,
-        stdout: bool,
-        stderr: bool,
-    ) -> Result<OwnedFd, Failure> {
+        streams: [bool; 2],
+        resumable: bool,
+    ) -> Result<(Reply, Vec<OwnedFd>), Failure> {
         let failed = |error: io::Error| Failure::Step(format!("attach to the container: {error}"));
         let owner = self.key(id)?;
         let container = self
@@ -81,7 +82,7 @@ impl Server {
                 return Err(Failure::State(text));
             }
             // Its stream ends as ours is dropped.
-            Stage::Exited => return Ok(theirs.into()),
+            Stage::Exited => return Ok((Reply::Descriptors, vec![theirs.into()])),
             _ => {}
         }
         // What is never read would make the end of the stream an error.
@@ -89,6 +90,13 @@ impl Server {
             .set_nonblocking(true)
             .and_then(|()| ours.shutdown(Shutdown::Read));
         prepared.map_err(failed)?;
+        let terminal = container.record.terminal;
+        let mut answer = (Reply::Descriptors, vec![theirs.into()]);
+        if resumable {
+            let (start, file) = container.output.share_replay().map_err(failed)?;
+            answer.0 = Reply::Attached { start, terminal };
+            answer.1.push(file.into());
+        }
         let key = self.next_key;
         self.next_key += 1;
         // That the other end is closed is always told.
@@ -98,14 +106,15 @@ impl Server {
         container.clients.push(key);
         let client = Client {
             socket: ours,
-            streams: [stdout, stderr],
-            terminal: container.record.terminal,
+            streams: streams.map(|wanted| wanted || resumable),
+            terminal: terminal && !resumable,
+            resumable,
             queue: VecDeque::new(),
             waits: false,
             container: Some(owner),
         };
         self.clients.insert(key, client);
-        Ok(theirs.into())
+        Ok(answer)
     }
 
     /// Hands the batch that was read last to the container's clients.
@@ -113,6 +122,9 @@ impl Server {
         let Some(container) = self.containers.get(&owner) else {
             return;
         };
+        if self.journal.batch().is_empty() {
+            return;
+        }
         let keys = container.clients.clone();
         for key in keys {
             if let Some(client) = self.clients.get_mut(&key)
@@ -166,6 +178,9 @@ impl Server {
         let owner = client.and_then(|client| client.container);
         if let Some(container) = owner.and_then(|owner| self.containers.get_mut(&owner)) {
             container.clients.retain(|other| *other != key);
+            if container.clients.is_empty() {
+                container.output.release_replay();
+            }
         }
     }
 
@@ -194,6 +209,9 @@ impl Server {
         for key in std::mem::take(&mut container.clients) {
             if let Some(client) = self.clients.get_mut(&key) {
                 client.container = None;
+                if client.resumable {
+                    client.queue.extend(END);
+                }
                 self.send_to(key);
             }
         }

@@ -279,7 +279,7 @@ fn field<T: std::str::FromStr>(stat: &str, number: usize) -> Option<T> {
     fields.nth(number - 3)?.parse().ok()
 }
 
-pub(super) fn boot_id() -> String {
+pub(crate) fn boot_id() -> String {
     static ID: LazyLock<String> = LazyLock::new(|| {
         let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         text.trim().to_owned()

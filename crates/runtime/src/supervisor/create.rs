@@ -441,7 +441,7 @@ fn record(plan: &Plan, made_state: bool) -> Record {
         started_at: None,
         exit: None,
         code: None,
-        log: plan.log,
+        log: plan.log.clone(),
         terminal: plan.process.terminal,
         layer: plan.layer,
         // A keeper may be killed before its container.
@@ -471,7 +471,7 @@ fn write_records(
 type Outputs = [Option<OwnedFd>; 2];
 
 fn open_output(plan: &Plan, own: &ContainerPaths) -> Result<(Output, Outputs), Failure> {
-    let output = Output::open(&plan.id, own, plan.log).map_err(step("open log", &own.log()))?;
+    let output = Output::open(&plan.id, own, &plan.log).map_err(step("open log", &own.log()))?;
     let outputs = container::open_outputs(own).map_err(step("open", &own.bundle))?;
     Ok((output, outputs))
 }

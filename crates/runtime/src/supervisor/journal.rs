@@ -8,13 +8,16 @@
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::PathBuf;
 
 use jiff::Timestamp;
 use rustix::pipe::{SpliceFlags, splice};
 use serde::{Deserialize, Serialize};
 
+use super::dropped;
 use super::output::{self, LINE_LIMIT, LogFile, Stamp};
+use super::replay::Replay;
 use crate::Stream;
 use crate::paths::{ContainerPaths, Paths};
 use crate::sys::shared::SharedMemory;
@@ -37,6 +40,9 @@ struct Head {
     carried: usize,
     /// The stream has ended: what has no newline is an entry too.
     end: bool,
+    /// Where in the replay file the batch goes, if there is one.
+    #[serde(default)]
+    replay: Option<u64>,
 }
 
 /// What is left to do of a dead supervisor's last batch.
@@ -60,6 +66,9 @@ pub(super) struct Output {
     /// No line that comes may have an earlier time, however the clock is set.
     next_at: Timestamp,
     discard: bool,
+    /// The `attrs` member of every entry, encoded; see [`output::encode_attributes`].
+    attributes: Vec<u8>,
+    replay: Option<Replay>,
     paths: ContainerPaths,
     id: String,
 }
@@ -69,7 +78,7 @@ impl Output {
     pub(super) fn open(
         id: &str,
         paths: &ContainerPaths,
-        config: crate::LogConfig,
+        config: &crate::LogConfig,
     ) -> io::Result<Self> {
         let mut output = Self::adopt(id, paths, config);
         if !output.discard {
@@ -80,10 +89,10 @@ impl Output {
 
     /// The same of a container that runs already, which must not suffer from a log that cannot be opened now: that is tried
     /// again with each batch.
-    pub(super) fn adopt(id: &str, paths: &ContainerPaths, config: crate::LogConfig) -> Self {
+    pub(super) fn adopt(id: &str, paths: &ContainerPaths, config: &crate::LogConfig) -> Self {
         let carry =
             Stream::BOTH.map(|stream| fs::read(paths.partial_line(stream)).unwrap_or_default());
-        let mut log = LogFile::new(&paths.log(), config);
+        let mut log = LogFile::new(&paths.log(), config.clone());
         if !config.discard {
             let _ = log.open();
         }
@@ -92,8 +101,26 @@ impl Output {
             carry,
             next_at: Timestamp::MIN,
             discard: config.discard,
+            attributes: output::encode_attributes(&config.attributes),
+            replay: Replay::adopt(&paths.replay()),
             paths: paths.clone(),
             id: id.to_owned(),
+        }
+    }
+
+    /// The replay file, created if needed, and the offset of the next frame in it.
+    pub(super) fn share_replay(&mut self) -> io::Result<(u64, fs::File)> {
+        let replay = match &mut self.replay {
+            Some(replay) => replay,
+            none => none.insert(Replay::create(&self.paths.replay())?),
+        };
+        Ok((replay.position, replay.file.try_clone()?))
+    }
+
+    /// Removes the replay file after the last client has left.
+    pub(super) fn release_replay(&mut self) {
+        if self.replay.take_if(|replay| !replay.is_adopted).is_some() {
+            let _ = fs::remove_file(self.paths.replay());
         }
     }
 
@@ -138,6 +165,8 @@ pub(super) struct Journal {
     /// How much of the buffer is the batch read last.
     taken: usize,
     lines: Vec<u8>,
+    /// See [`Paths::dropped`].
+    dropped: PathBuf,
 }
 
 impl Journal {
@@ -149,6 +178,7 @@ impl Journal {
                 .write(true)
                 .create(true)
                 .truncate(false)
+                .mode(0o600)
                 .open(path)
         };
         let map = SharedMemory::map(&open(paths.journal())?, JOURNAL_SIZE)?;
@@ -160,6 +190,7 @@ impl Journal {
             buffer: vec![0; BATCH],
             taken: 0,
             lines: Vec::new(),
+            dropped: paths.dropped(),
         };
         let unfinished = journal.unfinished()?;
         Ok((journal, unfinished))
@@ -222,7 +253,7 @@ impl Journal {
         wanted: bool,
     ) -> Result<Pumped, PumpError> {
         self.taken = 0;
-        if output.discard {
+        if output.discard && output.replay.is_none() {
             return if wanted {
                 self.read(fifo)
             } else {
@@ -231,6 +262,7 @@ impl Journal {
         }
         // A full file makes way only for more: else a log of one file would lose its container's last words.
         let prepared = match rustix::io::ioctl_fionread(fifo) {
+            _ if output.discard => Ok(()),
             Ok(0) => output.log.open(),
             _ => output.log.prepare(),
         };
@@ -306,6 +338,7 @@ impl Journal {
             at: Timestamp::now().max(output.next_at),
             carried: carry.len(),
             end,
+            replay: output.replay.as_ref().map(|replay| replay.position),
         };
         let text = serde_json::to_vec(&head)?;
         let length = u32::try_from(text.len()).expect("a head is below a page");
@@ -325,15 +358,27 @@ impl Journal {
         data: &[u8],
         output: &mut Output,
     ) -> io::Result<()> {
+        if let (Some(offset), Some(replay), [_, ..]) = (head.replay, &mut output.replay, data) {
+            replay.write(offset, head.stream, data);
+        }
+        if output.discard {
+            return Ok(());
+        }
         self.lines.clear();
+        let mut count = 0;
         let lines = &mut self.lines;
         let mut stamp = Stamp::new(head.at);
         let rest = output::split(carry, data, head.end, |entry| {
-            output::encode(entry, head.stream, stamp.text(), lines);
+            output::encode(entry, head.stream, stamp.text(), &output.attributes, lines);
+            count += 1;
             stamp.advance();
         });
         output.next_at = stamp.at();
         let written = output.log.write_at(head.offset, &self.lines);
+        if let (Err(error), 1..) = (&written, count) {
+            // The supervisor's own log has the error in any case.
+            let _ = dropped::count(&self.dropped, &output.id, count, error);
+        }
         output.set_carry(head.stream, rest)?;
         written
     }
@@ -364,15 +409,18 @@ mod tests {
         };
         let container = paths.container("c");
         fs::create_dir_all(&container.bundle).expect("bundle");
+        fs::create_dir_all(paths.dropped()).expect("counters");
         // A directory where the log belongs: it cannot be opened.
         fs::create_dir_all(container.log()).expect("state");
         let (mut journal, _) = Journal::open(&paths).expect("opens");
-        let mut output = Output::adopt("c", &container, crate::LogConfig::default());
+        let mut output = Output::adopt("c", &container, &crate::LogConfig::default());
         let (reader, writer) = rustix::pipe::pipe().expect("a pipe");
         let mut writer = fs::File::from(writer);
         writer.write_all(b"lost\n").expect("writes");
         let pumped = journal.pump(reader.as_fd(), Stream::Stdout, &mut output, true);
         assert!(matches!(pumped, Err(PumpError::Log(5, _))), "{pumped:?}");
+        let counted = dropped::read(&paths.dropped().join("c"));
+        assert_eq!(counted.expect("a counter").lines, 1);
 
         fs::remove_dir(container.log()).expect("is removed");
         writer.write_all(b"kept\n").expect("writes");
@@ -402,7 +450,8 @@ mod tests {
         fs::create_dir_all(&container.state).expect("state");
         let (mut journal, none) = Journal::open(&paths).expect("opens");
         assert!(none.is_none());
-        let mut output = Output::open("c", &container, crate::LogConfig::default()).expect("opens");
+        let mut output =
+            Output::open("c", &container, &crate::LogConfig::default()).expect("opens");
 
         let (reader, writer) = rustix::pipe::pipe().expect("a pipe");
         let mut writer = fs::File::from(writer);
@@ -439,7 +488,8 @@ mod tests {
         let (mut journal, unfinished) = Journal::open(&paths).expect("opens");
         let unfinished = unfinished.expect("a batch is left");
         assert_eq!(unfinished.id(), "c");
-        let mut output = Output::open("c", &container, crate::LogConfig::default()).expect("opens");
+        let mut output =
+            Output::open("c", &container, &crate::LogConfig::default()).expect("opens");
         journal.finish(unfinished, &mut output).expect("finishes");
         let log = fs::read_to_string(container.log()).expect("a log");
         let texts: Vec<String> = log

@@ -9,6 +9,7 @@ mod adopt;
 mod attached;
 mod container;
 mod create;
+pub(crate) mod dropped;
 mod endings;
 mod exec;
 mod inside;
@@ -17,18 +18,19 @@ mod output;
 mod pool;
 pub(crate) mod protect;
 mod relay;
+pub(crate) mod replay;
 mod requests;
 mod server;
 mod session;
 mod streams;
 
-pub(crate) use container::{start_time, stat_field};
+pub(crate) use container::{boot_id, start_time, stat_field};
 pub(crate) use create::{chain, with_layer};
 
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -53,6 +55,9 @@ enum StartError {
         "unknown argument {0:?}; usage: supervisor --exec-root DIR --state-root DIR --cgroup-parent NAME"
     )]
     Usage(OsString),
+    /// The error of the forked process.
+    #[error("{0}")]
+    Reported(String),
     #[error("missing {0}")]
     Missing(&'static str),
     #[error("{what} {}", path.display())]
@@ -124,10 +129,7 @@ fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError>
         } else if answer.is_empty() {
             Err(StartError::Ended)
         } else {
-            let _ = io::stderr().write_all(answer.as_bytes());
-            Err(StartError::Daemonize(io::Error::other(
-                "the supervisor did not start",
-            )))
+            Err(StartError::Reported(answer))
         };
     }
     drop(reader);
@@ -142,7 +144,7 @@ fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError>
             process::exit_now(0)
         }
         Err(error) => {
-            let _ = writer.write_all(format!("supervisor: {}\n", create::chain(&error)).as_bytes());
+            let _ = writer.write_all(create::chain(&error).as_bytes());
             process::exit_now(1)
         }
     }
@@ -187,11 +189,13 @@ fn start(paths: &Paths, cgroup_parent: &str, resumed: bool) -> Result<server::Se
     protect::restore_name();
     rustix::process::chdir("/").map_err(|errno| StartError::Daemonize(errno.into()))?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    // The API socket may be in the exec root, so other users may pass through it.
+    make_directory(&paths.exec_root, 0o711)?;
     for directory in [
-        &paths.exec_root,
         &paths.state_root,
         &paths.bundles(),
         &paths.sandboxes(),
+        &paths.dropped(),
         &paths.states(),
         &paths.trash(),
     ] {
@@ -237,9 +241,16 @@ fn start(paths: &Paths, cgroup_parent: &str, resumed: bool) -> Result<server::Se
 }
 
 fn make_private(path: &Path) -> Result<(), StartError> {
+    if let Some(parent) = path.parent() {
+        make_directory(parent, 0o711)?;
+    }
+    make_directory(path, 0o700)
+}
+
+fn make_directory(path: &Path, mode: u32) -> Result<(), StartError> {
     let made = fs::DirBuilder::new()
         .recursive(true)
-        .mode(0o711)
+        .mode(mode)
         .create(path);
     made.map_err(|source| StartError::Path {
         what: "make",
@@ -260,6 +271,7 @@ fn lock(path: &Path) -> Result<fs::File, StartError> {
         .write(true)
         .create(true)
         .truncate(false)
+        .mode(0o600)
         .open(path)
         .map_err(failed)?;
     match fcntl(&file, FcntlArg::F_SETLK(&whole_file_lock())) {

@@ -1,5 +1,6 @@
 //! Output of a container to its log: lines, Docker's JSON, rotation.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::io;
@@ -46,14 +47,31 @@ pub(super) fn split(carry: &[u8], data: &[u8], end: bool, mut entry: impl FnMut(
     pending
 }
 
+/// The `attrs` member of an entry, with its leading comma; empty without attributes.
+pub(super) fn encode_attributes(attributes: &BTreeMap<String, String>) -> Vec<u8> {
+    if attributes.is_empty() {
+        return Vec::new();
+    }
+    let object = serde_json::to_string(attributes).expect("strings always become JSON");
+    format!(r#","attrs":{object}"#).into_bytes()
+}
+
 /// Appends one entry as Docker's `json-file` driver writes it.
-pub(super) fn encode(entry: &[u8], stream: Stream, at: &str, into: &mut Vec<u8>) {
+pub(super) fn encode(
+    entry: &[u8],
+    stream: Stream,
+    at: &str,
+    attributes: &[u8],
+    into: &mut Vec<u8>,
+) {
     into.extend_from_slice(br#"{"log":"#);
     serde_json::to_writer(&mut *into, &String::from_utf8_lossy(entry))
         .expect("a string always becomes JSON, a vector always takes it");
     into.extend_from_slice(br#","stream":""#);
     into.extend_from_slice(stream.name().as_bytes());
-    into.extend_from_slice(br#"","time":""#);
+    into.push(b'"');
+    into.extend_from_slice(attributes);
+    into.extend_from_slice(br#","time":""#);
     into.extend_from_slice(at.as_bytes());
     into.extend_from_slice(b"\"}\n");
 }
@@ -273,6 +291,7 @@ mod tests {
             b"say \"hi\"\n",
             Stream::Stderr,
             "2024-01-02T03:04:05.5Z",
+            b"",
             &mut line,
         );
         let expected = "{\"log\":\"say \\\"hi\\\"\\n\",\"stream\":\"stderr\",\"time\":\"2024-01-02T03:04:05.5Z\"}\n";

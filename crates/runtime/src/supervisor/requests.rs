@@ -86,9 +86,14 @@ impl Server {
                 });
                 self.answer_with(asker, result);
             }
-            Request::Attach { id, stdout, stderr } => {
-                let result = self.attach(&id, stdout, stderr);
-                self.answer_with(asker, result.map(|fd| (Reply::Descriptors, vec![fd])));
+            Request::Attach {
+                id,
+                stdout,
+                stderr,
+                resumable,
+            } => {
+                let result = self.attach(&id, [stdout, stderr], resumable);
+                self.answer_with(asker, result);
             }
             Request::Delete { id } => self.delete(asker, &id),
             Request::Exec { id, plan } => {

@@ -3,6 +3,7 @@
 //! The head of the answer is sent at once; what goes wrong later is told in the stream, as frames of
 //! the engine's own. A record is asked for only when the one before it has been sent.
 
+mod details;
 mod merge;
 mod resume;
 
@@ -20,7 +21,7 @@ use futures_util::{
 use http::StatusCode;
 use shoal_manager::State as Cluster;
 use shoal_types::{
-    NodeId, ServiceId, TaskId, Timestamp,
+    ServiceId, Timestamp,
     object::Task,
     spec::{LogDriver, TaskSpec},
 };
@@ -82,8 +83,10 @@ pub(crate) async fn container(
         ..format
     };
     let records = engine.local.container_logs(&container.id, request).await?;
-    let origin: Arc<str> = "".into();
-    Ok(answer(lines(records, origin), format))
+    Ok(answer(
+        lines(records, details::of_container(&container)),
+        format,
+    ))
 }
 
 /// What a container has written until now, as a client that is attached to it gets it.
@@ -140,7 +143,7 @@ pub(crate) async fn task(
     let lines: Lines = match task.node {
         Some(node) => {
             let records = engine.local.task_logs(task.id, request).await?;
-            Box::pin(lines(records, origin(task.service, task.id, node)))
+            Box::pin(lines(records, details::of_task(task, node)))
         }
         None => Box::pin(stream::empty()),
     };
@@ -213,18 +216,8 @@ fn options(query: &Query) -> ApiResult<(LogRequest, Format)> {
             "Bad parameters: you must choose at least one stream",
         ));
     }
-    let tail = match query.text("tail") {
-        "" | "all" => None,
-        // A negative number means all of them too, as in Docker.
-        text => match text.parse::<i64>() {
-            Ok(lines) => u64::try_from(lines).ok(),
-            Err(_) => {
-                return Err(ApiError::bad_request(format!(
-                    "invalid value for \"tail\": {text:?}"
-                )));
-            }
-        },
-    };
+    // As in Docker, a negative number or a word means all lines.
+    let tail = query.text("tail").parse().ok();
     let request = LogRequest {
         stdout,
         stderr,
@@ -239,15 +232,6 @@ fn options(query: &Query) -> ApiResult<(LogRequest, Format)> {
         tty: false,
     };
     Ok((request, format))
-}
-
-/// The keys that `docker service logs` looks for; it fails on a line without all three.
-fn origin(service: ServiceId, task: TaskId, node: NodeId) -> Arc<str> {
-    format!(
-        "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},\
-         com.docker.swarm.task.id={task}"
-    )
-    .into()
 }
 
 fn lines(

@@ -32,7 +32,7 @@ use crate::{
     blueprint::{Blueprint, MountPoint, MountSource, NetworkMode, PortBinding},
     error_chain,
     events::{Happening, Subject},
-    forward::{Order, Origin},
+    forward::{LogSource, Order},
     volumes::{Volume, VolumeError, Volumes},
 };
 
@@ -153,8 +153,8 @@ impl Container {
         let around = self.tools.surroundings(blueprint).await?;
         let defaults = ImageDefaults::of(image, self.tools.images.layers_dir().to_owned());
         let volumes = &self.tools.volumes;
-        let request = make::request(blueprint, &defaults, &around, volumes, place, files)?;
-        self.forward_output(blueprint.log.as_ref(), &request, image)?;
+        let mut request = make::request(blueprint, &defaults, &around, volumes, place, files)?;
+        self.set_up_logging(blueprint.log.as_ref(), &mut request, image)?;
         let early = !group.endpoints.is_empty() && can_attach_early(blueprint, &request);
         let created = if early {
             // Before it is tried: a start that is cut short here has something to give up.
@@ -186,36 +186,37 @@ impl Container {
         }
     }
 
-    /// Has the container's output go on to a server, if it is to.
-    fn forward_output(
+    /// Sets the attributes of the container's log entries, and forwards its output if the driver names a server.
+    fn set_up_logging(
         &self,
         driver: Option<&LogDriver>,
-        request: &CreateRequest,
+        request: &mut CreateRequest,
         image: &Image,
     ) -> Result<(), StepError> {
         let driver = LogDriver::on(driver, &self.tools.log);
-        let sends = driver.destination().map_err(StepError::lasting)?;
-        if sends.is_none() {
+        let process = request.spec.process().as_ref();
+        let command = process.and_then(|process| process.args().as_deref());
+        let env = process.and_then(|process| process.env().as_deref());
+        let source = LogSource {
+            id: self.id.as_str(),
+            name: &self.subject.name,
+            image: &self.subject.image,
+            image_id: &image.id.to_string(),
+            command: command.unwrap_or_default(),
+            labels: &self.subject.labels,
+            env: env.unwrap_or_default(),
+        };
+        if driver.destination().map_err(StepError::lasting)?.is_none() {
+            let (attributes, errors) = source.attributes(&driver);
+            for error in errors {
+                warn!(container.id = %self.id, error, "ignoring an invalid log option");
+            }
+            request.log.attributes = attributes;
             // Its driver may be the node's, which was another one before.
             self.tools.forwarding.dismiss(&self.id);
             return Ok(());
         }
-        let process = request.spec.process().as_ref();
-        let arguments = process.and_then(|process| process.args().as_deref());
-        let variables = process.and_then(|process| process.env().as_deref());
-        let mut origin = Origin {
-            id: self.id.to_string(),
-            name: self.subject.name.clone(),
-            image: self.subject.image.clone(),
-            image_id: image.id.to_string(),
-            command: arguments.unwrap_or_default().join(" "),
-            created: jiff::Timestamp::now(),
-            tag: String::new(),
-            chosen: BTreeMap::new(),
-        };
-        let variables = variables.unwrap_or_default();
-        let chosen = origin.choose(&driver, &self.subject.labels, variables);
-        chosen.map_err(StepError::Final)?;
+        let origin = source.origin(&driver).map_err(StepError::Final)?;
         let order = Order {
             driver,
             origin,
@@ -500,10 +501,16 @@ fn provide(
                             "the volume was made with other options than asked for, and keeps them"
                         );
                     }
+                    if volume.no_copy && found.options.is_empty() {
+                        // Other mounts recover when the volume is populated for them.
+                        let recovered = shoal_runtime::recover_population(&found.mountpoint);
+                        recovered.map_err(StepError::passing)?;
+                    }
                     Ok(Some(found))
                 }
                 Err(
                     error @ (VolumeError::TooShort
+                    | VolumeError::TooLong { .. }
                     | VolumeError::Name { .. }
                     | VolumeError::Options(_)),
                 ) => {

@@ -1,4 +1,4 @@
-//! Docker's places on a host without Docker. Reverse proxies, dashboards and monitors mount its socket or its volumes; they
+//! Docker's places on a host without Docker. Reverse proxies, dashboards and monitors mount its socket, volumes or logs; they
 //! get what this node has instead. Where the host has these paths, they are what is mounted.
 
 use std::path::{Path, PathBuf};
@@ -7,6 +7,7 @@ use crate::blueprint::{Blueprint, MountSource};
 
 const SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 const VOLUMES: &str = "/var/lib/docker/volumes";
+const CONTAINERS: &str = "/var/lib/docker/containers";
 
 /// What this node has.
 #[derive(Debug, Clone, Default)]
@@ -15,17 +16,19 @@ pub struct StandIns {
     pub socket: Option<PathBuf>,
     /// The directory with a directory for each volume.
     pub volumes: PathBuf,
+    /// The directory with `ID/ID-json.log` for each container.
+    pub containers: PathBuf,
 }
 
 impl StandIns {
     /// The container as it is made; `None`: as it says.
-    pub(super) fn fill(&self, blueprint: &Blueprint) -> Option<Blueprint> {
+    pub(crate) fn fill(&self, blueprint: &Blueprint) -> Option<Blueprint> {
         let mut filled = None;
         for (at, mount) in blueprint.mounts.iter().enumerate() {
             let MountSource::Bind(bind) = &mount.source else {
                 continue;
             };
-            let Some(source) = self.instead_of(&bind.source, Path::exists) else {
+            let Some(source) = self.instead_of(&bind.source, is_on_host) else {
                 continue;
             };
             let mounts = &mut filled.get_or_insert_with(|| blueprint.clone()).mounts;
@@ -38,16 +41,28 @@ impl StandIns {
 
     fn instead_of(&self, source: &Path, exists: impl Fn(&Path) -> bool) -> Option<PathBuf> {
         if SOCKETS.iter().any(|socket| source == Path::new(socket)) {
-            return self.socket.clone().filter(|_| !exists(source));
+            // The installer may have made Docker's socket a link to ours.
+            let is_linked = |own: &Path| source.read_link().is_ok_and(|target| target == own);
+            return self
+                .socket
+                .clone()
+                .filter(|own| !exists(source) || is_linked(own));
         }
-        let volume = source.strip_prefix(VOLUMES).ok()?;
-        (!exists(Path::new(VOLUMES))).then(|| {
-            self.volumes
-                .components()
-                .chain(volume.components())
-                .collect()
+        let directories = [(VOLUMES, &self.volumes), (CONTAINERS, &self.containers)];
+        directories.into_iter().find_map(|(dockers, own)| {
+            let rest = source.strip_prefix(dockers).ok()?;
+            let own = own.components().chain(rest.components());
+            (!exists(Path::new(dockers))).then(|| own.collect())
         })
     }
+}
+
+/// An empty directory of containers does not count: release 0.2.0 created one for containers that mounted it.
+fn is_on_host(path: &Path) -> bool {
+    if path == Path::new(CONTAINERS) {
+        return path.read_dir().is_ok_and(|mut all| all.next().is_some());
+    }
+    path.exists()
 }
 
 #[cfg(test)]
@@ -59,6 +74,7 @@ mod tests {
         let own = StandIns {
             socket: Some("/run/shoal/shoal.sock".into()),
             volumes: "/var/lib/shoal/volumes".into(),
+            containers: "/logs".into(),
         };
         let of = |source: &str, there: &str| {
             let found = own.instead_of(Path::new(source), |path| path == Path::new(there));
@@ -79,6 +95,9 @@ mod tests {
             assert_eq!(of(asked, "").as_deref(), Some(given));
             assert_eq!(of(asked, VOLUMES), None);
         }
+        let log = "/var/lib/docker/containers/a/a-json.log";
+        assert_eq!(of(log, "").as_deref(), Some("/logs/a/a-json.log"));
+        assert_eq!(of(log, CONTAINERS), None);
         for other in ["/var/lib/docker", "/var/run", "/srv/docker.sock"] {
             assert_eq!(of(other, ""), None, "{other}");
         }

@@ -31,8 +31,8 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
-pub(crate) use self::origin::Origin;
-use self::{format::Load, link::Link};
+pub use self::origin::LogSource;
+use self::{format::Load, link::Link, origin::Origin};
 use crate::{
     error_chain, lock,
     own::records::{self, RecordError},

@@ -1,4 +1,4 @@
-//! What servers are told of a container beside its lines.
+//! The description of a container that accompanies its log lines.
 
 use std::collections::BTreeMap;
 
@@ -22,9 +22,66 @@ pub(crate) struct Origin {
     pub(crate) chosen: BTreeMap<String, String>,
 }
 
+/// The facts about a container that log options can select.
+#[derive(Debug, Clone, Copy)]
+pub struct LogSource<'a> {
+    pub id: &'a str,
+    pub name: &'a str,
+    pub image: &'a str,
+    pub image_id: &'a str,
+    pub command: &'a [String],
+    pub labels: &'a BTreeMap<String, String>,
+    /// `NAME=VALUE`.
+    pub env: &'a [String],
+}
+
+impl LogSource<'_> {
+    /// The `attrs` of `json-file` entries, and the errors of options that were skipped. Earlier releases accepted any value of
+    /// these options, so an invalid one must not keep a container from starting.
+    pub fn attributes(&self, driver: &LogDriver) -> (BTreeMap<String, String>, Vec<String>) {
+        let (mut attributes, mut errors) = (BTreeMap::new(), Vec::new());
+        if !matches!(driver.name.as_str(), "" | "json-file") {
+            return (attributes, errors);
+        }
+        // A later option wins.
+        for option in ["labels", "labels-regex", "env", "env-regex", "tag"] {
+            let Some(value) = driver.options.get(option).filter(|value| !value.is_empty()) else {
+                continue;
+            };
+            let alone = LogDriver {
+                name: driver.name.clone(),
+                options: [(option.to_owned(), value.clone())].into(),
+            };
+            match self.origin(&alone) {
+                Ok(origin) if option == "tag" => {
+                    attributes.insert(option.to_owned(), origin.tag);
+                }
+                Ok(origin) => attributes.extend(origin.chosen),
+                Err(error) => errors.push(error),
+            }
+        }
+        (attributes, errors)
+    }
+
+    pub(crate) fn origin(&self, driver: &LogDriver) -> Result<Origin, String> {
+        let mut origin = Origin {
+            id: self.id.to_owned(),
+            name: self.name.to_owned(),
+            image: self.image.to_owned(),
+            image_id: self.image_id.to_owned(),
+            command: self.command.join(" "),
+            created: Timestamp::now(),
+            tag: String::new(),
+            chosen: BTreeMap::new(),
+        };
+        origin.choose(driver, self.labels, self.env)?;
+        Ok(origin)
+    }
+}
+
 impl Origin {
     /// Fills in what `driver` says of `labels` and variables (`NAME=VALUE`).
-    pub(crate) fn choose(
+    fn choose(
         &mut self,
         driver: &LogDriver,
         labels: &BTreeMap<String, String>,

@@ -11,7 +11,7 @@ use futures_util::{
 };
 use shoal_types::{ServiceId, TaskId, object::Task};
 
-use super::{Line, Lines, grabbing_failed, lines, now, origin, resume, with_output};
+use super::{Line, Lines, details, grabbing_failed, lines, now, resume, with_output};
 use crate::engine::{
     Changes, Control, EngineError, LocalEngine, LogRecord, LogRequest, OutputStream, Result,
 };
@@ -32,7 +32,7 @@ impl Merge {
         if task.status.container.is_none() || !self.seen.insert(task.id) {
             return None;
         }
-        let origin = origin(self.service, task.id, node);
+        let origin = details::of_task(task, node);
         let asked_at = now();
         let opened = self.local.task_logs(task.id, self.request).await;
         let began = opened.is_ok().then_some(asked_at);

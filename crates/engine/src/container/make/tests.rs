@@ -114,7 +114,7 @@ fn output_goes_where_the_container_says_and_else_where_the_node_does() {
     let files = |max_size, max_files| LogConfig {
         max_size: Some(max_size),
         max_files,
-        discard: false,
+        ..LogConfig::default()
     };
     assert_eq!(log(None).unwrap(), files(1000, 1));
     let three = [("max-file", "3")];

@@ -1,0 +1,67 @@
+//! The attributes that `logs --details` shows before each line.
+
+use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
+
+use shoal_engine::LogSource;
+use shoal_types::{NodeId, object::Task};
+
+use crate::engine::ContainerInfo;
+
+/// The attributes that the container's log options select.
+pub(super) fn of_container(container: &ContainerInfo) -> Arc<str> {
+    let source = LogSource {
+        id: container.id.as_str(),
+        name: &container.name,
+        image: &container.image,
+        image_id: &container.image_id,
+        command: &container.command,
+        labels: &container.labels,
+        env: &container.env,
+    };
+    encode(&source.attributes(&container.log).0)
+}
+
+/// The three ids without which `docker service logs` fails, and the labels and variables of the task's spec that its log
+/// options select. A manager knows neither the image's values nor the tag.
+pub(super) fn of_task(task: &Task, node: NodeId) -> Arc<str> {
+    let mut driver = task.spec.log_driver.clone().unwrap_or_default();
+    driver.options.remove("tag");
+    let source = LogSource {
+        id: "",
+        name: "",
+        image: "",
+        image_id: "",
+        command: &[],
+        labels: &task.spec.container.labels,
+        env: &task.spec.container.env,
+    };
+    let (mut attributes, _invalid) = source.attributes(&driver);
+    let ids = [
+        ("node", node.to_string()),
+        ("service", task.service.to_string()),
+        ("task", task.id.to_string()),
+    ];
+    attributes.extend(ids.map(|(kind, id)| (format!("com.docker.swarm.{kind}.id"), id)));
+    encode(&attributes)
+}
+
+/// `key=value,…`, escaped as in a URL's query.
+fn encode(attributes: &BTreeMap<String, String>) -> Arc<str> {
+    let pair = |(key, value): (&String, &String)| format!("{}={}", escape(key), escape(value));
+    let pairs: Vec<String> = attributes.iter().map(pair).collect();
+    pairs.join(",").into()
+}
+
+fn escape(text: &str) -> String {
+    let mut escaped = String::new();
+    for byte in text.bytes() {
+        match byte {
+            b' ' => escaped.push('+'),
+            _ if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) => {
+                escaped.push(byte.into());
+            }
+            _ => write!(escaped, "%{byte:02X}").expect("a string takes everything"),
+        }
+    }
+    escaped
+}

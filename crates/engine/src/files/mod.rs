@@ -1,8 +1,10 @@
 //! The files of containers, for `docker cp`, `diff`, `export` and `commit`: whoever wants the container, and whether or not it
 //! runs.
 
+mod access;
 mod bundle;
 mod changes;
+mod open;
 mod owner;
 mod pack;
 mod root;
@@ -31,7 +33,16 @@ use tokio::{
     sync::{OwnedMutexGuard, oneshot},
 };
 
+pub(crate) use self::access::{Access, Priority};
 pub(crate) use self::tree::{pack_layer, remove_empty};
+use self::{
+    access::{Claim, Watchdog},
+    pack::{Form, pack},
+    root::{Root, kind},
+    stat::stat,
+    stream::{Blocking, PIECE, packed},
+    unpack::{Rules, unpack},
+};
 pub use self::{
     bundle::{Bundle, ContentId, NewFile},
     changes::{Change, ChangeKind},
@@ -39,16 +50,10 @@ pub use self::{
     stream::Archive,
     tree::{FileContent, FileStatus, Tree, unpack_archive},
 };
-use self::{
-    pack::{Form, pack},
-    root::{Root, kind},
-    stat::stat,
-    stream::{Blocking, PIECE, packed},
-    unpack::{Rules, unpack},
-};
 use crate::{
     Engine, EngineError, clock, error_chain,
     events::{Event, Happening, Subject},
+    own::entry::Entry,
 };
 
 /// A container whose files are wanted.
@@ -115,6 +120,13 @@ struct Opened {
     _lock: Option<OwnedMutexGuard<()>>,
 }
 
+impl Opened {
+    /// Takes `self`: a closure that only named `root` would drop the lock at once.
+    fn pack(self, path: &[u8], name: Option<&[u8]>, out: &mut dyn Write) -> std::io::Result<()> {
+        pack(&self.root, path, name, Form::Tree, out)
+    }
+}
+
 impl Engine {
     pub fn files(&self, of: Contained) -> Files {
         let engine = self.clone();
@@ -126,7 +138,9 @@ impl Files {
     pub async fn stat(&self, path: &str) -> Result<PathStat, EngineError> {
         let opened = self.open().await?;
         let wanted = path.to_owned();
-        let found = blocking(move || stat(&opened.root, &wanted)).await;
+        let found = blocking(move || (stat(&opened.root, &wanted), opened))
+            .await
+            .0;
         Ok(found.map_err(|errno| self.path_error(path, errno))?.0)
     }
 
@@ -138,8 +152,9 @@ impl Files {
         let (found, real) = found.map_err(|errno| self.path_error(path, errno))?;
         // The root has no name, only the slash after it.
         let name = found.name.trim_start_matches('/').to_owned();
-        let archive =
-            packed(move |out| pack(&opened.root, &real, Some(name.as_bytes()), Form::Tree, out));
+        let archive = packed(self.watchdog(), move |out| {
+            opened.pack(&real, Some(name.as_bytes()), out)
+        });
         let path = path.to_owned();
         self.tell(Happening::Copied { out: true, path });
         Ok((found, archive))
@@ -154,8 +169,16 @@ impl Files {
     ) -> Result<(), EngineError> {
         let opened = self.open().await?;
         let (wanted, of) = (path.to_owned(), self.of.clone());
-        let archive = Blocking::new(archive);
+        let archive = Blocking::watched(archive, self.watchdog());
+        // The layers of other containers do not outlive a boot.
+        let is_kept = self
+            .entry()
+            .is_some_and(|entry| !entry.wanted().auto_remove);
+        let runtime = &self.engine.inner.tools.runtime;
+        let layer = is_kept.then(|| runtime.layer(of.subject.id.as_str()));
         let unpacked = blocking(move || {
+            // Moves the lock into the closure, too.
+            let opened = opened;
             let root = &opened.root;
             let into = root.resolve(wanted.as_bytes()).and_then(|into| {
                 let found = root.find(&into)?;
@@ -188,6 +211,9 @@ impl Files {
                 } else {
                     EngineError::failed(error)
                 }
+            })?;
+            flush(root, layer).map_err(|error| {
+                EngineError::Failed(format!("failed to flush the copied files: {error}"))
             })
         });
         unpacked.await?;
@@ -221,7 +247,7 @@ impl Files {
 
     /// All files of the container but for those of volumes and other mounts.
     pub async fn export(&self) -> Result<Archive, EngineError> {
-        let lock = self.lock().await;
+        let (lock, _claim) = self.lock().await;
         let (runtime, id) = (&self.engine.inner.tools.runtime, self.of.subject.id);
         let root = runtime.bare_root(id.as_str(), &self.rootfs()?).await;
         let root = Root::new(root.map_err(EngineError::failed)?);
@@ -231,8 +257,8 @@ impl Files {
             _lock: lock.filter(|_| !runs),
         };
         self.tell(Happening::Exported);
-        Ok(packed(move |out| {
-            pack(&opened.root, b"", None, Form::Tree, out)
+        Ok(packed(self.watchdog(), move |out| {
+            opened.pack(b"", None, out)
         }))
     }
 
@@ -248,7 +274,7 @@ impl Files {
     }
 
     async fn commit_whole(&self, new: NewImage) -> Result<String, EngineError> {
-        let lock = self.lock().await;
+        let (lock, _) = self.lock().await;
         let (runtime, id) = (&self.engine.inner.tools.runtime, self.of.subject.id);
         let state = runtime
             .state(id.as_str())
@@ -326,79 +352,23 @@ impl Files {
         unpaused
     }
 
-    /// The tree as the container has it, with its volumes.
-    async fn open(&self) -> Result<Opened, EngineError> {
-        let lock = self.lock().await;
-        let (runtime, id) = (&self.engine.inner.tools.runtime, self.of.subject.id);
-        let root = runtime.root(id.as_str(), &self.rootfs()?).await;
-        let mut root = Root::new(root.map_err(EngineError::failed)?);
-        // Nobody starts it while we have the lock: if it runs now, the tree is its own, with all that is mounted there.
-        let runs = self.runs().await;
-        let mut mounts = Vec::new();
-        for mount in &self.of.mounts {
-            let mounted = match &mount.volume {
-                Some(name) if !runs => self.mount_volume(name).await?,
-                _ => None,
-            };
-            mounts.push((mount.clone(), mounted));
+    /// `None` for containers of services, which are started once and have no lock.
+    fn entry(&self) -> Option<Arc<Entry>> {
+        let containers = self.engine.inner.containers();
+        containers.get(&self.of.subject.id).cloned()
+    }
+
+    async fn lock(&self) -> (Option<OwnedMutexGuard<()>>, Option<Claim>) {
+        match self.entry() {
+            Some(entry) => Some(entry.files.acquire(Priority::Transfer).await).unzip(),
+            None => (None, None),
         }
-        let covered = blocking(move || {
-            for (mount, mounted) in mounts {
-                let source = match mount.source.filter(|_| !runs) {
-                    _ if mounted.is_some() => mounted,
-                    Some(source) => match open(&source) {
-                        Err(Errno::NOENT) => None,
-                        source => Some(source?),
-                    },
-                    None => None,
-                };
-                root.mount(mount.target.as_bytes(), source, mount.read_only)?;
-            }
-            Ok(root)
-        });
-        let root = covered.await.map_err(|errno: Errno| {
-            EngineError::Failed(format!("open the container's volumes: {errno}"))
-        })?;
-        Ok(Opened {
-            root,
-            _lock: lock.filter(|_| !runs),
-        })
     }
 
-    /// The file system of a volume that has one of its own, which is not mounted while no container runs with it.
-    async fn mount_volume(&self, name: &str) -> Result<Option<OwnedFd>, EngineError> {
-        let tools = &self.engine.inner.tools;
-        let Some(volume) = tools
-            .volumes
-            .get(name)
-            .ok()
-            .filter(|volume| !volume.options.is_empty())
-        else {
-            return Ok(None);
-        };
-        let target = volume.mountpoint.clone();
-        tools
-            .mounted
-            .provide(volume)
-            .await
-            .map_err(EngineError::failed)?;
-        tools
-            .runtime
-            .open_mounted(target)
-            .await
-            .map(Some)
-            .map_err(EngineError::failed)
-    }
-
-    /// Containers of services are started once, and have no lock.
-    async fn lock(&self) -> Option<OwnedMutexGuard<()>> {
-        let entry = self
-            .engine
-            .inner
-            .containers()
-            .get(&self.of.subject.id)
-            .cloned();
-        Some(entry?.files.clone().lock_owned().await)
+    fn watchdog(&self) -> Watchdog {
+        self.entry()
+            .map(|entry| entry.files.watchdog())
+            .unwrap_or_default()
     }
 
     async fn runs(&self) -> bool {
@@ -455,6 +425,15 @@ fn path_error(of: &Contained, path: &str, errno: Errno) -> EngineError {
         }
         errno => EngineError::Failed(format!("{path} in container {container}: {errno}")),
     }
+}
+
+/// Flushes what was written to the mounts and to the `layer`, whose overlay may be volatile.
+fn flush(root: &Root, layer: Option<PathBuf>) -> std::io::Result<()> {
+    root.flush_mounts()?;
+    if let Some(layer) = layer {
+        fs::syncfs(std::fs::File::open(layer)?)?;
+    }
+    Ok(())
 }
 
 fn check_writable(of: &Contained, root: &Root, path: &[u8]) -> Result<(), EngineError> {

@@ -163,6 +163,44 @@ impl Root {
         Ok(real)
     }
 
+    /// Creates a directory and its missing parents, as the container's start would.
+    pub(super) fn create_directories(&self, path: &[u8]) -> Result<(), Errno> {
+        const MODE: Mode = Mode::from_raw_mode(0o755);
+        let mut parent = RealPath::new();
+        let real = self.resolve_missing(path)?;
+        for name in real
+            .split(|byte| *byte == b'/')
+            .filter(|name| !name.is_empty())
+        {
+            let next = join(&parent, name);
+            if matches!(self.find(&next), Err(Errno::NOENT)) {
+                if self.mount_of(&next).is_some_and(|mount| mount.read_only) {
+                    return Err(Errno::ROFS);
+                }
+                fs::mkdirat(self.find(&parent)?, name, MODE)?;
+                // Whatever the umask is.
+                fs::fchmod(reopen(&self.find(&next)?, OFlags::DIRECTORY)?, MODE)?;
+            }
+            parent = next;
+        }
+        Ok(())
+    }
+
+    /// Flushes the file systems of all writable mounts.
+    pub(super) fn flush_mounts(&self) -> Result<(), Errno> {
+        let mut devices = std::collections::BTreeSet::new();
+        for mount in self.mounts.iter().filter(|mount| !mount.read_only) {
+            let found = self.find(&mount.at);
+            // A mounted file cannot be replaced, so only directories are written to.
+            if let Ok(directory) = found.and_then(|found| reopen(&found, OFlags::DIRECTORY))
+                && devices.insert(fs::fstat(&directory)?.st_dev)
+            {
+                fs::syncfs(directory)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Directories above a mount need not be there before the container was started.
     fn leads_to_mount(&self, path: &[u8]) -> bool {
         self.mounts

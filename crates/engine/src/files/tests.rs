@@ -365,7 +365,7 @@ fn a_program_that_swaps_directories_for_links_gains_nothing() {
 
 #[tokio::test]
 async fn an_archive_that_cannot_be_finished_ends_in_an_error() {
-    let pieces: Vec<_> = packed(|out| {
+    let pieces: Vec<_> = packed(Watchdog::default(), |out| {
         out.write_all(b"half")?;
         Err(io::Error::other("no more"))
     })

@@ -1,0 +1,134 @@
+//! Opens a container's tree with its mounts, whether or not it runs.
+
+use std::{
+    io,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::ffi::OsStrExt,
+    },
+    path::Path,
+};
+
+use rustix::io::Errno;
+use shoal_runtime::open_subpath;
+
+use super::{ContainedMount, Files, Opened, blocking, open, root::Root};
+use crate::{
+    EngineError,
+    blueprint::{Blueprint, MountSource},
+};
+
+impl Files {
+    /// The tree as the container sees it. A container that has not run yet first gets the files and directories that its start
+    /// would create.
+    pub(super) async fn open(&self) -> Result<Opened, EngineError> {
+        let (tools, id) = (&self.engine.inner.tools, self.of.subject.id);
+        let entry = self.entry();
+        let is_new = entry
+            .as_ref()
+            .is_some_and(|entry| entry.seen().run.started.is_none());
+        let blueprint = entry.map(|entry| {
+            let blueprint = &entry.wanted().blueprint;
+            tools
+                .stand_ins
+                .fill(blueprint)
+                .unwrap_or_else(|| blueprint.clone())
+        });
+        let mut workdir = String::new();
+        if let Some(blueprint) = blueprint.as_ref().filter(|_| is_new)
+            && let Ok(image) = tools.images.get(&self.of.image_id)
+        {
+            // A file copied into an empty volume would keep the image's files out for good.
+            self.engine.populate(id, &image, true).await?;
+            let config = image.config.oci().config().as_ref();
+            let of_image = config.and_then(|config| config.working_dir().clone());
+            let own = Some(blueprint.spec.dir.clone()).filter(|dir| !dir.is_empty());
+            workdir = own.or(of_image).unwrap_or_default();
+        }
+        let (lock, _claim) = self.lock().await;
+        let root = tools.runtime.root(id.as_str(), &self.rootfs()?).await;
+        let mut root = Root::new(root.map_err(EngineError::failed)?);
+        // Nobody starts it while we have the lock: if it runs now, the tree is its own, with all that is mounted there.
+        let runs = self.runs().await;
+        let mut mounts = Vec::new();
+        for mount in &self.of.mounts {
+            let mounted = match &mount.volume {
+                Some(name) if !runs => self.mount_volume(name).await?,
+                _ => None,
+            };
+            mounts.push((mount.clone(), mounted));
+        }
+        let covered = blocking(move || {
+            // A directory that cannot be created fails only the operations that need it.
+            for (mount, mounted) in mounts {
+                let source = if runs {
+                    None
+                } else {
+                    if let Some(parent) = Path::new(&mount.target).parent().filter(|_| is_new) {
+                        let _ = root.create_directories(parent.as_os_str().as_bytes());
+                    }
+                    open_source(&mount, mounted, blueprint.as_ref())?
+                };
+                root.mount(mount.target.as_bytes(), source, mount.read_only)?;
+            }
+            let _ = root.create_directories(workdir.as_bytes());
+            Ok(root)
+        });
+        let root = covered.await.map_err(|error: io::Error| {
+            EngineError::Failed(format!("open the container's volumes: {error}"))
+        })?;
+        Ok(Opened {
+            root,
+            _lock: lock.filter(|_| !runs),
+        })
+    }
+
+    /// The file system of a volume that has one of its own, which is not mounted while no container runs with it.
+    async fn mount_volume(&self, name: &str) -> Result<Option<OwnedFd>, EngineError> {
+        let tools = &self.engine.inner.tools;
+        let volume = tools.volumes.get(name).ok();
+        let Some(volume) = volume.filter(|volume| !volume.options.is_empty()) else {
+            return Ok(None);
+        };
+        let target = volume.mountpoint.clone();
+        let provided = tools.mounted.provide(volume).await;
+        provided.map_err(EngineError::failed)?;
+        let opened = tools.runtime.open_mounted(target).await;
+        opened.map(Some).map_err(EngineError::failed)
+    }
+}
+
+/// The source of a mount of a container that does not run; `None`: there is none. `mounted` is the volume's own file system.
+fn open_source(
+    mount: &ContainedMount,
+    mounted: Option<OwnedFd>,
+    blueprint: Option<&Blueprint>,
+) -> io::Result<Option<OwnedFd>> {
+    let mut all = blueprint
+        .into_iter()
+        .flat_map(|blueprint| &blueprint.mounts);
+    let known = all.find(|known| known.target == Path::new(&mount.target));
+    let known = known.map(|known| &known.source);
+    let path = match known {
+        Some(MountSource::Bind(bind)) => {
+            if bind.create_mountpoint && !bind.source.exists() {
+                std::fs::create_dir_all(&bind.source)?;
+            }
+            Some(&bind.source)
+        }
+        _ => mount.source.as_ref(),
+    };
+    let source = match mounted.map(Ok).or_else(|| path.map(|path| open(path))) {
+        None | Some(Err(Errno::NOENT)) => return Ok(None),
+        Some(source) => source?,
+    };
+    match known {
+        Some(MountSource::Volume(volume)) if !volume.subpath.is_empty() => {
+            match open_subpath(source.as_fd(), &volume.subpath) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                found => found.map(Some),
+            }
+        }
+        _ => Ok(Some(source)),
+    }
+}

@@ -47,7 +47,7 @@ use shoal_types::{ContainerId, spec::LogDriver};
 use tokio::{sync::Notify, task::JoinSet};
 use tracing::warn;
 
-pub use self::forward::Forwarding;
+pub use self::forward::{Forwarding, LogSource};
 use self::{
     container::{ports::Holders, stand_ins::StandIns},
     defaults::Defaults,
@@ -166,6 +166,7 @@ impl Engine {
         let stand_ins = StandIns {
             socket: config.socket,
             volumes: volumes.dir().to_owned(),
+            containers: config.runtime.containers_dir(),
         };
         let forwarding = Forwarding::open(
             config.dir.join("output"),
@@ -234,6 +235,9 @@ impl Engine {
                     warn!(container.id = %id, error = error_chain(&error), "container stays paused");
                 }
             });
+        }
+        if !inner.in_memory {
+            lock(&inner.workers).spawn(inner.tools.runtime.clone().report_dropped_lines());
         }
         Ok(Self { inner })
     }
@@ -394,9 +398,11 @@ impl Inner {
     /// Goes on with a container that an earlier engine knew.
     fn take_over(&self, mut wanted: Wanted, run: Run) -> Arc<Entry> {
         let next = restart::goal_after_boot(wanted.restart, &wanted.goal, &run, &self.boot);
+        let mut is_unsaved = false;
         if let Some(goal) = next {
             wanted.goal = goal;
             if let Err(error) = self.records.store(&wanted) {
+                is_unsaved = true;
                 warn!(
                     error = error_chain(&error),
                     "failed to save the container's goal"
@@ -405,12 +411,18 @@ impl Inner {
         }
         // An engine that ended in the middle of a start may have begun a run that the record does not count.
         wanted.goal.starts = wanted.goal.starts.max(run.start);
+        if wanted.auto_remove && wanted.goal.starts == 0 {
+            // The client of `run --rm` lost its connection before the start. Docker removes such containers, too.
+            wanted.goal.state = own::GoalState::Gone { volumes: true };
+        }
         // An engine that ended while it made the container may have left this undone.
         if !wanted.auto_remove {
             self.disown_volumes(&wanted);
         }
         self.keep_addresses(&wanted, &run);
-        Arc::new(Entry::new(wanted, run))
+        let mut entry = Entry::new(wanted, run);
+        *entry.is_unsaved.get_mut() = is_unsaved;
+        Arc::new(entry)
     }
 
     /// Has a worker look after the container.

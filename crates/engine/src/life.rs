@@ -114,16 +114,10 @@ impl Engine {
                 "container is not running".to_owned(),
             ));
         }
-        self.halt(&entry, signal, grace).await;
-        Ok(())
-    }
-
-    async fn halt(&self, entry: &Arc<Entry>, signal: Option<i32>, grace: Option<i64>) {
-        let mut seen = entry.seen.subscribe();
         let stopped = GoalState::Stopped { signal, grace };
-        self.inner.set_goal(entry, stopped).await;
-        // Gone is as good as stopped.
-        let _ = seen.wait_for(|seen| !seen.status.is_active()).await;
+        let stored = self.inner.set_goal(&entry, stopped).await;
+        entry.until(|seen| !seen.status.is_active()).await?;
+        stored.map_err(unsaved_stop)
     }
 
     pub async fn restart(
@@ -138,16 +132,24 @@ impl Engine {
         // It is carried through, also when the client goes away in the middle.
         let restart = async move {
             entry.restarting.store(true, Ordering::Release);
-            if !entry.wanted().blueprint.keeps_layer {
-                // It is the same container afterwards, with its files.
-                let keep = |wanted: &mut Wanted| wanted.blueprint.keeps_layer = true;
-                let kept = engine.inner.change(&entry, keep).await;
-                kept.map_err(EngineError::Failed)?;
+            let begun = async {
+                let is_active = entry.seen().status.is_active();
+                let boot = engine.inner.boot().to_owned();
+                let prepare = move |wanted: &mut Wanted| {
+                    // It is the same container afterwards, with its files.
+                    wanted.blueprint.keeps_layer = true;
+                    if is_active {
+                        let stopped = GoalState::Stopped { signal, grace };
+                        wanted.goal = Goal::new(stopped, wanted.goal.starts, boot);
+                    }
+                };
+                // On a full disk this fails before the container is stopped, since it could not be started again.
+                let prepared = engine.inner.change(&entry, prepare).await;
+                prepared.map_err(EngineError::Failed)?;
+                entry.until(|seen| !seen.status.is_active()).await?;
+                engine.begin(&entry).await
             }
-            if entry.seen().status.is_active() {
-                engine.halt(&entry, signal, grace).await;
-            }
-            let begun = engine.begin(&entry).await;
+            .await;
             entry.restarting.store(false, Ordering::Release);
             entry.look.notify_one();
             begun?;
@@ -163,7 +165,7 @@ impl Engine {
         let entry = self.entry(reference)?;
         let number = number(if signal.is_empty() { "KILL" } else { signal })?;
         let seen = entry.seen();
-        if seen.pid == 0 {
+        if !seen.status.is_active() {
             return Err(not_running(&entry));
         }
         let wanted = entry.wanted();
@@ -172,25 +174,37 @@ impl Engine {
         let stop = crate::container::stop_signal(own, image.as_deref());
         let invalid = || EngineError::Invalid(format!("invalid signal: {signal}"));
         let signal = shoal_runtime::signal(number).ok_or_else(invalid)?;
-        if signal == Signal::KILL || signal == stop {
-            // It gets the signal below.
-            let stopped = GoalState::Stopped {
-                signal: Some(0),
-                grace: Some(-1),
-            };
-            self.inner.set_goal(&entry, stopped).await;
+        let is_stop = signal == Signal::KILL || signal == stop;
+        let stop_with = |signal| {
+            let grace = Some(-1);
+            self.inner
+                .set_goal(&entry, GoalState::Stopped { signal, grace })
+        };
+        // With 0, the worker leaves the signal to this function.
+        let mut stored = if is_stop {
+            stop_with(Some(0)).await
+        } else {
+            Ok(())
+        };
+        match self.inner.send_signal(&entry, signal).await {
+            Ok(()) => self
+                .inner
+                .tell(&entry, Happening::Signalled { signal: number }),
+            Err(OperationError::NotFound(_) | OperationError::State(_)) => {
+                // It is between two runs. The worker signals a run that was already starting.
+                if is_stop {
+                    stored = stop_with(Some(number)).await;
+                } else if entry.wanted().restart == RestartPolicy::No {
+                    return Err(not_running(&entry));
+                }
+            }
+            Err(error) => return Err(EngineError::failed(error)),
         }
-        let sent = self.inner.send_signal(&entry, signal).await;
-        sent.map_err(|error| EngineError::Failed(error.into_text()))?;
-        let number = signal.as_raw();
-        self.inner
-            .tell(&entry, Happening::Signalled { signal: number });
         if signal == Signal::KILL {
             // A client that removes the container next must find it ended.
-            let mut seen = entry.seen.subscribe();
-            let _ = seen.wait_for(|seen| !seen.status.is_active()).await;
+            entry.until(|seen| !seen.status.is_active()).await?;
         }
-        Ok(())
+        stored.map_err(unsaved_stop)
     }
 
     pub async fn pause(&self, reference: &str) -> Result<(), EngineError> {
@@ -229,12 +243,11 @@ impl Engine {
         status: Status,
     ) -> Result<(), EngineError> {
         done.map_err(EngineError::failed)?;
-        let mut seen = entry.seen.subscribe();
         entry.look.notify_one();
-        let is_so = |seen: &Arc<Seen>| seen.status == status || !seen.status.is_active();
         // It may have ended, or be gone, by now.
-        let _ = seen.wait_for(is_so).await;
-        Ok(())
+        entry
+            .until(|seen| seen.status == status || seen.pid == 0)
+            .await
     }
 
     pub async fn rename(&self, reference: &str, name: &str) -> Result<(), EngineError> {
@@ -285,13 +298,12 @@ impl Engine {
             )));
         }
         self.inner.execs.forget_ended(entry.id);
-        let mut gone = entry.seen.subscribe();
-        self.inner
+        // The removal is complete when this returns, so its goal need not be stored.
+        let _ = self
+            .inner
             .set_goal(&entry, GoalState::Gone { volumes })
             .await;
-        drop(entry);
-        let _ = gone.wait_for(|seen| seen.is_gone).await;
-        Ok(())
+        entry.until(|seen| seen.is_gone).await
     }
 
     /// Returns when the end of a container is shown, if its program has ended: a client that has read all its output, or its exit
@@ -320,7 +332,17 @@ impl Engine {
         let entry = self.entry(reference)?;
         let seen = entry.seen.subscribe();
         let ends = entry.seen().ends;
-        Ok(async move { ended(seen, condition, ends).await })
+        let mut stuck = entry.stuck.subscribe();
+        Ok(async move {
+            tokio::select! {
+                biased;
+                ended = ended(seen, condition, ends) => ended,
+                Ok(()) = stuck.changed(), if condition == WaitFor::Removed => Ended {
+                    code: 125,
+                    error: stuck.borrow().clone(),
+                },
+            }
+        })
     }
 
     /// Changes the limits and the restart policy of a container.
@@ -348,7 +370,14 @@ impl Engine {
         let changed = self.inner.change(&entry, move |wanted| {
             *wanted = update.apply(wanted.clone());
         });
-        changed.await.map_err(EngineError::Failed)?;
+        if let Err(error) = changed.await {
+            // A failed command changes nothing.
+            if let Ok(resources) = make::resources_of(&entry.wanted().blueprint) {
+                let runtime = &self.inner.tools.runtime;
+                let _ = runtime.update(entry.id.as_str(), &resources).await;
+            }
+            return Err(EngineError::Failed(error));
+        }
         self.inner.tell(&entry, Happening::Updated);
         Ok(())
     }
@@ -404,6 +433,12 @@ impl Engine {
             name: name.to_owned(),
         })
     }
+}
+
+fn unsaved_stop(error: String) -> EngineError {
+    EngineError::Failed(format!(
+        "the container was told to stop, but that could not be saved yet, so a restart of the daemon may start it again: {error}"
+    ))
 }
 
 pub(crate) fn not_running(entry: &Entry) -> EngineError {

@@ -1,8 +1,8 @@
 //! What a container's worker needs of the others, and of the node's records.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
-use shoal_runtime::{EtcFiles, Phase, Signal};
+use shoal_runtime::{EtcFiles, OperationError, Phase, Signal};
 use shoal_types::ContainerId;
 use tracing::warn;
 
@@ -20,6 +20,17 @@ use crate::{
         worker::subject,
     },
 };
+
+/// When a change of a record takes effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Apply {
+    /// Once it is stored; never if that fails.
+    AfterStore,
+    /// At once. If it cannot be stored, the container is stopped.
+    Ahead,
+    /// Whether or not it can be stored.
+    Always,
+}
 
 /// The record after a change. A container that is being removed stays so, whatever the change was.
 fn edited(before: &Wanted, edit: impl FnOnce(&mut Wanted)) -> Wanted {
@@ -81,21 +92,22 @@ impl Inner {
         container: &Container,
         signal: Signal,
     ) -> Result<(), StepError> {
-        self.send_signal(entry, signal).await?;
+        let sent = self.send_signal(entry, signal).await;
+        sent.map_err(StepError::passing)?;
         let signal = signal.as_raw();
         container.tell(Happening::Signalled { signal });
         Ok(())
     }
 
-    pub(crate) async fn send_signal(&self, entry: &Entry, signal: Signal) -> Result<(), StepError> {
+    pub(crate) async fn send_signal(
+        &self,
+        entry: &Entry,
+        signal: Signal,
+    ) -> Result<(), OperationError> {
         let (runtime, id) = (&self.tools.runtime, entry.id);
-        runtime
-            .signal(id.as_str(), signal)
-            .await
-            .map_err(StepError::passing)?;
+        runtime.signal(id.as_str(), signal).await?;
         if entry.seen().status == crate::own::Status::Paused {
-            let unpaused = runtime.unpause(id.as_str()).await;
-            unpaused.map_err(StepError::passing)?;
+            runtime.unpause(id.as_str()).await?;
             entry.look.notify_one();
         }
         Ok(())
@@ -107,7 +119,7 @@ impl Inner {
         entry: &Arc<Entry>,
         edit: impl FnOnce(&mut Wanted) + Send + 'static,
     ) -> Result<Arc<Wanted>, String> {
-        self.change_by(entry, false, edit).await
+        self.change_by(entry, Apply::AfterStore, edit).await
     }
 
     /// The same for a start, which goes ahead while the disk is written: whoever asked for it is told when both are done. If the
@@ -117,13 +129,13 @@ impl Inner {
         entry: &Arc<Entry>,
         edit: impl FnOnce(&mut Wanted) + Send + 'static,
     ) -> Result<Arc<Wanted>, String> {
-        self.change_by(entry, true, edit).await
+        self.change_by(entry, Apply::Ahead, edit).await
     }
 
     async fn change_by(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
-        ahead: bool,
+        apply: Apply,
         edit: impl FnOnce(&mut Wanted) + Send + 'static,
     ) -> Result<Arc<Wanted>, String> {
         let (inner, entry) = (self.clone(), entry.clone());
@@ -133,33 +145,50 @@ impl Inner {
                 return Err(format!("No such container: {}", entry.id));
             }
             let next = Arc::new(edited(&entry.wanted(), edit));
-            if ahead {
+            if apply == Apply::Ahead {
                 entry.wanted.send_replace(next.clone());
             }
-            if let Err(error) = inner.records.store(&next) {
-                if ahead {
-                    let stop = |wanted: &mut Wanted| {
-                        wanted.goal.state = GoalState::Stopped {
-                            signal: None,
-                            grace: Some(0),
-                        };
-                    };
-                    entry.wanted.send_replace(Arc::new(edited(&next, stop)));
+            let Err(error) = inner.records.store(&next) else {
+                entry.is_unsaved.store(false, Ordering::Release);
+                if apply != Apply::Ahead {
+                    entry.wanted.send_replace(next.clone());
                 }
-                return Err(error_chain(&error));
+                return Ok(next);
+            };
+            let error = error_chain(&error);
+            let next = match apply {
+                Apply::AfterStore => return Err(error),
+                Apply::Ahead => Arc::new(edited(&next, |wanted| {
+                    wanted.goal.state = GoalState::Stopped {
+                        signal: None,
+                        grace: Some(0),
+                    };
+                })),
+                Apply::Always => next,
+            };
+            warn!(container.id = %entry.id, error, "failed to save the container's record; retrying");
+            let is_stopped = matches!(next.goal.state, GoalState::Stopped { .. });
+            let is_marked = is_stopped && inner.records.store_stop(&next).is_ok();
+            entry.is_unsaved.store(true, Ordering::Release);
+            entry.wanted.send_replace(next.clone());
+            if is_marked && apply == Apply::Always {
+                Ok(next)
+            } else {
+                Err(error)
             }
-            if !ahead {
-                entry.wanted.send_replace(next.clone());
-            }
-            Ok(next)
         };
         let changed = tokio::task::spawn_blocking(change).await;
         changed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 
-    /// Gives a container another goal. When the disk does not take it, the goal holds until this daemon ends.
-    pub(crate) async fn set_goal(self: &Arc<Self>, entry: &Arc<Entry>, state: GoalState) {
-        self.set_goal_if(entry, state, |_| true).await;
+    /// Sets a container's goal, even on a full disk: stopping and removing are how space is freed. An error means that the goal
+    /// is not stored yet.
+    pub(crate) async fn set_goal(
+        self: &Arc<Self>,
+        entry: &Arc<Entry>,
+        state: GoalState,
+    ) -> Result<(), String> {
+        self.set_goal_if(entry, state, |_| true).await
     }
 
     /// The same, unless the container was to be started once more since, or something else was decided.
@@ -170,15 +199,16 @@ impl Inner {
         state: GoalState,
     ) {
         let is_so = move |goal: &Goal| goal.starts == start && goal.state == GoalState::Running;
-        self.set_goal_if(entry, state, is_so).await;
+        // No client waits for this, and the worker retries the write.
+        let _ = self.set_goal_if(entry, state, is_so).await;
     }
 
     async fn set_goal_if(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
         state: GoalState,
-        is_so: impl Fn(&Goal) -> bool + Clone + Send + 'static,
-    ) {
+        is_so: impl Fn(&Goal) -> bool + Send + 'static,
+    ) -> Result<(), String> {
         let boot = self.boot().to_owned();
         let edit = move |wanted: &mut Wanted| {
             if is_so(&wanted.goal) {
@@ -186,12 +216,7 @@ impl Inner {
                 wanted.goal = Goal::new(state, starts, boot);
             }
         };
-        if let Err(error) = self.change(entry, edit.clone()).await {
-            warn!(container.id = %entry.id, error, "failed to save the container's goal");
-            entry.wanted.send_modify(|wanted| {
-                *wanted = Arc::new(edited(wanted, edit));
-            });
-        }
+        self.change_by(entry, Apply::Always, edit).await.map(drop)
     }
 
     /// Removes what is left of a container whose files are gone: its volumes, if they are to go, and its record.

@@ -7,6 +7,8 @@ use shoal_types::ContainerId;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::{
+    EngineError,
+    files::Access,
     own::{Run, Seen, Status, Wanted},
     streams::{Streams, Wish},
 };
@@ -22,11 +24,15 @@ pub(crate) struct Entry {
     /// Wakes the worker after a change that it does not notice itself, such as a pause.
     pub(crate) look: Notify,
     /// Held while the files of a stopped container are read or written, and while the container is made or removed.
-    pub(crate) files: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) files: Access,
     /// Held while the record is changed, on disk and in memory.
     pub(crate) changing: Mutex<()>,
     /// `docker restart` is between its stop and its start.
     pub(crate) restarting: AtomicBool,
+    /// The record on disk is older than `wanted`; the worker writes it again.
+    pub(crate) is_unsaved: AtomicBool,
+    /// The error of a step that keeps failing, sent after each further attempt.
+    pub(crate) stuck: watch::Sender<String>,
 }
 
 impl Entry {
@@ -50,9 +56,11 @@ impl Entry {
             waiting: Mutex::default(),
             input: Mutex::default(),
             look: Notify::new(),
-            files: Arc::default(),
+            files: Access::default(),
             changing: Mutex::default(),
             restarting: AtomicBool::new(false),
+            is_unsaved: AtomicBool::new(false),
+            stuck: watch::Sender::default(),
         }
     }
 
@@ -62,6 +70,16 @@ impl Entry {
 
     pub(crate) fn seen(&self) -> Arc<Seen> {
         self.seen.borrow().clone()
+    }
+
+    /// Waits until the worker shows a state, or reports that it cannot get there. The worker keeps trying.
+    pub(crate) async fn until(&self, is_so: impl Fn(&Seen) -> bool) -> Result<(), EngineError> {
+        let (mut seen, mut stuck) = (self.seen.subscribe(), self.stuck.subscribe());
+        tokio::select! {
+            biased;
+            _ = seen.wait_for(|seen| seen.is_gone || is_so(seen)) => Ok(()),
+            _ = stuck.changed() => Err(EngineError::Failed(self.stuck.borrow().clone())),
+        }
     }
 
     pub(crate) fn name(&self) -> String {

@@ -5,11 +5,14 @@
 //!
 //! A container that is to go has an empty file beside its record. That is not flushed either: file systems keep the order of such
 //! changes, so it is on the disk before anything of the container is gone.
+//!
+//! On a full disk, a stop is stored as a symbolic link beside the record, which needs no data block, and a run is stored in the
+//! volatile directory. The next successful write replaces them.
 
 use std::{
     fs,
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink},
     path::{Path, PathBuf},
 };
 
@@ -18,7 +21,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use shoal_types::ContainerId;
 use tracing::warn;
 
-use super::{Goal, GoalState, Run, Wanted};
+use super::{Goal, GoalState, Lookup, Run, Wanted};
 
 /// Of files that name the containers which stand still for the engine, not for their users.
 const HELD: &str = "held-";
@@ -26,8 +29,11 @@ const HELD: &str = "held-";
 /// Extensions of the files that say a container is to go, with its volumes or without.
 const GONE: [&str; 2] = ["gone", "gone-with-volumes"];
 
-/// Of records that this code writes.
-const VERSION: u32 = 1;
+/// The extension of the link that marks a container as stopped. Its target is `STARTS BOOT`, of the goal.
+const STOPPED: &str = "stopped";
+
+/// The latest version of records. A record is written in the oldest version that can hold it; see [`version_of`].
+const VERSION: u32 = 2;
 
 #[derive(Debug, thiserror::Error)]
 #[error("{action} {path}")]
@@ -98,8 +104,11 @@ impl Records {
                         if let Some(state) = marked(&path) {
                             let Goal { starts, boot, .. } = wanted.goal;
                             wanted.goal = Goal::new(state, starts, boot);
+                        } else if let Some(goal) = marked_stopped(&path, &wanted.goal) {
+                            wanted.goal = goal;
                         }
-                        let run = read(&run_path(root, &id)).ok().flatten();
+                        let run_in = |root: &Path| read(&run_path(root, &id)).ok().flatten();
+                        let run = run_in(&self.volatile).or_else(|| run_in(root));
                         found.push(Found::Whole(Box::new(wanted), run.unwrap_or_default()));
                     }
                     Ok(None) => {}
@@ -122,19 +131,38 @@ impl Records {
         }
         let flushed = !wanted.auto_remove;
         let path = self.path(wanted);
-        write(&path, wanted, flushed)?;
+        write_as(version_of(wanted), &path, wanted, flushed)?;
         if flushed {
             sync_parent(&path)?;
         }
+        // A mark that stays says the same as the record, or belongs to an earlier start.
+        let _ = fs::remove_file(path.with_extension(STOPPED));
         Ok(())
     }
 
+    /// Stores that the container is stopped, when there is no room for its record.
+    pub(crate) fn store_stop(&self, wanted: &Wanted) -> Result<(), RecordError> {
+        let mark = self.path(wanted).with_extension(STOPPED);
+        let target = PathBuf::from(format!("{} {}", wanted.goal.starts, wanted.goal.boot));
+        if fs::read_link(&mark).ok().as_ref() != Some(&target) {
+            let fresh = mark.with_extension("stopping");
+            let _ = fs::remove_file(&fresh);
+            let linked = symlink(&target, &fresh).and_then(|()| fs::rename(&fresh, &mark));
+            linked.map_err(failed("write", &mark))?;
+        }
+        sync_parent(&mark)
+    }
+
     pub(crate) fn store_run(&self, wanted: &Wanted, run: &Run) -> Result<(), RecordError> {
-        write(
-            &run_path(self.root(wanted), &wanted.blueprint.id),
-            run,
-            false,
-        )
+        let id = &wanted.blueprint.id;
+        let written = write(&run_path(self.root(wanted), id), run, false);
+        if !wanted.auto_remove {
+            let spare = run_path(&self.volatile, id);
+            if written.is_ok() || write(&spare, run, false).is_err() {
+                let _ = fs::remove_file(spare);
+            }
+        }
+        written
     }
 
     /// Notes that a container is about to be paused for a moment, in case that the engine ends in it.
@@ -160,10 +188,10 @@ impl Records {
     /// From here on the container does not exist.
     pub(crate) fn remove(&self, wanted: &Wanted) -> Result<(), RecordError> {
         let record = self.path(wanted);
-        let marks = GONE.map(|extension| record.with_extension(extension));
-        let run = run_path(self.root(wanted), &wanted.blueprint.id);
+        let marks = [STOPPED, GONE[0], GONE[1]].map(|extension| record.with_extension(extension));
+        let runs = [&self.lasting, &self.volatile].map(|root| run_path(root, &wanted.blueprint.id));
         // The marks last: without them it would be back.
-        for path in [record.clone(), run].into_iter().chain(marks) {
+        for path in [record.clone()].into_iter().chain(runs).chain(marks) {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(failed("remove", &path)(error));
@@ -193,7 +221,7 @@ impl Records {
 
 fn is_mark(path: &Path) -> bool {
     let extension = path.extension().and_then(|extension| extension.to_str());
-    extension.is_some_and(|extension| GONE.contains(&extension))
+    extension.is_some_and(|extension| extension == STOPPED || GONE.contains(&extension))
 }
 
 /// What the files beside a record say of the container's goal.
@@ -203,6 +231,21 @@ fn marked(record: &Path) -> Option<GoalState> {
     Some(GoalState::Gone {
         volumes: found == 1,
     })
+}
+
+/// The goal of a container whose stop is stored as a mark, unless the `stored` goal is that of a later start.
+fn marked_stopped(record: &Path, stored: &Goal) -> Option<Goal> {
+    let target = fs::read_link(record.with_extension(STOPPED)).ok()?;
+    let (starts, boot) = target.to_str()?.split_once(' ')?;
+    let starts = starts
+        .parse()
+        .ok()
+        .filter(|starts| *starts >= stored.starts)?;
+    let stopped = GoalState::Stopped {
+        signal: None,
+        grace: None,
+    };
+    Some(Goal::new(stopped, starts, boot.to_owned()))
 }
 
 fn run_path(root: &Path, id: &ContainerId) -> PathBuf {
@@ -229,10 +272,28 @@ pub(crate) fn write<T: Serialize>(
     content: &T,
     flush: bool,
 ) -> Result<(), RecordError> {
-    let bytes = serde_json::to_vec(&Versioned {
-        version: VERSION,
-        content,
-    });
+    write_as(1, path, content, flush)
+}
+
+/// Version 2 has settings that release 0.2.0 would ignore; it refuses such a record instead.
+fn version_of(wanted: &Wanted) -> u32 {
+    let host = &wanted.blueprint.host;
+    let mut networks = wanted.networks.iter();
+    let has_pending_lookup = networks.any(|network| network.lookup != Lookup::Done);
+    if has_pending_lookup || host.read_only_cgroups || !host.writable_submounts.is_empty() {
+        2
+    } else {
+        1
+    }
+}
+
+fn write_as<T: Serialize>(
+    version: u32,
+    path: &Path,
+    content: &T,
+    flush: bool,
+) -> Result<(), RecordError> {
+    let bytes = serde_json::to_vec(&Versioned { version, content });
     let bytes = bytes.expect("records are plain data with string keys");
     let temporary = path.with_extension("new");
     let write = || {
@@ -253,7 +314,10 @@ pub(crate) fn write<T: Serialize>(
         }
         fs::rename(&temporary, path)
     };
-    write().map_err(failed("write", path))
+    write().map_err(|error| {
+        let _ = fs::remove_file(&temporary);
+        failed("write", path)(error)
+    })
 }
 
 pub(crate) fn sync_parent(path: &Path) -> Result<(), RecordError> {
@@ -281,6 +345,28 @@ pub(crate) fn boot_id() -> String {
 mod tests {
     use super::*;
     use crate::own::worker::tests::wanted;
+
+    #[test]
+    fn a_stop_mark_holds_until_the_next_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let records =
+            Records::open(directory.path().join("a"), directory.path().join("b")).unwrap();
+        let goal = || match records.load().unwrap().remove(0) {
+            Found::Whole(wanted, _) => wanted.goal,
+            Found::Damaged(id) => panic!("{id} is damaged"),
+        };
+        let mut running = wanted(1);
+        records.store(&running).unwrap();
+        records.store_stop(&running).unwrap();
+        // Loading keeps the mark.
+        for _ in 0..2 {
+            assert!(matches!(goal().state, GoalState::Stopped { .. }));
+        }
+        // A crash between writing the record and removing the mark.
+        running.goal.starts += 1;
+        write(&records.path(&running), &running, false).unwrap();
+        assert_eq!(goal(), running.goal);
+    }
 
     #[test]
     fn what_was_stored_is_found_and_what_was_half_written_is_not() {

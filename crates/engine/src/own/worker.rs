@@ -30,12 +30,15 @@ use crate::{
     },
     error_chain,
     events::{Happening, Subject, VolumeMounted},
+    files::Priority,
 };
 
 /// Pause after a step failed for a reason of the node, for example while the supervisor restarts.
 const RETRY: Duration = Duration::from_millis(200);
-/// A start fails after this many failed steps in a row.
+/// After this many failed steps, a start fails and other waiting commands return the error.
 const ATTEMPTS: u32 = 8;
+/// The interval at which a record or run that could not be saved is written again.
+const SAVE_RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Worker {
     engine: Arc<Inner>,
@@ -47,7 +50,10 @@ pub(crate) struct Worker {
     image: Option<Arc<Image>>,
     run: Run,
     monitor: Option<Monitor>,
+    /// Failed steps since the goal changed or was last reached. Steps that only undo a failed one do not reset it.
     failures: u32,
+    /// The run on disk is older than `run`.
+    is_run_unsaved: bool,
     /// The stop order that was carried out, and its deadline.
     stopping: Option<(GoalState, Option<time::Instant>)>,
 }
@@ -78,6 +84,7 @@ impl Worker {
             run,
             monitor: None,
             failures: 0,
+            is_run_unsaved: false,
             stopping: None,
         }
     }
@@ -87,12 +94,15 @@ impl Worker {
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
             if !Arc::ptr_eq(&wanted, &self.known) {
+                if wanted.goal != self.known.goal {
+                    self.failures = 0;
+                }
                 let subject = subject(&self.engine, &wanted, self.image.as_deref());
                 self.container.subject = Arc::new(subject);
                 self.known = wanted.clone();
             }
             match self.advance(&wanted).await {
-                Ok(Then::GoOn) => self.failures = 0,
+                Ok(Then::GoOn) => {}
                 Ok(Then::End) => return,
                 Err(error) => self.failed(&wanted, error).await,
             }
@@ -104,7 +114,17 @@ impl Worker {
         self.failures += 1;
         let is_final = matches!(error, StepError::Final(_)) || self.failures >= ATTEMPTS;
         let error = error.into_text();
-        warn!(container.id = %self.entry.id, error, failures = self.failures, "container step failed");
+        if self.failures <= ATTEMPTS || self.entry.seen().trouble != error {
+            warn!(container.id = %self.entry.id, error, failures = self.failures, "container step failed");
+        }
+        let is_waiting = self.run.start != wanted.goal.starts && self.entry.seen().pid == 0;
+        if is_final && wanted.goal.state == GoalState::Running && is_waiting {
+            // The start has failed before it had a run.
+            self.run = Run {
+                start: wanted.goal.starts,
+                ..Run::default()
+            };
+        }
         let is_starting = self.run.end.is_none() && self.run.started.is_none();
         if is_final && wanted.goal.state == GoalState::Running && is_starting {
             self.failures = 0;
@@ -112,6 +132,9 @@ impl Worker {
             return;
         }
         self.show(|seen| seen.trouble.clone_from(&error));
+        if is_final {
+            self.entry.stuck.send_replace(error);
+        }
         let pause = RETRY * self.failures.min(ATTEMPTS);
         // Shutdown aborts this task.
         let _ = time::timeout(pause, self.wanted.changed()).await;
@@ -168,9 +191,11 @@ impl Worker {
             }
             Step::Retire => {
                 let gone = GoalState::Gone { volumes: true };
-                self.engine.set_goal(&self.entry, gone).await;
+                // The removal goes ahead in any case.
+                let _ = self.engine.set_goal(&self.entry, gone).await;
             }
             Step::Wait { until } => {
+                self.failures = 0;
                 let is_over = place == Place::Absent && until.is_none();
                 if is_over && self.entry.seen().status.is_active() {
                     self.take_back_restart();
@@ -214,8 +239,10 @@ impl Worker {
                 None => std::future::pending().await,
             }
         };
+        let unsaved_run = self.is_run_unsaved.then(|| self.run.clone());
         tokio::select! {
             () = ended => {}
+            () = save_again(&self.engine, &self.entry, unsaved_run) => self.is_run_unsaved = false,
             () = pause => {}
             () = self.entry.look.notified() => {}
             () = health_change(self.monitor.as_mut()) => {}
@@ -255,7 +282,7 @@ impl Worker {
         };
         let group = self.group(wanted).await;
         let entry = self.entry.clone();
-        let _files = entry.files.lock().await;
+        let _files = entry.files.acquire(Priority::Lifecycle).await;
         let blueprint = &wanted.blueprint;
         let made = self
             .container
@@ -311,12 +338,20 @@ impl Worker {
     }
 
     async fn serve_waiting(&mut self) -> Result<(), StepError> {
-        let waiting = std::mem::take(&mut *self.entry.waiting());
-        for (wish, sender) in waiting {
-            if sender.is_closed() {
-                continue;
+        let mut waiting = std::mem::take(&mut *self.entry.waiting());
+        waiting.retain(|(_, sender)| !sender.is_closed());
+        let mut connected = Vec::new();
+        for index in 0..waiting.len() {
+            match self.engine.connect(&self.entry, waiting[index].0).await {
+                Ok(streams) => connected.push(streams),
+                Err(error) => {
+                    // The step is retried, perhaps with a new container.
+                    self.entry.waiting().append(&mut waiting);
+                    return Err(error);
+                }
             }
-            let streams = self.engine.connect(&self.entry, wish).await?;
+        }
+        for ((_, sender), streams) in waiting.into_iter().zip(connected) {
             // The client may have gone.
             let _ = sender.send(streams);
         }
@@ -340,7 +375,11 @@ impl Worker {
                 self.save();
                 self.show_running(started.pid, false, String::new());
                 // Clients may have come during the start.
-                self.serve_waiting().await
+                let served = self.serve_waiting().await;
+                if served.is_err() {
+                    self.entry.waiting().clear();
+                }
+                served
             }
             Err(StartError::Exec { message, exit_code }) => {
                 self.give_up(wanted, &message, exit_code).await;
@@ -420,10 +459,14 @@ impl Worker {
         }
     }
 
-    /// A failure costs an exit code after a crash, at most.
-    fn save(&self) {
-        let wanted = self.entry.wanted();
-        if let Err(error) = self.engine.records.store_run(&wanted, &self.run) {
+    /// A failed write is retried while the worker waits.
+    fn save(&mut self) {
+        let saved = self
+            .engine
+            .records
+            .store_run(&self.entry.wanted(), &self.run);
+        self.is_run_unsaved = saved.is_err();
+        if let Err(error) = saved {
             warn!(
                 error = error_chain(&error),
                 "failed to save the container's run"
@@ -465,6 +508,22 @@ impl Worker {
         self.entry
             .seen
             .send_modify(|seen| edit(Arc::make_mut(seen)));
+    }
+}
+
+/// Retries failed writes of the record and of `run`. Resolves when they have succeeded; never if none had failed.
+async fn save_again(engine: &Arc<Inner>, entry: &Arc<Entry>, run: Option<Run>) {
+    let is_unsaved = || entry.is_unsaved.load(Ordering::Acquire);
+    if run.is_none() && !is_unsaved() {
+        std::future::pending::<()>().await;
+    }
+    loop {
+        time::sleep(SAVE_RETRY).await;
+        let store = |run| engine.records.store_run(&entry.wanted(), run).is_ok();
+        let is_run_saved = run.as_ref().is_none_or(store);
+        if (!is_unsaved() || engine.change(entry, |_| {}).await.is_ok()) && is_run_saved {
+            return;
+        }
     }
 }
 

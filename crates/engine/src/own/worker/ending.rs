@@ -10,6 +10,7 @@ use crate::{
     clock,
     container::{StepError, stop_signal},
     events::Happening,
+    files::Priority,
     own::{End, GoalState, Status, Wanted, restart},
 };
 
@@ -181,7 +182,7 @@ impl Worker {
         self.entry.input().take();
         self.give_up_places(wanted).await;
         let files = self.entry.clone();
-        let _files = files.files.lock().await;
+        let _files = files.files.acquire(Priority::Lifecycle).await;
         // The event of its end comes before the one of its removal.
         let phase = self.container.phase().await?;
         if matches!(phase, Some(Phase::Running(_))) {

@@ -1,5 +1,13 @@
 //! Connections that stop being HTTP: the client's bytes go to a container, and the container's come back.
 
+use std::{
+    io,
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll},
+    time::Duration,
+};
+
 use axum::{
     body::Body,
     response::{IntoResponse, Response},
@@ -7,7 +15,7 @@ use axum::{
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use shoal_docker::DetachKeys;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::taken::taken;
 use crate::engine::BoxDuplex;
@@ -20,6 +28,63 @@ const MULTIPLEXED: HeaderValue =
 pub(crate) const PIECE: usize = 64 << 10;
 
 pub(crate) type Client = BoxDuplex;
+
+/// How often a silent client's connection is checked.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A client's connection, shared by the futures of one task.
+#[derive(Clone)]
+pub(crate) struct Shared(Arc<Mutex<Client>>);
+
+impl Shared {
+    pub(crate) fn new(client: Client) -> Self {
+        Self(Arc::new(Mutex::new(client)))
+    }
+
+    /// Resolves when the client has closed its connection. The end of its input does not tell: it may have closed only that
+    /// direction. An empty write fails only if it has closed both.
+    pub(crate) async fn closed(mut self) {
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            if self.write(&[]).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn with<T>(&self, poll: impl FnOnce(Pin<&mut Client>) -> T) -> T {
+        let mut client = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        poll(Pin::new(&mut *client))
+    }
+}
+
+impl AsyncRead for Shared {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.with(|client| client.poll_read(context, buffer))
+    }
+}
+
+impl AsyncWrite for Shared {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.with(|client| client.poll_write(context, bytes))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.with(|client| client.poll_flush(context))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.with(|client| client.poll_shutdown(context))
+    }
+}
 
 /// Answers that the connection is the streams' from now on, and has `serve` go on with it. `None`: the client did not ask
 /// for that.
@@ -80,7 +145,7 @@ pub(crate) async fn feed(
 pub(crate) async fn pour(
     mut output: impl AsyncRead + Unpin,
     mut client: impl AsyncWrite + Unpin,
-) -> std::io::Result<()> {
+) -> io::Result<()> {
     let mut buffer = vec![0; PIECE];
     loop {
         let count = output.read(&mut buffer).await?;
@@ -97,7 +162,7 @@ pub(crate) async fn multiplex(
     stdout: Option<impl AsyncRead + Unpin>,
     stderr: Option<impl AsyncRead + Unpin>,
     mut client: impl AsyncWrite + Unpin,
-) -> std::io::Result<()> {
+) -> io::Result<()> {
     let (mut stdout, mut stderr) = (stdout, stderr);
     let (mut out, mut err) = (vec![0; PIECE], vec![0; PIECE]);
     while stdout.is_some() || stderr.is_some() {
@@ -130,10 +195,7 @@ pub(crate) fn frame(stream: u8, bytes: &[u8]) -> Vec<u8> {
     frame
 }
 
-async fn read(
-    from: &mut Option<impl AsyncRead + Unpin>,
-    into: &mut [u8],
-) -> std::io::Result<usize> {
+async fn read(from: &mut Option<impl AsyncRead + Unpin>, into: &mut [u8]) -> io::Result<usize> {
     match from {
         Some(from) => from.read(into).await,
         None => std::future::pending().await,

@@ -17,6 +17,7 @@ use hyper_util::{
     rt::TokioIo,
     server::conn::auto::upgrade::{Parts, downcast},
 };
+use nix::sys::socket::{setsockopt, sockopt};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf},
     net::{TcpStream, UnixStream},
@@ -50,8 +51,17 @@ where
     if let Err(error) = stream.write_all(&answer).await {
         tracing::debug!(%error, "the client went away before it had the answer");
     }
+    keep_alive(&stream);
     read_by_peer(&stream).await;
     with([parts.read_buf, rest].concat().into(), stream)
+}
+
+/// Has the kernel probe an idle TCP connection, so that a client that has gone is noticed. No effect on Unix sockets.
+fn keep_alive(socket: &impl AsFd) {
+    const IDLE_SECONDS: u32 = 15;
+    let _ = setsockopt(socket, sockopt::KeepAlive, &true);
+    let _ = setsockopt(socket, sockopt::TcpKeepIdle, &IDLE_SECONDS);
+    let _ = setsockopt(socket, sockopt::TcpKeepInterval, &IDLE_SECONDS);
 }
 
 fn with(early: Bytes, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> BoxDuplex {

@@ -49,7 +49,7 @@ impl From<EngineError> for ApiError {
         };
         let message = match &error {
             EngineError::Start { message, .. } => start_error(message),
-            other => other.to_string(),
+            other => shoal_engine::error_chain(other),
         };
         Self::new(status, message)
     }

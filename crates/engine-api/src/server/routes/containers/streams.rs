@@ -26,12 +26,15 @@ use crate::{
         Engine,
         body::read,
         error::{ApiError, ApiResult},
-        hijack::{Client, PIECE, feed, frame, hijack, kind, multiplex, pour},
+        hijack::{Client, PIECE, Shared, feed, frame, hijack, kind, multiplex, pour},
         logs,
         query::Query,
     },
     wire::{self, json},
 };
+
+/// The stream of frames that carry an error of the daemon.
+const ERROR_STREAM: u8 = 3;
 
 pub(crate) async fn attach(
     State(engine): State<Engine>,
@@ -100,18 +103,22 @@ impl Place {
         })
     }
 
-    pub(super) async fn serve(self, mut client: Client) {
+    pub(super) async fn serve(self, client: Client) {
+        let mut client = Shared::new(client);
         if let Some(past) = self.past
             && !logs::write_all(past, &mut client).await
         {
             return;
         }
         let streams = match self.attachment {
-            Some(attachment) => attachment.streams().await,
+            Some(attachment) => tokio::select! {
+                streams = attachment.streams() => streams,
+                () = client.clone().closed() => return,
+            },
             None => None,
         };
         if let Some(streams) = streams {
-            serve(client, streams, &self.keys, self.ends_alone).await;
+            serve(client, streams, &self.keys, self.ends_alone, self.is_framed).await;
         } else {
             let _ = client.shutdown().await;
         }
@@ -130,14 +137,27 @@ fn own_input(engine: &Engine, container: &ContainerInfo) -> bool {
 
 /// Between a client and a container, until the container has ended or the client has gone or detached. With `ends_alone` the
 /// client's input may end before.
-async fn serve(client: Client, streams: Streams, keys: &DetachKeys, ends_alone: bool) {
-    let (mut reader, mut writer) = tokio::io::split(client);
+async fn serve(
+    client: Shared,
+    streams: Streams,
+    keys: &DetachKeys,
+    ends_alone: bool,
+    is_framed: bool,
+) {
+    let (mut reader, mut writer) = (client.clone(), client.clone());
     let Streams { output, input } = streams;
     let has_output = output.is_some();
     let outgoing = async {
-        if let Some(mut output) = output {
-            // A client that does not read any more is as good as gone.
-            let _ = pour(&mut output, &mut writer).await;
+        if let Some(mut output) = output
+            && let Err(error) = pour(&mut output, &mut writer).await
+        {
+            // The client must not take a part of the output for all of it. If the error was the client's, this write fails too.
+            let message = if is_framed {
+                frame(ERROR_STREAM, format!("{error}\n").as_bytes())
+            } else {
+                format!("\r\nerror from daemon in stream: {error}\r\n").into_bytes()
+            };
+            let _ = writer.write_all(&message).await;
         }
         let _ = writer.shutdown().await;
     };
@@ -148,7 +168,7 @@ async fn serve(client: Client, streams: Streams, keys: &DetachKeys, ends_alone: 
             None => gone(&mut reader).await,
         };
         if !detached && has_output && ends_alone {
-            std::future::pending::<()>().await;
+            client.closed().await;
         }
     };
     if has_output {

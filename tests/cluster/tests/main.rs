@@ -29,6 +29,7 @@ mod docker_cli;
 mod docker_images;
 mod dockerfiles;
 mod doctor;
+mod durability;
 mod elsewhere;
 mod encrypted;
 mod every_manager;

@@ -129,6 +129,7 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
         move |source| DeleteError::Remove { path, source }
     };
     let remove = |path: &Path| match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => std::fs::remove_file(path),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     };

@@ -85,6 +85,8 @@ pub(super) fn add_mount(
                 .options(options)
         }
         MountSource::Volume(volume) => {
+            // A volume with `o=rbind` has submounts.
+            let access = if mount.read_only { "rro" } else { access };
             let mut options = ["rbind", "rprivate", access].map(str::to_owned).to_vec();
             if !volume.subpath.is_empty() {
                 options.push(format!("subpath={}", volume.subpath));

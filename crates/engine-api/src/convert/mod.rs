@@ -18,7 +18,7 @@ pub(crate) use self::{
         network_warnings, new_network, own_networks, swarm_network,
     },
     node::{availability, node, node_spec},
-    run::{document, limits, new_container, restart_policy, warnings, wish},
+    run::{check_reservation, document, limits, new_container, restart_policy, warnings, wish},
     secret::{config, config_spec, secret, secret_spec},
     task::task,
 };

@@ -270,6 +270,7 @@ pub(crate) async fn update(
     let known = container.request.unwrap_or_default()["HostConfig"].clone();
     // What the request leaves out, or at nothing, stays as it is.
     let host: wire::HostConfig = json::from_value(request)?;
+    convert::check_reservation(&host)?;
     let mut given: serde_json::Map<_, _> = convert::document(&host)
         .into_iter()
         .filter(|(key, value)| is_updatable(key) && !is_nothing(value))

@@ -48,6 +48,9 @@ pub(crate) const PROXIES: [&str; 10] = [
 /// Seconds since the epoch, at which the image is to be made.
 const EPOCH: &str = "SOURCE_DATE_EPOCH";
 
+/// Each fetched part of the context keeps a file open. After this many, the whole context is fetched.
+const PARTIAL_FETCHES_MAX: usize = 32;
+
 /// Bytes of files that steps may leave for later builds.
 const KEPT_MAX: u64 = 20 << 30;
 
@@ -224,7 +227,9 @@ impl Build {
         if let Some((_, files)) = fetched.iter().find(|(part, _)| part.covers(&wanted)) {
             return Ok(files.clone());
         }
-        if self.used.covers(&wanted) {
+        if fetched.len() >= PARTIAL_FETCHES_MAX {
+            wanted = Used::all();
+        } else if self.used.covers(&wanted) {
             wanted.clone_from(&self.used);
         }
         let ignored = self.request.ignored.lines();

@@ -22,6 +22,7 @@ use super::{
     },
     older::UPLOAD,
     options::{LINT, Options, refused},
+    progress::QUOTED_MAX,
     session::Lender,
 };
 use crate::server::{Engine, routes::build::own};
@@ -317,7 +318,8 @@ async fn read(lender: &Lender, name: &str) -> Result<(String, Ignored), Status> 
 
 /// The error with the lines of the Dockerfile, which clients show.
 fn located(error: &BuildError, name: &str, text: &str) -> Status {
-    let details = error.lines().map(|lines| {
+    let lines = error.lines().filter(|_| text.len() <= QUOTED_MAX);
+    let details = lines.map(|lines| {
         let source = json!({
             "info": {"filename": name, "data": BASE64_STANDARD.encode(text)},
             "ranges": [{"start": {"line": lines.first}, "end": {"line": lines.last}}],

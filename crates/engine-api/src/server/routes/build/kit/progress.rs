@@ -20,8 +20,8 @@ use super::messages::{
 
 /// Output that waits for a client who does not read; the oldest is dropped.
 const UNREAD_MAX: usize = 16 << 20;
-/// The largest Dockerfile that is sent along with each of its warnings.
-const QUOTED_MAX: usize = 256 << 10;
+/// The largest Dockerfile that is sent along with an error or a warning.
+pub(super) const QUOTED_MAX: usize = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct Progress {

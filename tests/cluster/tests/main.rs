@@ -30,6 +30,7 @@ mod docker_images;
 mod dockerfiles;
 mod doctor;
 mod durability;
+mod durability_slow;
 mod elsewhere;
 mod encrypted;
 mod every_manager;

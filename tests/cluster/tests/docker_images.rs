@@ -142,6 +142,15 @@ fn image_commands_give_the_results_of_docker() {
     docker(&host, "create --name source base true");
     docker(&host, "commit --message committed source app");
     assert_eq!(field("app", "Comment"), "committed");
+    let lower_case = serde_json::json!({"user": "1000", "env": ["A=1"]});
+    host.api(
+        "POST",
+        "/commit?container=source&repo=other",
+        Some(&lower_case),
+    );
+    let config = field("other", "Config");
+    assert_eq!(config["User"], "1000");
+    assert!(config["Env"].as_array().unwrap().contains(&"A=1".into()));
 
     assert_eq!(docker(&host, "images -q -f until=0s -f until=1000"), "");
     let between =

@@ -27,14 +27,14 @@ impl<T: DeserializeOwned, S: Sync> FromRequest<S> for Json<T> {
     }
 }
 
-/// A JSON body as it was sent, for who keeps it or must know what is missing in it.
-pub(crate) struct Document(pub(crate) serde_json::Value);
+/// A parsed JSON body, for a route that reads it as several types or keeps parts of it.
+pub(crate) struct Document(pub(crate) json::Document);
 
 impl<S: Sync> FromRequest<S> for Document {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
-        Ok(Self(json::parse(&typed(request).await?)?))
+        Ok(Self(json::document(&typed(request).await?)?))
     }
 }
 

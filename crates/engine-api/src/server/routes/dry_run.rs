@@ -30,6 +30,7 @@ pub(super) async fn check(
 ) -> ApiResult<Json<Vec<Value>>> {
     let state = engine.manager()?.control.basis().await?;
     let mut run = DryRun::new(&state);
+    let request = request.to_value();
     let list = |key: &str| request[key].as_array().into_iter().flatten();
     for id in list("Remove").filter_map(Value::as_str) {
         let id = find::service(run.state(), id)?.id;

@@ -164,7 +164,7 @@ pub(crate) async fn commit(
     let command = words.collect::<Vec<_>>().join(" ");
     let id = files
         .commit(NewImage {
-            config: merged(config, sent),
+            config: merged(config, sent.canonical(&shoal_engine::image::CONFIG_SCHEMA)),
             changes: query.all("changes").map(str::to_owned).collect(),
             reference: reference.clone(),
             author: query.text("author").to_owned(),

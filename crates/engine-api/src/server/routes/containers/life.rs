@@ -42,8 +42,8 @@ pub(crate) async fn create(
             "config cannot be empty in order to create a container",
         ));
     }
-    let config: wire::ContainerConfig = json::from_value(request.clone())?;
-    let mut more: wire::ContainerCreate = json::from_value(request)?;
+    let config: wire::ContainerConfig = request.read()?;
+    let mut more: wire::ContainerCreate = request.read()?;
     let is_before_private_ipc = version.is_some_and(|Extension(version)| version.minor < 40);
     if is_before_private_ipc && more.host_config.ipc_mode.is_empty() {
         "shareable".clone_into(&mut more.host_config.ipc_mode);
@@ -269,7 +269,7 @@ pub(crate) async fn update(
     let container = engine.any(&id).await?;
     let known = container.request.unwrap_or_default()["HostConfig"].clone();
     // What the request leaves out, or at nothing, stays as it is.
-    let host: wire::HostConfig = json::from_value(request)?;
+    let host: wire::HostConfig = request.read()?;
     convert::check_reservation(&host)?;
     let mut given: serde_json::Map<_, _> = convert::document(&host)
         .into_iter()

@@ -75,7 +75,7 @@ pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<
 fn interface(options: &wire::Map, field: &str) -> Result<Option<String>> {
     if options.contains_key("com.docker.network.endpoint.sysctls") {
         let message =
-            "sysctls cannot be set for one interface: set net.ipv4.conf.default.* with --sysctl";
+            "endpoint sysctls are not supported: use --sysctl net.ipv4.conf.eth0.NAME=VALUE";
         return Err(SpecError::unsupported(field, message));
     }
     let name = options.get("com.docker.network.endpoint.ifname");

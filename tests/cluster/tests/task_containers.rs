@@ -100,7 +100,7 @@ fn commands_act_on_the_container_and_the_orchestrator_follows() {
 
     // The exit code decides how the task ends, and a replacement follows.
     docker(&host, &format!("pause {id}"));
-    shoal(&host, &format!("stop {id}"));
+    shoal(&host, &format!("stop -t 60 {id}"));
     wait_task(&host, &id, "complete", 0);
     docker(&host, &format!("stop {id}"));
     refused(&try_docker(&host, &format!("kill {id}")), "is not running");
@@ -137,7 +137,8 @@ fn commands_act_on_the_container_and_the_orchestrator_follows() {
 fn a_borrowed_volume_outlives_its_task() {
     let host = Host::local();
     load_busybox(&host);
-    let options = "--detach --name once --restart-condition none --mount dst=/data";
+    let options =
+        "--detach --name once --restart-condition none --mount dst=/data --stop-grace-period 60s";
     create(&host, options, &format!("echo kept >/data/file; {SCRIPT}"));
     let id = running(&host, "once");
     // Nothing would replace this task.

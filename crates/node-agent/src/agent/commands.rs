@@ -156,7 +156,11 @@ impl TaskContainer {
                 self.task.name()
             )));
         }
-        self.kill_if_running().await?;
+        if runs(&state) {
+            self.kill_if_running().await?;
+            // Otherwise the worker might find it still running, and stop it a second time.
+            self.until(has_ended).await;
+        }
         self.requests.remove(Removal { volumes });
         self.until(|shown| shown.is_removed).await;
         Ok(())

@@ -102,6 +102,15 @@ pub(crate) enum Change {
     SetNextLayer(u64),
 }
 
+impl Change {
+    pub(crate) fn is_removal(&self) -> bool {
+        matches!(
+            self,
+            Self::DropLayer(_) | Self::DropImage(_) | Self::DropTag(_) | Self::DropDigest(_)
+        )
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Catalog {
     layers: BTreeMap<Digest, Arc<LayerRecord>>,

@@ -10,7 +10,7 @@ use std::{
 };
 
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, FallocateFlags, RenameFlags, fallocate, renameat_with};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -29,6 +29,8 @@ const META: Table = Table::new("meta");
 const NEXT_LAYER: &str = "next_layer";
 /// The only format so far.
 const FORMAT: u8 = 1;
+/// The size of a file that is deleted when a removal finds the disk full, so that the removal can be recorded.
+const RESERVE_BYTES: u64 = 1 << 20;
 /// The key of a row in `LAYERS` that makes release 0.1.0 refuse the store and print this text. Releases 0.1.0 and 0.2.0
 /// both accept only format byte 1, so the row is a layer without a `mediaType`: 0.1.0 requires that field, while 0.2.0
 /// reads the row and skips the missing layer (decision 24).
@@ -183,16 +185,28 @@ impl Index {
     ) -> Result<Catalog, IndexError> {
         self.dirty.extend(changes.iter().map(Key::of));
         self.dirty.insert(Key::Fence);
+        let is_removal = changes.iter().any(Change::is_removal);
         let mut next = catalog.clone();
         next.apply(changes);
-        if let Err(error) = self.flush(&next) {
+        let reserve = self.path.with_extension("reserve");
+        let mut written = self.flush_or_reopen(&next);
+        if written.is_err() && is_removal && std::fs::remove_file(&reserve).is_ok() {
+            written = self.flush_or_reopen(&next);
+        }
+        written?;
+        self.dirty.clear();
+        restore_reserve(&reserve);
+        Ok(next)
+    }
+
+    fn flush_or_reopen(&mut self, catalog: &Catalog) -> Result<(), IndexError> {
+        let written = self.flush(catalog);
+        if written.is_err() {
             // redb refuses all work after an I/O error until it is opened again. If that fails too, the next write retries.
             self.database = None;
             self.database = Database::open(&self.path).ok();
-            return Err(error);
         }
-        self.dirty.clear();
-        Ok(next)
+        written
     }
 
     fn flush(&mut self, catalog: &Catalog) -> Result<(), IndexError> {
@@ -244,6 +258,16 @@ impl Index {
             }
         }
         Ok(rows)
+    }
+}
+
+/// Creates the reserve if it is missing and there is space for it.
+fn restore_reserve(path: &Path) {
+    if let Ok(file) = File::create_new(path)
+        && fallocate(file, FallocateFlags::empty(), 0, RESERVE_BYTES).is_err()
+    {
+        // The next write tries again.
+        let _ = std::fs::remove_file(path);
     }
 }
 

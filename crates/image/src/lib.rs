@@ -16,6 +16,7 @@
 //!
 //! ```text
 //! root/index.redb            which images, names and layers there are
+//! root/index.reserve         space for recording removals on a full disk
 //! root/blobs/sha256/<hex>    configurations, manifests, compressed layers
 //! root/layers/<short>/       one unpacked layer: a lower directory for overlay
 //! root/tmp/                  unfinished work

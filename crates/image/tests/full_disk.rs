@@ -2,7 +2,7 @@
 
 use std::{io::Write as _, path::Path, process::Command};
 
-use shoal_image::HELLO_REFERENCE;
+use shoal_image::{HELLO_REFERENCE, Removal};
 
 use crate::{
     common::{TestStore, config, load_layers},
@@ -34,6 +34,7 @@ async fn the_store_works_again_once_there_is_space() {
     config.limits.keep_free = 0;
     let t = TestStore::with(|own| *own = config.clone()).await;
 
+    load_layers(&t, &[layer("old", 1000)], "old").await.unwrap();
     let filler = disk.0.join("filler");
     let mut file = std::fs::File::create(&filler).unwrap();
     while file.write_all(&[1; 4096]).is_ok() {}
@@ -45,6 +46,9 @@ async fn the_store_works_again_once_there_is_space() {
             break name;
         }
     };
+    // Removing images is the way to make space, so it must work now.
+    let removed = t.store.remove("old", Removal::default(), &|_| Vec::new());
+    removed.await.unwrap();
     std::fs::remove_file(filler).unwrap();
 
     t.store.tag(HELLO_REFERENCE, "again").await.unwrap();

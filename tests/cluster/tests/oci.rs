@@ -667,3 +667,26 @@ fn specs_that_runc_runs_are_run() {
             .contains("linux.resources.devices")
     );
 }
+
+#[test]
+fn a_read_only_dev_gets_its_devices_and_an_overlay_may_have_long_options() {
+    let bundle = Bundle::new("head -c 3 /dev/zero | wc -c; touch /dev/x 2>&1; ls /merged/passwd");
+    let long = |name: &str| {
+        format!(
+            "{}/{}{name}",
+            bundle.path("rootfs").display(),
+            "./".repeat(100)
+        )
+    };
+    bundle.change(|spec| {
+        let layers = format!("lowerdir={}:{}", long("etc"), long("bin"));
+        spec["mounts"] = json!([
+            {"destination": "/proc", "type": "proc"},
+            {"destination": "/dev", "type": "tmpfs", "options": ["ro"]},
+            {"destination": "/dev/pts", "type": "devpts"},
+            {"destination": "/merged", "type": "overlay", "options": [layers]},
+        ]);
+    });
+    let expected = "3\ntouch: /dev/x: Read-only file system\n/merged/passwd\n";
+    assert_eq!(bundle.done(&["run", "box"]), expected);
+}

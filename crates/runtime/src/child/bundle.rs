@@ -79,8 +79,9 @@ pub(crate) fn run(making: Making<'_>) -> ! {
                 process::exit_now(255);
             }
             let cgroup = making.cgroup.existing();
-            build(plan, &cgroup, &making.state, making.no_pivot, &mut maker)?;
+            let unprotected = build(plan, &cgroup, &making.state, making.no_pivot, &mut maker)?;
             let user = settle(plan, console, making.own_keyring)?;
+            unprotected.protect()?;
             // Whoever starts the container is told as soon as possible that there is nothing to start.
             exec::find(&plan.process.plan.args[0], &plan.process.plan.env)?;
             Ok((pipes, user))
@@ -112,7 +113,7 @@ fn build(
     state: &HookState<'_>,
     no_pivot: bool,
     maker: &mut fs::File,
-) -> Result<(), ChildFailure> {
+) -> Result<rootfs::Unprotected, ChildFailure> {
     let container = &plan.container;
     rustix::process::setsid().doing(|| "make a session".to_owned())?;
     join_v1(cgroup)?;
@@ -133,9 +134,10 @@ fn build(
     }
     names(container)?;
     let root = places::open_directory(Path::new(".")).doing(|| "open the root".to_owned())?;
-    rootfs::mount_all(root.as_fd(), &container.mounts, &sources, &groups, &|_| {
-        false
-    })?;
+    let unprotected =
+        rootfs::mount_all(root.as_fd(), &container.mounts, &sources, &groups, &|_| {
+            false
+        })?;
     let own_dev = devices::are_needed(&container.mounts);
     if let Some(devices) = &devices {
         show_devices(root.as_fd(), own_dev, devices)?;
@@ -155,10 +157,11 @@ fn build(
     if no_pivot {
         rmount::mount_move(".", "/").doing(|| "move the root".to_owned())?;
         rustix::process::chroot(".").doing(|| "change the root".to_owned())?;
-        rustix::process::chdir("/").doing(|| "enter the new root".to_owned())
+        rustix::process::chdir("/").doing(|| "enter the new root".to_owned())?;
     } else {
-        rootfs::pivot(Path::new("."))
+        rootfs::pivot(Path::new("."))?;
     }
+    Ok(unprotected)
 }
 
 /// Mounts a directory over itself, with what is mounted below it, and enters it.

@@ -4,9 +4,10 @@
 //! `openat2(RESOLVE_IN_ROOT)`, so no symbolic link of an image reaches out of its root; sources are cloned as detached
 //! mounts (`open_tree`) before the host's tree is left.
 
+use std::ffi::CString;
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
@@ -132,7 +133,7 @@ pub(super) fn enter(
         }
     }
     let is_leftover = |path: &Path| is_leftover(path, &plan.rootfs, view);
-    mount_all(root.as_fd(), mounts, &sources, &groups, &is_leftover)?;
+    let unprotected = mount_all(root.as_fd(), mounts, &sources, &groups, &is_leftover)?;
     for (file, tree) in plan.files.iter().zip(&mut files) {
         mount_file(root.as_fd(), tree.as_fd(), &file.target)?;
     }
@@ -155,6 +156,7 @@ pub(super) fn enter(
         make_device(root.as_fd(), device)?;
     }
     super::hooks::run(plan, &view.root)?;
+    unprotected.protect()?;
     pivot(&view.root)
 }
 
@@ -198,6 +200,22 @@ pub(super) fn pivot(root: &Path) -> Result<(), ChildFailure> {
     rustix::process::chdir("/").doing(|| "enter the new root".to_owned())
 }
 
+/// The tmpfs mounts that are to be read-only, but stay writable until mount points and devices have been created in them.
+#[must_use]
+pub(super) struct Unprotected(Vec<OwnedFd>);
+
+impl Unprotected {
+    pub(super) fn protect(self) -> Result<(), ChildFailure> {
+        let attributes = MountAttributes {
+            set: attribute::RDONLY,
+            ..MountAttributes::default()
+        };
+        let protect = |tree: &OwnedFd| set_attributes(tree.as_fd(), attributes, false);
+        let protected = self.0.iter().try_for_each(protect);
+        protected.doing(|| "make a tmpfs read-only".to_owned())
+    }
+}
+
 /// Mounts in their order. A tmpfs takes the mode of the directory that it covers, unless that `is_leftover`.
 pub(super) fn mount_all(
     root: BorrowedFd<'_>,
@@ -205,7 +223,8 @@ pub(super) fn mount_all(
     sources: &[Option<Source>],
     groups: &[(String, OwnedFd)],
     is_leftover: &dyn Fn(&Path) -> bool,
-) -> Result<(), ChildFailure> {
+) -> Result<Unprotected, ChildFailure> {
+    let mut unprotected = Vec::new();
     for (mount, source) in mounts.iter().zip(sources) {
         match (&mount.kind, source) {
             (MountKind::Filesystem { kind, source, data }, _) => {
@@ -216,7 +235,13 @@ pub(super) fn mount_all(
                     Some(mode) => format!("mode={mode:o},{data}"),
                     None => data.clone(),
                 };
-                mount_filesystem(root, mount, kind, source, &data)?;
+                if mount.is_read_only_tmpfs() {
+                    let mut writable = mount.clone();
+                    writable.attributes.set &= !attribute::RDONLY;
+                    unprotected.push(mount_filesystem(root, &writable, kind, source, &data)?);
+                } else {
+                    mount_filesystem(root, mount, kind, source, &data)?;
+                }
             }
             (MountKind::Cgroup, _) => mount_cgroups(root, mount, groups)?,
             (
@@ -229,7 +254,7 @@ pub(super) fn mount_all(
             }
         }
     }
-    Ok(())
+    Ok(Unprotected(unprotected))
 }
 
 fn covered_mode(
@@ -250,8 +275,9 @@ pub(super) fn mount_staged(
     groups: &[(String, OwnedFd)],
 ) -> Result<(), ChildFailure> {
     let none: Vec<Option<Source>> = mounts.iter().map(|_| None).collect();
-    mount_all(root, mounts, &none, groups, &|_| false)?;
-    default_devices(root)
+    let unprotected = mount_all(root, mounts, &none, groups, &|_| false)?;
+    default_devices(root)?;
+    unprotected.protect()
 }
 
 /// Makes a directory of the host's visible below a root.
@@ -344,14 +370,34 @@ fn mask(path: &str, empty: &mut Option<OwnedFd>) -> io::Result<()> {
     }
 }
 
+/// Mounts a new file system, and returns the mount.
 fn mount_filesystem(
     root: BorrowedFd<'_>,
     mount: &MountPlan,
     kind: &str,
     source: &str,
     data: &str,
-) -> Result<(), ChildFailure> {
+) -> Result<OwnedFd, ChildFailure> {
+    /// fsconfig(2) takes no longer value. mount(2) takes a page of options, which the layers of an overlay may need.
+    const MAX_VALUE: usize = 255;
     let what = || format!("mount {kind} on {}", mount.target);
+    if kind == "overlay" && data.split(',').any(|option| option.len() > MAX_VALUE) {
+        // The root stands in for the mount: it is a directory, too.
+        let target = target::open(root, &mount.target, root)?;
+        let path = format!("/proc/self/fd/{}", target.as_raw_fd());
+        let data = CString::new(data).map_err(io::Error::from).doing(what)?;
+        rmount::mount(
+            source,
+            path,
+            kind,
+            rmount::MountFlags::empty(),
+            data.as_c_str(),
+        )
+        .doing(what)?;
+        let tree = open_in_root(root, &mount.target).doing(what)?;
+        set_attributes(tree.as_fd(), mount.attributes, false).doing(what)?;
+        return Ok(tree);
+    }
     let make = || -> io::Result<OwnedFd> {
         let context = rmount::fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
         rmount::fsconfig_set_string(context.as_fd(), "source", source)?;
@@ -378,7 +424,8 @@ fn mount_filesystem(
     if !mount.attributes.is_empty() {
         set_attributes(tree.as_fd(), mount.attributes, false).doing(what)?;
     }
-    attach_to(tree.as_fd(), target.as_fd()).doing(what)
+    attach_to(tree.as_fd(), target.as_fd()).doing(what)?;
+    Ok(tree)
 }
 
 /// The container's own groups as detached mounts, each with the name of its hierarchy ("" for v2 alone).

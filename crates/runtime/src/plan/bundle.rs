@@ -141,7 +141,8 @@ fn without_duplicates(env: &[String]) -> Vec<String> {
 
 /// Later versions of the same major one ask for what is refused by name, if it is not known.
 fn check_version(version: &str) -> Result<(), InvalidSpec> {
-    if version.starts_with("1.") {
+    // runc also runs specs without a version, or with one from before 1.0.
+    if version.is_empty() || version.starts_with("0.") || version.starts_with("1.") {
         return Ok(());
     }
     Err(InvalidSpec::invalid(

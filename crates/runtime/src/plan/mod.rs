@@ -268,6 +268,13 @@ pub(crate) struct MountPlan {
     pub(crate) copy_up: bool,
 }
 
+impl MountPlan {
+    pub(crate) fn is_read_only_tmpfs(&self) -> bool {
+        matches!(&self.kind, MountKind::Filesystem { kind, .. } if kind == "tmpfs")
+            && self.attributes.set & crate::sys::mount::RDONLY != 0
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MountKind {
     Bind {

@@ -208,7 +208,8 @@ impl Words {
             "rbind" => (self.bind, self.recursive_bind) = (true, true),
             "tmpcopyup" => self.tmpfs_copy_up = true,
             "copyup" => self.bind_copy_up = true,
-            "defaults" | "z" | "Z" | "nocopy" | "silent" | "loud" | "iversion" | "noiversion" => {}
+            "defaults" | "z" | "Z" | "nocopy" | "silent" | "loud" | "iversion" | "noiversion"
+            | "acl" | "noacl" => {}
             "sync" | "async" | "dirsync" | "lazytime" | "nolazytime" | "mand" | "nomand" => {
                 self.superblock.push(option.to_owned());
             }

@@ -48,7 +48,8 @@ impl Shape {
             return None;
         }
         let staged = |mount: &&MountPlan| {
-            let kernels = !mount.kind.is_bind();
+            // A read-only tmpfs must stay writable for the mount points that come later.
+            let kernels = !mount.kind.is_bind() && !mount.is_read_only_tmpfs();
             kernels && !mount.copy_up && is_below(&mount.target, &STAGED)
         };
         let mounts: Vec<MountPlan> = plan.mounts.iter().take_while(staged).cloned().collect();

@@ -130,7 +130,11 @@ impl Engine {
         let blueprint = Blueprint {
             id,
             name: id.short().to_owned(),
-            spec: step.spec,
+            spec: ContainerSpec {
+                // The daemon's default init process would leave its mount point in the layer.
+                init: Some(false),
+                ..step.spec
+            },
             mounts: step.mounts,
             host: step.host,
             limits: step.limits,

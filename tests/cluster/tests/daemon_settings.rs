@@ -98,6 +98,9 @@ fn defaults_reach_containers_tasks_and_builds_and_a_reload_applies_changes() {
     );
     contains_all(&shoal(&host, "run --rm built cat /seen"), &everywhere);
 
+    let sbin = try_shoal(&host, "run --rm --init=false built ls /sbin/docker-init");
+    contains_all(&sbin.stderr, &["No such file"]);
+
     // A container's own options win.
     shoal(&host, "network create own");
     let own = "run --rm --network own --ulimit nofile=99 --shm-size 1m --init=false --dns-search own.test \
@@ -144,6 +147,11 @@ fn defaults_reach_containers_tasks_and_builds_and_a_reload_applies_changes() {
         &host.log(),
         &["\"bip\" takes effect when the daemon restarts"],
     );
+
+    let events = || shoal(&host, "events --since 1h --until 0s --filter type=daemon");
+    wait_for("the reload event", events, |events| {
+        events.contains("daemon reload")
+    });
 
     configure(&host, &json!({"labels": ["zone=c"], "tlsverify": true}));
     send(host.daemon_pid(), Signal::SIGHUP);

@@ -80,7 +80,7 @@ impl Progress {
         unread.bytes += bytes(&message);
         unread.messages.push_back(message);
         while unread.bytes > UNREAD_MAX
-            && let Some(oldest) = unread.messages.iter().position(|m| !m.logs.is_empty())
+            && let Some(oldest) = unread.messages.iter().position(|m| bytes(m) > 0)
         {
             if let Some(dropped) = unread.messages.remove(oldest) {
                 unread.bytes -= bytes(&dropped);
@@ -226,6 +226,13 @@ impl Progress {
             None => (self.digest("warning", 0), None),
         };
         self.send(StatusResponse {
+            // BuildKit's plain output prints a finished step again, with its warnings, only if the step has new output.
+            logs: vec![VertexLog {
+                vertex: vertex.clone(),
+                timestamp: Some(Timestamp::now()),
+                stream: 2,
+                text: Bytes::new(),
+            }],
             warnings: vec![VertexWarning {
                 vertex,
                 level: 1,

@@ -78,6 +78,12 @@ fn a_container_gets_no_more_access_than_requested() {
         };
         contains_all(&output, &[expected]);
     }
+    let line = "run --rm --security-opt writable-cgroups --security-opt no-new-privileges=1 busybox:1 \
+                cat /proc/mounts /proc/self/status";
+    let output = host.shoal(&line.split(' ').collect::<Vec<_>>());
+    contains_all(&output, &["NoNewPrivs:\t1"]);
+    let is_writable = |line: &str| line.starts_with("cgroup") && line.contains(" rw,");
+    assert!(output.lines().any(is_writable), "{output}");
     let output = sh(&host, "--device /etc", "echo ran");
     contains_all(&output, &["not a device node"]);
 }

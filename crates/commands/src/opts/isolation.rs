@@ -23,7 +23,7 @@ pub(crate) fn security(options: &[String]) -> Result<Security, BadValue> {
         }
         let pair = option.split_once('=').or_else(|| option.split_once(':'));
         let (key, value) = pair.unwrap_or((option, ""));
-        if value.is_empty() && key != "no-new-privileges" {
+        if value.is_empty() && !matches!(key, "no-new-privileges" | "writable-cgroups") {
             let message = format!("Invalid --security-opt: {option:?}");
             return Err(BadValue::new(message));
         }

@@ -42,7 +42,7 @@ fn managers_that_join_at_once_all_get_in_and_a_removed_one_hears_of_it() {
         }
     });
     for i in 1..4 {
-        wait_manager_status(&cluster, 0, i, &["Reachable"]);
+        wait_manager_status(&cluster, 0, i, &["Reachable", "Leader"]);
     }
 
     let host = cluster.host(0);

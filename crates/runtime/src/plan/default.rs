@@ -227,6 +227,8 @@ pub(super) fn device_rules() -> Vec<LinuxDeviceCgroup> {
         rule(true, character, None, None, "m"),
         rule(true, LinuxDeviceType::B, None, None, "m"),
         rule(true, character, Some(136), None, "rwm"), // pseudo-terminals
+        // VPN images create /dev/net/tun themselves. Creating an interface with it needs CAP_NET_ADMIN.
+        rule(true, character, Some(10), Some(200), "rwm"),
     ];
     // null, zero, full, random, urandom, tty, console, ptmx.
     for (major, minor) in [

@@ -36,6 +36,7 @@ const NOT_CHECKS: &[(&str, &str)] = &[
     ("saves_forever", CHILD),
     ("child_that_writes_until_it_is_killed", CHILD),
     ("dockerd_writes_its_images_down", RECORDER),
+    ("record_the_results_of_dockerd", RECORDER),
 ];
 
 pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {

@@ -46,31 +46,21 @@ async fn nothing_is_mounted_over_proc() {
     );
     let linked = |name: &str, link: &str, to: &str| {
         with_layer(&node, name, "cat /etc/hostname /proc/meminfo", |layer| {
-            symlink(to, layer.join(link)).unwrap()
+            symlink(to, layer.join(link)).unwrap();
         })
     };
     // The second round finds sandboxes, which have `/proc` mounted and masked ahead.
     for _ in 0..2 {
-        for (request, expected) in [
-            (
-                bind(node.shell("true"), &volume, "/proc"),
-                "not of type proc",
-            ),
-            (
-                bind(node.shell("true"), &volume, "/proc/sys"),
-                "inside /proc",
-            ),
-            (
-                bind(linked("attr", "data", "proc/self/attr"), &volume, "/data"),
-                "inside /proc",
-            ),
-            (
-                bind(linked("up", "data", ".."), &volume, "/data"),
-                "cover the container",
-            ),
-            (linked("proc", "proc", "tmp"), "ordinary directory"),
-            (linked("sys", "sys", "/tmp"), "ordinary directory"),
+        for (target, expected) in [("/proc", "not of type proc"), ("/proc/sys", "inside /proc")] {
+            assert_refused(&node, bind(node.shell("true"), &volume, target), expected).await;
+        }
+        for (name, link, to, expected) in [
+            ("attr", "data", "proc/self/attr", "inside /proc"),
+            ("up", "data", "..", "cover the container"),
+            ("proc", "proc", "tmp", "ordinary directory"),
+            ("sys", "sys", "/tmp", "ordinary directory"),
         ] {
+            let request = bind(linked(name, link, to), &volume, "/data");
             assert_refused(&node, request, expected).await;
         }
         node.run_in_sandbox(|| node.shell("true")).await;

@@ -248,7 +248,7 @@ mod tests {
             File::create(directory.path().join(name))
                 .unwrap()
                 .set_len(size)
-                .unwrap()
+                .unwrap();
         };
         create("largest", MAX_FILE_SIZE);
         create("larger", MAX_FILE_SIZE + 1);

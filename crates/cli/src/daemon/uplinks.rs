@@ -1,12 +1,13 @@
 //! Chooses the uplink pool: the addresses of the links between the host and its networks.
 
 use std::{
-    fs,
+    fs, io,
     net::Ipv4Addr,
     os::{
         linux::net::SocketAddrExt,
         unix::net::{SocketAddr, UnixDatagram},
     },
+    path::Path,
     sync::OnceLock,
 };
 
@@ -63,9 +64,16 @@ pub(super) fn select(home: &Home, settings: &Settings) -> Result<Ipv4Net> {
         warn!(%previous, %pool, "moved to another uplink pool because a firewall rule or a network setting covers the previous one");
     }
     if stored != Some(pool) {
-        fs::write(&path, pool.to_string()).with_context(|| format!("write {}", path.display()))?;
+        store(&path, pool).with_context(|| format!("write {}", path.display()))?;
     }
     Ok(pool)
+}
+
+/// Flushes the record: without it, the node would look like an upgraded one after a power cut.
+fn store(path: &Path, pool: Ipv4Net) -> io::Result<()> {
+    fs::write(path, pool.to_string())?;
+    let mut ancestors = path.ancestors().take(3);
+    ancestors.try_for_each(|path| fs::File::open(path)?.sync_all())
 }
 
 /// The pool that earlier releases prefer for this instance.

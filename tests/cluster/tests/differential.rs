@@ -43,6 +43,7 @@ fn data_lines(name: &str) -> Vec<String> {
 }
 
 /// Splits the table into the cases that run and those that the machine or `DIFFERENTIAL` excludes.
+#[expect(clippy::print_stdout, reason = "reports the skipped cases")]
 fn select(machine: &Machine) -> (Vec<Case>, Vec<Case>) {
     let filter = env::var("DIFFERENTIAL").unwrap_or_default();
     let (selected, skipped): (Vec<_>, Vec<_>) = cases::all().into_iter().partition(|case| {

@@ -142,7 +142,11 @@ impl Inner {
         let change = move || {
             let _alone = lock(&entry.changing);
             if !inner.containers().contains_key(&entry.id) {
-                return Err(format!("No such container: {}", entry.id));
+                return match apply {
+                    // A removed container is as good as stopped.
+                    Apply::Always => Ok(entry.wanted()),
+                    _ => Err(format!("No such container: {}", entry.id)),
+                };
             }
             let next = Arc::new(edited(&entry.wanted(), edit));
             if apply == Apply::Ahead {

@@ -188,7 +188,6 @@ impl Engine {
             }
             Err(error) => return Err(EngineError::failed(error)),
         }
-        // The end of the stream comes after all output, but also when the supervisor is replaced.
         if let Err(error) = relay(&mut stream, output).await {
             warn!(%error, "output of a build step cut off");
         }

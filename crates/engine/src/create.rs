@@ -148,6 +148,10 @@ impl Inner {
             let volumes = &self.tools.volumes;
             let made = volumes.ensure(&volume.name, &volume.labels, &volume.options, owner);
             let made = made.map_err(|error| volume_error(&volume.name, error))?;
+            if volume.anonymous && !made.is_new {
+                // It is borrowed. The cleanup after a removed `--rm` owner must not delete it.
+                volumes.disown(&volume.name).map_err(EngineError::failed)?;
+            }
             new.extend(made.is_new.then_some(made.name));
         }
         self.records.store(wanted).map_err(EngineError::failed)?;

@@ -30,6 +30,9 @@ mount -t tmpfs -o size=1m tmpfs "$1/nested/inner"
 mknod -m 660 "$1/devices/char" c 60 0
 mknod -m 600 "$1/devices/block" b 60 1
 ln -s devices/char "$1/device-link"
+# Privileged containers copy this node, whose group differs between hosts.
+mknod -m 666 /mnt/tty c 5 0
+mount --bind /mnt/tty /dev/tty
 printf 'nameserver 192.0.2.53\nsearch host.example\noptions timeout:1\n' >/mnt/resolv.conf
 printf '127.0.0.1 localhost\n192.0.2.1 test-host\n' >/mnt/hosts
 mount --bind /mnt/resolv.conf /etc/resolv.conf

@@ -69,9 +69,10 @@ impl Build {
         let mut running = FuturesUnordered::<BoxFuture<'_, Result<(), BuildError>>>::new();
         loop {
             let may_start = !self.request.is_classic || running.is_empty();
-            let number = match may_start.then(|| planned.next()).flatten() {
-                Some(number) => number,
-                None => tokio::select! {
+            let number = if may_start && let Some(number) = planned.next() {
+                number
+            } else {
+                tokio::select! {
                     biased;
                     Some(number) = requested.recv() => number,
                     done = running.next() => match done {
@@ -79,7 +80,7 @@ impl Build {
                         Some(Err(error)) => return Err(error),
                         None => break,
                     },
-                },
+                }
             };
             if started.insert(number) {
                 running.push(self.run_stage(number).boxed());

@@ -1,6 +1,7 @@
 //! Images are built with the clients that people have: docker without BuildKit, Compose with it, and shoal itself.
 
 mod guards;
+mod memory_slow;
 mod results;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};

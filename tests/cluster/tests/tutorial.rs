@@ -433,6 +433,8 @@ fn what_the_manual_mentions_exists() {
         "docs/services.md",
         "docs/troubleshooting.md",
         "docs/tutorial.md",
+        // By `upgrade`, too.
+        "docs/upgrade.md",
     ];
     assert_eq!(manual.with_commands(), run, "pages whose blocks are run");
     let wrong = manual.errors();

@@ -1,8 +1,10 @@
-//! docs/operations.md does what it says: every command of it is run here, as it stands there.
+//! Runs every command of docs/operations.md and docs/upgrade.md as written.
 
 use std::{collections::BTreeSet, fs, net::SocketAddr, path::PathBuf};
 
 use cluster_tests::{Cluster, Load, Role, Runbook, TaskLine, another_build, start_time, wait_for};
+
+const UPGRADE: &str = "Upgrade, node by node";
 
 fn page() -> Runbook {
     Runbook::read("docs/operations.md").unwrap()
@@ -17,7 +19,11 @@ fn run(
     place: &str,
     variables: &[(&str, &str)],
 ) -> String {
-    let page = page();
+    let page = if heading == UPGRADE {
+        Runbook::read("docs/upgrade.md").unwrap()
+    } else {
+        page()
+    };
     let address = cluster.addr(i).to_string();
     let variables = [&[("ADDRESS", address.as_str())], variables].concat();
     cluster
@@ -96,7 +102,7 @@ fn executed_as(pid: u32) -> PathBuf {
 
 #[test]
 fn an_upgrade_node_by_node_restarts_no_task_and_loses_no_request() {
-    let heading = "Upgrade, node by node";
+    let heading = UPGRADE;
     let mut cluster = bring_up(5, 3, 2);
     create(
         &cluster,
@@ -336,7 +342,7 @@ fn the_rest_of_the_page_does_what_it_says() {
         "{restored:#?}"
     );
 
-    // Every block of the page was run, here or by the upgrade.
+    // Every block of the page was run.
     // Those about locked managers are run in `locked.rs`.
-    assert_eq!(page().len(), 21, "a block that no test runs");
+    assert_eq!(page().len(), 19, "a block that no test runs");
 }

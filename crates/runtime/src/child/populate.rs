@@ -92,6 +92,8 @@ fn publish(volume: BorrowedFd<'_>) -> io::Result<()> {
     discard_all(volume)?;
     let staged = match copy::directory(volume, COMMITTED) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        // A container's own file or link of that name.
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
         staged => staged?,
     };
     for name in names(staged.as_fd())? {
@@ -236,6 +238,8 @@ mod tests {
     fn only_an_empty_volume_is_populated() {
         assert_eq!(populated(&[], true), ["a=image", "sub=image"]);
         assert_eq!(populated(&["own"], true), ["own=before"]);
+        let reserved = populated(&[".shoal-staged"], true);
+        assert_eq!(reserved, [".shoal-staged=before"]);
     }
 
     #[test]

@@ -64,7 +64,11 @@ pub(super) fn select(home: &Home, settings: &Settings) -> Result<Ipv4Net> {
         warn!(%previous, %pool, "moved to another uplink pool because a firewall rule or a network setting covers the previous one");
     }
     if stored != Some(pool) {
-        store(&path, pool).with_context(|| format!("write {}", path.display()))?;
+        match store(&path, pool) {
+            // An existing node must start on a full disk, because its API is needed to free space.
+            Err(error) if !is_new => warn!(%error, "failed to save the uplink pool"),
+            result => result.with_context(|| format!("write {}", path.display()))?,
+        }
     }
     Ok(pool)
 }

@@ -15,6 +15,7 @@ use super::{
     Proxies, RegistryAuth, RegistryError,
     client::{self, Trust, Use},
     exchange::shown,
+    proxy::mask,
 };
 use crate::{locks::lock, reference::HUB, web::unescape};
 
@@ -158,7 +159,7 @@ impl Endpoints {
         let mut mirrors = Vec::new();
         for text in &config.mirrors {
             mirrors
-                .push(parse_mirror(text).ok_or_else(|| RegistryConfigError::Mirror(text.clone()))?);
+                .push(parse_mirror(text).ok_or_else(|| RegistryConfigError::Mirror(mask(text)))?);
         }
         for proxy in config.proxies.invalid() {
             tracing::warn!(

@@ -93,7 +93,8 @@ impl fmt::Debug for Proxies {
     }
 }
 
-fn mask(proxy: &str) -> String {
+/// Hides the login in a URL, also in a malformed one.
+pub(super) fn mask(proxy: &str) -> String {
     let Some((before, host)) = proxy.rsplit_once('@') else {
         return proxy.to_owned();
     };

@@ -67,11 +67,9 @@ impl View {
 /// What is missing in it is made in the container's own layer.
 pub(crate) fn make_base(base: &Path) -> io::Result<()> {
     fs::create_dir_all(base.join("etc"))?;
-    // A base layer from release 0.2.0 or earlier has the marker, but not this link.
-    match symlink("/proc/mounts", base.join("etc/mtab")) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        other => other?,
-    }
+    // A base layer from release 0.2.0 or earlier has the marker, but not this link. A failure is ignored: the link exists, or
+    // the disk is full, and then the supervisor must start so that containers can be removed.
+    let _ = symlink("/proc/mounts", base.join("etc/mtab"));
     // Scripts look for it to know that they are in a container. Made last.
     let marker = base.join(".dockerenv");
     if !marker.exists() {

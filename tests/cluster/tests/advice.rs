@@ -44,7 +44,7 @@ fn a_program_that_is_there_and_does_not_start_says_why() {
     );
     contains_all(
         &said(&host, "run --rm -v a:/a:readonly app:1 true"),
-        &["there are ro", "check -v"],
+        &["use ro or rw", "check -v"],
     );
     shoal(&host, "tag app:1 example.com/team/app");
     for verb in ["rm", "start", "logs"] {

@@ -4,9 +4,10 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use crate::{Host, process::processes};
 
-const KEPT: [&str; 5] = [
+const KEPT: [&str; 6] = [
     "run/owner",
     "run/netns.forwarding",
+    "run/dropped",
     "run/engine",
     "run/engine/containers",
     "run/engine/runs",

@@ -464,7 +464,7 @@ devices:
             refused(&names(&["nvidia.com/gpu=all"])).contains("could not select device driver")
         );
         fs::write(run.path().join("e.json"), "{").unwrap();
-        assert!(refused(&wanted).contains("e.json: EOF"));
+        assert!(refused(&wanted).contains("e.json: invalid JSON: EOF"));
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl Build {
         let times = (self.epoch, placing.latest);
         // The sources are left out: the same files give the same layer, however they are named.
         let step = key(&json!([
-            "copy",
+            if copy.add { "add" } else { "copy" },
             below,
             copy.link,
             placing.target,

@@ -161,7 +161,7 @@ async fn processor_limits_are_written() {
     let quota = limit(&node, &id, &["cpu.cfs_quota_us", "cpu.max"]);
     assert!(quota == "50000" || quota == "50000 100000", "{quota}");
     let shares = limit(&node, &id, &["cpu.shares", "cpu.weight"]);
-    assert!(shares == "512" || shares == "20", "{shares}");
+    assert!(shares == "512" || shares == "59", "{shares}");
     assert_eq!(limit(&node, &id, &["cpuset.cpus"]), "0");
     node.finish().await;
 }

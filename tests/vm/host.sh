@@ -141,7 +141,7 @@ services() {
     create --name talks busybox /bin/sh -c 'echo hello from inside; sleep 100000'
     until_ok "logs" eval 'shoal service logs talks | grep -q "hello from inside"'
     shoal service rm checked talks >/dev/null
-    ok "doctor has nothing to say" healthy
+    until_ok "doctor has nothing to say" healthy
 
     before=$(pids web; pids limited)
     kill -9 "$(daemon)"

@@ -213,7 +213,9 @@ fn subnets_that_are_taken_are_those_of_others() {
 #[test]
 fn the_way_to_containers_is_found_repaired_and_removed() {
     in_world(|world| async move {
-        let before = (sh("ip route show table all"), sh("ip -br addr"));
+        // The kernel adds this route of eth0 whenever duplicate address detection ends.
+        let routes = || sh("ip route show table all | grep -v '^local fe80:.* dev eth0 '");
+        let before = (routes(), sh("ip -br addr"));
         let datapath = world.open().await;
         let desired = [local("one", "172.17.0.0/16"), local("two", "172.18.0.0/16")];
         apply(&datapath, &desired).await;
@@ -259,7 +261,7 @@ fn the_way_to_containers_is_found_repaired_and_removed() {
         datapath.close().await;
         let errors = Datapath::remove_all(world.config.clone()).await;
         assert!(errors.is_empty(), "{}", texts(&errors));
-        assert_eq!((sh("ip route show table all"), sh("ip -br addr")), before);
+        assert_eq!((routes(), sh("ip -br addr")), before);
     });
 }
 

@@ -92,6 +92,9 @@ async fn a_container_lives_on_when_its_log_cannot_be_opened() {
     assert_eq!(pid_of(&node, &id).await, pid);
     std::fs::write(format!("/proc/{pid}/root/tmp/go"), "").expect("the gate opens");
     assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 8);
+    // The counter of dropped lines stays until a daemon has reported it.
+    let counter = node.config.exec_root.join("dropped").join(&id);
+    std::fs::remove_file(counter).expect("the lines were counted");
     node.finish().await;
 }
 

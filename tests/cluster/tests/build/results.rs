@@ -73,8 +73,13 @@ fn the_classic_builder_caches_and_reports_as_docker_does() {
     );
     let image = inspect(&host, "app");
     assert_eq!(image["Config"]["WorkingDir"], "/w");
-    let events = docker(&host, "events --since 1 --until 0s --filter type=image");
     let created = format!("image create {}", image["Id"].as_str().unwrap());
+    // The CLI rounds `--until 0s` down to a whole second, which can be before the build ended.
+    let events = cluster_tests::wait_for(
+        "the event of the last build",
+        || docker(&host, "events --since 1 --until 0s --filter type=image"),
+        |events| events.contains(&created),
+    );
     assert_eq!(events.matches(&created).count(), 1, "{events}");
 
     fs::rename(format!("{app}/Dockerfile"), format!("{app}/dockerfile")).unwrap();

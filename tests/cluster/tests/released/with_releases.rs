@@ -24,6 +24,16 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
+/// Unpacks the binary of the last release into `directory`, and returns its path.
+fn last_release(directory: &Path) -> PathBuf {
+    let release = releases().pop().unwrap();
+    let released = directory.join("shoal");
+    let mut zstd = Command::new("zstd");
+    zstd.args(["-dq"]).arg(release.join("shoal.zst"));
+    assert!(zstd.arg("-o").arg(&released).status().unwrap().success());
+    released
+}
+
 /// Runs a script that lies beside the releases, in a network of its own.
 #[track_caller]
 fn run(release: &Path, script: &str, argument: &Path) {
@@ -99,12 +109,8 @@ fn every_released_command_and_flag_is_taken() {
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
 fn a_cluster_of_the_last_release_is_upgraded_without_a_restarted_task_or_a_lost_request() {
-    let release = releases().pop().unwrap();
     let programs = tempfile::tempdir().unwrap();
-    let released = programs.path().join("shoal");
-    let mut zstd = Command::new("zstd");
-    zstd.args(["-dq"]).arg(release.join("shoal.zst"));
-    assert!(zstd.arg("-o").arg(&released).status().unwrap().success());
+    let released = last_release(programs.path());
 
     let mut cluster = Cluster::with_hosts(3, |_, mut host| {
         host.set_binary(&released);
@@ -124,7 +130,6 @@ fn a_cluster_of_the_last_release_is_upgraded_without_a_restarted_task_or_a_lost_
             .collect()
     };
     let before = identities(&cluster, 0);
-    let standalone = Standalone::start(cluster.host(1));
     let loads = [0, 2].map(|i| {
         let published = SocketAddr::from((cluster.addr(i), 8080));
         Load::start(cluster.client(), published)
@@ -160,9 +165,22 @@ fn a_cluster_of_the_last_release_is_upgraded_without_a_restarted_task_or_a_lost_
         assert!(answers.failures.is_empty(), "{answers:?}");
     }
     assert_eq!(identities(&cluster, 1), before);
-    standalone.is_managed_by_the_new_build(cluster.host(1));
     cluster
         .host(2)
         .shoal(&["service", "scale", "--detach", "hello=8"]);
     cluster.wait_running(1, "hello", 8);
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn a_container_of_the_last_release_runs_through_an_upgrade() {
+    let programs = tempfile::tempdir().unwrap();
+    let mut host = Host::new().unwrap();
+    host.set_binary(&last_release(programs.path()));
+    host.start();
+    let container = Standalone::start(&host);
+    host.stop_daemon();
+    host.set_binary(&binary());
+    host.start();
+    container.is_managed_by_the_new_build(&host);
 }

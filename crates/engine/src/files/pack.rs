@@ -112,9 +112,11 @@ impl Packer<'_> {
                     .map(|()| Vec::new());
             }
             if beside(name, b"", false).starts_with(WHITEOUT) {
-                // It would remove another file.
-                tracing::warn!(path = %String::from_utf8_lossy(path), "file left out of the image: names that begin with .wh. have a meaning there");
-                return Ok(Vec::new());
+                // In a layer, this name would mark another file as removed.
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidInput,
+                    "an image cannot hold a name that begins with .wh.; rename or remove the file",
+                ));
             }
         }
         match kind(&stat) {

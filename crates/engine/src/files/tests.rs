@@ -202,7 +202,6 @@ fn changes_are_listed_with_their_parents() {
 fn a_layers_archive_says_what_is_gone() {
     let directory = tempfile::tempdir().unwrap();
     let (upper, _) = layers(directory.path());
-    std_fs::write(upper.join(".wh.etc"), "").unwrap();
     let names = listed(&packed_tree(&upper, None, Form::Layer { latest: None }));
     assert_eq!(
         names,

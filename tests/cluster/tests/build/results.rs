@@ -136,6 +136,12 @@ fn buildkit_clients_get_the_results_of_buildkit() {
     }
     context(&host, "FROM scratch\nWORKDIR /.wh.etc\n");
     refused(&try_build(&host, &app), "begins with .wh.");
+    let reserved = "/.wh.etc: an image cannot hold a name that begins with .wh.";
+    context(&host, "FROM busybox:1\nRUN touch /.wh.etc\n");
+    refused(&try_build(&host, &app), reserved);
+    docker(&host, "run --name reserved busybox:1 touch /.wh.etc");
+    refused(&try_shoal(&host, "commit reserved lossy"), reserved);
+    assert_eq!(docker(&host, "images -q lossy").trim(), "");
 }
 
 #[test]

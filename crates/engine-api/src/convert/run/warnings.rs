@@ -22,6 +22,22 @@ pub(crate) fn warnings(host: &wire::HostConfig) -> Vec<String> {
         let text = "A privileged container has all capabilities. CapDrop discarded.";
         warnings.push(text.to_owned());
     }
+    warnings.extend(clamped(host));
+    warnings
+}
+
+/// Returns a warning for each CPU limit that is outside the kernel's range and becomes the nearest valid value.
+fn clamped(host: &wire::HostConfig) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let shares = host.cpu_shares.clamp(2, 262_144);
+    if host.cpu_shares > 0 && shares != host.cpu_shares {
+        warnings.push(format!(
+            "The range of CPU shares is from 2 to 262144. CpuShares set to {shares}."
+        ));
+    }
+    if (1..10_000_000).contains(&host.nano_cpus) {
+        warnings.push("The minimum CPU limit is 0.01. NanoCpus set to 0.01 CPUs.".to_owned());
+    }
     warnings
 }
 
@@ -130,6 +146,24 @@ mod tests {
         assert!(found[1].contains("Shares discarded"));
         let none = discarded(&wire::HostConfig::default(), || unreachable!("no limit"));
         assert!(none.is_empty());
+    }
+
+    #[test]
+    fn cpu_limits_outside_the_kernels_range_are_reported() {
+        let check = |cpu_shares, nano_cpus| {
+            let host = wire::HostConfig {
+                cpu_shares,
+                nano_cpus,
+                ..wire::HostConfig::default()
+            };
+            clamped(&host).join(" ")
+        };
+        assert_eq!(check(0, 0), "");
+        assert_eq!(check(2, 10_000_000), "");
+        assert_eq!(check(262_144, 0), "");
+        assert!(check(1, 0).ends_with("CpuShares set to 2."));
+        assert!(check(262_145, 0).ends_with("CpuShares set to 262144."));
+        assert!(check(0, 9_999_999).ends_with("NanoCpus set to 0.01 CPUs."));
     }
 
     #[test]

@@ -327,6 +327,18 @@ impl State {
         })
     }
 
+    /// Returns whether the interface of any attached container is missing from its network.
+    pub(crate) fn is_an_interface_missing(&mut self) -> bool {
+        self.networks.iter_mut().any(|(id, network)| {
+            let Ok(links) = network.route.links() else {
+                return false;
+            };
+            let names: BTreeSet<_> = links.iter().map(|link| &link.name).collect();
+            let mut attached = self.attached.keys().filter(|(on, _)| on == id);
+            attached.any(|(_, addr)| !names.contains(&interface_name(*addr)))
+        })
+    }
+
     /// What the network's attached containers lack on its side.
     pub(crate) fn container_differences(&mut self, id: &str, routing: &Routing) -> Vec<String> {
         let (_, found) = self.plan_containers(id, routing);

@@ -155,11 +155,23 @@ impl Datapath {
             .unwrap_or(Ok(()))
     }
 
-    /// What the kernel has otherwise than was last applied. The next [`Datapath::apply`] repairs
-    /// what this found.
+    /// Returns the differences between the kernel and the last applied state. The next [`Datapath::apply`] repairs them.
+    ///
+    /// The kernel deletes the interface of a container that exits, before its owner detaches it. A missing interface
+    /// is therefore reported only if it is still missing two seconds later.
     pub async fn diff(&self) -> Vec<Difference> {
-        let diff = |state: &mut State| state.diff(Tables::All);
-        self.run(diff).await.unwrap_or_default()
+        let diff = |state: &mut State| {
+            let found = state.diff(Tables::All);
+            let may_be_exiting = !found.is_empty() && state.is_an_interface_missing();
+            (found, may_be_exiting)
+        };
+        let (mut found, may_be_exiting) = self.run(diff).await.unwrap_or_default();
+        if may_be_exiting {
+            tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+            let (later, _) = self.run(diff).await.unwrap_or_default();
+            found.retain(|difference| later.contains(difference));
+        }
+        found
     }
 
     /// As [`Datapath::diff`], for being asked every few seconds: tables are read only when their generation tells

@@ -237,6 +237,25 @@ fn an_address_goes_over_to_its_next_container() {
 }
 
 #[test]
+fn a_missing_interface_is_reported_unless_its_container_is_being_detached() {
+    in_world(|world| async move {
+        let datapath = world.open().await;
+        apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
+        let container = world.attached(&datapath, &[("a", "10.0.1.5")]).await;
+        container.run(|| sh("ip link delete eth0"));
+        let found = datapath.diff().await;
+        let found: Vec<_> = found.iter().map(ToString::to_string).collect();
+        assert_eq!(found, ["network a: container 10.0.1.5 has no interface"]);
+
+        // The first comparison is queued before the detach.
+        let detach = datapath.detach("a", ip("10.0.1.5"), "");
+        let (found, detached) = tokio::join!(biased; datapath.diff(), detach);
+        detached.unwrap();
+        assert_eq!(found, []);
+    });
+}
+
+#[test]
 fn what_others_remove_is_repaired_by_an_unchanged_set_after_a_recheck() {
     in_world(|world| async move {
         let datapath = world.open().await;

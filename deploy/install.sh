@@ -80,6 +80,14 @@ place() {
     say "installed $DESTDIR$3"
     changed=yes
 }
+# place_pages DIRECTORY FILE...: like place for many files, without starting processes for each.
+place_pages() {
+    local directory=$DESTDIR$1
+    shift
+    [ "$(cat "$@" | cksum)" != "$(cd "$directory" 2>/dev/null && cat "${@##*/}" 2>/dev/null | cksum)" ] || return 0
+    install -D -m 644 -t "$directory" "$@"
+    changed=yes
+}
 place 755 "$binary" "$PREFIX/bin/shoal"
 # The unit names the program where it is.
 unit=$(mktemp)
@@ -98,7 +106,7 @@ share=$PREFIX/share
 manual=$here
 [ -f "$here/LICENSE" ] || manual=$here/..
 if "$binary" manual --man "$pages" 2>/dev/null; then
-    for page in "$pages"/*.1; do place 644 "$page" "$share/man/man1/$(basename "$page")"; done >/dev/null
+    place_pages "$share/man/man1" "$pages"/*.1
 fi
 for shell in bash zsh fish; do "$binary" completion "$shell" >"$pages/$shell"; done
 {
@@ -106,7 +114,7 @@ for shell in bash zsh fish; do "$binary" completion "$shell" >"$pages/$shell"; d
     place 644 "$pages/zsh" "$share/zsh/site-functions/_shoal"
     place 644 "$pages/fish" "$share/fish/vendor_completions.d/shoal.fish"
     for page in "$here/firewall.md" "$manual"/{LICENSE,README.md,docs/*.md}; do
-        [ ! -f "$page" ] || place 644 "$page" "$share/doc/shoal/$(basename "$page")"
+        [ ! -f "$page" ] || place 644 "$page" "$share/doc/shoal/${page##*/}"
     done
 } >/dev/null
 [ "$changed" = no ] || say "installed man pages, completions for bash, zsh and fish, and the manual in $DESTDIR$share/doc/shoal"

@@ -82,7 +82,7 @@ case ${1:-} in
     status=0
     phase "images of the slow tier" tests/images.sh systems
     phase "tests of both tiers" cargo xtask test "$@" || status=1
-    phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation || status=1
+    phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1
     exit "$status"
     ;;
 *) phase tests cargo xtask test "$@" ;;

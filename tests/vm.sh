@@ -8,7 +8,7 @@
 #   tests/vm.sh --only A,B         only these parts of host.sh, after the installation: firewalls,users_containers,…
 #   tests/vm.sh --prepare          only installs what is missing and makes the image
 #
-# Needs root, a Debian or Ubuntu machine, 3 GB of disk and, without hardware virtualisation, some ten minutes; with
+# Needs root, a Debian or Ubuntu machine, 3 GB of disk and, without hardware virtualisation, about half an hour; with
 # it: ACCEL=kvm tests/vm.sh. The machine has no network but its own. Its image stays in VM_DIR
 # (~/.cache/shoal-tests/vm); every run starts from the same one.
 set -euo pipefail
@@ -17,7 +17,9 @@ cd "$(dirname "$0")/.."
 
 TARGET=${CARGO_TARGET_DIR:-$PWD/target}
 VM_DIR=${VM_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/vm}
-ACCEL=${ACCEL:-tcg,thread=multi}
+ACCEL=${ACCEL:-tcg}
+# Emulated CPUs wait for each other on a busy host, and newer instruction sets are slow to emulate.
+case $ACCEL in tcg*) MODEL=Westmere DEFAULT_CPUS=1 ;; *) MODEL=max DEFAULT_CPUS=2 ;; esac
 # What a user's host may have; those that would start something are disabled.
 PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc,apparmor
 KERNEL=linux-image-cloud-amd64
@@ -86,7 +88,7 @@ boot() {
     tar -cf "$run/job.tar" -C "$1" .
     truncate -s %1M "$run/job.tar"
     # What is written goes to a copy that is thrown away.
-    TMPDIR=$run timeout "${VM_TIMEOUT:-2400}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu max -smp "${CPUS:-2}" \
+    TMPDIR=$run timeout "${VM_TIMEOUT:-5400}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu "$MODEL" -smp "${CPUS:-$DEFAULT_CPUS}" \
         -m "${MEM:-3072}" -nodefaults -display none -serial stdio -device virtio-rng-pci \
         -kernel "$VM_DIR/vmlinuz" -initrd "$VM_DIR/initrd" \
         -drive "file=$VM_DIR/disk.img,format=raw,if=virtio,snapshot=on" \

@@ -39,12 +39,12 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         "shoal-node-agent",
         &["shoal-engine", "shoal-transport", "shoal-types"],
     ),
-    ("shoal-docker", &["shoal-types"]),
+    ("shoal-api-types", &["shoal-types"]),
     (
         "shoal-engine-api",
         &[
             "shoal-build",
-            "shoal-docker",
+            "shoal-api-types",
             "shoal-engine",
             "shoal-manager",
             "shoal-types",
@@ -54,7 +54,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         "shoal-commands",
         &[
             "shoal-build",
-            "shoal-docker",
+            "shoal-api-types",
             "shoal-engine",
             "shoal-runtime",
             "shoal-types",
@@ -64,7 +64,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         "shoal",
         &[
             "shoal-commands",
-            "shoal-docker",
+            "shoal-api-types",
             "shoal-engine",
             "shoal-engine-api",
             "shoal-manager",

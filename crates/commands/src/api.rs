@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::{Frame, Incoming};
 use serde_json::Value;
-use shoal_docker::client::{API_VERSION, Endpoint, Hijacked, exchange};
+use shoal_api_types::client::{API_VERSION, Endpoint, Hijacked, exchange};
 
 use crate::{
     error::{CliError, Result},

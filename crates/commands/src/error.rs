@@ -2,7 +2,7 @@
 
 use std::{io, process::ExitCode};
 
-use shoal_docker::client::Endpoint;
+use shoal_api_types::client::Endpoint;
 
 use crate::{
     opts::{BadValue, list::lower_os},
@@ -45,7 +45,7 @@ pub(crate) enum CliError {
     #[error("connection to the daemon lost: {0}")]
     Lost(#[source] hyper::Error),
     #[error(transparent)]
-    Frame(#[from] shoal_docker::wire::FrameError),
+    Frame(#[from] shoal_api_types::wire::FrameError),
     #[error("template parsing error: {0}")]
     Template(#[from] TemplateError),
     #[error(transparent)]

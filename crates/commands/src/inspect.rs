@@ -68,7 +68,7 @@ pub(crate) fn show(documents: &[Document], format: &str) -> Result {
 fn fill(template: &Template, document: &Document) -> Result<String> {
     let value: Value = serde_json::from_str(&document.json)
         .map_err(|error| CliError::message(format!("the daemon's answer is not JSON: {error}")))?;
-    match shoal_docker::wire::whole(&document.path, &document.json) {
+    match shoal_api_types::wire::whole(&document.path, &document.json) {
         Some(whole) => fill_either(template, &value, &whole, times(&document.path)),
         None => Ok(template.execute(&value, Scope::default())?),
     }

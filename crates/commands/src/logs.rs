@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use jiff::Timestamp;
-use shoal_docker::wire::{FrameDecoder, LogStream};
+use shoal_api_types::wire::{FrameDecoder, LogStream};
 
 use crate::{
     api::{Api, Request},

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use shoal_docker::client::{Endpoint, TlsFiles};
+use shoal_api_types::client::{Endpoint, TlsFiles};
 
 use crate::{
     api::{Api, Request},

@@ -329,7 +329,7 @@ fn token<'a>(swarm: &'a Value, role: &str) -> Result<&'a str> {
         "worker" => text(swarm, "/JoinTokens/Worker"),
         _ => text(swarm, "/JoinTokens/Manager"),
     };
-    if matches!(token, "" | shoal_docker::wire::NO_JOIN_TOKEN) {
+    if matches!(token, "" | shoal_api_types::wire::NO_JOIN_TOKEN) {
         return Err(CliError::message(
             "no node can join this swarm: it was made by a daemon with --local. For a swarm of several, \
              leave it (shoal swarm leave --force, which erases its services and secrets), start the daemon without --local, and run shoal swarm init",

@@ -15,6 +15,6 @@ mod convert;
 pub mod engine;
 mod server;
 
-use shoal_docker::{buildkit, wire};
+use shoal_api_types::{buildkit, wire};
 
 pub use server::{Api, Engine, Listener, serve, serve_stream};

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use common::{TestServer, raw, wait_for};
 use futures_util::StreamExt;
-use shoal_docker::{
+use shoal_api_types::{
     client::{EventOptions, Filters, LogOptions},
     wire,
 };

@@ -16,7 +16,7 @@ use common::{
 };
 use futures_util::StreamExt;
 use rand::random;
-use shoal_docker::{
+use shoal_api_types::{
     client::{Filters, LogOptions},
     wire,
 };

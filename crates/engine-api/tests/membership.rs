@@ -4,7 +4,7 @@ use crate::common;
 
 use common::{TRUST_ROOT, TestServer, docker, docker_error, raw, try_docker, worker};
 use rand::random;
-use shoal_docker::wire;
+use shoal_api_types::wire;
 use shoal_engine_api::engine::{EngineError, LocalNetwork, SwarmState};
 use shoal_types::{NetworkId, NodeId, spec::Availability};
 

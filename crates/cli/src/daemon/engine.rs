@@ -381,7 +381,7 @@ impl LocalEngine for Engine {
         .boxed()
     }
 
-    fn login(&self, auth: shoal_docker::wire::RegistryAuth) -> BoxFuture<'_, Result<()>> {
+    fn login(&self, auth: shoal_api_types::wire::RegistryAuth) -> BoxFuture<'_, Result<()>> {
         async move {
             let server = auth.server_address.clone();
             let tried = Self::images(self).login(translate::credentials(auth)).await;

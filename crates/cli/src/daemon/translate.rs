@@ -56,7 +56,7 @@ pub(crate) fn auth(header: Option<&str>) -> Result<Option<RegistryAuth>> {
         .map_err(|error| EngineError::Invalid(chain(&error)))
 }
 
-pub(crate) fn credentials(auth: shoal_docker::wire::RegistryAuth) -> RegistryAuth {
+pub(crate) fn credentials(auth: shoal_api_types::wire::RegistryAuth) -> RegistryAuth {
     let mut credentials = RegistryAuth::basic(auth.username, auth.password);
     credentials.identity_token = auth.identity_token;
     credentials.registry_token = auth.registry_token;

@@ -13,11 +13,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_build::pattern::{Ignored, Pattern};
-use shoal_docker::{
+use shoal_api_types::{
     buildkit::{directory::Directory, messages::Stat},
     client::Selection,
 };
+use shoal_build::pattern::{Ignored, Pattern};
 
 use crate::{brought, error::CliError, opts::list::lower_os};
 

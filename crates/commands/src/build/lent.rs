@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_docker::{
+use shoal_api_types::{
     buildkit::messages::CredentialsResponse,
     client::{Directories, Logins},
 };

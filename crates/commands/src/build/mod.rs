@@ -22,14 +22,14 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use prost::Message as _;
 use serde_json::{Value, json};
-use shoal_build::Lines;
-use shoal_docker::{
+use shoal_api_types::{
     buildkit::{
         grpc::Status,
         messages::{RpcStatus, SolveRequest, TypedAttributes},
     },
     client::{Builder, Lent},
 };
+use shoal_build::Lines;
 
 pub(crate) use self::args::BuildArgs;
 use self::{

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use shoal_docker::client::Receiver;
+use shoal_api_types::client::Receiver;
 use tar::EntryType;
 use tokio::net::UnixStream;
 

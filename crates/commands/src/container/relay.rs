@@ -6,7 +6,7 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
-use shoal_docker::{
+use shoal_api_types::{
     DetachKeys,
     client::{Hijacked, HijackedReader, HijackedWriter},
     wire::LogStream,
@@ -241,7 +241,7 @@ impl Frames {
 
 #[cfg(test)]
 mod tests {
-    use shoal_docker::wire::LogFrame;
+    use shoal_api_types::wire::LogFrame;
 
     use super::*;
 

@@ -83,7 +83,7 @@ pub(super) fn show(wanted: &Wanted, existing: &Existing, prunes: bool) -> String
 /// A service as the cluster would give it back.
 fn kept(service: &WantedService) -> Value {
     // What this build cannot do, another daemon may.
-    let kept = shoal_docker::convert::kept_spec(&service.spec);
+    let kept = shoal_api_types::convert::kept_spec(&service.spec);
     let mut spec = kept.ok().flatten().unwrap_or_else(|| service.spec.clone());
     spec["TaskTemplate"]["Networks"] = service.spec["TaskTemplate"]["Networks"].clone();
     let container = &mut spec["TaskTemplate"]["ContainerSpec"];
@@ -94,7 +94,7 @@ fn kept(service: &WantedService) -> Value {
 
 /// The spec of a service in the same words as one that is [`kept`], whichever client has sent it.
 fn meant(spec: &Value) -> Value {
-    let kept = shoal_docker::convert::kept_spec(spec).ok().flatten();
+    let kept = shoal_api_types::convert::kept_spec(spec).ok().flatten();
     let Some(mut kept) = kept else {
         return spec.clone();
     };
@@ -355,7 +355,7 @@ mod tests {
 
     #[test]
     fn a_plan_names_what_would_change() {
-        let old = shoal_docker::convert::kept_spec(&service("A=secret", 2));
+        let old = shoal_api_types::convert::kept_spec(&service("A=secret", 2));
         let mut old = old.unwrap().unwrap();
         old["TaskTemplate"]["ContainerSpec"]["Image"] = "web:1@sha256:0".into();
         old["TaskTemplate"]["ForceUpdate"] = 3.into();

@@ -60,7 +60,7 @@ impl Wanted {
                 Ok(spec) => {
                     // The cluster would say the same, but of the first service only, and after it has made others.
                     if wrong.0.is_empty()
-                        && let Err(why) = shoal_docker::convert::kept_spec(&spec)
+                        && let Err(why) = shoal_api_types::convert::kept_spec(&spec)
                     {
                         wrong.0.push((key_of(&why).to_owned(), why));
                     }

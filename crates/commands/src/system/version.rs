@@ -1,7 +1,7 @@
 //! `shoal version`.
 
 use serde_json::{Value, json};
-use shoal_docker::{DOCKER_VERSION, client::API_VERSION};
+use shoal_api_types::{DOCKER_VERSION, client::API_VERSION};
 
 use super::FormatArgs;
 use crate::{api::Request, error::Result, inspect, json::text, output, session::Session};

@@ -9,7 +9,7 @@ mod run;
 mod secret;
 mod task;
 
-pub(crate) use shoal_docker::convert::*;
+pub(crate) use shoal_api_types::convert::*;
 
 pub(crate) use self::{
     defaults::fill_defaults,

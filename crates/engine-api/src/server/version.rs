@@ -34,7 +34,7 @@ impl std::fmt::Display for ApiVersion {
 /// Answers a request of any version. This is outside of the routes, since it changes the path that routing goes by.
 pub(super) async fn answer(gate: &Gate, request: Request<Body>) -> Response {
     static SERVER: std::sync::LazyLock<String> =
-        std::sync::LazyLock::new(|| format!("Docker/{} (linux)", shoal_docker::DOCKER_VERSION));
+        std::sync::LazyLock::new(|| format!("Docker/{} (linux)", shoal_api_types::DOCKER_VERSION));
     let original = relative(request.uri());
     let mut response = match unversioned(request.map(Drained::around)) {
         Ok(request) if request.method() == http::Method::OPTIONS => Body::empty().into_response(),

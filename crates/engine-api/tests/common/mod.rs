@@ -14,7 +14,7 @@ mod node;
 use std::{path::PathBuf, process::Output, sync::Arc};
 
 use rand::random;
-use shoal_docker::client::Client;
+use shoal_api_types::client::Client;
 use shoal_engine_api::{
     Api, Engine,
     engine::{BoxDuplex, EngineError, Forward},

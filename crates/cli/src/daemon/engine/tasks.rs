@@ -46,7 +46,7 @@ pub(crate) fn request(
         "Isolation": "default",
     });
     if !spec.container.mounts.is_empty() {
-        let sent = shoal_docker::convert::task_spec_out(spec, false).container_spec;
+        let sent = shoal_api_types::convert::task_spec_out(spec, false).container_spec;
         host["Mounts"] = json!(sent.map(|container| container.mounts));
         expand(&mut host["Mounts"], task, node);
     }

@@ -5,7 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{HeaderName, HeaderValue, header};
-use shoal_docker::DOCKER_VERSION;
+use shoal_api_types::DOCKER_VERSION;
 use shoal_engine::container::apparmor;
 use shoal_types::spec::LogDriver;
 

@@ -5,7 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::StatusCode;
-use shoal_docker::DetachKeys;
+use shoal_api_types::DetachKeys;
 use shoal_engine::runtime::ExecStart;
 
 use super::{files::files, own::subject, streams::console_size};

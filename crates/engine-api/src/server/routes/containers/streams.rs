@@ -8,7 +8,7 @@ use axum::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
 use http::{Request, StatusCode, header};
-use shoal_docker::DetachKeys;
+use shoal_api_types::DetachKeys;
 use shoal_engine::{
     Attachment, EngineError, Streams, Wish,
     runtime::{ExecStreams, TerminalSize},

@@ -245,7 +245,7 @@ mod tests {
     use tokio::net::UnixListener;
 
     use super::{super::Sessions, *};
-    use shoal_docker::client;
+    use shoal_api_types::client;
 
     #[tokio::test]
     async fn builds_may_ask_an_agent_and_not_change_it() {

@@ -61,7 +61,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "shoal",
+        "shoal-daemon",
         &[
             "shoal-commands",
             "shoal-api-types",
@@ -73,6 +73,10 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-transport",
             "shoal-types",
         ],
+    ),
+    (
+        "shoal",
+        &["shoal-commands", "shoal-daemon", "shoal-runtime"],
     ),
     ("shoal-bench", &["shoal-network", "shoal-runtime"]),
     ("cluster-tests", &[]),

@@ -20,10 +20,10 @@ mod jemalloc {
     static MALLOC_CONF: &[u8; 53] = OPTIONS;
 }
 
-/// Has memory given back while nobody allocates any. Of use to a process that lasts.
-pub(crate) fn give_back_when_idle() {
+/// Starts the thread that returns unused memory to the kernel while the process is idle.
+pub(crate) fn purge_in_background() {
     #[cfg(feature = "jemalloc")]
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
-        tracing::warn!(%error, "memory that is not in use will be kept");
+        tracing::warn!(%error, "failed to start jemalloc's background thread");
     }
 }

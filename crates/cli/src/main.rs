@@ -1,6 +1,5 @@
 //! `shoal`: the command line of the cluster, and the daemon of a node, in one binary.
 
-mod daemon;
 mod heap;
 
 use std::{ffi::OsString, process::ExitCode};
@@ -17,8 +16,8 @@ fn main() -> ExitCode {
         return shoal_runtime::supervisor_main(words.into_iter().skip(2));
     }
     let node = Node {
-        run: daemon::start,
-        purge: daemon::start_purge,
+        run: |flags| shoal_daemon::start(flags, heap::purge_in_background),
+        purge: shoal_daemon::start_purge,
     };
     shoal_commands::answer(words, node)
 }

@@ -1,0 +1,331 @@
+//! The daemon: one node, wired together, until it is told to stop.
+//!
+//! ```text
+//! home ─► images, runtime, datapath ─► engine ─► agent ─┬─► node ─► API ─► sockets
+//!                                               manager ┘
+//! ```
+//!
+//! Whatever way it ends, containers and networks go on; the next daemon with the same directories
+//! takes them over. [`purge`] is the only thing that takes them away.
+
+mod address;
+mod disk;
+mod engine;
+mod happenings;
+mod home;
+mod joining;
+mod listen;
+mod log_opts;
+mod logging;
+mod machine;
+mod member;
+mod membership;
+mod node;
+mod own;
+mod pidfile;
+mod place;
+mod proxies;
+mod purge;
+mod reload;
+mod resolver;
+mod roots;
+mod runtimes;
+mod settings;
+mod swarm;
+mod thrift;
+mod translate;
+mod uplinks;
+
+use std::{
+    io,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
+
+use anyhow::{Context, Result, bail};
+use futures_util::FutureExt;
+use shoal_commands::{
+    daemon_args::{DaemonFlags, PurgeArgs},
+    note,
+};
+use shoal_engine::{
+    EngineConfig,
+    datapath::{Datapath, Ipv4Net, NetworkConfig},
+    image::{ImageConfig, ImageStore},
+    runtime::{Runtime, RuntimeConfig},
+    volumes::Volumes,
+};
+use shoal_engine_api as api;
+use shoal_node_agent::{Agent, AgentConfig, describe};
+use shoal_types::object::NodeDescription;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    task::JoinSet,
+    time::{self, Duration},
+};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use self::{
+    engine::Engine,
+    home::Home,
+    listen::{Address, Bound},
+    logging::Logging,
+    machine::Machine,
+    member::ServeApi,
+    node::Node,
+    pidfile::Pidfile,
+    place::Place,
+    reload::Reloader,
+    settings::Settings,
+};
+
+/// How long the parts of a daemon have to end; after that it ends as a killed one does, which loses nothing either.
+const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(5);
+/// How long work that cannot be cancelled may take after that, such as the removal of files.
+const LAST_WORK: Duration = Duration::from_millis(200);
+
+/// Runs a daemon on the calling thread until it is told to stop.
+///
+/// `tune_allocator` runs once logging is set up and the environment is final, so it may start threads.
+pub fn start(flags: DaemonFlags, tune_allocator: fn()) -> Result<()> {
+    let settings = Settings::new(flags.load()?)?;
+    let warnings = &settings.config.warnings;
+    if settings.args().validate {
+        for warning in warnings {
+            note(format!("WARNING: {warning}"));
+        }
+        note("configuration OK");
+        return Ok(());
+    }
+    proxies::export(settings.args());
+    let logging = Logging::start(settings.args())?;
+    for warning in warnings {
+        warn!("{warning}");
+    }
+    tune_allocator();
+    // Every TLS client of the process uses this provider.
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    if provider.install_default().is_err() {
+        bail!("another TLS provider is in place already");
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.context("start the async runtime")?;
+    // Boxed, here and below: the compiler would make all of it once for each kind of runtime.
+    let result = runtime.block_on(run(flags, settings, logging).boxed_local());
+    // A name server or a file system that does not answer holds up a thread for as long as it likes. The process does not
+    // wait for it, and what is on disk is whole at any moment.
+    runtime.shutdown_timeout(LAST_WORK);
+    result
+}
+
+/// Takes away everything the daemon of `args` made.
+pub fn start_purge(args: &PurgeArgs) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.context("start the async runtime")?;
+    runtime.block_on(purge::purge(&args.data_root, &args.exec_root).boxed_local())
+}
+
+/// Runs a daemon until SIGTERM or SIGINT.
+async fn run(flags: DaemonFlags, settings: Settings, logging: Logging) -> Result<()> {
+    // First, so that a SIGHUP during the start does not end the process.
+    let hangups = signal(SignalKind::hangup()).context("watch for SIGHUP")?;
+    let (args, addresses) = (settings.args(), &settings.addresses);
+    if !args.null_runtime && !shoal_runtime::kernel_is_new_enough() {
+        bail!("containers need Linux 5.12 or later; Debian 11 has a newer kernel in its backports");
+    }
+    let home = Home::open(&args.data_root, &args.exec_root)?;
+    let stop = CancellationToken::new();
+    let mut listeners = Vec::new();
+    for address in addresses {
+        listeners.push(address.bind(&args.group).await?);
+    }
+    let _pidfile = Pidfile::write(&args.pidfile)?;
+    let mut public: Vec<PathBuf> = addresses.iter().filter_map(Address::socket).collect();
+    public.push(args.pidfile.clone());
+    roots::restrict(&home.data, &home.exec, &public)?;
+
+    if args.null_runtime {
+        home.check_null_runtime()?;
+    }
+    // Complete before the agent looks at the networks it finds: without the node's address it would
+    // take their ways to other nodes away.
+    let membership = home.membership()?;
+    let cluster = membership.filter(|membership| membership.listen.is_some());
+    let description = NodeDescription {
+        data_addr: cluster.and_then(|membership| membership.data_addr().ok()),
+        ..describe(settings.labels.clone(), settings.generic.clone())
+    };
+    let socket = addresses.iter().find_map(Address::socket);
+    let agent = start_agent(&home, &settings, description.clone(), socket).await?;
+    // A supervisor of an earlier release creates its files with wider modes.
+    roots::restrict(&home.data, &home.exec, &public)?;
+    let open = listeners.iter().filter_map(Bound::warning).collect();
+    let machine = Machine::read(&home, &settings, &description, open);
+    // The API needs the node, and the node's cluster port serves the API.
+    let for_managers: Arc<OnceLock<api::Api>> = Arc::default();
+    let serving = for_managers.clone();
+    let serve_api: ServeApi = Arc::new(move |stream| {
+        // A caller that is too early asks again.
+        if let Some(api) = serving.get() {
+            tokio::spawn(api::serve_stream(api.clone(), stream));
+        }
+    });
+    let node = Node::open(home, agent, serve_api).await?;
+    if args.local && node.member().is_none() && !node.is_locked() {
+        let place = Place {
+            listen: None,
+            advertise: String::new(),
+            data_path: String::new(),
+        };
+        node.init(place, |_options| {}).await?;
+    }
+
+    let engine = api::Engine::new(Engine {
+        node: node.clone(),
+        machine: machine.clone(),
+    });
+    for_managers.get_or_init(|| api::Api::for_managers(engine.clone()));
+    let api = api::Api::new(engine);
+    let mut serving = JoinSet::new();
+    for listener in listeners {
+        info!(address = %listener, "the API listens");
+        serving.spawn(listener.serve(api.clone(), stop.clone()));
+    }
+    // The start does not wait for it: containers whose mount is an earlier daemon's are few.
+    let containers = node.agent().engine().clone();
+    tokio::spawn(async move { containers.renew_socket().await });
+
+    let reloader = Reloader {
+        flags,
+        settings,
+        logging,
+        agent: node.agent().clone(),
+        machine,
+    };
+    tokio::spawn(reloader.run(hangups));
+
+    let mut terminate = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("watch for SIGINT")?;
+    let mut failure = None;
+    // Each arm only says that the daemon is to end, but for the last, which never ends.
+    tokio::select! {
+        _ = terminate.recv() => info!("stopping: SIGTERM"),
+        _ = interrupt.recv() => info!("stopping: SIGINT"),
+        Some(_) = serving.join_next() => warn!("stopping: a listener ended"),
+        reason = node.failed() => failure = Some(reason),
+        never = thrift::keep() => match never {},
+    }
+    stop.cancel();
+    let endings = node.agent().endings();
+    let end = async {
+        while serving.join_next().await.is_some() {}
+        node.shutdown().await;
+    };
+    match time::timeout(SHUTDOWN_PATIENCE, end).await {
+        Ok(()) => info!("stopped; containers and networks go on"),
+        Err(_elapsed) => warn!(
+            patience = ?SHUTDOWN_PATIENCE,
+            "stopped without waiting any longer for all parts to end; containers and networks go on"
+        ),
+    }
+    if node::is_going_down().await {
+        let engine = node.agent().engine();
+        engine.shutdown().await;
+        engine.end(endings).await;
+    }
+    node.agent().engine().tools().forwarding.close();
+    // What is on the disk is known only to a manager that reads it again.
+    match failure {
+        Some(reason) => bail!("the swarm's state cannot be stored on this manager: {reason}"),
+        None => Ok(()),
+    }
+}
+
+async fn start_agent(
+    home: &Home,
+    settings: &Settings,
+    mut description: NodeDescription,
+    socket: Option<PathBuf>,
+) -> Result<Agent> {
+    // First, because it tells a new data root from an old one by the directories in it.
+    let uplink_pool = uplinks::select(home, settings)?;
+    let images = ImageStore::open(ImageConfig {
+        registry: settings.registries.clone(),
+        ..ImageConfig::new(home.directory("image")?)
+    })
+    .await
+    .context("open the image store")?;
+    let args = settings.args();
+    let config = runtime_config(home)?;
+    let runtime = if args.null_runtime {
+        Runtime::unconnected(config)
+    } else {
+        Runtime::open(config).await
+    };
+    let runtime = runtime.context("reach the supervisor")?;
+    let resolver = resolver::read().unwrap_or_default();
+    let configured = args.dns.iter().filter_map(|ip| ip.parse().ok());
+    let configured: Vec<SocketAddr> = configured.map(|ip| SocketAddr::new(ip, 53)).collect();
+    let (servers, name_servers): (_, fn() -> io::Result<Vec<SocketAddr>>) = if configured.is_empty()
+    {
+        (resolver.servers, || Ok(resolver::read()?.servers))
+    } else {
+        // Configured servers do not follow resolv.conf: the agent keeps them when reading fails.
+        (configured, || Err(io::ErrorKind::Unsupported.into()))
+    };
+    let datapath = Datapath::open(network_config(home, uplink_pool, servers))
+        .await
+        .context("open the datapath")?;
+    description.set_tunnel_key(datapath.tunnel_key().await);
+    let engine = shoal_engine::Engine::open(EngineConfig {
+        dir: home.directory("engine")?,
+        volatile: home.exec.join("engine"),
+        volumes: Volumes::open(home.directory("volumes")?).context("open the volumes")?,
+        images,
+        runtime,
+        host_subnets: datapath.taken_subnets().await,
+        datapath,
+        hostname: description.hostname.clone(),
+        search: resolver.search,
+        log: settings.log.clone(),
+        defaults: settings.containers.clone(),
+        networks: settings.networks.clone(),
+        socket,
+        in_memory: args.null_runtime,
+    });
+    Ok(Agent::start(AgentConfig {
+        dir: home.directory("agent")?,
+        volatile: home.exec.clone(),
+        engine: engine.context("open the containers")?,
+        description,
+        name_servers,
+    }))
+}
+
+fn runtime_config(home: &Home) -> Result<RuntimeConfig> {
+    Ok(RuntimeConfig {
+        exec_root: home.exec.clone(),
+        state_root: home.directory("containers")?,
+        supervisor_exe: std::env::current_exe().context("find the own executable")?,
+        cgroup_parent: home.cgroup_parent(),
+    })
+}
+
+fn network_config(
+    home: &Home,
+    uplink_pool: Ipv4Net,
+    dns_upstreams: Vec<SocketAddr>,
+) -> NetworkConfig {
+    NetworkConfig {
+        exec_root: home.exec.clone(),
+        instance: home.instance.clone(),
+        uplink_pool,
+        dns_upstreams,
+    }
+}

@@ -1,0 +1,318 @@
+//! Where the API listens.
+
+use std::{
+    fmt, fs,
+    net::Ipv6Addr,
+    os::{
+        fd::AsRawFd,
+        unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
+    },
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, bail};
+use nix::{
+    errno::Errno,
+    sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr},
+    unistd::{Group, chown},
+};
+use shoal_engine_api as api;
+use tokio::net::{TcpListener, UnixListener};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+pub(crate) const DEFAULT_SOCKET: &str = "/run/shoal/shoal.sock";
+
+/// Only root and its group may command containers.
+const SOCKET_MODE: u32 = 0o660;
+
+/// dockerd's, for what a word leaves out.
+const DEFAULT_TCP_HOST: &str = "localhost";
+const DEFAULT_TCP_PORT: u16 = 2375;
+
+/// A `--host` word.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Address {
+    Unix(PathBuf),
+    /// `host:port`
+    Tcp(String),
+}
+
+pub(crate) enum Bound {
+    Unix(UnixListener, SocketFile),
+    Tcp(TcpListener, String),
+}
+
+impl Address {
+    /// Takes what dockerd takes: without a scheme it is an address of TCP, and what is missing there has a default.
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let trimmed = text.trim();
+        if let Some(path) = trimmed.strip_prefix("unix://") {
+            if path.is_empty() {
+                bail!("invalid --host {text:?}: unix:// needs a path");
+            }
+            return Ok(Self::Unix(PathBuf::from(path)));
+        }
+        let address = trimmed.strip_prefix("tcp://").unwrap_or(trimmed);
+        if trimmed.starts_with('/') {
+            bail!("invalid --host {text:?}: a socket of this machine is written unix://{trimmed}");
+        }
+        if trimmed.is_empty() || address.contains('/') {
+            bail!("invalid --host {text:?}: expected unix://PATH or tcp://HOST:PORT");
+        }
+        let Some((host, port)) = split(address) else {
+            bail!(
+                "invalid --host {text:?}: expected HOST:PORT after tcp://, an address of IPv6 in brackets"
+            );
+        };
+        Ok(Self::Tcp(format!("{host}:{port}")))
+    }
+
+    /// The path of a socket of this machine, as it is without links.
+    pub(crate) fn socket(&self) -> Option<PathBuf> {
+        match self {
+            Self::Unix(path) => path.canonicalize().ok(),
+            Self::Tcp(_) => None,
+        }
+    }
+
+    /// Listens; a unix socket is then for root and `group`, when there is such a group.
+    pub(crate) async fn bind(&self, group: &str) -> Result<Bound> {
+        match self {
+            Self::Unix(path) => {
+                take_dead_socket_away(path)?;
+                if let Some(parent) = path.parent() {
+                    fs::create_dir_all(parent)
+                        .with_context(|| format!("make directory {}", parent.display()))?;
+                }
+                let listener = UnixListener::bind(path)
+                    .with_context(|| format!("listen on {}", path.display()))?;
+                let file = SocketFile::new(path)?;
+                fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))
+                    .with_context(|| format!("set the mode of {}", path.display()))?;
+                give_to(path, group)?;
+                Ok(Bound::Unix(listener, file))
+            }
+            Self::Tcp(address) => {
+                warn!(
+                    address,
+                    "the API is open without TLS: everybody who reaches this address commands this machine as root, and so \
+                     may scripts in a browser on this machine"
+                );
+                let listener = TcpListener::bind(address)
+                    .await
+                    .with_context(|| format!("listen on {address}"))?;
+                let address = match listener.local_addr() {
+                    // Any free port was asked for.
+                    Ok(bound) if address.ends_with(":0") => bound.to_string(),
+                    _ => address.clone(),
+                };
+                Ok(Bound::Tcp(listener, address))
+            }
+        }
+    }
+}
+
+/// Host and port of an address; `None` when it is none.
+fn split(address: &str) -> Option<(&str, u16)> {
+    if let Some((host, port)) = address.rsplit_once(':')
+        && host.parse::<Ipv6Addr>().is_ok()
+    {
+        return Some((host, port.parse().ok()?));
+    }
+    let (host, port) = if address.starts_with('[') {
+        address.split_at(address.find(']')? + 1)
+    } else {
+        address.split_at(address.find(':').unwrap_or(address.len()))
+    };
+    let host = if host.is_empty() {
+        DEFAULT_TCP_HOST
+    } else {
+        host
+    };
+    match port.strip_prefix(':') {
+        None if !port.is_empty() => None,
+        None | Some("") => Some((host, DEFAULT_TCP_PORT)),
+        Some(port) => Some((host, port.parse().ok()?)),
+    }
+}
+
+/// As dockerd does: a group that does not exist leaves the socket to root.
+fn give_to(path: &Path, group: &str) -> Result<()> {
+    match Group::from_name(group).with_context(|| format!("look for group {group}"))? {
+        Some(group) => chown(path, None, Some(group.gid))
+            .with_context(|| format!("give {} to group {}", path.display(), group.name)),
+        None => Ok(()),
+    }
+}
+
+/// The file of a socket that nobody listens on was left by a daemon that was killed. Any other file is not ours.
+fn take_dead_socket_away(path: &Path) -> Result<()> {
+    let Ok(data) = fs::symlink_metadata(path) else {
+        return Ok(());
+    };
+    let shown = path.display();
+    // The installer's link at Docker's path gives way to a real socket.
+    if fs::read_link(path).is_ok_and(|target| target == Path::new(DEFAULT_SOCKET)) {
+        return fs::remove_file(path).with_context(|| format!("remove the link {shown}"));
+    }
+    if !data.file_type().is_socket() {
+        bail!(
+            "--host unix://{shown} is a file that is no socket, and stays as it is: name another path"
+        );
+    }
+    if !is_dead_socket(path) {
+        bail!("{shown} is in use by another daemon");
+    }
+    fs::remove_file(path).with_context(|| format!("take the stale socket {shown} away"))
+}
+
+/// Whether a file is a socket that nobody listens on. Does not wait for a process that accepts nothing.
+pub(crate) fn is_dead_socket(path: &Path) -> bool {
+    let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|data| data.file_type().is_socket());
+    let socket = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None);
+    let (Ok(socket), Ok(address)) = (socket, UnixAddr::new(path)) else {
+        return false;
+    };
+    is_socket && socket::connect(socket.as_raw_fd(), &address) == Err(Errno::ECONNREFUSED)
+}
+
+/// The file of a socket that we listen on. Goes with this, unless it is another one by then.
+pub(crate) struct SocketFile {
+    path: PathBuf,
+    identity: (u64, u64),
+}
+
+impl SocketFile {
+    fn new(path: &Path) -> Result<Self> {
+        let data = fs::symlink_metadata(path);
+        let data = data.with_context(|| format!("look at {}", path.display()))?;
+        Ok(Self {
+            path: path.to_owned(),
+            identity: (data.dev(), data.ino()),
+        })
+    }
+}
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        let data = fs::symlink_metadata(&self.path);
+        if data.is_ok_and(|data| (data.dev(), data.ino()) == self.identity) {
+            // Gone already is as good.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+impl Bound {
+    pub(crate) async fn serve(self, api: api::Api, stop: CancellationToken) {
+        match self {
+            Self::Unix(listener, _file) => api::serve(listener, api, stop).await,
+            Self::Tcp(listener, _) => api::serve(listener, api, stop).await,
+        }
+    }
+
+    /// What `info` warns of: Docker's words.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let Self::Tcp(_, address) = self else {
+            return None;
+        };
+        Some(format!(
+            "WARNING: API is accessible on http://{address} without encryption.\n         \
+             Access to the remote API is equivalent to root access on the host."
+        ))
+    }
+}
+
+impl fmt::Display for Bound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unix(_, file) => write!(f, "unix://{}", file.path.display()),
+            Self::Tcp(_, address) => write!(f, "tcp://{address}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_dockerds() {
+        assert_eq!(
+            Address::parse("unix:///run/x").unwrap(),
+            Address::Unix("/run/x".into())
+        );
+        assert_eq!(
+            Address::parse("tcp://127.0.0.1:1").unwrap(),
+            Address::Tcp("127.0.0.1:1".into())
+        );
+        for (text, expected) in [
+            ("0.0.0.0:2375", "0.0.0.0:2375"),
+            ("tcp://0.0.0.0:2375", "0.0.0.0:2375"),
+            ("tcp://127.0.0.1", "127.0.0.1:2375"),
+            (":80", "localhost:80"),
+            ("tcp://", "localhost:2375"),
+            ("tcp://[::1]", "[::1]:2375"),
+            ("[::1]:99", "[::1]:99"),
+            ("tcp://::1:99", "::1:99"),
+            ("tcp://box:", "box:2375"),
+        ] {
+            let parsed = Address::parse(text).expect(text);
+            assert_eq!(parsed, Address::Tcp(expected.to_owned()), "{text}");
+        }
+        for bad in [
+            "",
+            "unix://",
+            "/run/x",
+            "fd://",
+            "http://127.0.0.1:80",
+            "tcp://127.0.0.1:x",
+            "tcp://127.0.0.1:70000",
+            "tcp://127.0.0.1:80/x",
+            "tcp://::1",
+            "tcp://[::1",
+            "tcp://[::1]80",
+        ] {
+            assert!(Address::parse(bad).is_err(), "{bad}");
+        }
+        let said = Address::parse("/run/x").unwrap_err().to_string();
+        assert!(said.contains("unix:///run/x"), "{said}");
+    }
+
+    #[tokio::test]
+    async fn a_stale_socket_is_replaced_and_nothing_else_is() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("sub/s");
+        let address = Address::Unix(path.clone());
+        let refusal = async || {
+            address
+                .bind("no-such-group")
+                .await
+                .err()
+                .map(|e| e.to_string())
+        };
+        let first = address.bind("no-such-group").await.unwrap();
+        assert!(refusal().await.unwrap().contains("in use"));
+        drop(first);
+        assert!(!path.exists(), "it goes with its listener");
+        drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
+        let second = address.bind("no-such-group").await.unwrap();
+
+        // Somebody else's by now.
+        fs::remove_file(&path).unwrap();
+        fs::write(&path, "precious").unwrap();
+        drop(second);
+        assert!(refusal().await.unwrap().contains("no socket"));
+        assert_eq!(fs::read_to_string(&path).unwrap(), "precious");
+    }
+
+    #[tokio::test]
+    async fn tcp_without_tls_is_warned_of() {
+        let address = Address::parse("127.0.0.1:0").unwrap();
+        let bound = address.bind("").await.unwrap();
+        let warning = bound.warning().unwrap();
+        assert!(warning.contains("accessible on http://127.0.0.1:") && !warning.contains(":0 "));
+    }
+}

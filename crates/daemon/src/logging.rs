@@ -1,0 +1,46 @@
+//! The daemon's own log.
+
+use std::io::IsTerminal;
+
+use anyhow::{Context, Result};
+use shoal_commands::daemon_args::DaemonArgs;
+use tracing_subscriber::{EnvFilter, Registry, fmt, prelude::*, reload};
+
+/// Replaces `--log-level` when it is set, in the syntax of tracing's `EnvFilter`.
+const LOG_VARIABLE: &str = "SHOAL_LOG";
+
+/// Changes the log level of the running daemon.
+pub(crate) struct Logging(reload::Handle<EnvFilter, Registry>);
+
+impl Logging {
+    pub(crate) fn start(args: &DaemonArgs) -> Result<Self> {
+        let (filter, handle) = reload::Layer::new(filter(args)?);
+        let registry = tracing_subscriber::registry().with(filter);
+        let output = fmt::layer()
+            .with_ansi(std::io::stderr().is_terminal())
+            .with_writer(std::io::stderr);
+        match args.log_format.as_str() {
+            "json" => registry.with(output.json()).init(),
+            _ => registry.with(output).init(),
+        }
+        Ok(Self(handle))
+    }
+
+    pub(crate) fn set_level(&self, args: &DaemonArgs) -> Result<()> {
+        Ok(self.0.reload(filter(args)?)?)
+    }
+}
+
+fn filter(args: &DaemonArgs) -> Result<EnvFilter> {
+    let level = match args.log_level.as_str() {
+        _ if args.debug => "debug",
+        "fatal" => "error",
+        level => level,
+    };
+    // Libraries log details only when the variable names them. openraft warns several times a second for as long as another
+    // manager is unreachable.
+    let ours = format!("{level},openraft=error,hyper=warn,h2=warn,rustls=warn,reqwest=warn");
+    let directives = std::env::var(LOG_VARIABLE).unwrap_or(ours);
+    EnvFilter::try_new(&directives)
+        .with_context(|| format!("{LOG_VARIABLE}={directives:?} is not a log filter"))
+}

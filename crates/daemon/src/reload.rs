@@ -1,0 +1,47 @@
+//! Applies the configuration file to a running daemon, on SIGHUP.
+
+use anyhow::Result;
+use shoal_commands::daemon_args::DaemonFlags;
+use shoal_node_agent::Agent;
+use tokio::signal::unix::Signal;
+use tracing::{error, info, warn};
+
+use super::{logging::Logging, machine::Machine, settings::Settings};
+
+pub(crate) struct Reloader {
+    pub(crate) flags: DaemonFlags,
+    pub(crate) settings: Settings,
+    pub(crate) logging: Logging,
+    pub(crate) agent: Agent,
+    pub(crate) machine: Machine,
+}
+
+impl Reloader {
+    /// Reloads after each signal. A failed reload changes nothing.
+    pub(crate) async fn run(mut self, mut hangups: Signal) {
+        while hangups.recv().await.is_some() {
+            match tokio::task::block_in_place(|| self.reload()) {
+                Ok(()) => info!("reloaded the configuration"),
+                Err(failure) => error!(
+                    error = format!("{failure:#}"),
+                    "failed to reload the configuration; the previous settings stay in effect"
+                ),
+            }
+        }
+    }
+
+    fn reload(&mut self) -> Result<()> {
+        let new = Settings::new(self.settings.config.reloaded(self.flags.load()?)?)?;
+        let tools = self.agent.engine().tools();
+        tools.images.set_registries(new.registries.clone())?;
+        self.logging.set_level(new.args())?;
+        tools.set_defaults(new.containers.clone());
+        self.agent.set_labels(new.labels.clone());
+        for warning in &new.config.warnings {
+            warn!("{warning}");
+        }
+        self.machine.reloaded(&new);
+        self.settings = new;
+        Ok(())
+    }
+}

@@ -1,0 +1,95 @@
+//! The daemon's flags `--add-runtime` and `--default-runtime`.
+
+use std::{
+    collections::BTreeMap,
+    env,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Result, bail, ensure};
+use shoal_engine::container::runtimes::{OWN, Runtimes};
+
+/// The last program of a name counts.
+pub(crate) fn parse(words: &[String], default: &str) -> Result<Runtimes> {
+    let mut others = BTreeMap::new();
+    for word in words {
+        let Some((name, program)) = word.split_once('=') else {
+            bail!("--add-runtime {word:?}: give a name and a program, such as crun=/usr/bin/crun");
+        };
+        let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
+        ensure!(
+            !name.is_empty() && name.chars().all(is_plain),
+            "--add-runtime {word:?}: a name has letters, digits, \"_\", \".\" and \"-\""
+        );
+        ensure!(
+            name != OWN[0],
+            "--add-runtime {word:?}: {name} is the engine itself; take another name"
+        );
+        others.insert(name.to_owned(), find(program, word)?);
+    }
+    let runtimes = Runtimes {
+        others,
+        default: default.to_owned(),
+    };
+    if let Err(error) = runtimes.find("") {
+        bail!("--default-runtime: {error}");
+    }
+    Ok(runtimes)
+}
+
+/// The whole path of a program, which may be one that a shell would find.
+fn find(program: &str, word: &str) -> Result<PathBuf> {
+    let can_run = |path: &Path| {
+        let metadata = path.metadata();
+        metadata.is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    };
+    let candidates: Vec<PathBuf> = if program.contains('/') {
+        vec![program.into()]
+    } else {
+        let path = env::var_os("PATH").unwrap_or_default();
+        let directories = env::split_paths(&path);
+        directories
+            .map(|directory| directory.join(program))
+            .collect()
+    };
+    match candidates.into_iter().find(|path| can_run(path)) {
+        Some(path) => Ok(std::path::absolute(path)?),
+        None => bail!("--add-runtime {word:?}: there is no program {program:?} that can be run"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(words: &[&str]) -> Vec<String> {
+        words.iter().map(|word| (*word).to_owned()).collect()
+    }
+
+    #[test]
+    fn a_runtime_is_a_name_and_a_program_that_there_is() {
+        let runtimes = parse(&words(&["one=/bin/sh", "two=sh"]), "two").expect("valid");
+        assert_eq!(runtimes.others["one"], Path::new("/bin/sh"));
+        assert!(runtimes.others["two"].is_absolute());
+        assert_eq!(runtimes.default, "two");
+        for (wrong, default, reason) in [
+            ("crun", "", "give a name and a program"),
+            ("=/bin/sh", "", "a name has letters"),
+            ("a b=/bin/sh", "", "a name has letters"),
+            ("shoal=/bin/sh", "", "the engine itself"),
+            ("crun=/no/such", "", "there is no program \"/no/such\""),
+            ("crun=/etc", "", "there is no program"),
+            (
+                "crun=/bin/sh",
+                "kata",
+                "--default-runtime: unknown or invalid runtime name: kata",
+            ),
+        ] {
+            let text = parse(&words(&[wrong]), default)
+                .expect_err(wrong)
+                .to_string();
+            assert!(text.contains(reason), "{wrong}: {text}");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Validates the daemon's settings and converts them for the parts that use them. Nothing here changes the host, so
+//! `--validate` and a reload run the same checks as a start.
+
+use std::{collections::BTreeMap, fs, path::PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use shoal_commands::daemon_args::{DaemonArgs, DaemonConfig, Pool};
+use shoal_engine::{
+    container::cdi,
+    defaults::Defaults,
+    image::RegistryConfig,
+    network::{NetworkDefaults, NewNetwork},
+};
+use shoal_types::spec::{DnsConfig, GenericResource, LogDriver, SeccompMode, Ulimit};
+
+use super::{
+    listen::{Address, DEFAULT_SOCKET},
+    log_opts, proxies, runtimes,
+};
+
+pub(crate) struct Settings {
+    pub(crate) config: DaemonConfig,
+    pub(crate) addresses: Vec<Address>,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) generic: Vec<GenericResource>,
+    pub(crate) log: LogDriver,
+    pub(crate) registries: RegistryConfig,
+    pub(crate) containers: Defaults,
+    pub(crate) networks: NetworkDefaults,
+}
+
+impl Settings {
+    pub(crate) fn new(mut config: DaemonConfig) -> Result<Self> {
+        let args = &config.args;
+        let registries = RegistryConfig {
+            insecure: args.insecure_registry.clone(),
+            mirrors: args.registry_mirror.clone(),
+            proxies: proxies::configured(args),
+            ..RegistryConfig::default()
+        };
+        registries.validate()?;
+        Ok(Self {
+            addresses: addresses(&args.host)?,
+            labels: labels(&args.label),
+            generic: args.generic_resources()?,
+            log: log_opts::parse(&args.log_driver, &args.log_opt)?,
+            registries,
+            containers: containers(args)?,
+            networks: networks(args, &mut config.warnings)?,
+            config,
+        })
+    }
+
+    pub(crate) fn args(&self) -> &DaemonArgs {
+        &self.config.args
+    }
+}
+
+/// Parses the `--host` values and drops duplicates.
+fn addresses(hosts: &[String]) -> Result<Vec<Address>> {
+    if hosts.is_empty() {
+        return Ok(vec![Address::Unix(DEFAULT_SOCKET.into())]);
+    }
+    let mut addresses = Vec::new();
+    for host in hosts {
+        let address = Address::parse(host)?;
+        if !addresses.contains(&address) {
+            addresses.push(address);
+        }
+    }
+    Ok(addresses)
+}
+
+/// Parses `key=value` words; the last value of a key wins.
+fn labels(words: &[String]) -> BTreeMap<String, String> {
+    let pairs = words.iter().filter_map(|word| word.split_once('='));
+    pairs
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
+}
+
+fn containers(args: &DaemonArgs) -> Result<Defaults> {
+    let runtimes = runtimes::parse(&args.add_runtime, &args.default_runtime)?;
+    ensure!(
+        !args.init || runtimes.find("")?.is_none(),
+        "--init needs Shoal's own runtime: remove --init or --default-runtime"
+    );
+    let by_name = args
+        .default_ulimit
+        .iter()
+        .map(|limit| (&limit.name, limit.clone()));
+    let ulimits: BTreeMap<&String, Ulimit> = by_name.collect();
+    let cdi_dirs = if args.cdi_spec_dir.is_empty() {
+        cdi::DIRECTORIES.map(PathBuf::from).into()
+    } else {
+        let named = args.cdi_spec_dir.iter().filter(|dir| !dir.is_empty());
+        named.map(PathBuf::from).collect()
+    };
+    let profile = &args.seccomp_profile;
+    Ok(Defaults {
+        runtimes,
+        dns: DnsConfig {
+            nameservers: args.dns.clone(),
+            search: args.dns_search.clone(),
+            options: args.dns_opt.clone(),
+        },
+        ulimits: ulimits.into_values().collect(),
+        init: args.init,
+        shm_bytes: args.default_shm_size.unwrap_or(0),
+        host_cgroupns: args.default_cgroupns_mode == "host",
+        shareable_ipc: args.default_ipc_mode == "shareable",
+        no_new_privileges: args.no_new_privileges,
+        seccomp: seccomp(profile).with_context(|| format!("invalid seccomp-profile {profile}"))?,
+        host_gateway: args.host_gateway_ip.clone(),
+        cdi_dirs,
+    })
+}
+
+fn seccomp(profile: &str) -> Result<SeccompMode> {
+    Ok(match profile {
+        "" | "builtin" => SeccompMode::Default,
+        "unconfined" => SeccompMode::Unconfined,
+        path => {
+            let json = fs::read_to_string(path)?;
+            shoal_runtime::docker_profile(&json, 0)?;
+            SeccompMode::Custom(json.into_bytes())
+        }
+    })
+}
+
+fn networks(args: &DaemonArgs, warnings: &mut Vec<String>) -> Result<NetworkDefaults> {
+    let mut defaults = NetworkDefaults {
+        bridge_subnet: args.bip,
+        bridge_range: args.fixed_cidr,
+        ..NetworkDefaults::default()
+    };
+    for pool in &args.default_address_pool {
+        match pool {
+            Pool::V4(pool) => defaults.pools.push(*pool),
+            Pool::V6(base) => warnings.push(format!(
+                "the IPv6 address pool {base} has no effect in Shoal"
+            )),
+        }
+    }
+    for [driver, key, value] in &args.default_network_opt {
+        if driver == "bridge" && NewNetwork::OPTIONS.contains(&key.as_str()) {
+            defaults.options.insert(key.clone(), value.clone());
+        } else {
+            warnings.push(format!(
+                "the default {driver} network option {key} has no effect in Shoal"
+            ));
+        }
+    }
+    let [mtu, icc, host_binding] = NewNetwork::OPTIONS;
+    for (key, value) in [
+        (
+            mtu,
+            args.mtu.filter(|mtu| *mtu > 0).map(|mtu| mtu.to_string()),
+        ),
+        (icc, args.icc.map(|on| on.to_string())),
+        (host_binding, args.ip.map(|ip| ip.to_string())),
+    ] {
+        defaults
+            .bridge_options
+            .extend(value.map(|value| (key.to_owned(), value)));
+    }
+    defaults.check()?;
+    Ok(defaults)
+}

@@ -1,0 +1,198 @@
+//! Chooses the uplink pool: the addresses of the links between the host and its networks.
+
+use std::{
+    fs, io,
+    net::Ipv4Addr,
+    os::{
+        linux::net::SocketAddrExt,
+        unix::net::{SocketAddr, UnixDatagram},
+    },
+    path::Path,
+    sync::OnceLock,
+};
+
+use anyhow::{Context, Result};
+use nix::ifaddrs::getifaddrs;
+use shoal_engine::datapath::{Ipv4Net, blocked_ranges};
+use tracing::{debug, warn};
+
+use super::{
+    home::{Home, INSTANCE_LEN},
+    settings::Settings,
+};
+
+/// The third octets of the /20 pools in 169.254.0.0/16 (RFC 3927). Cloud metadata services and node-local resolvers use the
+/// blocks that are left out.
+const LINK_LOCAL: [u8; 10] = [64, 80, 96, 112, 128, 144, 176, 192, 208, 224];
+
+/// The number of /16 pools in 100.64.0.0/10 (RFC 6598), which releases up to 0.2.0 use.
+const SHARED: u8 = 64;
+
+/// What the host uses now.
+#[derive(Default)]
+struct Host {
+    /// The addresses of this daemon's uplinks.
+    own: Vec<Ipv4Addr>,
+    others: Vec<Ipv4Addr>,
+    /// Ranges that a firewall drops, or that are configured for networks.
+    blocked: Vec<Ipv4Net>,
+}
+
+/// Returns the configured pool, or else the automatic pool, which is stored so that it survives a reboot. Must be called before the
+/// daemon creates its directories.
+pub(crate) fn select(home: &Home, settings: &Settings) -> Result<Ipv4Net> {
+    let is_new = !home.data.join("agent").exists();
+    let path = home.directory("engine")?.join("uplink-pool");
+    if let Some(pool) = settings.args().uplink_pool {
+        return Ok(pool);
+    }
+    let mut host = look(&home.instance);
+    let networks = &settings.networks;
+    host.blocked
+        .extend(networks.pools.iter().map(|pool| pool.base));
+    host.blocked
+        .extend(networks.bridge_subnet.map(|(_, subnet)| subnet));
+    let stored = fs::read_to_string(&path)
+        .ok()
+        .and_then(|text| text.parse().ok());
+    // Firewall rules of an upgraded host may name the old range.
+    let previous = stored.or_else(|| (!is_new).then(|| legacy(&home.instance)));
+    let pool = choose(&home.instance, previous, &host, claim);
+    if let Some(previous) =
+        previous.filter(|previous| host.is_blocked(*previous) && *previous != pool)
+    {
+        warn!(%previous, %pool, "moved to another uplink pool because a firewall rule or a network setting covers the previous one");
+    }
+    if stored != Some(pool) {
+        match store(&path, pool) {
+            // An existing node must start on a full disk, because its API is needed to free space.
+            Err(error) if !is_new => warn!(%error, "failed to save the uplink pool"),
+            result => result.with_context(|| format!("write {}", path.display()))?,
+        }
+    }
+    Ok(pool)
+}
+
+/// Flushes the record: without it, the node would look like an upgraded one after a power cut.
+fn store(path: &Path, pool: Ipv4Net) -> io::Result<()> {
+    fs::write(path, pool.to_string())?;
+    let mut ancestors = path.ancestors().take(3);
+    ancestors.try_for_each(|path| fs::File::open(path)?.sync_all())
+}
+
+/// The pool that earlier releases prefer for this instance.
+pub(crate) fn legacy(instance: &str) -> Ipv4Net {
+    net([100, 64 + hash(instance) % SHARED, 0, 0], 16)
+}
+
+/// Whether this is the name of an uplink of any daemon.
+pub(crate) fn is_interface(name: &str) -> bool {
+    let slot = name
+        .get(1 + INSTANCE_LEN..)
+        .and_then(|rest| rest.strip_prefix('u'));
+    name.starts_with('s') && slot.is_some_and(|slot| u32::from_str_radix(slot, 16).is_ok())
+}
+
+fn look(instance: &str) -> Host {
+    let mut host = Host::default();
+    let prefix = format!("s{instance}u");
+    for entry in getifaddrs().into_iter().flatten() {
+        let ip = entry
+            .address
+            .and_then(|address| Some(address.as_sockaddr_in()?.ip()));
+        if entry.interface_name.starts_with(&prefix) {
+            host.own.extend(ip);
+        } else {
+            host.others.extend(ip);
+        }
+    }
+    match blocked_ranges() {
+        Ok(blocked) => host
+            .blocked
+            .extend(blocked.iter().map(|blocked| blocked.range)),
+        Err(error) => debug!(%error, "failed to read the host's firewall rules"),
+    }
+    host
+}
+
+/// Reserves a pool until the process ends. Daemons that start together have no uplinks yet by which to notice each other.
+fn claim(pool: Ipv4Net) -> bool {
+    static CLAIM: OnceLock<UnixDatagram> = OnceLock::new();
+    let name = SocketAddr::from_abstract_name(format!("shoal-uplink-pool-{pool}"));
+    let socket = name.and_then(|name| UnixDatagram::bind_addr(&name));
+    socket.is_ok_and(|socket| CLAIM.set(socket).is_ok())
+}
+
+/// Keeps the pool that is in use unless the firewall drops it. Otherwise returns the first free one, starting with `previous`.
+fn choose(
+    instance: &str,
+    previous: Option<Ipv4Net>,
+    host: &Host,
+    claim: impl Fn(Ipv4Net) -> bool,
+) -> Ipv4Net {
+    let mut link_local = LINK_LOCAL.map(|third| net([169, 254, third, 0], 20));
+    link_local.rotate_left(usize::from(hash(instance)) % LINK_LOCAL.len());
+    let shared = (0..SHARED).map(|number| net([100, 64 + number, 0, 0], 16));
+    let all = previous.into_iter().chain(link_local).chain(shared);
+    let mut open = all.filter(|pool| !host.is_blocked(*pool));
+    let has_any =
+        |pool: &Ipv4Net, addresses: &[Ipv4Addr]| addresses.iter().any(|ip| pool.contains(*ip));
+    if let Some(current) = open.clone().find(|pool| has_any(pool, &host.own)) {
+        claim(current);
+        return current;
+    }
+    let free = open.find(|pool| !has_any(pool, &host.others) && claim(*pool));
+    free.or(previous).unwrap_or(link_local[0])
+}
+
+impl Host {
+    fn is_blocked(&self, pool: Ipv4Net) -> bool {
+        self.blocked.iter().any(|range| range.overlaps(pool))
+    }
+}
+
+fn hash(instance: &str) -> u8 {
+    let bytes = instance.bytes();
+    bytes.fold(7, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte))
+}
+
+fn net(octets: [u8; 4], prefix: u8) -> Ipv4Net {
+    Ipv4Net::containing(octets.into(), prefix).expect("the prefixes are constants below 32")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NAME: &str = "aaaaaa";
+
+    fn chosen(previous: Option<Ipv4Net>, host: &Host) -> Ipv4Net {
+        choose(NAME, previous, host, |_| true)
+    }
+
+    #[test]
+    fn daemons_on_one_host_have_pools_of_their_own() {
+        let first = chosen(None, &Host::default());
+        assert!(first.addr().is_link_local());
+        assert_ne!(
+            choose(NAME, None, &Host::default(), |pool| pool != first),
+            first
+        );
+        let mut host = Host::default();
+        host.others.extend(first.nth(6));
+        assert_ne!(chosen(Some(first), &host), first);
+        host.own.extend(first.nth(8));
+        assert_eq!(chosen(None, &host), first);
+    }
+
+    #[test]
+    fn an_upgraded_node_keeps_its_pool_until_a_firewall_drops_it() {
+        let old = legacy(NAME);
+        let mut host = Host::default();
+        assert_eq!(chosen(Some(old), &host), old);
+        host.own.push(Ipv4Addr::new(100, 127, 3, 2));
+        assert_eq!(chosen(Some(old), &host), net([100, 127, 0, 0], 16));
+        host.blocked.push(net([100, 64, 0, 0], 10));
+        assert!(chosen(Some(old), &host).addr().is_link_local());
+    }
+}

@@ -9,9 +9,7 @@
     reason = "a page of text is built once a command; one more allocation a line is nothing"
 )]
 
-mod advice;
 mod api;
-mod brought;
 mod build;
 mod cli;
 mod complete;
@@ -20,14 +18,15 @@ mod container;
 mod credentials;
 pub mod daemon_args;
 mod error;
+mod error_hints;
 mod image;
+mod input_files;
 mod inspect;
 mod json;
 mod login;
 mod logs;
 mod manifest;
 mod manual;
-mod meant;
 mod network;
 mod node;
 mod object;
@@ -37,6 +36,7 @@ mod output;
 mod service;
 mod session;
 mod stack;
+mod suggest;
 mod swarm;
 mod system;
 mod template;
@@ -85,7 +85,7 @@ pub fn answer(mut words: Vec<OsString>, node: Node) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if !error.is_silent() {
-                output::note(advice::amended(&error.to_string(), &words));
+                output::note(error_hints::amended(&error.to_string(), &words));
             }
             error.exit_code()
         }
@@ -129,7 +129,7 @@ fn client(global: &Global, command: TopCommand) -> Result {
     // Boxed: the compiler would make all of it once for each kind of runtime.
     let result = runtime.block_on(run(&session, command).boxed_local());
     let result = result
-        .map_err(|error| runtime.block_on(meant::with_names(&session.api, error).boxed_local()));
+        .map_err(|error| runtime.block_on(suggest::with_names(&session.api, error).boxed_local()));
     // A read of standard input that never ends must not keep the process.
     runtime.shutdown_background();
     result

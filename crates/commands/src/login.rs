@@ -46,7 +46,7 @@ pub(crate) async fn login(session: &Session, args: LoginArgs) -> Result {
             ));
         }
         (Some(username), None, true) => {
-            let password = crate::brought::read("-")?;
+            let password = crate::input_files::read("-")?;
             (username, password.trim_end_matches(['\r', '\n']).to_owned())
         }
         (Some(username), Some(password), false) => (username, password),

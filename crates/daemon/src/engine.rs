@@ -31,8 +31,7 @@ use shoal_types::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
-    disk, happenings::local_event, machine::Machine, member::MemberError, node::Node, swarm,
-    translate,
+    disk, events::local_event, machine::Machine, member::MemberError, node::Node, swarm, translate,
 };
 
 /// Answers the API from a node.

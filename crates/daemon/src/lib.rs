@@ -11,8 +11,9 @@
 mod address;
 mod disk;
 mod engine;
-mod happenings;
+mod events;
 mod home;
+mod idle_memory;
 mod joining;
 mod listen;
 mod log_opts;
@@ -21,7 +22,6 @@ mod machine;
 mod member;
 mod membership;
 mod node;
-mod own;
 mod pidfile;
 mod place;
 mod proxies;
@@ -31,8 +31,8 @@ mod resolver;
 mod roots;
 mod runtimes;
 mod settings;
+mod standalone;
 mod swarm;
-mod thrift;
 mod translate;
 mod uplinks;
 
@@ -219,7 +219,7 @@ async fn run(flags: DaemonFlags, settings: Settings, logging: Logging) -> Result
         _ = interrupt.recv() => info!("stopping: SIGINT"),
         Some(_) = serving.join_next() => warn!("stopping: a listener ended"),
         reason = node.failed() => failure = Some(reason),
-        never = thrift::keep() => match never {},
+        never = idle_memory::keep() => match never {},
     }
     stop.cancel();
     let endings = node.agent().endings();

@@ -356,7 +356,7 @@ fn container_networks(local: &LocalTask, networks: &[Arc<Network>]) -> Vec<Conta
                 prefix: network.map_or(32, |n| n.subnet.prefix()),
                 gateway: network.map(|n| n.gateway),
                 v6: None,
-                mac: super::own::mac(None, attachment.addr),
+                mac: super::standalone::mac(None, attachment.addr),
                 aliases: attachment.aliases.clone(),
             }
         })

@@ -7,7 +7,7 @@ use crate::{
     blueprint::NetworkMode,
     create::{NetworkWish, membership},
     network::{BRIDGE, LocalNetwork, NetworkError},
-    own::{Membership, Placed, Seen, entry::Entry},
+    standalone::{Membership, Placed, Seen, entry::Entry},
 };
 
 impl Engine {

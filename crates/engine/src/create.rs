@@ -28,7 +28,7 @@ use crate::{
     },
     error_chain, lock, names,
     network::NetworkError,
-    own::{Goal, GoalState, Lookup, Membership, RestartPolicy, Run, Wanted, entry::Entry},
+    standalone::{Goal, GoalState, Lookup, Membership, RestartPolicy, Run, Wanted, entry::Entry},
     volumes::VolumeError,
 };
 

@@ -23,7 +23,7 @@ impl Engine {
     pub fn endings(&self) -> Vec<Ending> {
         let containers = self.list().into_iter();
         let running = containers.filter(|container| container.seen.pid != 0);
-        let ending = |container: crate::own::Snapshot| {
+        let ending = |container: crate::standalone::Snapshot| {
             let wanted = &container.wanted;
             let image = self.tools().images.get(&wanted.image_id).ok();
             let spec = &wanted.blueprint.spec;

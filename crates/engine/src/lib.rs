@@ -11,6 +11,7 @@
 //! It knows no task, service or manager.
 
 pub mod blueprint;
+mod build_container;
 pub mod clock;
 mod connect;
 pub mod container;
@@ -21,14 +22,13 @@ mod error;
 pub mod events;
 mod exec;
 mod files;
-mod forward;
 mod life;
 mod links;
+mod log_drivers;
 mod names;
 pub mod network;
-pub mod own;
 mod shared;
-mod step;
+pub mod standalone;
 mod streams;
 mod top;
 mod usage;
@@ -47,22 +47,9 @@ use shoal_types::{ContainerId, spec::LogDriver};
 use tokio::{sync::Notify, task::JoinSet};
 use tracing::warn;
 
-pub use self::forward::{Forwarding, LogSource};
-use self::{
-    container::{ports::Holders, stand_ins::StandIns},
-    defaults::Defaults,
-    events::Events,
-    network::Networks,
-    own::{
-        Run, Snapshot, Wanted,
-        entry::Entry,
-        records::{Found, Records, boot_id},
-        restart,
-        worker::Worker,
-    },
-    volumes::{Mounted, Volumes},
-};
+pub use self::log_drivers::{Forwarding, LogSource};
 pub use self::{
+    build_container::{Ran, Step, StepNetwork, StepOutput},
     create::{
         Entrypoint, NetworkChoice, NetworkWish, NewContainer, NewMount, VolumesFrom, clean_path,
         exposed,
@@ -75,10 +62,23 @@ pub use self::{
         FileContent, FileStatus, Files, NewFile, NewImage, PathStat, Tree, unpack_archive,
     },
     life::{Ended, Update, WaitFor},
-    step::{Ran, Step, StepNetwork, StepOutput},
     streams::{Attachment, Streams, Wish},
     top::Top,
     usage::{Packets, Traffic, Usage},
+};
+use self::{
+    container::{ports::Holders, stand_ins::StandIns},
+    defaults::Defaults,
+    events::Events,
+    network::Networks,
+    standalone::{
+        Run, Snapshot, Wanted,
+        entry::Entry,
+        records::{Found, Records, boot_id},
+        restart,
+        worker::Worker,
+    },
+    volumes::{Mounted, Volumes},
 };
 // The crates below are reached through this one.
 pub use {shoal_image as image, shoal_network as datapath, shoal_runtime as runtime};
@@ -127,7 +127,7 @@ pub struct EngineConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(transparent)]
-    Record(#[from] own::records::RecordError),
+    Record(#[from] standalone::records::RecordError),
     #[error(transparent)]
     Network(#[from] network::NetworkError),
     #[error("read which output of containers goes to log servers")]
@@ -326,8 +326,8 @@ impl Engine {
         let containers = self.inner.containers();
         containers.values().any(|entry| {
             let wanted = entry.wanted();
-            let is_active =
-                entry.seen().status.is_active() || wanted.goal.state == own::GoalState::Running;
+            let is_active = entry.seen().status.is_active()
+                || wanted.goal.state == standalone::GoalState::Running;
             is_active && wanted.blueprint.volumes().any(|volume| volume.name == name)
         })
     }
@@ -413,7 +413,7 @@ impl Inner {
         wanted.goal.starts = wanted.goal.starts.max(run.start);
         if wanted.auto_remove && wanted.goal.starts == 0 {
             // The client of `run --rm` lost its connection before the start. Docker removes such containers, too.
-            wanted.goal.state = own::GoalState::Gone { volumes: true };
+            wanted.goal.state = standalone::GoalState::Gone { volumes: true };
         }
         // An engine that ended while it made the container may have left this undone.
         if !wanted.auto_remove {

@@ -16,7 +16,9 @@ use crate::{
     container::{make, signal},
     events::Happening,
     names,
-    own::{Goal, GoalState, RestartPolicy, Seen, Snapshot, Status, Wanted, entry::Entry, places},
+    standalone::{
+        Goal, GoalState, RestartPolicy, Seen, Snapshot, Status, Wanted, entry::Entry, places,
+    },
 };
 
 /// A container's worker takes note of its end within this, however busy the node is.

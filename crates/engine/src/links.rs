@@ -17,7 +17,7 @@ use crate::{
     container::{StepError, make},
     create::exposed,
     network::BRIDGE,
-    own::{Membership, Placed, Wanted, entry::Entry, etc::LinkHost},
+    standalone::{Membership, Placed, Wanted, entry::Entry, etc::LinkHost},
 };
 
 /// Another container by its id in `bridge`, and elsewhere by its name, which a successor may take; with the name that this one has for it.

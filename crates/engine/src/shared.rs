@@ -15,7 +15,7 @@ use crate::{
     events::{Event, Happening},
     lock,
     network::NetworkError,
-    own::{
+    standalone::{
         Goal, GoalState, Placed, Run, Wanted, entry::Entry, places, records::RecordError,
         worker::subject,
     },
@@ -59,7 +59,7 @@ impl Inner {
         let entry = self.containers().get(&id).cloned();
         let Some(entry) = entry else {
             // A task's.
-            return crate::own::etc::files(&self.tools.runtime.places(id.as_str()).etc);
+            return crate::standalone::etc::files(&self.tools.runtime.places(id.as_str()).etc);
         };
         let (wanted, seen) = (entry.wanted(), entry.seen());
         let place = self.place(&seen.run, make::Joins::default());
@@ -78,7 +78,7 @@ impl Inner {
         let first = run.places.iter().min_by_key(|place| place.internal);
         let first = first.and_then(|first| self.networks.get(&first.network));
         make::Place {
-            addresses: crate::own::places::addresses(&run.places),
+            addresses: crate::standalone::places::addresses(&run.places),
             gateway: first.map(|network| network.gateway),
             joins,
             variables: Vec::new(),
@@ -106,7 +106,7 @@ impl Inner {
     ) -> Result<(), OperationError> {
         let (runtime, id) = (&self.tools.runtime, entry.id);
         runtime.signal(id.as_str(), signal).await?;
-        if entry.seen().status == crate::own::Status::Paused {
+        if entry.seen().status == crate::standalone::Status::Paused {
             runtime.unpause(id.as_str()).await?;
             entry.look.notify_one();
         }

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     Engine, EngineError, Inner, container::StepError, events::Happening, life::not_running,
-    own::entry::Entry,
+    standalone::entry::Entry,
 };
 
 /// Which streams a client wants.

@@ -15,10 +15,10 @@ mod brain;
 mod clock;
 mod cluster;
 mod control;
-#[doc(hidden)]
-pub mod cores;
 mod dispatch;
 mod draft;
+#[doc(hidden)]
+pub mod for_simulation;
 mod hub;
 mod liveness;
 mod manager;

@@ -14,11 +14,11 @@ use std::{
 };
 
 use crate::{
-    loopback,
+    encrypted, loopback,
     model::{NetworkState, Protocol, Published, PublishedTarget},
     netlink::Socket,
     overlay::between_nodes,
-    sealed, sys,
+    sys,
 };
 
 /// The network whose namespace that is. Those of services have longer ids.
@@ -44,7 +44,7 @@ pub(crate) fn network(
         shoal_types::spec::Ipv4Net::containing(NOWHERE, 30).expect("30 bits are few enough");
     let gateway = subnet.nth(1).expect("it has four addresses");
     let is_any_sealed = networks.values().any(|state| state.is_sealed());
-    let sealed = is_any_sealed.then(|| sealed::port(overlay.port));
+    let sealed = is_any_sealed.then(|| encrypted::port(overlay.port));
     let published = |port| Published {
         protocol: Protocol::Udp,
         host_ip: Some(local.into()),

@@ -12,8 +12,8 @@ use nix::errno::Errno;
 
 use crate::{
     check::is_host_address,
+    endpoint::{GATEWAY_MAC, Leg, NUMBERS, Way, choose_ways},
     host::{first, mac_of},
-    leg::{GATEWAY_MAC, Leg, NUMBERS, Way, choose_ways},
     model::{AttachError, ContainerEndpoints, Endpoint},
     netlink::{
         Batch, Connections, KernelError, Socket,

@@ -31,6 +31,7 @@ use std::{
 use nix::errno::Errno;
 
 use crate::{
+    encrypted,
     host::{first, mac_of},
     ipv6::{self, next_hop, next_hop_v6},
     model::{NetworkState, Overlay},
@@ -39,7 +40,7 @@ use crate::{
         route::{End, Forwarding, Link, Mac, Route, TABLE_MAIN, Vxlan},
         rule::Rule,
     },
-    sealed, sys,
+    sys,
 };
 
 /// The interface in the network's namespace. Kernels before 6.15 want it to be unlike any name in
@@ -77,7 +78,7 @@ pub(crate) fn mtu(underlay: u32, local: IpAddr) -> u32 {
 /// What `state`'s containers may send where packets between nodes may have `width` bytes.
 fn inside(state: &NetworkState, width: u32, local: IpAddr) -> u32 {
     if state.is_sealed() {
-        mtu(sealed::mtu(width, local), local)
+        mtu(encrypted::mtu(width, local), local)
     } else {
         mtu(width, local)
     }

@@ -24,6 +24,7 @@ use crate::{
     check::{self, Checked},
     config::{NetworkConfig, Slot},
     dns::Dns,
+    encrypted::{self, Sealed},
     host::Host,
     loopback,
     model::{ApplyError, NetworkState, Refusal},
@@ -33,7 +34,6 @@ use crate::{
     path::Paths,
     reach::Reach,
     reserved::Reserved,
-    sealed::{self, Sealed},
     tables::{self, Content, host::Entry},
 };
 
@@ -347,7 +347,7 @@ impl State {
         errors: &mut Vec<ApplyError>,
     ) {
         let states = networks.values().map(AsRef::as_ref);
-        let wanted = sealed::Wanted::of(states, self.underlay.is_some(), |local| {
+        let wanted = encrypted::Wanted::of(states, self.underlay.is_some(), |local| {
             self.mtu.width(local)
         });
         let underlay = match &mut self.underlay {

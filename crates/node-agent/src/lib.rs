@@ -7,9 +7,9 @@
 //! no task.
 
 mod agent;
-#[doc(hidden)]
-pub mod cores;
 mod description;
+#[doc(hidden)]
+pub mod for_simulation;
 mod logs;
 mod network;
 mod restart;

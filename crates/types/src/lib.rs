@@ -3,7 +3,7 @@
 //!
 //! What it keeps true: these types are plain values. There is no IO, no clock, no randomness and
 //! no async here, and nothing that bincode cannot carry (no `skip_serializing_if`, `flatten` or
-//! `untagged`). Docker's JSON is not known here; `shoal-docker` converts at the edge.
+//! `untagged`). Docker's JSON is not known here; `shoal-api-types` converts at the edge.
 //!
 //! Enum variants are only ever appended and fields only ever added behind a new [format], because every
 //! one of these types is written to disk or sent to a node that may run another release.

@@ -11,8 +11,8 @@ use std::{
 
 use rand::{RngExt, seq::IndexedRandom};
 use shoal_node_agent::{
-    cores::{Nodes, Outbox, alone, desired, gone, succeed, with_own_statuses},
     datapath::NetworkState,
+    for_simulation::{Nodes, Outbox, alone, desired, gone, succeed, with_own_statuses},
 };
 use shoal_transport::backoff::Backoff;
 use shoal_types::{

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use rand::{SeedableRng, rngs::StdRng};
-use shoal_manager::cores::{Brain, assignments};
+use shoal_manager::for_simulation::{Brain, assignments};
 use shoal_raft_store::State;
 use shoal_types::{
     TaskState,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_node_agent::{cores::Container, datapath::NetworkState};
+use shoal_node_agent::{datapath::NetworkState, for_simulation::Container};
 use shoal_types::{ServiceId, TaskId, object::TaskPlace};
 
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use std::{
 use rand::RngExt;
 use shoal_manager::{
     LivenessConfig,
-    cores::{Brain, Liveness, Pace, RESYNC},
+    for_simulation::{Brain, Liveness, Pace, RESYNC},
 };
 use shoal_raft_store::{Applied, Change, Command, Commit, Rejection, State};
 use shoal_types::{

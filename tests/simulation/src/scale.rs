@@ -5,7 +5,7 @@ use std::{cmp::Ordering, fs, time::Duration};
 
 use nix::time::{ClockId, clock_gettime};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use shoal_manager::cores::{Brain, create_service};
+use shoal_manager::for_simulation::{Brain, create_service};
 use shoal_raft_store::{Change, Command, ObjectChange, State};
 use shoal_types::{
     NodeId, ServiceId, TaskState, TaskStatus, Timestamp, Version,

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
-use shoal_manager::cores::{check_update, create_network, create_service};
+use shoal_manager::for_simulation::{check_update, create_network, create_service};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,

@@ -10,8 +10,8 @@ use shoal_engine::image::begins_an_archive;
 
 use super::files::Texts;
 use crate::{
-    brought,
     error::{CliError, Result},
+    input_files,
 };
 
 const DOCKERFILE: &str = "Dockerfile";
@@ -101,7 +101,7 @@ fn usual_place(root: &Path) -> PathBuf {
 
 /// It is read here, and once: it may be a pipe.
 fn read_dockerfile(place: &Path) -> Result<(String, Texts)> {
-    let text = brought::read_bytes(place).map_err(|error| {
+    let text = input_files::read_bytes(place).map_err(|error| {
         let podmans = place.with_file_name("Containerfile");
         let other = if podmans.is_file() {
             format!(" {}", podmans.display())
@@ -122,7 +122,7 @@ fn read_dockerfile(place: &Path) -> Result<(String, Texts)> {
 
 /// So many bytes, or all.
 fn read_stdin(count: Option<u64>) -> Result<Vec<u8>> {
-    let read = brought::bounded(io::stdin().take(count.unwrap_or(u64::MAX)));
+    let read = input_files::bounded(io::stdin().take(count.unwrap_or(u64::MAX)));
     read.map_err(CliError::file("read standard input"))
 }
 

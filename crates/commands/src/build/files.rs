@@ -19,7 +19,7 @@ use shoal_api_types::{
 };
 use shoal_build::pattern::{Ignored, Pattern};
 
-use crate::{brought, error::CliError, opts::list::lower_os};
+use crate::{error::CliError, input_files, opts::list::lower_os};
 
 /// Links that are followed for one path, as in path_resolution(7).
 const LINKS_MAX: usize = 40;
@@ -33,7 +33,7 @@ pub(super) struct Texts(pub(super) BTreeMap<String, Vec<u8>>);
 impl Texts {
     /// Adds the file at `place`, if there is one.
     pub(super) fn read(&mut self, name: &str, place: &Path) -> Result<(), CliError> {
-        match File::open(place).and_then(brought::bounded) {
+        match File::open(place).and_then(input_files::bounded) {
             Ok(text) => drop(self.0.insert(name.to_owned(), text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(CliError::file(place.display().to_string())(error)),

@@ -108,7 +108,7 @@ pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
         }
     }
     let data = if variable.is_empty() {
-        crate::brought::read_bytes(Path::new(file))?
+        crate::input_files::read_bytes(Path::new(file))?
     } else {
         let value = std::env::var_os(variable);
         let value = value.ok_or_else(|| wrong(&format!("{variable} is not set")))?;

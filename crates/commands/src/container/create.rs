@@ -91,7 +91,7 @@ pub(super) async fn make(
                 output::note(format!("Unable to find image '{reference}' locally"));
             }
             if let Err(error) = pull(reference).await {
-                return Err(crate::meant::with_images(&session.api, name, error).await);
+                return Err(crate::suggest::with_images(&session.api, name, error).await);
             }
             session.api.json(request()).await?
         }

@@ -41,7 +41,7 @@ pub(super) async fn start(session: &Session, args: &StartArgs) -> Result {
             {
                 Ok(()) => output::line(name)?,
                 Err(error @ CliError::Refused { .. }) => {
-                    output::note(crate::meant::with_names(api, error).await.to_string());
+                    output::note(crate::suggest::with_names(api, error).await.to_string());
                     failed.push(name.as_str());
                 }
                 Err(error) => return Err(error),

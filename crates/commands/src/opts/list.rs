@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::BadValue;
-use crate::brought;
+use crate::input_files;
 
 /// Checks `KEY[=VALUE]` of a label.
 pub(crate) fn label(text: &str) -> Result<String, BadValue> {
@@ -207,7 +207,7 @@ pub(crate) fn label_file(path: &Path) -> Result<Vec<String>, BadValue> {
 /// `bare` says what a line without a value stands for.
 fn pairs_file(path: &Path, bare: impl Fn(&str) -> Option<String>) -> Result<Vec<String>, BadValue> {
     let shown = path.display();
-    let text = brought::read_file(path).map_err(|error| BadValue::new(error.to_string()))?;
+    let text = input_files::read_file(path).map_err(|error| BadValue::new(error.to_string()))?;
     let mut variables = Vec::new();
     for (number, line) in text.lines().enumerate() {
         let line = line.trim_start();

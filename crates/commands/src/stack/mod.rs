@@ -28,11 +28,11 @@ use crate::{
     api::Request,
     error::{CliError, Result},
     json::text,
-    meant,
     opts::{Filter, Filters, ListArgs, TableFormat},
     output::{self, Columns, Row, human, progress, table},
     service::{self, TaskListArgs},
     session::Session,
+    suggest,
 };
 
 #[derive(Debug, Subcommand)]
@@ -255,7 +255,7 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
 /// No error, as in Docker.
 async fn say_nothing_found(session: &Session, stack: &str) {
     let said = CliError::message(format!("Nothing found in stack: {stack}"));
-    output::note(meant::with_names(&session.api, said).await.to_string());
+    output::note(suggest::with_names(&session.api, said).await.to_string());
 }
 
 /// A removal that takes longer says what it waits for.

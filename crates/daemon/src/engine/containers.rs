@@ -7,7 +7,7 @@ use shoal_engine_api::engine::{ContainerInfo, ContainerState, Result, Selection}
 use shoal_node_agent::{LocalTask, container_id};
 
 use super::{Engine, failed};
-use crate::{own, translate};
+use crate::{standalone, translate};
 
 impl Engine {
     pub(super) async fn container_infos(
@@ -39,7 +39,7 @@ impl Engine {
             let wanted = &container.wanted;
             let is_active = container.seen.status.is_active() || !wanted.links.is_empty();
             if selection.includes(&wanted.blueprint.id, &wanted.blueprint.name, is_active) {
-                containers.push(own::container(&container, engine));
+                containers.push(standalone::container(&container, engine));
             }
         }
         if let Some(bridge) = self.bridge_id() {
@@ -57,7 +57,7 @@ impl Engine {
         let own = self.node.agent().engine().list();
         let own = own
             .iter()
-            .map(|container| own::state(container.seen.status));
+            .map(|container| standalone::state(container.seen.status));
         Ok(tasks.chain(own).collect())
     }
 

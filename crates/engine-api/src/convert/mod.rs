@@ -1,5 +1,5 @@
 //! Between Docker's JSON and what the node itself keeps: containers, networks, nodes, secrets. The rest is
-//! `shoal-docker`'s.
+//! `shoal-api-types`'s.
 
 mod defaults;
 mod ipam;

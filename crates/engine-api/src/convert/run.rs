@@ -20,7 +20,7 @@ use shoal_engine::{
     Entrypoint, NetworkChoice, NewContainer,
     blueprint::{HostOptions, Share},
     clean_path,
-    own::RestartPolicy,
+    standalone::RestartPolicy,
 };
 use shoal_types::spec::{ContainerSpec, DnsConfig, LogDriver, Privileges};
 

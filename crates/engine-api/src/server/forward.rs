@@ -42,8 +42,8 @@ use tower::ServiceExt;
 use super::{
     Engine,
     body::{BODY_LIMIT, read},
-    elsewhere::{self, ON_NODE},
     error::{ApiError, NotLeader},
+    node_proxy::{self, ON_NODE},
     routes::{self, networks::own},
 };
 use crate::engine::{BoxDuplex, ControlError, EngineError, Forward};
@@ -128,12 +128,12 @@ impl Gate {
         let of_cluster = routes::is_of_cluster(request.uri().path());
         match self.caller {
             Caller::Client if of_cluster => self.for_client(request, original).await,
-            Caller::Client => match elsewhere::place(&self.engine, request.uri().path()).await {
-                Some(place) => elsewhere::ask(&self.engine, place, request, &original).await,
+            Caller::Client => match node_proxy::place(&self.engine, request.uri().path()).await {
+                Some(place) => node_proxy::ask(&self.engine, place, request, &original).await,
                 None => self.here(request).await,
             },
             Caller::Manager => match on_node(request.headers()) {
-                Some(node) => elsewhere::of_node(&self.engine, node, request, &original).await,
+                Some(node) => node_proxy::of_node(&self.engine, node, request, &original).await,
                 None => self.for_manager(request, of_cluster).await,
             },
         }

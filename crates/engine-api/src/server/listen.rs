@@ -18,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Api,
+    connection_limit::{Guest, Guests},
     first_line::FirstLine,
-    guests::{Guest, Guests},
 };
 
 /// After an accept failed for want of descriptors or memory: long enough for some to be freed.

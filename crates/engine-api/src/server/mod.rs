@@ -1,20 +1,20 @@
 //! The server: routes, listeners, and what all answers have in common.
 
 mod body;
+mod connection_limit;
 mod drain;
-mod elsewhere;
 mod error;
 mod events;
 mod filters;
 mod find;
 mod first_line;
 mod forward;
-mod guests;
 mod hijack;
 mod journal;
 mod listen;
 mod logs;
 mod names;
+mod node_proxy;
 mod query;
 mod routes;
 mod stream;

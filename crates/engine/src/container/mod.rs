@@ -32,7 +32,7 @@ use crate::{
     blueprint::{Blueprint, MountPoint, MountSource, NetworkMode, PortBinding},
     error_chain,
     events::{Happening, Subject},
-    forward::{LogSource, Order},
+    log_drivers::{LogSource, Order},
     volumes::{Volume, VolumeError, Volumes},
 };
 

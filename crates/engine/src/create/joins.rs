@@ -6,7 +6,7 @@ use super::{NetworkChoice, NewContainer};
 use crate::{
     Engine, EngineError, Inner,
     blueprint::{NetworkMode, Share},
-    own::{Lookup, Wanted},
+    standalone::{Lookup, Wanted},
 };
 
 impl Engine {

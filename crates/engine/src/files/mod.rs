@@ -53,7 +53,7 @@ pub use self::{
 use crate::{
     Engine, EngineError, clock, error_chain,
     events::{Event, Happening, Subject},
-    own::entry::Entry,
+    standalone::entry::Entry,
 };
 
 /// A container whose files are wanted.

@@ -6,7 +6,7 @@ use shoal_types::spec::Ipv4Net;
 use tracing::{info, warn};
 
 use super::{BRIDGE, LocalNetwork, NetworkError, Networks, NewNetwork, addresses, options};
-use crate::own::{Run, records};
+use crate::standalone::{Run, records};
 
 /// A range that is divided into subnets for new networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -34,7 +34,7 @@ pub use self::{
 use crate::{
     blueprint::PortBinding,
     clock,
-    own::records::{self, RecordError},
+    standalone::records::{self, RecordError},
 };
 
 /// The network of containers that name none. Its containers do not know each other's names, as in Docker.

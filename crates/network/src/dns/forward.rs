@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::leg::NAME_SERVER;
+use crate::endpoint::NAME_SERVER;
 
 /// As long as Docker's resolver waits for each server.
 const TIMEOUT: Duration = Duration::from_secs(4);

@@ -24,7 +24,7 @@ use std::{
 use tokio::{runtime::Handle, task::JoinHandle};
 
 use crate::{
-    leg::NAME_SERVER,
+    endpoint::NAME_SERVER,
     model::{ContainerEndpoints, NetworkState},
     sys,
 };

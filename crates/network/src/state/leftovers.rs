@@ -12,11 +12,12 @@ use super::State;
 use crate::{
     check::is_id,
     config::{NetworkConfig, Slot},
+    encrypted,
     host::Host,
     model::{ApplyError, NetworkState},
     netlink::KernelError,
     network::Network,
-    overlay, sealed, sys,
+    overlay, sys,
 };
 
 impl State {
@@ -176,7 +177,7 @@ pub(crate) fn remove_all(config: &NetworkConfig) -> Vec<KernelError> {
         }
         Err(error) => errors.extend(io("list of pinned namespaces", Err(error))),
     }
-    errors.extend(sealed::remove(&config.sealed_pin()).err());
+    errors.extend(encrypted::remove(&config.sealed_pin()).err());
     errors.extend(io(
         "directory of pinned namespaces",
         fs::remove_dir(config.pins()),

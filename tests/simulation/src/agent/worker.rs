@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use rand::RngExt;
-use shoal_node_agent::cores::{Action, decide};
+use shoal_node_agent::for_simulation::{Action, decide};
 use shoal_types::{TaskId, TaskState, TaskStatus, object::Task};
 
 use super::{ATTEMPTS, Busy, EFFECT_RETRY, Work, Worker};
@@ -55,7 +55,7 @@ impl World {
             return;
         };
         let Some(task) = worker.wanted.clone() else {
-            if observed == shoal_node_agent::cores::Container::Running {
+            if observed == shoal_node_agent::for_simulation::Container::Running {
                 self.stop(host, id);
             } else {
                 self.hosts[host].kernel.containers.remove(&id);

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use shoal_manager::{
     LivenessConfig,
-    cores::{GATHER, RESYNC, RETRY, observe},
+    for_simulation::{GATHER, RESYNC, RETRY, observe},
 };
 use shoal_raft_store::{Change, Command};
 use shoal_types::{TaskId, object::NodeState};

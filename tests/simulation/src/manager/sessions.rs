@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use rand::RngExt;
 use shoal_manager::{
     LivenessConfig,
-    cores::{assignments, news},
+    for_simulation::{assignments, news},
 };
 use shoal_raft_store::{Change, Command};
 use shoal_types::{

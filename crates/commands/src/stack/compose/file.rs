@@ -22,7 +22,7 @@ use super::{
     uses::Mount,
     values::{External, ListFile, Pairs},
 };
-use crate::brought;
+use crate::input_files;
 
 /// How a file is read.
 pub(super) struct File<'a> {
@@ -54,7 +54,7 @@ impl Part {
 
 impl File<'_> {
     pub(super) fn read(&self, report: &mut Report) -> Part {
-        let mut part = match brought::read(self.name) {
+        let mut part = match input_files::read(self.name) {
             Ok(text) => self.parse(&text, report),
             Err(error) => {
                 report.problems.push(error.to_string());
@@ -251,7 +251,7 @@ impl File<'_> {
         if file.is_optional && !Path::new(&name).exists() {
             return Vec::new();
         }
-        let text = match brought::read(&name) {
+        let text = match input_files::read(&name) {
             Ok(text) => text,
             Err(error) => {
                 report.problem(path, format!("cannot be read: {error}"));

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use super::{dotenv, report::Report};
-use crate::brought;
+use crate::input_files;
 
 /// Where variables come from; what the client has counts more than any file.
 #[derive(Debug, Clone, Default)]
@@ -25,7 +25,7 @@ impl Surroundings {
     }
 
     fn add(&mut self, name: &str, report: &mut Report) {
-        let text = match brought::read(name) {
+        let text = match input_files::read(name) {
             Ok(text) => text,
             Err(error) => return report.problems.push(error.to_string()),
         };

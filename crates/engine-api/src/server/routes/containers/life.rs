@@ -10,7 +10,7 @@ use http::StatusCode;
 use shoal_engine::{
     Ended, EngineError, NetworkChoice, Update, WaitFor,
     blueprint::{MountPoint, MountSource},
-    own::RestartPolicy,
+    standalone::RestartPolicy,
 };
 use shoal_types::TaskId;
 

@@ -2,9 +2,9 @@
 
 mod endpoints;
 mod exec;
+mod exec_drain;
 mod files;
 mod inspect;
-mod last_words;
 mod life;
 mod links;
 mod mounts;

@@ -19,7 +19,7 @@ use tokio::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::last_words::until;
+use super::exec_drain::until;
 use crate::{
     engine::{ContainerInfo, ContainerState},
     server::{

@@ -6,7 +6,7 @@ use rmp::encode::{
 use shoal_runtime::{LogLine, Stream};
 
 use super::{Load, is_partial, text};
-use crate::forward::origin::Origin;
+use crate::log_drivers::origin::Origin;
 
 /// A time to the nanosecond, among the protocol's own types.
 const EVENT_TIME: i8 = 0;
@@ -95,7 +95,7 @@ fn count(length: usize) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forward::{format::tests::line, origin::tests::origin};
+    use crate::log_drivers::{format::tests::line, origin::tests::origin};
 
     fn has(message: &[u8], part: &[u8]) -> bool {
         message.windows(part.len()).any(|window| window == part)

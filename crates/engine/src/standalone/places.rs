@@ -156,12 +156,12 @@ pub(crate) fn endpoints(wanted: &Wanted, run: &Run) -> Vec<Endpoint> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::own::worker::tests::wanted;
+    use crate::standalone::worker::tests::wanted;
 
     fn membership(network: &str, number: u32, aliases: &[&str]) -> Membership {
         Membership {
             network: network.to_owned(),
-            lookup: crate::own::Lookup::Done,
+            lookup: crate::standalone::Lookup::Done,
             number,
             addr: None,
             addr6: None,

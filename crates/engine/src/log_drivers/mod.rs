@@ -35,7 +35,7 @@ pub use self::origin::LogSource;
 use self::{format::Load, link::Link, origin::Origin};
 use crate::{
     error_chain, lock,
-    own::records::{self, RecordError},
+    standalone::records::{self, RecordError},
 };
 
 const JOURNAL: &str = "/run/systemd/journal/socket";

@@ -79,7 +79,7 @@ pub(crate) fn goal_after_boot(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::own::End;
+    use crate::standalone::End;
 
     #[test]
     fn policies_are_dockers_and_pauses_grow() {

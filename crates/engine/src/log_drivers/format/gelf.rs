@@ -11,7 +11,7 @@ use shoal_runtime::LogLine;
 use shoal_types::spec::Packing;
 
 use super::{severity, text};
-use crate::forward::origin::Origin;
+use crate::log_drivers::origin::Origin;
 
 /// What fits into one packet on any way.
 const CHUNK: usize = 1420;
@@ -99,7 +99,7 @@ mod tests {
     use shoal_runtime::Stream;
 
     use super::*;
-    use crate::forward::{format::tests::line, origin::tests::origin};
+    use crate::log_drivers::{format::tests::line, origin::tests::origin};
 
     #[test]
     fn a_message_says_what_graylog_shows() {

@@ -11,7 +11,7 @@ use crate::{
     container::{StepError, stop_signal},
     events::Happening,
     files::Priority,
-    own::{End, GoalState, Status, Wanted, restart},
+    standalone::{End, GoalState, Status, Wanted, restart},
 };
 
 impl Worker {

@@ -88,7 +88,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::own::End;
+    use crate::standalone::End;
 
     const GONE: GoalState = GoalState::Gone { volumes: true };
     const STOPPED: GoalState = GoalState::Stopped {

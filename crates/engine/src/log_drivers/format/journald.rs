@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_runtime::LogLine;
 
 use super::{is_partial, severity, text};
-use crate::forward::origin::Origin;
+use crate::log_drivers::origin::Origin;
 
 pub(super) fn entry(origin: &Origin, line: &LogLine) -> Vec<u8> {
     let chosen = origin.chosen.iter();
@@ -53,7 +53,7 @@ mod tests {
     use shoal_runtime::Stream;
 
     use super::*;
-    use crate::forward::{format::tests::line, origin::tests::origin};
+    use crate::log_drivers::{format::tests::line, origin::tests::origin};
 
     #[test]
     fn values_may_hold_anything() {

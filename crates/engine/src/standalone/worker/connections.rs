@@ -10,7 +10,7 @@ use crate::{
     error_chain,
     events::Happening,
     network::{BRIDGE, NetworkError},
-    own::{Membership, Placed, Wanted, etc, places},
+    standalone::{Membership, Placed, Wanted, etc, places},
 };
 
 impl Worker {

@@ -344,7 +344,7 @@ pub(crate) fn boot_id() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::own::worker::tests::wanted;
+    use crate::standalone::worker::tests::wanted;
 
     #[test]
     fn a_stop_mark_holds_until_the_next_start() {

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use crate::{
     EngineError,
     files::Access,
-    own::{Run, Seen, Status, Wanted},
+    standalone::{Run, Seen, Status, Wanted},
     streams::{Streams, Wish},
 };
 

@@ -5,7 +5,7 @@ use shoal_runtime::LogLine;
 use shoal_types::spec::SyslogFormat;
 
 use super::{severity, text};
-use crate::forward::origin::Origin;
+use crate::log_drivers::origin::Origin;
 
 pub(super) struct Writer<'a> {
     pub(super) hostname: &'a str,
@@ -57,7 +57,7 @@ mod tests {
     use shoal_runtime::Stream;
 
     use super::*;
-    use crate::forward::{format::tests::line, origin::tests::origin};
+    use crate::log_drivers::{format::tests::line, origin::tests::origin};
 
     #[test]
     fn lines_are_written_as_servers_read_them() {

@@ -586,7 +586,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::{
         blueprint::{Blueprint, HostOptions},
-        own::{Goal, RestartPolicy},
+        standalone::{Goal, RestartPolicy},
     };
 
     pub(crate) fn wanted(n: u8) -> Wanted {

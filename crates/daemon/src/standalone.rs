@@ -11,7 +11,7 @@ use shoal_engine::{
     blueprint::{NetworkMode, PortBinding},
     container::make,
     image::Image,
-    own::{Membership, Snapshot, Status},
+    standalone::{Membership, Snapshot, Status},
 };
 use shoal_engine_api::engine::{
     ContainerAddress6, ContainerInfo, ContainerNetwork, ContainerPort, ContainerState,

@@ -99,10 +99,6 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
 const KNOWN_TO_ONE: &[(&str, &str)] = &[
     ("openraft", "shoal-raft-store"),
     ("bincode", "shoal-transport"),
-    ("netlink-sys", "shoal-network"),
-    ("netlink-packet-core", "shoal-network"),
-    ("netlink-packet-route", "shoal-network"),
-    ("caps", "shoal-runtime"),
 ];
 
 /// Fails with every arrow that points where it may not.

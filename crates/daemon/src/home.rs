@@ -14,11 +14,11 @@ use std::{
         },
     },
     path::{Path, PathBuf},
-    sync::RwLock,
     time::{Duration, Instant},
 };
 
 use nix::fcntl::{Flock, FlockArg};
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use shoal_manager::KeyError;
 use shoal_transport::identity::CredentialsError;

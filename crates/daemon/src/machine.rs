@@ -1,14 +1,10 @@
 //! What the machine is, for `info` and `version`.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, fs, path::Path, sync::Arc};
 
 use futures_util::Stream;
 use nix::sys::utsname::uname;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_engine::{clock, container::apparmor, runtime::LimitSupport};
 use shoal_engine_api::engine::{Limits, LocalEvent, NodeInfo};
 use shoal_types::object::NodeDescription;
@@ -155,7 +151,7 @@ impl Machine {
     }
 
     fn lock(&self) -> MutexGuard<'_, NodeInfo> {
-        self.info.lock().unwrap_or_else(PoisonError::into_inner)
+        self.info.lock()
     }
 }
 

@@ -12,10 +12,11 @@ mod role;
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, PoisonError, RwLock, atomic::AtomicBool},
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
+use parking_lot::RwLock;
 use shoal_manager::{Leader, Manager};
 use shoal_node_agent::Agent;
 use shoal_transport::{
@@ -90,7 +91,7 @@ pub(crate) struct Member {
     awaits_place: AtomicBool,
     /// Held while the half is opened or closed: who finds it closed by another would open it too.
     changing: tokio::sync::Mutex<()>,
-    keeping: std::sync::Mutex<Option<JoinHandle<()>>>,
+    keeping: parking_lot::Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Member {
@@ -142,7 +143,7 @@ impl Member {
             half: RwLock::new(None),
             awaits_place: AtomicBool::new(false),
             changing: tokio::sync::Mutex::default(),
-            keeping: std::sync::Mutex::default(),
+            keeping: parking_lot::Mutex::default(),
         });
         let membership = member.membership();
         if let Some(links) = &member.links {
@@ -159,15 +160,15 @@ impl Member {
         let keeper = self.clone();
         let span = info_span!("member", node.id = %self.membership().node);
         let keeping = tokio::spawn(async move { keeper.run().await }.instrument(span));
-        *self.keeping.lock().unwrap_or_else(PoisonError::into_inner) = Some(keeping);
+        *self.keeping.lock() = Some(keeping);
     }
 
     pub(crate) fn membership(&self) -> Membership {
-        read(&self.membership).clone()
+        self.membership.read().clone()
     }
 
     pub(crate) fn manager(&self) -> Option<Manager> {
-        read(&self.half).as_ref().map(|half| half.manager.clone())
+        self.half.read().as_ref().map(|half| half.manager.clone())
     }
 
     /// Whether this manager leads, as far as it knows.
@@ -428,7 +429,7 @@ impl Member {
     }
 
     fn remember_managers(&self, managers: &[ManagerPeer]) {
-        if managers.is_empty() || read(&self.membership).managers == managers {
+        if managers.is_empty() || self.membership.read().managers == managers {
             return;
         }
         if let Err(error) = self.update(|membership| membership.managers = managers.to_vec()) {
@@ -440,7 +441,7 @@ impl Member {
     }
 
     fn update(&self, edit: impl FnOnce(&mut Membership)) -> Result<(), MemberError> {
-        let mut membership = write(&self.membership);
+        let mut membership = self.membership.write();
         let mut next = membership.clone();
         edit(&mut next);
         if next != *membership {
@@ -452,17 +453,13 @@ impl Member {
 
     /// Ends this node's part; containers and networks go on.
     pub(crate) async fn shutdown(&self) {
-        let keeping = self
-            .keeping
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let keeping = self.keeping.lock().take();
         if let Some(keeping) = keeping {
             keeping.abort();
             // An abort is the expected end.
             let _ = keeping.await;
         }
-        let half = write(&self.half).take();
+        let half = self.half.write().take();
         if let Some(half) = half {
             half.shutdown().await;
         }
@@ -481,14 +478,6 @@ fn role_to_take(role: Role, listed: bool) -> Role {
 
 fn now() -> Timestamp {
     super::translate::from_jiff(jiff::Timestamp::now())
-}
-
-fn read<T>(lock: &RwLock<T>) -> std::sync::RwLockReadGuard<'_, T> {
-    lock.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn write<T>(lock: &RwLock<T>) -> std::sync::RwLockWriteGuard<'_, T> {
-    lock.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

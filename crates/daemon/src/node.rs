@@ -5,12 +5,13 @@ mod join;
 use std::{
     path::Path,
     sync::{
-        Arc, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::RwLock;
 use shoal_manager::{Founding, InitOptions, Manager};
 use shoal_node_agent::Agent;
 use shoal_transport::identity::{Credentials, NodeKey};
@@ -202,7 +203,7 @@ impl Node {
 
     /// The node's part in a swarm, when it has one.
     pub(crate) fn member(&self) -> Option<Arc<Member>> {
-        read(&self.inner.member).clone()
+        self.inner.member.read().clone()
     }
 
     /// Waits until the manager half cannot go on because its disk failed, and gives the reason.
@@ -221,7 +222,7 @@ impl Node {
     }
 
     fn set_member(&self, member: Option<Arc<Member>>) {
-        *write(&self.inner.member) = member;
+        *self.inner.member.write() = member;
     }
 
     /// Whether this node waits for the unlock key of its swarm.
@@ -410,7 +411,7 @@ impl Node {
     pub(crate) async fn shutdown(&self) {
         self.inner.parts.home.announce_end();
         self.inner.ending.cancel();
-        if let Some((_, stop)) = &*read(&self.inner.attempt) {
+        if let Some((_, stop)) = &*self.inner.attempt.read() {
             stop.cancel();
         }
         if let Some(member) = self.member().filter(|member| member.is_missed()) {
@@ -465,14 +466,6 @@ pub(crate) async fn is_going_down() -> bool {
     let asked = ask.arg("is-system-running").kill_on_drop(true).output();
     let said = time::timeout(SYSTEMD_TIMEOUT, asked).await;
     said.is_ok_and(|said| said.is_ok_and(|said| said.stdout.trim_ascii() == b"stopping"))
-}
-
-fn read<T>(lock: &RwLock<T>) -> std::sync::RwLockReadGuard<'_, T> {
-    lock.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn write<T>(lock: &RwLock<T>) -> std::sync::RwLockWriteGuard<'_, T> {
-    lock.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Docker's sentence for what the swarm loses with this manager.

@@ -18,7 +18,6 @@ use crate::{
     container::make::{self, ImageDefaults, Place},
     error_chain,
     files::{pack_layer, remove_empty},
-    lock,
     network::Member,
 };
 
@@ -87,7 +86,7 @@ struct Held {
 impl Held {
     fn new(inner: Arc<Inner>) -> Self {
         let id = ContainerId::from_random(rand::random());
-        lock(&inner.making).insert(id);
+        inner.making.lock().insert(id);
         Self {
             inner,
             id,
@@ -112,7 +111,7 @@ impl Drop for Held {
                 warn!(error = error_chain(&error), container.id = %id, "build step not removed");
             }
             // Whatever is left is swept away later.
-            lock(&inner.making).remove(&id);
+            inner.making.lock().remove(&id);
         });
     }
 }

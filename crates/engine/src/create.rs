@@ -26,7 +26,7 @@ use crate::{
         make::{self, ImageDefaults, SpecError},
         runtimes::OWN,
     },
-    error_chain, lock, names,
+    error_chain, names,
     network::NetworkError,
     standalone::{Goal, GoalState, Lookup, Membership, RestartPolicy, Run, Wanted, entry::Entry},
     volumes::VolumeError,
@@ -188,7 +188,7 @@ impl Engine {
         let inner = self.inner.clone();
         // To the end, also when the client goes away: then it exists, or nothing is left of it.
         let make = move || {
-            lock(&inner.making).insert(id);
+            inner.making.lock().insert(id);
             let made = inner.write(&wanted);
             match &made {
                 Ok(volumes) => {
@@ -203,7 +203,7 @@ impl Engine {
                     inner.tools.volumes.remove_owned(|owner| *owner == id);
                 }
             }
-            lock(&inner.making).remove(&id);
+            inner.making.lock().remove(&id);
             drop(reserved);
             made.map(|_| id)
         };

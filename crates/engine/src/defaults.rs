@@ -1,10 +1,6 @@
 //! Daemon-wide defaults for containers, tasks and build steps.
 
-use std::{
-    net::IpAddr,
-    path::PathBuf,
-    sync::{Arc, PoisonError},
-};
+use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use shoal_types::spec::{DnsConfig, SeccompMode, Ulimit};
@@ -100,12 +96,11 @@ impl Defaults {
 impl Tools {
     pub fn defaults(&self) -> Arc<Defaults> {
         let defaults = self.defaults.read();
-        defaults.unwrap_or_else(PoisonError::into_inner).clone()
+        defaults.clone()
     }
 
     /// Replaces the defaults. Running containers are not affected.
     pub fn set_defaults(&self, defaults: Defaults) {
-        let current = self.defaults.write();
-        *current.unwrap_or_else(PoisonError::into_inner) = Arc::new(defaults);
+        *self.defaults.write() = Arc::new(defaults);
     }
 }

@@ -3,13 +3,9 @@
 //! Each happening is told once, by the worker that brought it about or saw it, and a worker that takes a container over
 //! from an earlier agent holds what came before for told.
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use shoal_types::{ContainerId, Timestamp};
 use tokio::{sync::mpsc, time::Instant};
 
@@ -155,14 +151,14 @@ impl Events {
 
     /// Everything since the agent started, for the first who asks.
     pub fn listen(&self) -> Option<mpsc::Receiver<Event>> {
-        let mut receiver = self.receiver.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut receiver = self.receiver.lock();
         receiver.take()
     }
 
     /// Whether a pull that `began` then and has just ended is news. One that ended meanwhile was the same: pulls of one
     /// image share their work.
     pub(crate) fn is_new_pull(&self, image: &str, began: Instant) -> bool {
-        let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pulls = self.pulls.lock();
         if pulls.get(image).is_some_and(|ended| *ended >= began) {
             return false;
         }

@@ -1,11 +1,8 @@
 //! Processes that users run in containers (`docker exec`), in those of tasks too.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_runtime::{ExecError, ExecStart, ExecStreams, ExecTerminal, RunningExec, TerminalSize};
 use shoal_types::ContainerId;
 use tokio::{io::BufReader, time};
@@ -13,7 +10,6 @@ use tokio::{io::BufReader, time};
 use crate::{
     Engine, EngineError, clock, error_chain,
     events::{Event, Happening, Subject},
-    lock,
 };
 
 /// How long the exit code of a process is kept.
@@ -56,7 +52,7 @@ pub(crate) struct Execs(Mutex<BTreeMap<String, Exec>>);
 
 impl Execs {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Exec>> {
-        lock(&self.0)
+        self.0.lock()
     }
 
     /// Drops the finished execs of a container that a user is about to remove.

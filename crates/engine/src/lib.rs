@@ -37,9 +37,10 @@ pub mod volumes;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use shoal_image::ImageStore;
 use shoal_network::Datapath;
 use shoal_runtime::Runtime;
@@ -230,21 +231,24 @@ impl Engine {
         }
         for id in inner.records.held() {
             let inner = inner.clone();
-            lock(&inner.clone().workers).spawn(async move {
+            inner.clone().workers.lock().spawn(async move {
                 if let Err(error) = inner.resume(id).await {
                     warn!(container.id = %id, error = error_chain(&error), "container stays paused");
                 }
             });
         }
         if !inner.in_memory {
-            lock(&inner.workers).spawn(inner.tools.runtime.clone().report_dropped_lines());
+            inner
+                .workers
+                .lock()
+                .spawn(inner.tools.runtime.clone().report_dropped_lines());
         }
         Ok(Self { inner })
     }
 
     /// Ends the engine; containers and networks go on.
     pub async fn shutdown(&self) {
-        let mut workers = std::mem::take(&mut *lock(&self.inner.workers));
+        let mut workers = std::mem::take(&mut *self.inner.workers.lock());
         workers.shutdown().await;
     }
 
@@ -341,7 +345,7 @@ impl Engine {
             move |id: &ContainerId| {
                 assigned.contains(id)
                     || inner.damaged.contains(id)
-                    || lock(&inner.making).contains(id)
+                    || inner.making.lock().contains(id)
                     || inner.containers().contains_key(id)
             }
         };
@@ -429,18 +433,18 @@ impl Inner {
     pub(crate) fn employ(self: Arc<Self>, entry: Arc<Entry>, is_new: bool) {
         self.containers().insert(entry.id, entry.clone());
         let worker = Worker::new(self.clone(), entry, is_new);
-        let mut workers = lock(&self.workers);
+        let mut workers = self.workers.lock();
         // Those that are done need no more room.
         while workers.try_join_next().is_some() {}
         workers.spawn(worker.run());
     }
 
     pub(crate) fn containers(&self) -> MutexGuard<'_, BTreeMap<ContainerId, Arc<Entry>>> {
-        lock(&self.containers)
+        self.containers.lock()
     }
 
     pub(crate) fn reserved(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        lock(&self.reserved)
+        self.reserved.lock()
     }
 
     pub(crate) fn boot(&self) -> &str {
@@ -461,8 +465,4 @@ impl Inner {
             .map(|entry| entry.id)
             .collect()
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

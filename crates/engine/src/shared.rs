@@ -13,7 +13,6 @@ use crate::{
     container::{Container, StepError, make},
     error_chain,
     events::{Event, Happening},
-    lock,
     network::NetworkError,
     standalone::{
         Goal, GoalState, Placed, Run, Wanted, entry::Entry, places, records::RecordError,
@@ -140,7 +139,7 @@ impl Inner {
     ) -> Result<Arc<Wanted>, String> {
         let (inner, entry) = (self.clone(), entry.clone());
         let change = move || {
-            let _alone = lock(&entry.changing);
+            let _alone = entry.changing.lock();
             if !inner.containers().contains_key(&entry.id) {
                 return match apply {
                     // A removed container is as good as stopped.
@@ -245,7 +244,7 @@ impl Inner {
                     }
                 }
             }
-            let _alone = lock(&entry.changing);
+            let _alone = entry.changing.lock();
             inner.records.remove(&wanted)?;
             inner.containers().remove(&id);
             inner.execs.forget(id);

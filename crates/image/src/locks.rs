@@ -2,17 +2,13 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::digest::Digest;
-
-/// A poisoned lock means a panic elsewhere; the maps here are consistent after every statement.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// One lock for each digest that is being worked on. Whoever waits finds the work done.
 #[derive(Default)]
@@ -21,7 +17,7 @@ pub(crate) struct KeyedLocks(Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>
 impl KeyedLocks {
     pub(crate) async fn acquire(&self, key: &Digest) -> OwnedMutexGuard<()> {
         let mutex = {
-            let mut map = lock(&self.0);
+            let mut map = self.0.lock();
             if let Some(mutex) = map.get(key).and_then(Weak::upgrade) {
                 mutex
             } else {
@@ -36,7 +32,8 @@ impl KeyedLocks {
 
     /// True when nobody works on `key` now.
     pub(crate) fn is_free(&self, key: &Digest) -> bool {
-        lock(&self.0)
+        self.0
+            .lock()
             .get(key)
             .is_none_or(|mutex| mutex.strong_count() == 0)
     }
@@ -49,7 +46,7 @@ pub(crate) struct Pins(Mutex<HashMap<Digest, usize>>);
 impl Pins {
     /// Holds the map: nothing can be pinned meanwhile, so "unpinned" stays true.
     pub(crate) fn freeze(&self) -> MutexGuard<'_, HashMap<Digest, usize>> {
-        lock(&self.0)
+        self.0.lock()
     }
 }
 
@@ -70,7 +67,7 @@ impl PinSet {
     /// What is pinned before it is looked up is still there afterwards.
     pub(crate) fn add(&self, digest: &Digest) {
         *self.pins.freeze().entry(digest.clone()).or_insert(0) += 1;
-        lock(&self.held).push(digest.clone());
+        self.held.lock().push(digest.clone());
     }
 }
 
@@ -78,7 +75,7 @@ impl PinSet {
     /// Lets everything go; more may be added afterwards.
     pub(crate) fn release(&self) {
         let mut pins = self.pins.freeze();
-        for digest in lock(&self.held).drain(..) {
+        for digest in self.held.lock().drain(..) {
             if let Some(count) = pins.get_mut(&digest) {
                 *count -= 1;
                 if *count == 0 {

@@ -9,9 +9,10 @@ use std::{
     fs::File,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::{
@@ -160,10 +161,7 @@ impl Workshop {
 
     /// Pins layers. Each step has those of the step before it, which are pinned already.
     fn pin(&self, layers: &[Digest]) {
-        let mut last = self
-            .last_pinned
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_pinned.lock();
         let shared = last.iter().zip(layers).take_while(|(a, b)| a == b).count();
         last.truncate(shared);
         for layer in &layers[shared..] {

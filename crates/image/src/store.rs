@@ -4,12 +4,13 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -22,7 +23,7 @@ use crate::{
     import::ImportError,
     index::{Index, IndexError},
     layers,
-    locks::{KeyedLocks, PinSet, Pins, lock},
+    locks::{KeyedLocks, PinSet, Pins},
     reference::{ParseReferenceError, Reference},
     registry::{Registry, RegistryConfig, RegistryConfigError},
     steps,
@@ -269,7 +270,7 @@ impl ImageStore {
 impl Inner {
     /// The catalog as it is now.
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
-        Arc::clone(&self.catalog.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.catalog.read())
     }
 
     /// Decides on the current catalog, writes the changes, then makes them visible. Blocks for
@@ -278,12 +279,12 @@ impl Inner {
         &self,
         decide: impl FnOnce(&Catalog) -> Result<(Vec<Change>, T), E>,
     ) -> Result<T, E> {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         let current = self.catalog();
         let (changes, answer) = decide(&current)?;
         if !changes.is_empty() {
             let next = index.write(&current, changes)?;
-            *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+            *self.catalog.write() = Arc::new(next);
         }
         Ok(answer)
     }

@@ -4,12 +4,13 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use shoal_raft_store::{Change, State};
 use shoal_transport::stream::Stream;
 use shoal_types::{
@@ -137,7 +138,7 @@ impl Hub {
 
     /// A new term: every node has to be heard of anew, and old sessions are over.
     pub(crate) fn start_term(&self) {
-        *lock(&self.liveness) = Liveness::new(self.config, self.clock.steady());
+        *self.liveness.lock() = Liveness::new(self.config, self.clock.steady());
         self.end_sessions();
         self.leading.send_replace(true);
     }
@@ -152,11 +153,11 @@ impl Hub {
     }
 
     fn end_sessions(&self) {
-        for (_, session) in lock(&self.sessions).drain() {
+        for (_, session) in self.sessions.lock().drain() {
             session.ended.cancel();
         }
-        *lock(&self.reports) = Reports::default();
-        *lock(&self.networks) = Networks::default();
+        *self.reports.lock() = Reports::default();
+        *self.networks.lock() = Networks::default();
     }
 
     /// The session of another agent that speaks for `node`, when there is one. An agent asks for a session
@@ -164,9 +165,9 @@ impl Hub {
     /// on is another machine's with the same identity. `period` is that of heartbeats: after two without one the other side
     /// is gone, and whoever comes back after a partition need not wait.
     pub(crate) async fn rival(&self, node: NodeId, period: Duration) -> Option<Arc<Session>> {
-        let session = lock(&self.sessions).get(&node)?.clone();
+        let session = self.sessions.lock().get(&node)?.clone();
         // An agent of this process lives as long as this does, and need not say so.
-        if session.addr.is_some() && lock(&session.heard_at).elapsed() > 2 * period {
+        if session.addr.is_some() && session.heard_at.lock().elapsed() > 2 * period {
             return None;
         }
         // To a machine that has forgotten the connection, this ends it.
@@ -206,7 +207,7 @@ impl Hub {
             was_down,
             knowledge: Mutex::default(),
         });
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         // The end of a term is announced before its sessions are ended under this lock.
         if !*self.leading.borrow() {
             return None;
@@ -215,14 +216,14 @@ impl Hub {
             before.ended.cancel();
         }
         let now = self.clock.steady();
-        lock(&self.liveness).opened(node, session.id, addr, now);
+        self.liveness.lock().opened(node, session.id, addr, now);
         drop(sessions);
         self.contact.notify_one();
         Some(session)
     }
 
     pub(crate) fn close_session(&self, session: &Session) {
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         if sessions
             .get(&session.node)
             .is_some_and(|s| s.id == session.id)
@@ -232,13 +233,13 @@ impl Hub {
         drop(sessions);
         session.ended.cancel();
         let now = self.clock.steady();
-        lock(&self.liveness).closed(session.node, session.id, now);
+        self.liveness.lock().closed(session.node, session.id, now);
         self.contact.notify_one();
     }
 
     /// What `node` is to run and know, by `state` or a newer one. Networks are shared among the nodes' sets.
     pub(crate) fn assignments(&self, state: &Arc<State>, node: NodeId) -> Assignments {
-        let mut networks = lock(&self.networks);
+        let mut networks = self.networks.lock();
         let state = networks.newest(state);
         assignments_with(&mut networks, &state, node)
     }
@@ -259,7 +260,7 @@ impl Hub {
     }
 
     fn note(&self, session: &Session, edit: impl FnOnce(&mut Knowledge)) {
-        let mut knowledge = lock(&session.knowledge);
+        let mut knowledge = session.knowledge.lock();
         let before = knowledge.reach();
         edit(&mut knowledge);
         if knowledge.reach() > before {
@@ -270,11 +271,11 @@ impl Hub {
     /// Every node but `node` has taken over what it is to know by this generation. One that lives and has no session knows
     /// nothing: it may be on its way to a new leader.
     pub(crate) fn known_beside(&self, node: NodeId, state: &State) -> Generation {
-        let sessions = lock(&self.sessions);
+        let sessions = self.sessions.lock();
         let lives = |other: &&Arc<Node>| other.status.state != NodeState::Down;
         let others = state.nodes().filter(lives).filter(|other| other.id != node);
         let reached = others.map(|other| match sessions.get(&other.id) {
-            Some(session) => lock(&session.knowledge).reach(),
+            Some(session) => session.knowledge.lock().reach(),
             None => Generation::default(),
         });
         reached.min().unwrap_or(Generation(u64::MAX))
@@ -282,18 +283,18 @@ impl Hub {
 
     /// How many agents have a session.
     pub(crate) fn session_count(&self) -> u32 {
-        u32::try_from(lock(&self.sessions).len()).unwrap_or(u32::MAX)
+        u32::try_from(self.sessions.lock().len()).unwrap_or(u32::MAX)
     }
 
     /// Asks the agent of `node` to connect and bring something; `None` when it has no session here.
     /// The connection arrives at the receiver, unless the session or the agent ends before.
     pub(crate) fn open(&self, node: NodeId, open: Open) -> Option<Opening<'_>> {
-        let session = lock(&self.sessions).get(&node)?.clone();
+        let session = self.sessions.lock().get(&node)?.clone();
         // Nobody but the node itself may answer, and it cannot guess another's.
         let ticket = rand::random();
         let (stream, arrives) = oneshot::channel();
-        lock(&self.waiting).insert(ticket, Waiting { node, stream });
-        lock(&session.openings).push((ticket, open));
+        self.waiting.lock().insert(ticket, Waiting { node, stream });
+        session.openings.lock().push((ticket, open));
         session.acknowledged.notify_one();
         Some(Opening {
             hub: self,
@@ -304,7 +305,7 @@ impl Hub {
 
     /// A connection that an agent was asked for.
     pub(crate) fn reply(&self, node: NodeId, ticket: u64, stream: Stream) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if waiting.get(&ticket).is_some_and(|w| w.node == node)
             && let Some(waiting) = waiting.remove(&ticket)
         {
@@ -315,7 +316,7 @@ impl Hub {
 
     /// Whether the node's agent calls from another address than this one.
     pub(crate) fn speaks_elsewhere(&self, node: NodeId, addr: &str) -> bool {
-        let sessions = lock(&self.sessions);
+        let sessions = self.sessions.lock();
         let session = sessions.get(&node);
         session.is_some_and(|session| session.addr.as_deref() != Some(addr))
     }
@@ -323,13 +324,13 @@ impl Hub {
     /// The node said why it is about to fall silent.
     pub(crate) fn farewell(&self, node: NodeId, farewell: Farewell) {
         let now = self.clock.steady();
-        lock(&self.liveness).farewell(node, farewell, now);
+        self.liveness.lock().farewell(node, farewell, now);
         self.contact.notify_one();
     }
 
     pub(crate) fn heard(&self, node: NodeId) {
         let now = self.clock.steady();
-        if lock(&self.liveness).heard(node, now) {
+        if self.liveness.lock().heard(node, now) {
             self.contact.notify_one();
         }
     }
@@ -337,23 +338,23 @@ impl Hub {
     /// Notes that this manager runs, for as long as it is polled.
     pub(crate) async fn pulse(&self) {
         loop {
-            let pulse = lock(&self.liveness).config().pulse();
+            let pulse = self.liveness.lock().config().pulse();
             tokio::time::sleep(pulse).await;
             let now = self.clock.steady();
-            lock(&self.liveness).pulse(now);
+            self.liveness.lock().pulse(now);
         }
     }
 
     pub(crate) fn decide_liveness(&self, state: &State) -> (Vec<Change>, Option<Timestamp>) {
         let (now, wall) = (self.clock.steady(), self.clock.wall());
-        let mut liveness = lock(&self.liveness);
+        let mut liveness = self.liveness.lock();
         liveness.pulse(now);
         liveness.configure(self.config.in_cluster(state), now);
         liveness.decide(state, now, wall)
     }
 
     pub(crate) fn report(&self, session: &Arc<Session>, statuses: Vec<(TaskId, TaskStatus)>) {
-        let mut reports = lock(&self.reports);
+        let mut reports = self.reports.lock();
         if session.ended.is_cancelled() {
             return;
         }
@@ -366,13 +367,13 @@ impl Hub {
     }
 
     pub(crate) fn describe(&self, node: NodeId, description: NodeDescription) {
-        lock(&self.reports).descriptions.insert(node, description);
+        self.reports.lock().descriptions.insert(node, description);
         self.reported.notify_one();
     }
 
     /// Takes up to `limit` reports.
     pub(crate) fn take_reports(&self, limit: usize) -> BTreeMap<TaskId, Report> {
-        let mut reports = lock(&self.reports);
+        let mut reports = self.reports.lock();
         if reports.statuses.len() <= limit {
             return std::mem::take(&mut reports.statuses);
         }
@@ -382,12 +383,12 @@ impl Hub {
     }
 
     pub(crate) fn take_descriptions(&self) -> BTreeMap<NodeId, NodeDescription> {
-        std::mem::take(&mut lock(&self.reports).descriptions)
+        std::mem::take(&mut self.reports.lock().descriptions)
     }
 
     /// Puts descriptions back that could not be committed, unless there are newer ones.
     pub(crate) fn give_back_descriptions(&self, descriptions: BTreeMap<NodeId, NodeDescription>) {
-        let mut current = lock(&self.reports);
+        let mut current = self.reports.lock();
         for (node, description) in descriptions {
             current.descriptions.entry(node).or_insert(description);
         }
@@ -395,7 +396,7 @@ impl Hub {
 
     /// Puts reports back that could not be committed, unless there are newer ones.
     pub(crate) fn give_back(&self, reports: BTreeMap<TaskId, Report>) {
-        let mut current = lock(&self.reports);
+        let mut current = self.reports.lock();
         for (task, report) in reports {
             if !report.session.ended.is_cancelled() {
                 current.statuses.entry(task).or_insert(report);
@@ -421,14 +422,14 @@ impl Opening<'_> {
 
 impl Drop for Opening<'_> {
     fn drop(&mut self) {
-        lock(&self.hub.waiting).remove(&self.ticket);
+        self.hub.waiting.lock().remove(&self.ticket);
     }
 }
 
 impl Session {
     /// The report that `task` is in `state` is committed.
     pub(crate) fn acknowledge(&self, task: TaskId, state: TaskState) {
-        lock(&self.accepted).push((task, state));
+        self.accepted.lock().push((task, state));
         self.acknowledged.notify_one();
     }
 
@@ -440,7 +441,7 @@ impl Session {
 
     /// The agent has said something.
     pub(crate) fn note_heard(&self) {
-        *lock(&self.heard_at) = Instant::now();
+        *self.heard_at.lock() = Instant::now();
         self.heard.notify_waiters();
     }
 
@@ -450,16 +451,12 @@ impl Session {
     }
 
     pub(crate) fn take_openings(&self) -> Vec<(u64, Open)> {
-        std::mem::take(&mut lock(&self.openings))
+        std::mem::take(&mut self.openings.lock())
     }
 
     pub(crate) fn take_acknowledged(&self) -> Vec<(TaskId, TaskState)> {
-        std::mem::take(&mut lock(&self.accepted))
+        std::mem::take(&mut self.accepted.lock())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,13 +1,9 @@
 //! The manager half of a node: its store, its loops, and the handles on them.
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rand::{RngExt, rng};
 use shoal_raft_store::{
     BootstrapError, Change, Command, DataKey, MembershipError, ProposeError, RaftTuning, State,

@@ -572,11 +572,11 @@ fn clusters_hold_their_promises_under_failures_and_heal() {
         Err(_unset) => 0..SEEDS,
     };
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let next = std::sync::Mutex::new(seeds);
+    let next = parking_lot::Mutex::new(seeds);
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
-                while let Some(seed) = { next.lock().expect("no panic while locked").next() } {
+                while let Some(seed) = { next.lock().next() } {
                     let outcome = std::panic::catch_unwind(|| run(seed));
                     assert!(
                         outcome.is_ok(),

@@ -11,12 +11,13 @@ use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_engine::{
     Ending, Engine,
     blueprint::{MountPoint, MountSource},
@@ -196,7 +197,7 @@ impl Agent {
     /// Says in [`Self::doctor`] why this agent asks for no session; until [`Self::join`].
     pub fn stand_aside(&self, why: String) {
         self.inner.stands_aside.store(true, Ordering::Relaxed);
-        *lock(&self.inner.trouble) = Some(why);
+        *self.inner.trouble.lock() = Some(why);
     }
 
     /// Opens a session with the managers that `dialer` reaches, and keeps it open. `serve` answers their requests about the
@@ -250,7 +251,7 @@ impl Agent {
             // An abort is the expected end; a set that was being received is not taken after it.
             let _ = session.await;
         }
-        lock(&self.inner.trouble).take();
+        self.inner.trouble.lock().take();
         let mut changed = self.inner.changed.subscribe();
         let mut applied = self.inner.applied.subscribe();
         applied.mark_unchanged();
@@ -344,7 +345,7 @@ impl Agent {
     /// The node's tasks as its workers see them, by id.
     pub fn tasks(&self) -> Vec<LocalTask> {
         let tasks = self.inner.tasks();
-        let shown = tasks.values().map(|entry| lock(&entry.shown).clone());
+        let shown = tasks.values().map(|entry| entry.shown.lock().clone());
         shown
             .map(|s| LocalTask {
                 task: s.task,
@@ -393,7 +394,7 @@ impl Agent {
 
     /// Why this node hears of no manager, while it does not.
     pub fn trouble(&self) -> Option<String> {
-        let trouble = lock(&self.inner.trouble).clone();
+        let trouble = self.inner.trouble.lock().clone();
         trouble.map(|why| format!("this node has no session with a manager: {why}"))
     }
 
@@ -402,14 +403,14 @@ impl Agent {
     pub async fn doctor(&self) -> Diagnosis {
         let datapath = &self.inner.tools.engine.datapath;
         let trouble = self.trouble();
-        let unsaved = lock(&self.inner.unsaved).clone();
+        let unsaved = self.inner.unsaved.lock().clone();
         let unsaved = unsaved.map(|why| {
             format!(
                 "a restart would go back to older tasks, as those of now cannot be saved: {why}"
             )
         });
         let mut findings: Vec<String> = trouble.into_iter().chain(unsaved).collect();
-        findings.extend(lock(&self.inner.network_errors).iter().cloned());
+        findings.extend(self.inner.network_errors.lock().iter().cloned());
         let taken = self.inner.taken.borrow().clone();
         findings.extend(
             taken
@@ -603,7 +604,7 @@ impl Inner {
     fn note(&self, problems: Vec<String>, errors: &[ApplyError]) {
         let mut texts = problems;
         texts.extend(errors.iter().map(error_chain));
-        let mut known = lock(&self.network_errors);
+        let mut known = self.network_errors.lock();
         for text in texts.iter().filter(|text| !known.contains(text)) {
             error!(error = text, "network differs from its desired state");
         }
@@ -611,14 +612,10 @@ impl Inner {
     }
 
     fn tasks(&self) -> MutexGuard<'_, BTreeMap<TaskId, Entry>> {
-        lock(&self.tasks)
+        self.tasks.lock()
     }
 
     fn running(&self) -> MutexGuard<'_, Running> {
-        lock(&self.running)
+        self.running.lock()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

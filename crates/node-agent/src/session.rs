@@ -5,12 +5,9 @@
 //! loss needs repair. A set of an older generation than the one in force is ignored: it comes from a
 //! manager that has been replaced.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use shoal_transport::{
     backoff::Backoff,
     dial::{DialError, Dialer},
@@ -124,8 +121,8 @@ impl Outbox {
         }
     }
 
-    fn waiting(&self) -> std::sync::MutexGuard<'_, BTreeMap<TaskId, Pending>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn waiting(&self) -> parking_lot::MutexGuard<'_, BTreeMap<TaskId, Pending>> {
+        self.waiting.lock()
     }
 }
 
@@ -281,7 +278,7 @@ impl Session {
 
     /// Gives what it was before.
     fn set_trouble(&self, why: Option<String>) -> Option<String> {
-        let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trouble = self.trouble.lock();
         std::mem::replace(&mut *trouble, why)
     }
 

@@ -4,12 +4,9 @@
 //! other end of an in-process pipe. Other managers are reached over the cluster port. What runs over
 //! the stream is the same.
 
-use std::{
-    error::Error,
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{error::Error, fmt, sync::Arc};
 
+use parking_lot::Mutex;
 use shoal_types::wire::{ManagerPeer, Purpose};
 use tokio::sync::mpsc;
 
@@ -221,8 +218,8 @@ impl Dialer {
         }
     }
 
-    fn session(&self) -> std::sync::MutexGuard<'_, Option<Way>> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+    fn session(&self) -> parking_lot::MutexGuard<'_, Option<Way>> {
+        self.session.lock()
     }
 }
 

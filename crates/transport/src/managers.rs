@@ -1,7 +1,8 @@
 //! The managers that a node knows, and which of them to try first.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng, RngExt};
 use shoal_types::{NodeId, wire::ManagerPeer};
 
@@ -57,9 +58,7 @@ impl Managers {
 
     fn table(&self) -> MutexGuard<'_, Table> {
         // Nothing that holds the lock can panic half way through a change.
-        self.0
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -30,13 +30,11 @@ mod world;
 use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use shoal_types::TaskState;
 
@@ -247,22 +245,18 @@ pub fn run_all(
         for _ in 0..threads {
             scope.spawn(|| {
                 while !stop.load(Ordering::Relaxed)
-                    && let Some(seed) = { lock(&next).next() }
+                    && let Some(seed) = { next.lock().next() }
                 {
                     match run(seed, options) {
-                        Ok(summary) => lock(&results).0.push(summary),
+                        Ok(summary) => results.lock().0.push(summary),
                         Err(failed) => {
                             stop.store(!go_on, Ordering::Relaxed);
-                            lock(&results).1.push(*failed);
+                            results.lock().1.push(*failed);
                         }
                     }
                 }
             });
         }
     });
-    results.into_inner().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    results.into_inner()
 }

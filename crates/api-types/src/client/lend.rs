@@ -6,7 +6,7 @@ use std::{
     convert::Infallible,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -14,6 +14,7 @@ use futures_util::{future::BoxFuture, stream};
 use http::{HeaderMap, Request, Response};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::TokioExecutor;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::UnixStream,
@@ -114,7 +115,7 @@ impl Lent {
             "/moby.upload.v1.Upload/Pull" => {
                 let path = text(&parts.headers, "urlpath");
                 let name = path.trim_start_matches('/');
-                match lock(&self.archives).remove(name) {
+                match self.archives.lock().remove(name) {
                     Some(archive) => answer(pieces(archive)),
                     None => answer_one::<Empty>(Err(missing(format!("no archive {name}")))),
                 }
@@ -172,7 +173,7 @@ impl Lent {
     }
 
     async fn receive(&self, mut messages: Messages) -> Result<Empty, Status> {
-        let receiver = lock(&self.output).take();
+        let receiver = self.output.lock().take();
         let receiver = receiver.ok_or_else(|| missing("no output is asked for".to_owned()))?;
         let failed = |error: io::Error| Status::new(Status::UNKNOWN, error.to_string());
         let (mut ours, theirs) = UnixStream::pair().map_err(failed)?;
@@ -189,11 +190,6 @@ impl Lent {
         received.map_err(failed)?;
         passed.map(|()| Empty {})
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is behind them is changed in one go.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn missing(what: String) -> Status {

@@ -3,7 +3,7 @@
 //! The swarm's unlock key closes the key of the replicated state, and that one the key of the node's certificate. So one file
 //! decides, and changes at once: after a crash in the middle either the old unlock key opens everything or the new one.
 
-use std::{fs, io, path::PathBuf, sync::PoisonError};
+use std::{fs, io, path::PathBuf};
 
 use shoal_manager::{DataKey, KeyError};
 use shoal_transport::{
@@ -77,17 +77,11 @@ impl Home {
     }
 
     pub(crate) fn unlock_key(&self) -> Option<UnlockKey> {
-        *self
-            .unlock_key
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+        *self.unlock_key.read()
     }
 
     pub(super) fn set_unlock_key(&self, key: Option<UnlockKey>) {
-        *self
-            .unlock_key
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = key;
+        *self.unlock_key.write() = key;
     }
 
     fn raft_key_path(&self) -> PathBuf {

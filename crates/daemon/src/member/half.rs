@@ -12,7 +12,7 @@ use tokio::{task::JoinHandle, time};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
 
-use super::{KNOCK_TIMEOUT, Member, error::MemberError, write};
+use super::{KNOCK_TIMEOUT, Member, error::MemberError};
 use crate::translate;
 
 /// The manager half, while it runs.
@@ -145,12 +145,12 @@ impl Member {
             }
             .instrument(info_span!("dispatcher")),
         ));
-        *write(&self.half) = Some(half);
+        *self.half.write() = Some(half);
         self.connect_agent(Some(dialer));
     }
 
     pub(super) async fn close_half(&self) {
-        let half = write(&self.half).take();
+        let half = self.half.write().take();
         self.connect_agent(None);
         if let Some(half) = half {
             half.shutdown().await;

@@ -14,7 +14,6 @@ use tracing::{info, warn};
 
 use super::{
     ANY, ASK_TIMEOUT, KNOCK_TIMEOUT, Member, RETRY, error::MemberError, half::Half, links::Links,
-    write,
 };
 use crate::{
     address::{self, CLUSTER_PORT},
@@ -186,7 +185,7 @@ impl Member {
             membership.managers = managers;
         })?;
         self.parts.agent.set_data_addr(Some(data_addr));
-        let half = write(&self.half).take();
+        let half = self.half.write().take();
         if let Some(half) = half {
             half.shutdown().await;
         }

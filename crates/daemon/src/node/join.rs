@@ -8,7 +8,7 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::{Attempt, JoinError, Node, read, write};
+use super::{Attempt, JoinError, Node};
 use crate::{
     address::CLUSTER_PORT,
     home::{HomeError, Membership},
@@ -59,18 +59,18 @@ impl Node {
 
     /// What goes on in the background when this node is to join a swarm whose managers do not answer.
     pub(crate) fn attempt(&self) -> Option<Attempt> {
-        let attempt = read(&self.inner.attempt);
+        let attempt = self.inner.attempt.read();
         attempt.as_ref().map(|(attempt, _)| attempt.clone())
     }
 
     fn set_attempt(&self, attempt: Option<(Attempt, CancellationToken)>) {
-        *write(&self.inner.attempt) = attempt;
+        *self.inner.attempt.write() = attempt;
     }
 
     /// Ends and forgets the join that goes on in the background; tells whether there was one.
     pub(super) fn end_attempt(&self) -> Result<bool, HomeError> {
         let was_there = {
-            let mut attempt = write(&self.inner.attempt);
+            let mut attempt = self.inner.attempt.write();
             if let Some((_, stop)) = &*attempt {
                 stop.cancel();
             }
@@ -126,7 +126,7 @@ impl Node {
 
     /// Notes how the attempt with this token stands, unless it was ended meanwhile.
     fn go_on_with(&self, stop: &CancellationToken, attempt: Attempt) {
-        let mut current = write(&self.inner.attempt);
+        let mut current = self.inner.attempt.write();
         if !stop.is_cancelled() {
             *current = Some((attempt, stop.clone()));
         }

@@ -3,12 +3,9 @@
 //! Sending never waits. What counts is the newest line of each item, so a line replaces an older one
 //! about the same item that has not been read yet; memory is bounded by the number of items.
 
-use std::{
-    collections::VecDeque,
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, fmt, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// One line of progress, as Docker's clients show it.
@@ -40,7 +37,7 @@ struct Queue {
 impl Shared {
     fn queue(&self) -> MutexGuard<'_, Queue> {
         // A line is moved in or out as a whole: a panic elsewhere leaves the queue intact.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -14,6 +14,7 @@ use axum::{
 };
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
+use parking_lot::Mutex;
 use shoal_api_types::DetachKeys;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
@@ -53,7 +54,7 @@ impl Shared {
     }
 
     fn with<T>(&self, poll: impl FnOnce(Pin<&mut Client>) -> T) -> T {
-        let mut client = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut client = self.0.lock();
         poll(Pin::new(&mut *client))
     }
 }

@@ -6,10 +6,11 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use shoal_types::{NodeId, Timestamp};
 use tokio::{
     sync::{broadcast, mpsc, oneshot},
@@ -71,14 +72,14 @@ impl Journal {
         &self,
         since: Timestamp,
     ) -> (Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>) {
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.kept.lock();
         let past = kept.iter().filter(|event| event.time_nano >= since.0);
         (past.cloned().collect(), self.live.subscribe())
     }
 
     pub(super) fn record(&self, event: Event) {
         let event = Arc::new(event);
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.lock();
         if kept.len() == KEPT {
             kept.pop_front();
         }

@@ -7,13 +7,14 @@ use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
     os::fd::OwnedFd,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
 };
 
+use parking_lot::Mutex;
 use shoal_network::{self as datapath, HostPort, hold_port_at};
 use shoal_types::spec::Protocol;
 
-use crate::{blueprint::PortBinding, lock};
+use crate::blueprint::PortBinding;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PortError {
@@ -60,7 +61,7 @@ impl Holders {
             ports,
             _sockets: sockets.into_iter().flatten().collect(),
         });
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.retain(|held| held.strong_count() > 0);
         all.push(Arc::downgrade(&held));
         Ok(held)
@@ -86,7 +87,7 @@ impl Holders {
     }
 
     fn find(&self, is_it: impl Fn(&PortBinding) -> bool) -> Option<String> {
-        let all = lock(&self.0);
+        let all = self.0.lock();
         let mut held = all.iter().filter_map(Weak::upgrade);
         let holder = held.find(|held| held.ports.iter().any(&is_it))?;
         Some(holder.container.clone())

@@ -11,9 +11,10 @@ use std::{
     io::{self, BufWriter, Read, Write},
     os::fd::OwnedFd,
     path::Path,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
 };
 
+use parking_lot::Mutex;
 use rustix::{
     fs::{self, AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat},
     io::{Errno, fcntl_dupfd_cloexec},
@@ -30,7 +31,7 @@ use super::{
     stream::{Blocking, PIECE},
     unpack::{Rules, unpack},
 };
-use crate::{Engine, EngineError, error_chain, lock};
+use crate::{Engine, EngineError, error_chain};
 
 /// As many links as the kernel follows for one path (path_resolution(7)).
 const LINKS_MAX: u32 = 40;
@@ -191,12 +192,12 @@ impl Tree {
     }
 
     fn parts_of(&self, directory: &[u8]) -> io::Result<Arc<[usize]>> {
-        if let Some(known) = lock(&self.parts).get(directory) {
+        if let Some(known) = self.parts.lock().get(directory) {
             return Ok(known.clone());
         }
         let found = self.find_unindexed(directory)?;
         let parts: Arc<[usize]> = found.map_or_else(Vec::new, |found| found.parts).into();
-        lock(&self.parts).insert(directory.to_vec(), parts.clone());
+        self.parts.lock().insert(directory.to_vec(), parts.clone());
         Ok(parts)
     }
 

@@ -8,16 +8,11 @@ mod format;
 mod link;
 mod origin;
 
-use std::{
-    collections::BTreeMap,
-    fs, io,
-    path::PathBuf,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_runtime::{LogError, LogLine, LogOptions, Runtime};
 use shoal_types::{
@@ -34,7 +29,7 @@ use tracing::warn;
 pub use self::origin::LogSource;
 use self::{format::Load, link::Link, origin::Origin};
 use crate::{
-    error_chain, lock,
+    error_chain,
     standalone::records::{self, RecordError},
 };
 
@@ -136,9 +131,12 @@ impl Forwarding {
 
     /// From its next start on, the container's output goes where `order` says. Nothing that has gone goes again.
     pub(crate) fn assign(&self, id: ContainerId, mut order: Order) -> Result<(), RecordError> {
-        let before = lock(&self.inner.jobs)
+        let before = self
+            .inner
+            .jobs
+            .lock()
             .get(&id)
-            .map(|job| lock(&job.order).clone());
+            .map(|job| job.order.lock().clone());
         if let Some(before) = before {
             order.sent = before.sent;
             order.origin.created = before.origin.created;
@@ -154,21 +152,21 @@ impl Forwarding {
 
     /// The container's output stays on the node from now on.
     pub(crate) fn dismiss(&self, id: &ContainerId) {
-        if let Some(job) = lock(&self.inner.jobs).remove(id) {
+        if let Some(job) = self.inner.jobs.lock().remove(id) {
             job.told.send_modify(|told| told.removed = true);
             self.inner.forget(id, &job);
         }
     }
 
     pub(crate) fn started(&self, id: &ContainerId) {
-        if let Some(job) = lock(&self.inner.jobs).get(id) {
+        if let Some(job) = self.inner.jobs.lock().get(id) {
             job.told.send_modify(|told| told.starts += 1);
         }
     }
 
     /// Waits a moment for the container's last lines; the container has ended, and its files are about to go.
     pub(crate) async fn removed(&self, id: &ContainerId) {
-        let Some(job) = lock(&self.inner.jobs).remove(id) else {
+        let Some(job) = self.inner.jobs.lock().remove(id) else {
             return;
         };
         job.told.send_modify(|told| told.removed = true);
@@ -196,7 +194,7 @@ impl Forwarding {
 
     /// Forgets containers that are gone: this daemon or one before it was killed while it removed them.
     pub(crate) fn keep(&self, is_wanted: &impl Fn(&ContainerId) -> bool) {
-        lock(&self.inner.jobs).retain(|id, job| {
+        self.inner.jobs.lock().retain(|id, job| {
             let is_wanted = is_wanted(id);
             if !is_wanted {
                 job.told.send_modify(|told| told.removed = true);
@@ -208,8 +206,8 @@ impl Forwarding {
 
     /// Ends all jobs and writes down how far they are.
     pub fn close(&self) {
-        for (id, job) in std::mem::take(&mut *lock(&self.inner.jobs)) {
-            let order = lock(&job.order).clone();
+        for (id, job) in std::mem::take(&mut *self.inner.jobs.lock()) {
+            let order = job.order.lock().clone();
             drop(job);
             if let Err(error) = self.inner.save(&id, &order) {
                 warn!(container.id = %id, error = error_chain(&error), "some lines will be sent again");
@@ -245,7 +243,7 @@ impl Forwarding {
             order,
             _task: AbortOnDropHandle::new(tokio::spawn(courier.run())),
         };
-        lock(&self.inner.jobs).insert(id, job);
+        self.inner.jobs.lock().insert(id, job);
     }
 }
 
@@ -256,7 +254,7 @@ impl Inner {
 
     /// Removes the record. Its job, which is told that the container is gone, writes none any more.
     fn forget(&self, id: &ContainerId, job: &Job) {
-        let _no_write = lock(&job.order);
+        let _no_write = job.order.lock();
         if let Err(error) = fs::remove_file(self.path(id))
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -323,7 +321,7 @@ impl Courier {
 
     /// Until the container has ended and all is sent.
     async fn carry(&mut self) -> Result<(), LogError> {
-        let sent = lock(&self.order).sent;
+        let sent = self.order.lock().sent;
         let lines = self
             .inner
             .runtime
@@ -348,7 +346,7 @@ impl Courier {
             };
             for part in lines.chunk_by(goes_on) {
                 self.deliver(part).await;
-                lock(&self.order).sent = part.last().map(|line| line.at);
+                self.order.lock().sent = part.last().map(|line| line.at);
                 self.save(false);
             }
             if let Some(error) = error {
@@ -360,7 +358,7 @@ impl Courier {
 
     /// Tries until it is done.
     async fn deliver(&mut self, lines: &[LogLine]) {
-        let origin = lock(&self.order).origin.clone();
+        let origin = self.order.lock().origin.clone();
         let mut load = format::load(&self.destination, &origin, &self.inner.hostname, lines);
         let mut pause = FIRST_PAUSE;
         loop {
@@ -401,7 +399,7 @@ impl Courier {
             return;
         }
         self.saved = Instant::now();
-        let order = lock(&self.order);
+        let order = self.order.lock();
         // The record of a removed container has gone.
         if self.told.borrow().removed {
             return;

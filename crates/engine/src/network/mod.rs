@@ -16,9 +16,10 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     ops::{Deref, DerefMut},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use shoal_network::{ApplyError, Datapath, Ipv6Net, Net, NetworkState};
 use shoal_types::{ContainerId, Timestamp, spec::Ipv4Net};
@@ -605,6 +606,6 @@ impl Networks {
     }
 
     fn inner(&self) -> InnerGuard<'_> {
-        InnerGuard(self.inner.lock().unwrap_or_else(PoisonError::into_inner))
+        InnerGuard(self.inner.lock())
     }
 }

@@ -1,7 +1,8 @@
 //! A user's container, as API requests and other workers see it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool};
+use std::sync::{Arc, atomic::AtomicBool};
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_runtime::InputWriter;
 use shoal_types::ContainerId;
 use tokio::sync::{Notify, oneshot, watch};
@@ -87,10 +88,10 @@ impl Entry {
     }
 
     pub(crate) fn waiting(&self) -> MutexGuard<'_, Vec<(Wish, oneshot::Sender<Streams>)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     pub(crate) fn input(&self) -> MutexGuard<'_, Option<InputWriter>> {
-        self.input.lock().unwrap_or_else(PoisonError::into_inner)
+        self.input.lock()
     }
 }

@@ -9,9 +9,10 @@ use std::{
     io,
     net::{IpAddr, ToSocketAddrs},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_runtime::{HostMount, HostMountError, Runtime};
 use shoal_types::{
     ContainerId,
@@ -192,7 +193,7 @@ impl Mounted {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, Alone>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

@@ -3,7 +3,6 @@
 use std::{
     collections::HashMap,
     fmt,
-    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -15,9 +14,8 @@ use base64::{
     },
 };
 use http::{HeaderMap, HeaderValue, header};
+use parking_lot::Mutex;
 use serde::Deserialize;
-
-use crate::locks::lock;
 
 /// What Go's client sends may be padded or not.
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(
@@ -232,7 +230,7 @@ pub(super) struct TokenCache(Mutex<HashMap<[String; 3], (HeaderValue, Instant)>>
 
 impl TokenCache {
     pub(super) fn get(&self, key: &[String; 3]) -> Option<HeaderValue> {
-        let map = lock(&self.0);
+        let map = self.0.lock();
         let (token, until) = map.get(key)?;
         (Instant::now() + TOKEN_MARGIN < *until).then(|| token.clone())
     }
@@ -240,7 +238,7 @@ impl TokenCache {
     pub(super) fn put(&self, key: [String; 3], answer: &TokenAnswer, token: HeaderValue) {
         let now = Instant::now();
         let until = now + answer.lifetime().min(MAX_TOKEN_LIFETIME);
-        let mut map = lock(&self.0);
+        let mut map = self.0.lock();
         map.retain(|_, (_, until)| *until > now);
         map.insert(key, (token, until));
     }

@@ -1,14 +1,9 @@
 //! Where a registry is reached.
 
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    path::PathBuf,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::HashMap, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use http::Method;
+use parking_lot::Mutex;
 use reqwest::{Client, Url};
 
 use super::{
@@ -17,7 +12,7 @@ use super::{
     exchange::shown,
     proxy::mask,
 };
-use crate::{locks::lock, reference::HUB, web::unescape};
+use crate::{reference::HUB, web::unescape};
 
 /// The host behind `docker.io`.
 const HUB_HOST: &str = "registry-1.docker.io";
@@ -282,11 +277,11 @@ impl Endpoints {
             return client::build(trust, purpose, &self.proxies);
         }
         let key = (trust.clone(), purpose);
-        if let Some(client) = lock(&self.clients).get(&key) {
+        if let Some(client) = self.clients.lock().get(&key) {
             return Ok(client.clone());
         }
         let client = client::build(trust, purpose, &self.proxies)?;
-        lock(&self.clients).insert(key, client.clone());
+        self.clients.lock().insert(key, client.clone());
         Ok(client)
     }
 

@@ -7,7 +7,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -15,6 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use parking_lot::Mutex;
 use reqwest::{Body, Response, Url};
 use tokio::sync::OnceCell;
 
@@ -26,7 +27,7 @@ use super::{
     manifest::MANIFEST_MAX,
     patience::{self, ATTEMPTS, Next, back_off},
 };
-use crate::{locks::lock, progress::ProgressSink};
+use crate::progress::ProgressSink;
 
 const REDIRECTS_MAX: usize = 10;
 const ERROR_BODY_MAX: u64 = 64 * 1024;
@@ -225,7 +226,8 @@ impl Exchange {
             let authorization = if at.origin() == url.origin() {
                 authorization.clone()
             } else {
-                lock(&self.foreign_tokens)
+                self.foreign_tokens
+                    .lock()
                     .get(&at.origin().ascii_serialization())
                     .cloned()
             };
@@ -262,7 +264,7 @@ impl Exchange {
     }
 
     fn authorization(&self) -> Option<HeaderValue> {
-        let now = lock(&self.authorization).clone();
+        let now = self.authorization.lock().clone();
         now.or_else(|| self.tokens.get(&self.token_key()))
     }
 
@@ -318,7 +320,7 @@ impl Exchange {
             return Ok(false);
         };
         let origin = refused.url().origin().ascii_serialization();
-        lock(&self.foreign_tokens).insert(origin, token);
+        self.foreign_tokens.lock().insert(origin, token);
         Ok(true)
     }
 
@@ -345,7 +347,7 @@ impl Exchange {
             Challenge::Basic => {
                 let header = auth.and_then(RegistryAuth::basic_header);
                 let can = header.is_some();
-                *lock(&self.authorization) = header;
+                *self.authorization.lock() = header;
                 Ok(can)
             }
             Challenge::Bearer { realm, service, .. } => {
@@ -355,7 +357,7 @@ impl Exchange {
                     url: self.endpoint.base.to_string(),
                 })?;
                 self.tokens.put(self.token_key(), &answer, token.clone());
-                *lock(&self.authorization) = Some(token);
+                *self.authorization.lock() = Some(token);
                 Ok(true)
             }
         }

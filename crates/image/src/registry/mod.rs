@@ -17,7 +17,7 @@ mod search;
 mod session;
 mod upload;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use auth::TokenCache;
 pub use auth::{ParseAuthError, RegistryAuth};
@@ -33,6 +33,7 @@ pub(crate) use manifest::{
     IndexEntry, MANIFEST_MAX, Manifest, OCI_INDEX, OCI_MANIFEST, build, choose, config_descriptor,
     links,
 };
+use parking_lot::Mutex;
 pub(crate) use platform::host_architecture;
 pub use platform::{ParsePlatformError, Platform};
 pub use proxy::Proxies;
@@ -45,7 +46,6 @@ use crate::{
     digest::Digest,
     document::ImageDocument,
     hello,
-    locks::lock,
     progress::ProgressSink,
     reference::{HUB, HUB_LEGACY, ParseReferenceError, Reference},
     store::ImageStore,
@@ -81,7 +81,7 @@ impl Registry {
     }
 
     fn endpoints(&self) -> Arc<Endpoints> {
-        Arc::clone(&lock(&self.endpoints))
+        Arc::clone(&self.endpoints.lock())
     }
 
     pub(crate) fn proxies(&self) -> Arc<Proxies> {
@@ -305,7 +305,7 @@ impl Manifests {
 impl ImageStore {
     /// Replaces the registry settings. Running transfers keep their connections.
     pub fn set_registries(&self, config: RegistryConfig) -> Result<(), RegistryConfigError> {
-        *lock(&self.inner.registry.endpoints) = Arc::new(Endpoints::new(config)?);
+        *self.inner.registry.endpoints.lock() = Arc::new(Endpoints::new(config)?);
         Ok(())
     }
 

@@ -16,10 +16,11 @@ mod roles;
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use shoal_raft_store::{Leadership, State, Store};
 use shoal_transport::{
     ca::Authority,
@@ -66,7 +67,7 @@ impl Port {
     /// Whether a refusal of this node is worth telling.
     fn is_news(&self, node: Option<NodeId>) -> bool {
         let Some(node) = node else { return true };
-        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.refused.lock();
         refused.retain(|_, told| told.elapsed() < TELL_AGAIN);
         let is_news = !refused.contains_key(&node);
         refused.entry(node).or_insert_with(Instant::now);

@@ -455,10 +455,8 @@ fn lane(lane: Lane) -> RaftLane {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        collections::HashMap,
-        sync::{Arc, Mutex},
-    };
+    use parking_lot::Mutex;
+    use std::{collections::HashMap, sync::Arc};
 
     use shoal_raft_store::{Change, Command, DataKey, RaftTuning, StoreConfig};
     use shoal_transport::session::local_stream;
@@ -473,7 +471,7 @@ mod tests {
 
     impl Pipes {
         fn connect(&self, to: &Peer) -> Result<TlsLine, PeerError> {
-            let store = self.0.lock().unwrap().get(&to.id).cloned();
+            let store = self.0.lock().get(&to.id).cloned();
             let store = store.ok_or(PeerError::Timeout { id: to.id })?;
             let (near, far) = local_stream();
             let mut far: Stream = Box::new(far);
@@ -542,7 +540,7 @@ mod tests {
             };
             let peers = Arc::new(pipes.clone());
             let store = Store::open_with_peers(config, peers).await.unwrap();
-            pipes.0.lock().unwrap().insert(id, store.clone());
+            pipes.0.lock().insert(id, store.clone());
             stores.push(store);
         }
         stores[0].bootstrap().await.unwrap();

@@ -1,12 +1,8 @@
 //! Connections that nobody uses at the moment, and those that are still being made.
 
-use std::{
-    collections::HashMap,
-    hash::Hash,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, hash::Hash, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::timeout};
 
 /// Connections kept for one key.
@@ -46,7 +42,7 @@ where
     S: Send + 'static,
 {
     pub(super) fn take(&self, key: &K) -> Option<S> {
-        lock(&self.0).get_mut(key)?.idle.pop()
+        self.0.lock().get_mut(key)?.idle.pop()
     }
 
     pub(super) fn give_back(&self, key: K, stream: S) {
@@ -55,7 +51,7 @@ where
 
     /// One of them is broken, so the others, of the same age, are as well.
     pub(super) fn forget(&self, key: &K) {
-        if let Some(entry) = lock(&self.0).get_mut(key) {
+        if let Some(entry) = self.0.lock().get_mut(key) {
             entry.idle.clear();
         }
     }
@@ -68,7 +64,7 @@ where
         connect: impl Future<Output = Result<S, E>> + Send + 'static,
     ) -> Option<Result<S, E>> {
         {
-            let mut entries = lock(&self.0);
+            let mut entries = self.0.lock();
             let entry = entries.entry(key.clone()).or_default();
             if entry.making == MAKING {
                 return None;
@@ -79,7 +75,7 @@ where
         let pool = self.0.clone();
         tokio::spawn(async move {
             let connected = timeout(ATTEMPT, connect).await.ok();
-            if let Some(entry) = lock(&pool).get_mut(&key) {
+            if let Some(entry) = pool.lock().get_mut(&key) {
                 entry.making -= 1;
             }
             if let Err(Some(Ok(stream))) = wanted.send(connected) {
@@ -91,15 +87,11 @@ where
 }
 
 fn keep<K: Hash + Eq, S>(pool: &Mutex<HashMap<K, Entry<S>>>, key: K, stream: S) {
-    let mut entries = lock(pool);
+    let mut entries = pool.lock();
     let idle = &mut entries.entry(key).or_default().idle;
     if idle.len() < KEPT {
         idle.push(stream);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -123,7 +115,7 @@ mod tests {
         while pool.take(&"peer") != Some(7) {
             tokio::task::yield_now().await;
         }
-        assert_eq!(lock(&pool.0)["peer"].making, 0);
+        assert_eq!(pool.0.lock()["peer"].making, 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,13 +9,9 @@ mod error;
 mod find;
 mod validate;
 
-use std::{
-    collections::BTreeMap,
-    net::Ipv4Addr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use rand::{RngExt, rng};
 use shoal_raft_store::{
     Applied, Change, Command, Commits, Kind, Leadership, MembershipError, ProposeError, Rejection,
@@ -70,12 +66,10 @@ struct Claimed<'a> {
 
 impl Drop for Claimed<'_> {
     fn drop(&mut self) {
-        lock(self.claims).retain(|claim| claim.network != self.network);
+        self.claims
+            .lock()
+            .retain(|claim| claim.network != self.network);
     }
-}
-
-fn lock(claims: &Claims) -> MutexGuard<'_, Vec<Claim>> {
-    claims.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A secret or config to be made.
@@ -341,7 +335,7 @@ impl Control {
         id: NetworkId,
         spec: NetworkSpec,
     ) -> Result<(Network, Claimed<'_>), ControlError> {
-        let mut claims = lock(&self.claims);
+        let mut claims = self.claims.lock();
         // Read under the lock: a network whose claims are given back is in it.
         let network = checked_network(&self.store.state(), &claims, id, spec)?;
         claims.push(Claim {

@@ -3,10 +3,11 @@
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::RwLock;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, UdpSocket},
@@ -41,15 +42,12 @@ impl Forwarder {
 
     /// Questions from now on go to these.
     pub(super) fn set_upstreams(&self, upstreams: Vec<SocketAddr>) {
-        *self
-            .upstreams
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = upstreams.into();
+        *self.upstreams.write() = upstreams.into();
     }
 
     pub(super) fn upstreams(&self) -> Arc<[SocketAddr]> {
         let upstreams = self.upstreams.read();
-        upstreams.unwrap_or_else(PoisonError::into_inner).clone()
+        upstreams.clone()
     }
 
     /// Asks the servers one after another; `None` when none of them has an answer.

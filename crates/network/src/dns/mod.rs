@@ -17,10 +17,11 @@ use std::{
     io,
     net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
     os::fd::BorrowedFd,
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::RwLock;
 use tokio::{runtime::Handle, task::JoinHandle};
 
 use crate::{
@@ -109,11 +110,7 @@ impl Dns {
         let known = self.shared.zone(id);
         if known.is_none_or(|zone| !zone.is_of(state)) {
             let zone = Arc::new(Zone::new(state.clone()));
-            let mut zones = self
-                .shared
-                .zones
-                .write()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut zones = self.shared.zones.write();
             zones.insert(id.to_owned(), zone);
         }
         if self
@@ -142,16 +139,8 @@ impl Dns {
     /// Stops answering in a network, and forgets it.
     pub(crate) fn stop(&mut self, id: &str) {
         self.servers.remove(id);
-        self.shared
-            .zones
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(id);
-        let mut askers = self
-            .shared
-            .askers
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        self.shared.zones.write().remove(id);
+        let mut askers = self.shared.askers.write();
         askers.retain(|(network, _), _| network != id);
     }
 
@@ -163,22 +152,14 @@ impl Dns {
     /// The container asks from any of these addresses, and knows the names of all its networks.
     pub(crate) fn attach(&self, group: &ContainerEndpoints) {
         let asker = Arc::new(Asker::new(group));
-        let mut askers = self
-            .shared
-            .askers
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut askers = self.shared.askers.write();
         for endpoint in &group.endpoints {
             askers.insert((endpoint.network.clone(), endpoint.addr), asker.clone());
         }
     }
 
     pub(crate) fn detach(&self, network: &str, addr: Ipv4Addr) {
-        let mut askers = self
-            .shared
-            .askers
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut askers = self.shared.askers.write();
         let Some(gone) = askers.remove(&(network.to_owned(), addr)) else {
             return;
         };
@@ -195,16 +176,12 @@ impl Dns {
 
 impl Shared {
     fn zone(&self, id: &str) -> Option<Arc<Zone>> {
-        self.zones
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(id)
-            .cloned()
+        self.zones.read().get(id).cloned()
     }
 
     /// Who asks; `None` for a container that was not attached since the daemon began.
     fn asker(&self, network: &str, addr: Ipv4Addr) -> Option<Arc<Asker>> {
-        let askers = self.askers.read().unwrap_or_else(PoisonError::into_inner);
+        let askers = self.askers.read();
         askers.get(&(network.to_owned(), addr)).cloned()
     }
 
@@ -230,7 +207,7 @@ impl Shared {
     }
 
     fn zones_of(&self, asker: &Asker) -> Vec<Arc<Zone>> {
-        let zones = self.zones.read().unwrap_or_else(PoisonError::into_inner);
+        let zones = self.zones.read();
         asker
             .networks
             .iter()

@@ -3,11 +3,9 @@
 //! They act on the container directly and never change the task. The task's worker observes the result and reports it as it
 //! reports any other exit, so the orchestrator applies the restart policy.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use shoal_engine::{
     EngineError, Update, WaitFor, clock,
     container::{make, signal, stop_signal},
@@ -19,7 +17,7 @@ use shoal_engine::{
 use shoal_types::{ContainerId, TaskId, object::Task, spec::RestartCondition};
 use tokio::time;
 
-use super::{Agent, Inner, lock};
+use super::{Agent, Inner};
 use crate::task::{
     blueprint, container_id,
     requests::{Removal, Requests},
@@ -43,7 +41,7 @@ impl Agent {
         let tasks = self.inner.tasks();
         let entry = tasks.get(task);
         let entry = entry.ok_or_else(|| EngineError::NotFound(id.to_string()))?;
-        let task = lock(&entry.shown).task.clone();
+        let task = entry.shown.lock().task.clone();
         Ok(TaskContainer {
             agent: self.inner.clone(),
             id,
@@ -182,7 +180,7 @@ impl TaskContainer {
         let applied = self.runtime().update(self.id.as_str(), &resources).await;
         applied.map_err(|error| self.error(error))?;
         let saved = {
-            let mut shown = lock(&self.shown);
+            let mut shown = self.shown.lock();
             shown.updated.extend(update.request);
             let saved = &self.agent.saved;
             saved.store_updated(&self.task.id, &shown.updated)
@@ -195,7 +193,7 @@ impl TaskContainer {
     /// Returns the exit code once `condition` holds. An ended task never exits again, so its next exit is its removal.
     pub fn wait(self, condition: WaitFor) -> impl Future<Output = i32> + Send + 'static {
         let until_removed = condition == WaitFor::Removed
-            || (condition == WaitFor::NextExit && has_ended(&lock(&self.shown)));
+            || (condition == WaitFor::NextExit && has_ended(&self.shown.lock()));
         async move {
             self.until(|shown| shown.is_removed || (!until_removed && has_ended(shown)))
                 .await;
@@ -234,7 +232,7 @@ impl TaskContainer {
     async fn until(&self, condition: impl Fn(&Shown) -> bool) {
         let mut changed = self.agent.changed.subscribe();
         loop {
-            let holds = condition(&lock(&self.shown));
+            let holds = condition(&self.shown.lock());
             let is_done = holds || !self.agent.tasks().contains_key(&self.task.id);
             if is_done || changed.changed().await.is_err() {
                 return;
@@ -254,7 +252,7 @@ impl TaskContainer {
     }
 
     fn exit_code(&self) -> i32 {
-        lock(&self.shown).exit_code()
+        self.shown.lock().exit_code()
     }
 
     fn runtime(&self) -> &Runtime {
@@ -262,7 +260,7 @@ impl TaskContainer {
     }
 
     fn image(&self) -> Option<Arc<Image>> {
-        let known = lock(&self.shown).image.clone();
+        let known = self.shown.lock().image.clone();
         let images = &self.agent.tools.engine.images;
         known.or_else(|| images.get(&self.task.spec.container.image).ok())
     }

@@ -8,7 +8,7 @@ use shoal_engine::{
 };
 use tracing::warn;
 
-use super::{Inner, lock};
+use super::Inner;
 use crate::task::mounts;
 
 impl Inner {
@@ -48,7 +48,7 @@ impl Inner {
         let uses = |mount: &MountPoint| matches!(&mount.source, MountSource::Volume(volume) if volume.name == name);
         let tasks = self.tasks();
         let is_used = tasks.values().any(|entry| {
-            let shown = lock(&entry.shown);
+            let shown = entry.shown.lock();
             // Volumes of the image have no options.
             let mounts = mounts::mounts(&shown.task, &[], &node);
             !shown.status.state.is_terminal() && mounts.is_ok_and(|all| all.iter().any(uses))

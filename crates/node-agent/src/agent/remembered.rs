@@ -10,7 +10,7 @@ use shoal_types::{ContainerId, TaskId, wire::Assignments};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-use super::{Inner, lock};
+use super::Inner;
 use crate::{
     restart,
     task::{container_id, mounts},
@@ -45,13 +45,13 @@ impl Inner {
         // What managers send says of a task what it was when its orders were given. A task that runs is
         // reachable before the next agent's worker has looked.
         let known = self.tasks();
-        let own = |task: &TaskId| Some(lock(&known.get(task)?.shown).status.clone());
+        let own = |task: &TaskId| Some(known.get(task)?.shown.lock().status.clone());
         let set = restart::with_own_statuses(set, own);
         drop(known);
         let error = self.saved.store(&set).err();
         let why = error.map(|error| error_chain(&error));
         let is_saved = why.is_none();
-        let before = std::mem::replace(&mut *lock(&self.unsaved), why.clone());
+        let before = std::mem::replace(&mut *self.unsaved.lock(), why.clone());
         if let (Some(error), None) = (why, before) {
             error!(
                 error,
@@ -87,7 +87,7 @@ impl Inner {
                 continue;
             };
             // Locked until it is reported, or a newer status might be overtaken by this one.
-            let shown = lock(&entry.shown);
+            let shown = entry.shown.lock();
             if shown.status.state > task.status.state {
                 self.tools.outbox.put(task.id, shown.status.clone());
             }

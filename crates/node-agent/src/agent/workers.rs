@@ -3,15 +3,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use futures_util::future::Either;
+use parking_lot::Mutex;
 use shoal_types::{NetworkId, TaskId, TaskState, spec::PortConfig, wire::Assignments};
 use tokio::{sync::watch, task::JoinSet};
 use tracing::{Instrument, info_span};
 
-use super::{Entry, Inner, lock};
+use super::{Entry, Inner};
 use crate::{
     network,
     task::{
@@ -26,7 +27,7 @@ impl Inner {
     /// Addresses of this node's own tasks that must not get new connections.
     pub(super) fn gone(&self, set: &Assignments) -> BTreeSet<(NetworkId, Ipv4Addr)> {
         let tasks = self.tasks();
-        let shown: Vec<Shown> = tasks.values().map(|e| lock(&e.shown).clone()).collect();
+        let shown: Vec<Shown> = tasks.values().map(|e| e.shown.lock().clone()).collect();
         network::gone(set, shown.iter().map(|s| (&*s.task, s.reachable())))
     }
 
@@ -41,7 +42,7 @@ impl Inner {
             .map(|task| {
                 let shown = tasks
                     .get(&task.id)
-                    .map(|e| lock(&e.shown).status.ports.clone());
+                    .map(|e| e.shown.lock().status.ports.clone());
                 let ports = shown.unwrap_or_else(|| self.saved.ports_of(&task.id));
                 (task.id, ports)
             })

@@ -4,8 +4,9 @@
 //! works at once, and nothing of the node is touched. As after a loss of power, nothing is left when the
 //! daemon ends.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shoal_types::{ContainerStatus, TaskId, TaskState, TaskStatus};
 use tokio::sync::watch;
 
@@ -86,11 +87,11 @@ impl MemoryWorker {
 
     fn state(&self) -> TaskState {
         let shown = self.shown.lock();
-        shown.unwrap_or_else(PoisonError::into_inner).status.state
+        shown.status.state
     }
 
     fn show(&self, edit: impl FnOnce(&mut Shown)) {
-        edit(&mut self.shown.lock().unwrap_or_else(PoisonError::into_inner));
+        edit(&mut self.shown.lock());
         self.changed.send_modify(|count| *count += 1);
     }
 }

@@ -6,10 +6,11 @@ mod removal;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_engine::{
     container::{
         Container, StepError,
@@ -177,7 +178,7 @@ impl Worker {
         requests: Arc<Requests>,
     ) -> Self {
         let (task, ended) = {
-            let shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
+            let shown = shown.lock();
             (shown.task.clone(), shown.status.state.is_terminal())
         };
         let image = tools.engine.images.get(&task.spec.container.image).ok();
@@ -582,7 +583,7 @@ impl Worker {
     }
 
     fn shown(&self) -> MutexGuard<'_, Shown> {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shown.lock()
     }
 
     fn status(&self) -> TaskStatus {

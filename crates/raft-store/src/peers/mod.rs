@@ -12,7 +12,7 @@ use std::{
     future::Future,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
 };
@@ -29,6 +29,7 @@ use openraft::{
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
+use parking_lot::Mutex;
 use shoal_transport::codec;
 use shoal_types::RaftId;
 use tokio::{
@@ -336,7 +337,7 @@ impl Client {
         };
         if addr != self.peer.addr {
             self.peer.addr = addr;
-            *self.line.get_mut().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.line.get_mut() = None;
         }
     }
 
@@ -376,7 +377,7 @@ impl Client {
 
     async fn line(&mut self) -> Result<Box<dyn Line>, CallError> {
         self.find_peer();
-        let line = self.line.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let line = self.line.get_mut();
         if let Some(line) = line.take() {
             return Ok(line);
         }
@@ -398,7 +399,7 @@ impl Client {
     }
 
     fn keep(&mut self, line: Box<dyn Line>) {
-        let kept = self.line.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.line.get_mut();
         *kept = Some(line);
     }
 

@@ -403,7 +403,7 @@ mod tests {
             assert!(output.next().await.is_none());
             assert!(said().len() <= AHEAD);
             drop((output, said));
-            assert!(ends.client.line.get_mut().expect("whole").is_none());
+            assert!(ends.client.line.get_mut().is_none());
         }
     }
 
@@ -418,6 +418,6 @@ mod tests {
         assert_eq!(matching(output.next().await), 1);
         assert!(output.next().await.is_none());
         drop((output, said));
-        assert!(ends.client.line.get_mut().expect("whole").is_some());
+        assert!(ends.client.line.get_mut().is_some());
     }
 }

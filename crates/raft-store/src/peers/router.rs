@@ -6,11 +6,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesOrdered};
+use parking_lot::{Mutex, MutexGuard};
 use shoal_types::RaftId;
 
 use super::{Line, Peer, PeerError, Peers, SnapshotBody};
@@ -70,7 +71,7 @@ impl Router {
     }
 
     fn links(&self) -> MutexGuard<'_, Links> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn is_cut(&self, from: RaftId, to: RaftId) -> bool {

@@ -13,11 +13,12 @@ use std::{
     os::unix::fs::{DirBuilderExt, FileExt},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::task::TaskTracker;
 
@@ -353,11 +354,8 @@ impl Snapshots {
         Temporary(self.0.dir.join(format!("{number}.tmp")))
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<(SnapshotHead, SnapshotFile)>> {
-        self.0
-            .current
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<(SnapshotHead, SnapshotFile)>> {
+        self.0.current.lock()
     }
 }
 

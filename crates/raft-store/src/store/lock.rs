@@ -5,8 +5,9 @@ use std::{
     io,
     os::unix::fs::OpenOptionsExt,
     path::Path,
-    sync::{Mutex, PoisonError},
 };
+
+use parking_lot::Mutex;
 
 /// Holds `flock(2)` on a file in the directory until released or dropped; the kernel releases it when
 /// the process dies.
@@ -29,6 +30,6 @@ impl DirLock {
     }
 
     pub(super) fn release(&self) {
-        drop(self.0.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.0.lock().take());
     }
 }

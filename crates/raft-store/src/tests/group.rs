@@ -3,12 +3,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use shoal_types::RaftId;
 use tempfile::TempDir;
@@ -316,7 +317,7 @@ async fn write(
 ) {
     while !stop.load(Ordering::Relaxed) {
         let leader = {
-            let stores = stores.lock().expect("not poisoned");
+            let stores = stores.lock();
             stores.values().find(|store| leads(store)).cloned()
         };
         let Some(leader) = leader else {
@@ -325,11 +326,7 @@ async fn write(
         };
         let number = ledger.next.fetch_add(1, Ordering::Relaxed);
         if leader.propose(create(number)).await.is_ok() {
-            ledger
-                .acknowledged
-                .lock()
-                .expect("not poisoned")
-                .insert(number);
+            ledger.acknowledged.lock().insert(number);
         } else {
             sleep(Duration::from_millis(5)).await;
         }
@@ -369,12 +366,12 @@ async fn chaos(members: u64, seed: u64, length: Duration) {
             }
             3 => {
                 let id = leader.unwrap_or(ids[0]);
-                running.lock().expect("not poisoned").remove(&id);
+                running.lock().remove(&id);
                 group.stop(id).await;
                 sleep(Duration::from_millis(rng.random_range(0..900))).await;
                 group.start(id).await;
                 let store = group.members[&id].clone();
-                running.lock().expect("not poisoned").insert(id, store);
+                running.lock().insert(id, store);
             }
             _ => {
                 if let Some(leader) = leader {
@@ -399,7 +396,7 @@ async fn chaos(members: u64, seed: u64, length: Duration) {
         .await
         .expect("all is well again");
     let state = group.settled().await;
-    let acknowledged = std::mem::take(&mut *ledger.acknowledged.lock().expect("not poisoned"));
+    let acknowledged = std::mem::take(&mut *ledger.acknowledged.lock());
     let missing: Vec<u64> = acknowledged
         .iter()
         .copied()

@@ -2,13 +2,14 @@
 
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use shoal_types::RaftId;
 use tokio::{
     io::AsyncReadExt,
@@ -229,7 +230,7 @@ impl Peers for BreaksOff {
         body: SnapshotBody,
         idle: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, PeerError>> {
-        let receiver = self.receiver.lock().expect("not poisoned").take();
+        let receiver = self.receiver.lock().take();
         let Some(receiver) = receiver else {
             return self.through.send_snapshot(to, request, body, idle);
         };
@@ -279,7 +280,7 @@ async fn a_member_that_dies_while_it_receives_a_snapshot_gets_a_whole_one_later(
     // It comes back with a log that ends where the leader's no longer begins.
     group.start(RaftId(3)).await;
     let third = group.members[&RaftId(3)].clone();
-    *peers.receiver.lock().expect("not poisoned") = Some(third);
+    *peers.receiver.lock() = Some(third);
     let broke = timeout(PATIENCE, async {
         while peers.broken.load(Ordering::Relaxed) == 0 {
             sleep(Duration::from_millis(5)).await;

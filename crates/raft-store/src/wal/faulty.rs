@@ -6,9 +6,9 @@ use std::{
     io,
     os::{fd::AsRawFd, unix::fs::FileExt},
     path::{Path, PathBuf},
-    sync::Mutex,
 };
 
+use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::device::{Device, Kernel};
@@ -51,12 +51,12 @@ impl Faulty {
     }
 
     pub(super) fn fail(&self, percent: u32) {
-        self.0.lock().expect("not poisoned").failing = percent;
+        self.0.lock().failing = percent;
     }
 
     /// Leaves the files in `dir` as they are on the disk. Of what was not flushed, any part may have reached it.
     pub(super) fn cut_power(&self, dir: &Path) {
-        let State { chance, files, .. } = &mut *self.0.lock().expect("not poisoned");
+        let State { chance, files, .. } = &mut *self.0.lock();
         for (path, mut content) in std::mem::take(files) {
             if !path.starts_with(dir) || !path.exists() {
                 continue;
@@ -87,7 +87,7 @@ fn read(file: &File) -> Vec<u8> {
 
 impl Device for Faulty {
     fn write(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut state = self.0.lock().expect("not poisoned");
+        let mut state = self.0.lock();
         let content = state.files.entry(path_of(file));
         let content = content.or_insert_with(|| Content {
             on_disk: read(file),
@@ -104,7 +104,7 @@ impl Device for Faulty {
             chance,
             failing,
             files,
-        } = &mut *self.0.lock().expect("not poisoned");
+        } = &mut *self.0.lock();
         let fails = chance.random_range(0..100) < *failing;
         if let Some(content) = files.get_mut(&path_of(file)) {
             let shown = read(file);

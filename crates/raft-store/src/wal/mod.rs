@@ -34,11 +34,13 @@ use std::{
     os::unix::fs::{DirBuilderExt, FileExt},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
         mpsc,
     },
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use self::{
     device::{Device, Kernel},
@@ -169,7 +171,7 @@ struct Shared {
 impl Shared {
     fn tail(&self) -> MutexGuard<'_, Tail> {
         // Every change of the tail is finished or not begun when a panic could strike.
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tail.lock()
     }
 }
 
@@ -396,11 +398,7 @@ impl Inner {
     fn close(&self) {
         // If the writer is gone already, so is the need to stop it.
         let _ = self.send(&mut self.shared.tail(), Op::Stop(Done::new(|_result| {})));
-        let thread = self
-            .writer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let thread = self.writer.lock().take();
         if let Some(thread) = thread {
             let _ = thread.join();
         }

@@ -7,10 +7,12 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Condvar, Mutex, MutexGuard},
+    sync::Arc,
     thread::JoinHandle,
     time::Duration,
 };
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::segment;
 
@@ -71,11 +73,7 @@ impl Spare {
             self.shared.changed.notify_all();
         }
         while matches!(*state, State::Wanted) {
-            state = self
-                .shared
-                .changed
-                .wait(state)
-                .unwrap_or_else(std::sync::PoisonError::into_inner);
+            self.shared.changed.wait(&mut state);
         }
         match &*state {
             State::Failed(error) => Err(copy_of(error)),
@@ -104,9 +102,7 @@ impl SpareStatus {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn run(&self) {
@@ -114,16 +110,9 @@ impl Shared {
         loop {
             match &*state {
                 State::Stopped => return,
-                State::Ready(_) => {
-                    state = self
-                        .changed
-                        .wait(state)
-                        .unwrap_or_else(std::sync::PoisonError::into_inner);
-                }
+                State::Ready(_) => self.changed.wait(&mut state),
                 State::Failed(_) => {
-                    let waited = self.changed.wait_timeout(state, RETRY);
-                    let (guard, wait) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
-                    state = guard;
+                    let wait = self.changed.wait_for(&mut state, RETRY);
                     // It stays a failure for others to see until an attempt succeeds.
                     if wait.timed_out() && matches!(*state, State::Failed(_)) {
                         drop(state);

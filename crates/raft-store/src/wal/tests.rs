@@ -1,9 +1,10 @@
 use std::{
     fs,
     path::Path,
-    sync::{Arc, Mutex, mpsc},
+    sync::{Arc, mpsc},
 };
 
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::{segment::FILE_HEADER_BYTES, *};
@@ -428,14 +429,13 @@ fn after_a_failed_write_everyone_is_told_once_and_nothing_is_taken() {
     let told = Arc::new(Mutex::new(Vec::new()));
     for index in 1..30 {
         let told = told.clone();
-        let tell =
-            Done::new(move |result| told.lock().expect("not poisoned").push((index, result)));
+        let tell = Done::new(move |result| told.lock().push((index, result)));
         if wal.append([item(1, index, 500)], tell).is_err() {
             break;
         }
     }
     wal.close();
-    let told = std::mem::take(&mut *told.lock().expect("not poisoned"));
+    let told = std::mem::take(&mut *told.lock());
     let indices: Vec<u64> = told.iter().map(|(index, _)| *index).collect();
     assert_eq!(indices, (1..=indices.len() as u64).collect::<Vec<_>>());
     let written = told.iter().take_while(|(_, result)| result.is_ok()).count();

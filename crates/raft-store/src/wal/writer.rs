@@ -8,11 +8,13 @@ use std::{
     fs::{self, File},
     io,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
         mpsc,
     },
 };
+
+use parking_lot::Mutex;
 
 use super::{
     Shared, WalConfig,

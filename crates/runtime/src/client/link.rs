@@ -7,8 +7,10 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::connection::{Connection, Disconnected};
 use super::error::OpenError;
@@ -141,7 +143,7 @@ impl Inner {
     async fn greet(&self, connection: &Connection) -> Result<(), OpenError> {
         let gone = |_: Disconnected| OpenError::Ended;
         let exits = {
-            let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+            let held = self.held.lock();
             let ended = |(id, held): (&String, &Held)| {
                 Some((id.clone(), pidfd_exit_status(held.pidfd.as_fd())?))
             };
@@ -161,7 +163,7 @@ impl Inner {
             return Err(OpenError::Protocol(None));
         };
         self.supervisor_pid.store(pid, Ordering::Relaxed);
-        *self.peer.lock().unwrap_or_else(PoisonError::into_inner) = Peer { protocol, build };
+        *self.peer.lock() = Peer { protocol, build };
         if protocol != PROTOCOL {
             // It is about to be upgraded; what follows is for its successor.
             return Ok(());
@@ -174,12 +176,7 @@ impl Inner {
             .into_iter()
             .filter(|state| !matches!(state.phase, Phase::Exited(_)))
         {
-            if self
-                .held
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .contains_key(&state.id)
-            {
+            if self.held.lock().contains_key(&state.id) {
                 continue;
             }
             let request = Request::Hold {
@@ -199,7 +196,7 @@ impl Inner {
     }
 
     pub(super) fn peer(&self) -> Peer {
-        let peer = self.peer.lock().unwrap_or_else(PoisonError::into_inner);
+        let peer = self.peer.lock();
         peer.clone()
     }
 
@@ -215,18 +212,12 @@ impl Inner {
                 pidfd,
                 _outputs: fds.collect(),
             };
-            self.held
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .insert(id, held);
+            self.held.lock().insert(id, held);
         }
     }
 
     pub(super) fn release(&self, id: &str) {
-        self.held
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(id);
+        self.held.lock().remove(id);
     }
 
     /// Ends the supervisors that clients cannot use: their exec root was emptied under them, or the state root was moved

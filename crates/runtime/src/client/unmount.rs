@@ -6,9 +6,10 @@
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::sync::{Notify, watch};
 
@@ -73,7 +74,7 @@ impl Layers {
             hurry,
             unmounted,
         };
-        let mut mounted = self.mounted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mounted = self.mounted.lock();
         mounted.retain(|_, layer| layer.unmounted.has_changed().is_ok());
         mounted.insert(id.to_owned(), layer);
     }
@@ -82,7 +83,7 @@ impl Layers {
     /// but by questions that the kernel notes in its log.
     pub(super) async fn unmounted(&self, id: &str) {
         let unmounted = {
-            let mounted = self.mounted.lock().unwrap_or_else(PoisonError::into_inner);
+            let mounted = self.mounted.lock();
             let ended = |layer: &&Layer| has_ended(&layer.process).unwrap_or(true);
             mounted.get(id).filter(ended).map(|layer| {
                 layer.hurry.notify_one();

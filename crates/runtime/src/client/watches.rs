@@ -5,8 +5,9 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -42,7 +43,7 @@ impl Watches {
         let changed = Arc::new(Notify::new());
         let changes = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO;
         // Together: another watch of the same directory has the same number, and may be ending.
-        let mut watchers = lock(&instance.watchers);
+        let mut watchers = instance.watchers.lock();
         let number = inotify::add_watch(instance.inotify.get_ref(), directory, changes)?;
         watchers.entry(number).or_default().push(changed.clone());
         drop(watchers);
@@ -54,7 +55,7 @@ impl Watches {
     }
 
     fn instance(&self) -> io::Result<Arc<Instance>> {
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         if let Some(instance) = known.upgrade() {
             return Ok(instance);
         }
@@ -81,7 +82,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        let mut watchers = lock(&self.instance.watchers);
+        let mut watchers = self.instance.watchers.lock();
         let Some(of_directory) = watchers.get_mut(&self.number) else {
             return;
         };
@@ -105,7 +106,7 @@ async fn read(inotify: Arc<AsyncFd<OwnedFd>>, watchers: Arc<Watchers>) {
         let mut buffer = [MaybeUninit::uninit(); 4096];
         let mut events = inotify::Reader::new(inotify.get_ref(), &mut buffer);
         while let Ok(event) = events.next() {
-            let mut watchers = lock(&watchers);
+            let mut watchers = watchers.lock();
             let told: Vec<Arc<Notify>> = if event.events().contains(ReadFlags::QUEUE_OVERFLOW) {
                 watchers.values().flatten().cloned().collect()
             } else if event.events().contains(ReadFlags::IGNORED) {
@@ -121,10 +122,6 @@ async fn read(inotify: Arc<AsyncFd<OwnedFd>>, watchers: Arc<Watchers>) {
         }
         ready.clear_ready();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -160,6 +157,6 @@ mod tests {
         fs::write(b.join("y"), "2").expect("written");
         other.changed().await;
         drop((again, other));
-        assert!(lock(&watches.0).upgrade().is_none());
+        assert!(watches.0.lock().upgrade().is_none());
     }
 }

@@ -13,11 +13,12 @@ mod docker;
 mod json;
 mod table;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use oci_spec::runtime::{
     LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompFilterFlag, LinuxSeccompOperator,
 };
+use parking_lot::Mutex;
 
 pub use docker::ProfileError;
 use table::Programs;
@@ -161,7 +162,7 @@ pub enum SeccompError {
 pub fn default_seccomp(capabilities: u64) -> Arc<SeccompFilter> {
     static BUILT: Mutex<Vec<(u64, Arc<SeccompFilter>)>> = Mutex::new(Vec::new());
     let relevant = capabilities & default::conditional_capabilities();
-    let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut built = BUILT.lock();
     if let Some((_, filter)) = built.iter().find(|(key, _)| *key == relevant) {
         return Arc::clone(filter);
     }

@@ -2,10 +2,10 @@
 
 use std::{
     io,
-    sync::Mutex,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use rustls::{RootCertStore, crypto::aws_lc_rs, version::TLS12};
 use shoal_types::{
     RaftId, Timestamp,
@@ -652,7 +652,7 @@ struct Lines(Arc<Mutex<Vec<u8>>>);
 
 impl io::Write for Lines {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect("not poisoned").extend(bytes);
+        self.0.lock().extend(bytes);
         Ok(bytes.len())
     }
 
@@ -676,7 +676,7 @@ async fn the_manager_logs_who_was_refused_and_why() {
     let stranger = client(Swarm::new(1).credentials(5, Role::Worker));
     refused(&manager, &stranger, RAFT).await;
     let text = || {
-        let bytes = lines.0.lock().expect("not poisoned").clone();
+        let bytes = lines.0.lock().clone();
         String::from_utf8(bytes).expect("text")
     };
     let both = async {

@@ -1,15 +1,13 @@
 //! `POST /build`: a context as an archive, and lines of JSON in return.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{body::Body, extract::State, response::Response};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use shoal_build::{BuildError, Built, Client, Event, Request, read_dockerfile, read_ignored_for};
 use shoal_engine::{Bundle, Tree, image::RegistryAuth};
@@ -162,7 +160,7 @@ impl Client for Classic {
         if self.is_quiet {
             return;
         }
-        let mut reached = self.reached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reached = self.reached.lock();
         if matches!(event, Event::Begun { .. } | Event::StageBuilt { .. })
             && let Some(line) = reached.take()
         {

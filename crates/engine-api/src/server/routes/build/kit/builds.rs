@@ -2,10 +2,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use shoal_build::Built;
 use shoal_engine::Tree;
 use tokio::{
@@ -49,27 +50,27 @@ impl Running {
     }
 
     pub(super) fn keep(&self, built: Arc<Built>) {
-        lock(&self.built).push(built);
+        self.built.lock().push(built);
     }
 
     /// Returns the name by which the client asks for them.
     pub(super) fn keep_files(&self, files: Arc<Tree>) -> String {
-        let mut all = lock(&self.files);
+        let mut all = self.files.lock();
         all.push(files);
         (all.len() - 1).to_string()
     }
 
     pub(super) fn files(&self, name: &str) -> Option<Arc<Tree>> {
-        lock(&self.files).get(name.parse::<usize>().ok()?).cloned()
+        self.files.lock().get(name.parse::<usize>().ok()?).cloned()
     }
 
     pub(super) fn forget(&self) {
-        lock(&self.files).clear();
-        lock(&self.built).clear();
+        self.files.lock().clear();
+        self.built.lock().clear();
     }
 
     fn built(&self, id: &str) -> Option<Arc<Built>> {
-        let built = lock(&self.built);
+        let built = self.built.lock();
         built.iter().find(|built| built.id.as_str() == id).cloned()
     }
 
@@ -105,26 +106,21 @@ impl Running {
 #[derive(Clone, Default)]
 pub(super) struct Builds(Arc<Mutex<HashMap<String, Weak<Running>>>>);
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is behind them is changed in one go.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Builds {
     /// What one of them has built: a build may begin with what another has come to.
     pub(super) fn built(&self, id: &str) -> Option<Arc<Built>> {
-        let all: Vec<_> = lock(&self.0).values().filter_map(Weak::upgrade).collect();
+        let all: Vec<_> = self.0.lock().values().filter_map(Weak::upgrade).collect();
         all.iter().find_map(|running| running.built(id))
     }
 
     pub(super) fn cancel(&self, reference: &str) {
-        if let Some(running) = lock(&self.0).get(reference).and_then(Weak::upgrade) {
+        if let Some(running) = self.0.lock().get(reference).and_then(Weak::upgrade) {
             running.cancelled.notify_one();
         }
     }
 
     pub(super) fn get(&self, reference: &str) -> Arc<Running> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         if let Some(running) = all.get(reference).and_then(Weak::upgrade) {
             return running;
         }

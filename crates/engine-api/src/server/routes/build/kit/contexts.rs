@@ -3,10 +3,11 @@
 use std::{
     collections::HashSet,
     hash::{BuildHasher as _, RandomState},
-    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, LazyLock},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_engine::Tree;
 use tokio::time;
 
@@ -99,7 +100,7 @@ pub(super) struct Contexts(Arc<Mutex<All>>);
 impl Contexts {
     fn all(&self) -> MutexGuard<'_, All> {
         // What is behind it is changed in one go.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Arc<Known>> {

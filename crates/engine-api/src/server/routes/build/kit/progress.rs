@@ -3,12 +3,13 @@
 use std::{
     collections::{HashMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU32, Ordering},
     },
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_build::{Event, Lines};
 use shoal_types::text::without_error_numbers;
 use tokio::sync::Notify;
@@ -53,7 +54,7 @@ impl Progress {
 
     fn unread(&self) -> MutexGuard<'_, Unread> {
         // Messages are moved in and out as a whole.
-        self.unread.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unread.lock()
     }
 
     /// The next thing to tell; `None`: the build is over. Cancel-safe.

@@ -125,11 +125,11 @@ mod tests {
     /// Takes one directory as clients do, which is how the daemon takes those of clients.
     async fn taken_over(tree: Tree) -> Result<Bundle, Status> {
         let (give, taken) = tokio::sync::oneshot::channel();
-        let give = std::sync::Mutex::new(Some(give));
+        let give = parking_lot::Mutex::new(Some(give));
         let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
             let (call, answer) = Call::accept(Messages::new(request.into_body()));
             let spool = tempfile::tempfile().unwrap();
-            let give = give.lock().unwrap().take().unwrap();
+            let give = give.lock().take().unwrap();
             tokio::spawn(async move {
                 assert!(give.send(receive(call, spool).await).is_ok());
             });

@@ -139,7 +139,7 @@ impl Sealed {
     pub(crate) fn open(config: &NetworkConfig) -> io::Result<Self> {
         let family = Socket::generic()?.wireguard_family();
         let family = family.unwrap_or_else(|error| {
-            tracing::warn!(%error, "it is not known whether networks can be encrypted");
+            tracing::warn!(%error, "failed to check whether the kernel supports WireGuard");
             None
         });
         let pin = config.sealed_pin();
@@ -164,8 +164,12 @@ impl Sealed {
 
     /// What makes tunnels whose packets travel here, and the namespace.
     pub(crate) fn route(&mut self) -> Result<&mut Socket, KernelError> {
-        let missing =
-            || KernelError::new("encrypted way", &io::Error::from_raw_os_error(libc::ENONET));
+        let missing = || {
+            KernelError::new(
+                "WireGuard interface",
+                &io::Error::from_raw_os_error(libc::ENONET),
+            )
+        };
         self.inside
             .as_mut()
             .map(|inside| &mut inside.route)
@@ -220,16 +224,14 @@ impl Sealed {
         underlay: Option<&mut Socket>,
     ) -> Result<Vec<String>, KernelError> {
         let Some((inside, family)) = self.inside.as_mut().zip(self.family) else {
-            return Ok(vec![
-                "the encrypted way to other nodes is missing".to_owned(),
-            ]);
+            return Ok(vec!["the WireGuard interface is missing".to_owned()]);
         };
         let is_told = underlay.is_some();
         let name = wanted.device();
         let mut found = Vec::new();
         let mut link = inside.route.link(name)?;
         if link.is_none() {
-            found.push("the encrypted way to other nodes is missing".to_owned());
+            found.push("the WireGuard interface is missing".to_owned());
             if let Some(underlay) = underlay {
                 // Whatever is there has its packets travel elsewhere, and would keep the port.
                 for link in inside
@@ -259,7 +261,7 @@ impl Sealed {
         let mut batch = Batch::default();
         if link.mtu != wanted.mtu {
             found.push(format!(
-                "the encrypted way has mtu {} instead of {}",
+                "the WireGuard interface has MTU {} instead of {}",
                 link.mtu, wanted.mtu
             ));
             batch.set_mtu(link.index, wanted.mtu);
@@ -268,24 +270,26 @@ impl Sealed {
         let prefix = Net::host(wanted.local).prefix;
         for (index, addr, prefix) in &addresses {
             if *index == link.index && *addr != wanted.local {
-                found.push(format!("the encrypted way has the address {addr}"));
+                found.push(format!(
+                    "the WireGuard interface has the unexpected address {addr}"
+                ));
                 batch.delete_address(*index, *addr, *prefix);
             }
         }
         if !addresses.contains(&(link.index, wanted.local, prefix)) {
             found.push(format!(
-                "the encrypted way lacks the address {}",
+                "the WireGuard interface lacks the address {}",
                 wanted.local
             ));
             batch.add_address(link.index, wanted.local, prefix);
         }
         if !link.up {
-            found.push("the encrypted way is down".to_owned());
+            found.push("the WireGuard interface is down".to_owned());
             batch.link_up(link.index, true);
         }
         let everywhere = Route::new(Net::everything(wanted.local), link.index);
         if !inside.route.routes()?.contains(&(everywhere, true)) {
-            found.push("the encrypted way has no route".to_owned());
+            found.push("the WireGuard interface has no route".to_owned());
             batch.add_route(everywhere);
         }
         if is_told {

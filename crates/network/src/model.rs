@@ -251,7 +251,7 @@ pub enum ApplyError {
         #[source]
         source: KernelError,
     },
-    #[error("network {network}: every pair of addresses of the uplink pool {pool} is taken")]
+    #[error("network {network}: the uplink pool {pool} has no free address pair")]
     PoolExhausted { network: String, pool: Ipv4Net },
     #[error("the datapath has been closed")]
     Closed,
@@ -262,7 +262,7 @@ pub enum ApplyError {
 pub enum Refusal {
     #[error("the id must be 1 to 64 letters, digits, '-', '_' and '.', and not start with '.'")]
     Id,
-    #[error("a network of this id is already in the set")]
+    #[error("duplicate network id")]
     DuplicateNetwork,
     #[error("subnet {0} must have a prefix length of 8 to 30")]
     Subnet(Ipv4Net),
@@ -271,18 +271,14 @@ pub enum Refusal {
     #[error("gateway {gateway} is not a host address of subnet {subnet}")]
     Gateway { gateway: Ipv4Addr, subnet: Ipv4Net },
     #[error(
-        "the host does not reach its containers by their addresses, since subnet {subnet} overlaps {other}, which \
-         the host reaches by another way; give the network another subnet"
+        "the host cannot reach containers by IP address, because subnet {subnet} overlaps the host's route to {other}; use another subnet"
     )]
     SubnetInUse { subnet: Net, other: Net },
     #[error(
-        "the host does not reach its containers by their addresses, since subnet {subnet} overlaps that of \
-         network {by}; give the network another subnet"
+        "the host cannot reach containers by IP address, because subnet {subnet} overlaps the subnet of network {by}; use another subnet"
     )]
     SubnetTaken { subnet: Net, by: String },
-    #[error(
-        "the host reaches containers by their addresses only in networks that belong to one node"
-    )]
+    #[error("the host can reach containers by IP address only in local networks")]
     AccessBetweenNodes,
     #[error("vip {addr} is not a host address of subnet {subnet}, or is the gateway")]
     VipAddress { addr: Ipv4Addr, subnet: Ipv4Net },
@@ -318,28 +314,27 @@ pub enum Refusal {
     PortElsewhere { port: String, addr: Ipv4Addr },
     #[error("vni {0} must be 1 to 16777215")]
     Vni(u32),
-    #[error("vni {vni}: network {by} already has it")]
+    #[error("vni {vni} is already used by network {by}")]
     VniTaken { vni: u32, by: String },
     #[error("the port of the overlay must not be 0")]
     OverlayPort,
     #[error("{0} cannot be the address of a node")]
     NodeAddress(IpAddr),
     #[error(
-        "node {node} cannot be reached from this node's address {local}: give all nodes data path \
-         addresses of one version"
+        "node {node} cannot be reached from this node's address {local}: use the same IP version for the data path addresses of all nodes"
     )]
     NodeVersion { node: IpAddr, local: IpAddr },
     #[error(
-        "the addresses {0} and {1} of nodes cannot be told apart by 28 bits: give one of the nodes another"
+        "the node addresses {0} and {1} map to the same 28-bit tunnel identifier: change the address of one node"
     )]
     NodesAlike(IpAddr, IpAddr),
     #[error(
         "a node has the address {0}, which is the network's gateway: give the network another subnet or gateway"
     )]
     NodeIsGateway(IpAddr),
-    #[error("another node says that it has this node's address {0}")]
+    #[error("another node advertises this node's address {0}")]
     NodeIsThis(IpAddr),
-    #[error("address {addr} is said to be on a node at {node}, which is not among the peers")]
+    #[error("address {addr} is assigned to node {node}, which is not a peer")]
     UnknownPeer { addr: Ipv4Addr, node: IpAddr },
     #[error(
         "address {addr} on another node is not a host address of subnet {subnet}, or is the gateway or a vip"
@@ -363,12 +358,12 @@ pub enum AttachError {
         subnet: Ipv4Net,
     },
     #[error(
-        "interface eth{number} for network {network}: the number is another network's, or too large"
+        "interface eth{number} for network {network}: the number is too large or used by another network"
     )]
     Number { network: String, number: u32 },
     #[error("the container already has an interface named {name}: choose another name")]
     InterfaceTaken { name: String },
-    #[error("hardware address {mac} for network {network}: it is not that of a single interface")]
+    #[error("MAC address {mac} for network {network} is not a unicast address")]
     Mac { network: String, mac: String },
     #[error("attach {addr} to network {network}: {doing}")]
     Kernel {

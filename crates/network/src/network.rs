@@ -363,7 +363,7 @@ impl Network {
             (Some(link), Some(overlay)) => {
                 let underlay = self.route.namespace_id(around.underlay)?;
                 if !overlay::can_stay(link, overlay, underlay) {
-                    found.push("the tunnel to other nodes is not the one it should be".to_owned());
+                    found.push("the VXLAN tunnel has the wrong configuration".to_owned());
                     return Ok(());
                 }
                 let mtu = around.mtu.of(state);

@@ -391,7 +391,7 @@ impl Wanted {
             batch.set_vxlan_local(link.index, sender);
         }
         if link.mac != Some(mac) {
-            found.push("the tunnel has another hardware address".to_owned());
+            found.push("the tunnel has the wrong MAC address".to_owned());
             batch.set_mac(link.index, mac);
         }
         if link.mtu != mtu {
@@ -401,7 +401,7 @@ impl Wanted {
         // Clients of published ports have any address, and come by the node they asked.
         let rp_filter = u32::from(!is_mesh);
         if link.rp_filter != rp_filter {
-            found.push(format!("the tunnel has not rp_filter {rp_filter}"));
+            found.push(format!("rp_filter of the tunnel is not {rp_filter}"));
             batch.rp_filter(link.index, rp_filter);
         }
         if !link.up {

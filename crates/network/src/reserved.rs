@@ -258,11 +258,11 @@ fn sockets(list: impl FnOnce(&mut Socket) -> Result<Vec<Listener>, KernelError>)
     match asked {
         Ok(Ok(found)) => found,
         Ok(Err(error)) => {
-            tracing::debug!(%error, "the host's sockets cannot be listed");
+            tracing::debug!(%error, "failed to list the host's sockets");
             Vec::new()
         }
         Err(error) => {
-            tracing::debug!(%error, "the host's sockets cannot be listed");
+            tracing::debug!(%error, "failed to list the host's sockets");
             Vec::new()
         }
     }

@@ -199,7 +199,7 @@ impl State {
         let are_any = networks.values().any(|state| state.has_way_out());
         let accepted = self.host.accept_forwarded(are_any);
         errors.extend(accepted.err().map(|source| ApplyError::Host {
-            doing: "have firewalls accept what networks send",
+            doing: "add firewall rules for outbound traffic",
             source,
         }));
     }
@@ -224,7 +224,7 @@ impl State {
             Ok(subnets) => subnets,
             Err(source) => {
                 errors.push(ApplyError::Host {
-                    doing: "look at its routes",
+                    doing: "list its routes",
                     source,
                 });
                 return;
@@ -259,7 +259,7 @@ impl State {
         let mut taken: BTreeSet<Ipv4Net> = match self.host.subnets() {
             Ok(subnets) => subnets.others.into_iter().filter_map(Net::v4).collect(),
             Err(error) => {
-                tracing::warn!(%error, "the host's routes cannot be listed");
+                tracing::warn!(%error, "failed to list the host's routes");
                 BTreeSet::new()
             }
         };
@@ -404,12 +404,12 @@ impl State {
         let seen = match self.paths.look(overlay, width) {
             Ok(seen) => seen,
             Err(error) => {
-                tracing::warn!(%error, "the ways to other nodes are not looked at");
+                tracing::warn!(%error, "failed to probe the path MTU to other nodes");
                 return false;
             }
         };
         if seen.narrow != self.mtu.narrow {
-            tracing::info!(nodes = ?seen.narrow, "ways to other nodes that are narrower than this one's interface");
+            tracing::info!(nodes = ?seen.narrow, "the path MTU to other nodes is below the MTU of this node's interface");
             self.mtu.narrow = seen.narrow;
             self.networks.values_mut().for_each(Network::forget_base);
         }
@@ -426,7 +426,7 @@ impl State {
         let silent = ingress
             .look_at_nodes(&mut self.reach)
             .unwrap_or_else(|error| {
-                tracing::debug!(%error, "other nodes are not asked whether they are there");
+                tracing::debug!(%error, "failed to probe the reachability of other nodes");
                 BTreeSet::new()
             });
         silent.into_iter().map(loopback::original).collect()

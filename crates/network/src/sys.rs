@@ -83,7 +83,7 @@ pub(crate) fn pinned_or_new(path: &Path) -> io::Result<OwnedFd> {
     }
     fs::write(path, "")?;
     create_pinned(path)?;
-    let missing = || io::Error::other("the new namespace is not where it was pinned");
+    let missing = || io::Error::other("the new namespace is missing from its bind mount");
     open_pinned(path)?.ok_or_else(missing)
 }
 

@@ -225,10 +225,7 @@ fn unusable_numbers_and_hardware_addresses_are_named() {
                 vec![endpoint("two", "172.19.0.2", 10_000)],
                 "interface eth10000",
             ),
-            (
-                vec![group],
-                "hardware address 01:00:5e:00:00:01 for network one",
-            ),
+            (vec![group], "MAC address 01:00:5e:00:00:01 for network one"),
         ] {
             let group = ContainerEndpoints {
                 endpoints,

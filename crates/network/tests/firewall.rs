@@ -62,7 +62,7 @@ fn containers_get_out_where_forwarding_is_closed_and_ports_are_left_to_the_admin
             assert_eq!(works(&world, &container), (false, true));
             let warnings = datapath.warnings().await;
             assert_eq!(warnings.len(), 1);
-            assert!(warnings[0].contains("drops forwarded packets by default: others reach"));
+            assert!(warnings[0].contains("drops forwarded packets by default: other hosts reach"));
             let sent = datapath.kernel_work().await.transactions;
             apply(&datapath, &desired).await;
             assert_eq!(datapath.kernel_work().await.transactions, sent);

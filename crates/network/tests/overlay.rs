@@ -61,11 +61,11 @@ fn what_others_break_between_nodes_is_named_and_repaired() {
             ),
             (
                 format!("ip link set {DEVICE} address {other}"),
-                "another hardware address",
+                "the wrong MAC address",
             ),
             (
                 format!("ip link set {DEVICE} type vxlan learning"),
-                "not the one it should be",
+                "has the wrong configuration",
             ),
             (
                 format!("ip link set {DEVICE} type vxlan local 198.51.100.99"),
@@ -85,7 +85,7 @@ fn what_others_break_between_nodes_is_named_and_repaired() {
                      ip link add {DEVICE} type vxlan id 4096 dstport 4789 nolearning local {}'",
                     host.addr
                 ),
-                "not the one it should be",
+                "has the wrong configuration",
             ),
             (
                 format!("bridge fdb del {mac} dev {DEVICE}"),
@@ -156,7 +156,7 @@ fn what_others_break_between_nodes_is_named_and_repaired() {
             ),
             (
                 "nft flush chain inet shoal node".to_owned(),
-                "chain node has other rules",
+                "chain node has unexpected rules",
             ),
             ("nft delete chain inet shoal zone".to_owned(), "chain zone"),
         ];
@@ -515,7 +515,7 @@ fn unusable_overlays_are_refused_by_name() {
         };
         let said = texts(&datapath.apply(vec![net(), twice]).await);
         assert!(
-            said.contains("network z: vni 7: network a already has it"),
+            said.contains("network z: vni 7 is already used by network a"),
             "{said}"
         );
         let mut odd = with(&|o| {
@@ -531,10 +531,10 @@ fn unusable_overlays_are_refused_by_name() {
         odd.published = vec![publish(8080, "10.0.1.100", 80)];
         let said = texts(&datapath.apply(vec![odd]).await);
         for text in [
-            "another node says that it has this node's address 198.51.100.11",
+            "another node advertises this node's address 198.51.100.11",
             "a node has the address 10.0.1.1, which is the network's gateway",
             "255.255.255.255 cannot be the address of a node",
-            "address 10.0.1.7 is said to be on a node at 192.0.2.9",
+            "address 10.0.1.7 is assigned to node 192.0.2.9",
             "address 10.0.2.8 on another node is not a host address",
             "address 10.0.1.1 on another node is not a host address",
             "published port 8080/tcp: 10.0.1.6 is on another node",
@@ -557,7 +557,7 @@ fn a_number_that_somebody_else_uses_is_named() {
         let net = cluster.network("a", "10.0.1.0/24", 7, &[("10.0.1.5", 0)]);
         let said = texts(&datapath.apply(vec![net[0].clone()]).await);
         assert!(
-            said.contains("make the tunnel to other nodes") && said.contains("vni 7"),
+            said.contains("create the tunnel to other nodes") && said.contains("vni 7"),
             "{said}"
         );
         host.sh("ip link del foreign");

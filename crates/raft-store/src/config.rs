@@ -82,8 +82,7 @@ impl Default for RaftTuning {
 #[derive(Debug, thiserror::Error)]
 pub enum TuningError {
     #[error(
-        "raft times must satisfy heartbeat < election_min < election_max, \
-         not {heartbeat:?}, {min:?}, {max:?}"
+        "raft timeouts must satisfy heartbeat < election_min < election_max, not {heartbeat:?}, {min:?}, {max:?}"
     )]
     Times {
         heartbeat: Duration,

@@ -20,7 +20,9 @@ pub struct Commit {
 
 /// Commits that were asked for are not remembered any more: read the state instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("changes since version {since} are not kept any more, only those since {oldest}")]
+#[error(
+    "changes since version {since} are no longer available; the oldest available version is {oldest}"
+)]
 pub struct TooOld {
     pub since: Version,
     /// The lowest version that can be asked for.

@@ -39,8 +39,7 @@ pub enum KeyError {
         source: io::Error,
     },
     #[error(
-        "{} holds {found} bytes and not a key of {KEY_BYTES}; restore it from a backup, without it \
-         the cluster state of this member cannot be read",
+        "{} has {found} bytes, but a key has {KEY_BYTES}; restore it from a backup, because the cluster state cannot be read without it",
         path.display()
     )]
     Length { path: PathBuf, found: usize },
@@ -49,7 +48,7 @@ pub enum KeyError {
         path.display(), WAY_OUT
     )]
     Missing { path: PathBuf },
-    #[error("{} is locked, and is read with the swarm's unlock key alone", path.display())]
+    #[error("{} is locked; reading it requires the swarm's unlock key", path.display())]
     Locked { path: PathBuf },
     #[error("{} can be read by others (mode {mode:04o}); chmod it to 0600", path.display())]
     Open { path: PathBuf, mode: u32 },

@@ -181,7 +181,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let install = move || snapshots.install(&snapshot);
         let (head, state) = self.snapshots.run(install).await?;
         if head.meta() != *meta {
-            let text = "the snapshot is not the one that was announced";
+            let text = "the snapshot does not match its metadata";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         self.last = meta.last_log_id;
@@ -230,7 +230,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 }
                 Err(error) => error,
             };
-            tracing::error!(%error, "snapshot not written, the log grows meanwhile");
+            tracing::error!(%error, "failed to write a raft snapshot; the log keeps growing");
             // Cancel-safe: a timer and a token hold nothing.
             tokio::select! {
                 () = tokio::time::sleep(RETRY) => {}

@@ -25,7 +25,7 @@ pub(crate) const WRAPPED_BYTES: usize = KEY_BYTES + TAG_BYTES;
 
 /// The seal does not fit: another key, other bytes, or another place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the seal of a record does not match")]
+#[error("a record failed authentication")]
 pub(crate) struct BadSeal;
 
 /// Seals and opens the records of one file.

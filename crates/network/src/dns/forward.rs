@@ -120,7 +120,7 @@ async fn ask_tcp(question: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
     if !answers(&sent, &answer) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "the answer is to another question",
+            "the response does not match the query",
         ));
     }
     Ok(with_id(&answer, id(question)))

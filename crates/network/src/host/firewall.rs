@@ -26,8 +26,8 @@ enum Accepted {
 impl Accepted {
     fn comment(self, table: &str) -> String {
         match self {
-            Self::Sent => format!("{table}: what containers send"),
-            Self::SentAndPublished => format!("{table}: what containers send and publish"),
+            Self::Sent => format!("{table}: outbound container traffic"),
+            Self::SentAndPublished => format!("{table}: outbound and published container traffic"),
         }
     }
 
@@ -122,7 +122,7 @@ impl Host {
                 // Some tables may be changed by their owner alone.
                 Err(errors) => {
                     let error = errors.first().map(ToString::to_string);
-                    tracing::debug!(%chain, error, "a firewall's chain cannot be changed");
+                    tracing::debug!(%chain, error, "failed to update a firewall chain");
                 }
             }
         }
@@ -145,8 +145,8 @@ impl Host {
         }
         let changes = self.firewall_changes(are_any)?.into_iter();
         let differences = changes.map(|Change { chain, added, .. }| match added {
-            Some(_) => format!("chain {chain} drops what containers send"),
-            None => format!("chain {chain} has rules for containers that should not be there"),
+            Some(_) => format!("chain {chain} drops outbound container traffic"),
+            None => format!("chain {chain} has obsolete rules for containers"),
         });
         Ok(differences.collect())
     }
@@ -161,13 +161,11 @@ impl Host {
         for ClosedChain { name, is_of_docker } in closed {
             if changes.iter().any(|change| change.chain == name) {
                 found.push(format!(
-                    "chain {name} drops forwarded packets by default: unless it has rules that accept what comes \
-                     from and goes to interfaces {uplinks}*, published ports and the way out do not work"
+                    "chain {name} drops forwarded packets by default: published ports and outbound connections need rules that accept traffic from and to interfaces {uplinks}*"
                 ));
             } else if !is_of_docker && !is_decided(&table, &name, &rules) {
                 found.push(format!(
-                    "chain {name} drops forwarded packets by default: others reach published ports only if it has \
-                     rules that accept what goes to interfaces {uplinks}*"
+                    "chain {name} drops forwarded packets by default: other hosts reach published ports only if it has rules that accept traffic to interfaces {uplinks}*"
                 ));
             }
         }

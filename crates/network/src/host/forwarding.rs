@@ -127,7 +127,7 @@ impl Host {
         }
         if ipv6::is_there() && sys::sysctl(FORWARDING6).is_ok_and(|is| is != "1") {
             found.push(
-                "sysctl net.ipv6.conf.all.forwarding is off: no clients of IPv6 get through"
+                "sysctl net.ipv6.conf.all.forwarding is off: IPv6 clients cannot connect"
                     .to_owned(),
             );
         }

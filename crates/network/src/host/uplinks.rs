@@ -151,7 +151,7 @@ impl Host {
             // Off for an internal network: what it sends ends here, whatever ports the host publishes for others.
             let wanted = if end.is_way_out && forwards { "1" } else { "0" };
             if sys::sysctl(&format!("ipv4/conf/{name}/forwarding")).is_ok_and(|is| is != wanted) {
-                found.push(format!("interface {name} has not forwarding {wanted}"));
+                found.push(format!("forwarding on interface {name} is not {wanted}"));
                 batch.forwarding(link.index, wanted == "1");
             }
             let prefix = self.config.uplink_prefix6();

@@ -132,14 +132,15 @@ impl Changes {
         let own = self
             .own
             .iter()
-            .map(|_| "the encrypted way has another key or port".to_owned());
-        let gone = self.gone.iter().map(|key| {
-            format!("the encrypted way leads to a node with the key {key}, which is gone")
-        });
+            .map(|_| "the WireGuard interface has the wrong key or port".to_owned());
+        let gone = self
+            .gone
+            .iter()
+            .map(|key| format!("the WireGuard peer {key} belongs to no node"));
         let set = self
             .set
             .iter()
-            .map(|(_, at)| format!("the encrypted way to node {} is missing", at.ip()));
+            .map(|(_, at)| format!("the WireGuard peer for node {} is missing", at.ip()));
         own.chain(gone).chain(set).collect()
     }
 
@@ -158,7 +159,7 @@ impl Changes {
             });
         }
         for keys in self.gone.chunks(PEERS_AT_ONCE) {
-            message(format!("peers of interface {name} that are gone"), &|b| {
+            message(format!("obsolete peers of interface {name}"), &|b| {
                 b.nest(WGDEVICE_A_PEERS, |b| {
                     for key in keys {
                         remove(b, *key);

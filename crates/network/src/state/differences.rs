@@ -20,7 +20,7 @@ impl State {
         if let Err(error) = self.diff_into(tables, &mut found) {
             found.push(Difference {
                 network: None,
-                what: format!("could not be compared: {error}"),
+                what: format!("failed to compare the kernel with the desired state: {error}"),
             });
         }
         found

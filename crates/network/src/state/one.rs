@@ -192,7 +192,7 @@ impl State {
         });
         made.map_err(|source| ApplyError::Network {
             network: id.to_owned(),
-            doing: "make the tunnel to other nodes",
+            doing: "create the tunnel to other nodes",
             source,
         })
     }

@@ -84,7 +84,10 @@ pub(crate) fn differences(old: &Content, new: &Content) -> Vec<String> {
             match old.get(key) {
                 None => found.push(format!("element {} of {set} is missing", print(key))),
                 Some(is) if is != data => {
-                    found.push(format!("element {} of {set} has other data", print(key)));
+                    found.push(format!(
+                        "element {} of {set} has the wrong value",
+                        print(key)
+                    ));
                 }
                 Some(_) => {}
             }

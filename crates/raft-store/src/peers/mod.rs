@@ -81,7 +81,7 @@ pub enum PeerError {
     /// The message or its answer may have been lost.
     #[error("raft member {id} did not answer in time")]
     Timeout { id: RaftId },
-    #[error("this member has no way to reach others: raft member {id} at {addr:?}")]
+    #[error("no transport is configured to reach raft member {id} at {addr:?}")]
     NoTransport { id: RaftId, addr: String },
     /// It was reached, and could not answer.
     #[error("raft member {id} refused: {reason}")]
@@ -310,19 +310,19 @@ pub(crate) struct Client {
 /// An answer that makes no sense, or none at all.
 #[derive(Debug, thiserror::Error)]
 enum CallError {
-    #[error("ask raft member {id}")]
+    #[error("send a request to raft member {id}")]
     Encode {
         id: RaftId,
         #[source]
         source: codec::EncodeError,
     },
-    #[error("understand the answer of raft member {id}")]
+    #[error("decode the response of raft member {id}")]
     Decode {
         id: RaftId,
         #[source]
         source: codec::DecodeError,
     },
-    #[error("raft member {id} answered something else than it was asked")]
+    #[error("raft member {id} sent a response of the wrong type")]
     Mismatch { id: RaftId },
     #[error(transparent)]
     Peer(#[from] PeerError),
@@ -388,10 +388,10 @@ impl Client {
         match &opened {
             Err(error) if !was_missed => {
                 let error: &(dyn std::error::Error + 'static) = error;
-                tracing::warn!(raft.member = %id, addr, error, "a member of the raft group is missing");
+                tracing::warn!(raft.member = %id, addr, error, "raft member is unreachable");
             }
             Ok(_) if was_missed => {
-                tracing::info!(raft.member = %id, addr, "a member of the raft group is back");
+                tracing::info!(raft.member = %id, addr, "raft member is reachable again");
             }
             _ => {}
         }

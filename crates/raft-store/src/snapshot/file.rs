@@ -65,7 +65,7 @@ pub enum SnapshotError {
         source: io::Error,
     },
     #[error(
-        "there is no snapshot in {} of the entries up to {index}, which the log does not hold any more; {}",
+        "there is no snapshot in {} for the entries up to {index}, which were purged from the log; {}",
         dir.display(), WAY_OUT
     )]
     Missing { dir: PathBuf, index: u64 },
@@ -82,8 +82,7 @@ pub enum SnapshotError {
     )]
     Format { path: PathBuf, found: u32 },
     #[error(
-        "{} is sealed under another data key; use the key that this directory was written with, \
-         nothing was changed",
+        "{} is encrypted with another data key; use the key that this directory was written with; nothing was changed",
         path.display()
     )]
     OtherKey { path: PathBuf },
@@ -142,7 +141,7 @@ pub(super) fn key_of(path: &Path, keys: &KeyRing) -> Result<FileKey, SnapshotErr
         .and_then(|file| file.take(FILE_HEADER_BYTES as u64).read_to_end(&mut bytes))
         .map_err(SnapshotError::io("read", path))?;
     let header = bytes.first_chunk::<FILE_HEADER_BYTES>();
-    let header = header.ok_or_else(|| damaged("the file is cut short"))?;
+    let header = header.ok_or_else(|| damaged("the file is truncated"))?;
     let number = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|i| header[at + i]));
     let padding = [&header[12..KEY_AT], &header[CRC_AT + 4..]].concat();
     if &header[..8] != MAGIC
@@ -287,7 +286,7 @@ impl Reader {
     fn head(&mut self) -> Result<SnapshotHead, SnapshotError> {
         match self.part()? {
             Part::Head(head) => Ok(head),
-            _ => Err(self.damaged("it does not start with a head".to_owned())),
+            _ => Err(self.damaged("the header is missing".to_owned())),
         }
     }
 
@@ -334,7 +333,7 @@ impl Reader {
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), SnapshotError> {
         self.file.read_exact(bytes).map_err(|error| {
             if error.kind() == io::ErrorKind::UnexpectedEof {
-                self.damaged("the file is cut short".to_owned())
+                self.damaged("the file is truncated".to_owned())
             } else {
                 SnapshotError::io("read", &self.path)(error)
             }

@@ -158,7 +158,7 @@ impl Snapshots {
             tracing::warn!(
                 error = %error,
                 cause = std::error::Error::source(&error).map(tracing::field::display),
-                "snapshot is not readable; the log still holds what was in it"
+                "failed to read a raft snapshot; replaying the log instead"
             );
         }
         let current = found
@@ -343,7 +343,7 @@ impl Snapshots {
         *current = Some((head.clone(), file.clone()));
         for old in list(&self.0.dir)?.iter().skip(kept) {
             if let Err(error) = fs::remove_file(old) {
-                tracing::warn!(path = %old.display(), %error, "old snapshot not removed");
+                tracing::warn!(path = %old.display(), %error, "failed to remove an old raft snapshot");
             }
         }
         Ok(())

@@ -48,7 +48,7 @@ pub(super) fn make(
     me: RaftId,
 ) -> Result<(), OpenError> {
     let io = |source| OpenError::Io {
-        action: "make a new group in",
+        action: "create a new raft group in",
         path: dir.to_owned(),
         source,
     };
@@ -99,7 +99,7 @@ pub(super) fn make(
         term,
         group.from = marks.group.map(|group| format!("{group:016x}")),
         group.to = format!("{group:016x}"),
-        "this member is the only one of a new raft group"
+        "created a new raft group with this manager as its only member"
     );
     Ok(())
 }

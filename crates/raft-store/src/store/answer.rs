@@ -26,7 +26,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Why another member gets no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
-    #[error("understand a request of another member")]
+    #[error("decode the request of another raft member")]
     Decode(#[source] DecodeError),
     #[error("answer another member")]
     Encode(#[source] EncodeError),
@@ -43,7 +43,7 @@ pub enum AnswerError {
         theirs: u64,
         mine: Option<u64>,
     },
-    #[error("a request that is none of this kind")]
+    #[error("unexpected request type")]
     Unexpected,
     #[error("this member has stopped: {reason}")]
     Stopped { reason: String },
@@ -153,8 +153,7 @@ impl Store {
                 if self.0.rival.swap(envelope.group, Ordering::Relaxed) != envelope.group {
                     tracing::error!(
                         raft.from = envelope.from,
-                        "a manager leads another cluster with this one in it: since --force-new-cluster there are two; \
-                         run swarm leave --force on the managers of one"
+                        "the leader of another cluster lists this manager as a member: --force-new-cluster split the cluster in two; run swarm leave --force on the managers of one of them"
                     );
                 }
                 Err(other(mine))
@@ -206,14 +205,14 @@ impl Store {
             incoming = snapshots.run(write).await?;
         }
         if received != bytes {
-            let text = format!("{received} bytes arrived, {bytes} were announced");
+            let text = format!("received {received} bytes, expected {bytes}");
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
         }
         let snapshot = snapshots.run(|| incoming.finish()).await?;
         if snapshot.received_head() == Some(head) {
             Ok(snapshot)
         } else {
-            let text = "the snapshot is not the one that was announced";
+            let text = "the snapshot does not match its metadata";
             Err(io::Error::new(io::ErrorKind::InvalidData, text))
         }
     }

@@ -124,7 +124,7 @@ pub(super) async fn follow(
                                     if let Err(error) =
                                         raft.change_membership(finish(), false).await
                                     {
-                                        tracing::warn!(%error, "half-done change of the members");
+                                        tracing::warn!(%error, "failed to complete a raft membership change");
                                     }
                                 });
                             }

@@ -44,7 +44,7 @@ pub enum BootstrapError {
     Stopped,
     #[error("the cluster state cannot be stored")]
     Storage(#[source] StorageError),
-    #[error("the group has one member, and it did not become its leader in time")]
+    #[error("timed out waiting for the only raft member to become leader")]
     Timeout,
 }
 
@@ -55,9 +55,9 @@ pub enum MembershipError {
     NotLeader { leader: Option<RaftId> },
     #[error("raft member {id} is not a member")]
     NoMember { id: RaftId },
-    #[error("raft member {id} is the only voter; the group would be without one")]
+    #[error("raft member {id} is the only voter and cannot be removed")]
     LastVoter { id: RaftId },
-    #[error("another change of the members is under way")]
+    #[error("another membership change is in progress")]
     InProgress,
     #[error(
         "raft member {id} is a member already, at {known:?} and not at {given:?}; change its address \
@@ -70,13 +70,11 @@ pub enum MembershipError {
     },
     /// It was taken out again.
     #[error(
-        "raft member {id} did not answer at {addr:?}; see that it runs and can be reached there from \
-         this manager, then add it again"
+        "raft member {id} did not answer at {addr:?}; check that it is running and reachable from this manager, then add it again"
     )]
     NoAnswer { id: RaftId, addr: String },
     #[error(
-        "raft member {id} did not answer at {addr:?}, and could not be taken out again; remove it, or \
-         see that it can be reached"
+        "raft member {id} did not answer at {addr:?}, and removing it again failed; remove it or make it reachable"
     )]
     LeftBehind {
         id: RaftId,
@@ -95,8 +93,7 @@ pub enum MembershipError {
         needed: usize,
     },
     #[error(
-        "{reachable} of {voters} managers {} reachable, {needed} are needed to agree on anything: \
-         bring the others back, or make a new cluster of this manager alone",
+        "{reachable} of {voters} managers {} reachable, {needed} are needed for a quorum: bring the others back, or create a new cluster from this manager",
         if *reachable == 1 { "is" } else { "are" }
     )]
     NoQuorum {
@@ -104,14 +101,14 @@ pub enum MembershipError {
         reachable: usize,
         needed: usize,
     },
-    #[error("the change of the members was refused: {reason}")]
+    #[error("the membership change was refused: {reason}")]
     Refused { reason: String },
     #[error("the store is shut down")]
     Stopped,
     #[error("the cluster state cannot be stored")]
     Storage(#[source] StorageError),
     /// It may still take effect.
-    #[error("the change of the members did not finish in time")]
+    #[error("the membership change timed out")]
     Timeout,
 }
 

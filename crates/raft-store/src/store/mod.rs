@@ -68,7 +68,7 @@ pub enum OpenError {
     #[error("{} is in use by another daemon; stop that one first, or choose another directory", dir.display())]
     InUse { dir: PathBuf },
     #[error(
-        "there is no cluster state in {} to make a new cluster of; make one from nothing instead",
+        "there is no cluster state in {} to recover; initialize a new cluster instead",
         dir.display()
     )]
     NoGroup { dir: PathBuf },
@@ -85,7 +85,7 @@ pub enum OpenError {
 pub enum SnapshotRequestError {
     #[error("the store is shut down")]
     Stopped,
-    #[error("the snapshot is not written yet; it is still being tried")]
+    #[error("the snapshot is not written yet; retrying in the background")]
     Timeout,
 }
 
@@ -395,7 +395,7 @@ impl Store {
     pub fn shutdown_gracefully(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Err(error) = self.hand_over().await {
-                tracing::warn!(%error, "stopping without having handed leadership over");
+                tracing::warn!(%error, "failed to transfer leadership before stopping");
             }
             self.shutdown().await;
         })
@@ -407,13 +407,13 @@ impl Store {
         Box::pin(async move {
             self.0.in_flight.close();
             if let Err(error) = self.0.raft.shutdown().await {
-                tracing::error!(%error, "raft did not end in order");
+                tracing::error!(%error, "failed to shut down raft cleanly");
             }
             self.0.stopped.cancel();
             self.0.snapshots.finish().await;
             let wal = self.0.wal.clone();
             if let Err(error) = tokio::task::spawn_blocking(move || wal.close()).await {
-                tracing::error!(%error, "the log did not end in order");
+                tracing::error!(%error, "failed to close the raft log cleanly");
             }
             self.0.lock.release();
         })

@@ -48,11 +48,9 @@ pub enum ProposeError {
 pub enum StorageError {
     #[error("encode the command")]
     Encode(#[source] EncodeError),
-    #[error(
-        "no room for the next file of the raft log; free some space, writing goes on by itself"
-    )]
+    #[error("no room for the next file of the raft log; writes resume once disk space is free")]
     NoRoom(#[source] io::Error),
-    #[error("the raft log cannot be written any more; repair the disk and restart the daemon")]
+    #[error("the raft log is no longer writable; repair the disk and restart the daemon")]
     Log(#[source] io::Error),
     #[error("this member has stopped: {reason}; restart the daemon")]
     Stopped { reason: String },

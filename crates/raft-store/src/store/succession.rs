@@ -132,7 +132,7 @@ impl Succession {
         tracing::info!(
             raft.term = led.term,
             raft.leader = led.leader,
-            "the leader has ended"
+            "the leader's process has exited"
         );
         self.seen.gone.send_replace(led.term);
         let Some(turn) = led.turn else { return };

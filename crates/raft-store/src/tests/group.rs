@@ -141,7 +141,7 @@ async fn three_members_agree_and_followers_name_the_leader() {
     let state = group.settled().await;
     assert_eq!(state.configs().count(), 50);
     let follower = group.members.values().find(|s| s.id() != leader.id());
-    let follower = follower.expect("there are two");
+    let follower = follower.expect("split the cluster in two");
     let refused = follower.propose(create(99)).await;
     match refused {
         Err(ProposeError::NotLeader { leader: named }) => assert_eq!(named, Some(leader.id())),
@@ -159,7 +159,7 @@ async fn leadership_is_handed_over_and_a_leader_can_be_removed() {
     let first = group.leader().await;
     first.propose(create(1)).await.expect("it leads");
     let next = group.members.keys().find(|id| **id != first.id()).copied();
-    let next = next.expect("there are two");
+    let next = next.expect("split the cluster in two");
     first
         .transfer_leader(next)
         .await
@@ -237,7 +237,7 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
         .keys()
         .rfind(|id| **id != leader.id())
         .copied();
-    let away = away.expect("there are two");
+    let away = away.expect("split the cluster in two");
     group.stop(away).await;
     for number in 0..500 {
         leader
@@ -265,7 +265,7 @@ async fn a_member_whose_disk_was_set_back_ends_nobody_and_gets_again_what_it_had
     let mut group = Group::new(3, tuning()).await;
     let leader = group.leader().await;
     let mut others = group.members.keys().filter(|id| **id != leader.id());
-    let back = *others.next().expect("there are two");
+    let back = *others.next().expect("split the cluster in two");
     let write = async |numbers: std::ops::Range<u64>| {
         for number in numbers {
             let written = leader.propose(create(number)).await;

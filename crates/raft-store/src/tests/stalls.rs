@@ -144,7 +144,9 @@ async fn a_member_that_was_cut_off_comes_back_without_an_election() {
     let before = term(&leader);
     let others = group.members.keys();
     let away = others.copied().find(|id| *id != leader.id());
-    group.router.isolate(away.expect("there are two"));
+    group
+        .router
+        .isolate(away.expect("split the cluster in two"));
     // Long enough for several elections that it cannot win.
     let until = Instant::now() + tuning().election_max * 6;
     let mut number = 0;

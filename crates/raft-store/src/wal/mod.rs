@@ -111,7 +111,7 @@ pub enum WalError {
     #[error("the log of this manager is missing: {} holds none of its files; {}", dir.display(), WAY_OUT)]
     Lost { dir: PathBuf },
     #[error(
-        "entries {from} to {to} are missing from the log in {}, and with them the files before its first; {}",
+        "entries {from} to {to} are missing from the log in {}, because its oldest files are missing; {}",
         dir.display(), WAY_OUT
     )]
     Gap { dir: PathBuf, from: u64, to: u64 },
@@ -122,12 +122,11 @@ pub enum WalError {
     )]
     Format { path: PathBuf, found: u32 },
     #[error(
-        "{} is sealed under another data key; use the key that this directory was written with, \
-         nothing was changed",
+        "{} is encrypted with another data key; use the key that this directory was written with; nothing was changed",
         path.display()
     )]
     OtherKey { path: PathBuf },
-    #[error("{} is not a file of the log; move it elsewhere", path.display())]
+    #[error("{} is not a raft log segment; move it elsewhere", path.display())]
     Foreign { path: PathBuf },
     #[error(
         "the log in {} belongs to raft member {found}, not {expected}; use the directory that \

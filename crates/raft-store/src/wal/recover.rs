@@ -244,7 +244,7 @@ impl Replay<'_> {
                 at += frame.size;
             }
             if at == FILE_HEADER_BYTES {
-                let what = "the segment's head is missing";
+                let what = "the segment header is missing";
                 self.torn_or_damaged(segment, &bytes, at, true, is_last, what)?;
                 at = 0;
             }
@@ -261,7 +261,7 @@ impl Replay<'_> {
                     path = %segment.path.display(),
                     offset = at,
                     bytes = written - at,
-                    "dropping a write that a crash cut short"
+                    "discarding an incomplete write at the end of the raft log"
                 );
                 bytes[at..written].fill(0);
             }
@@ -301,7 +301,7 @@ impl Replay<'_> {
         let in_order = frame.batch > self.batch || (frame.batch == self.batch && !batch_is_whole);
         if !in_order {
             // Zeros were written over it, and did not reach the disk.
-            return torn("records of an earlier write stand where the log goes on");
+            return torn("stale records follow the end of the log");
         }
         let place = Place {
             context: segment.sequence,
@@ -350,7 +350,7 @@ impl Replay<'_> {
         let made = self.config.segment_bytes;
         let reason = if read.capacity < made {
             format!(
-                "the file has {} bytes and was made with {made}: its end is missing, or the files after it are",
+                "the file has {} bytes but was created with {made}: it is truncated, or later files are missing",
                 read.capacity
             )
         } else if read.end == 0 {
@@ -360,7 +360,7 @@ impl Replay<'_> {
                 }
                 None if !self.config.has_state => return Ok(()),
                 Some(previous) if !(previous.is_cut && self.run.is_strict) => return Ok(()),
-                _ => "all that it held is gone".to_owned(),
+                _ => "all of its records are missing".to_owned(),
             }
         } else if read.end == read.capacity && self.run.is_strict {
             "the files after it are missing".to_owned()

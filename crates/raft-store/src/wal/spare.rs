@@ -150,7 +150,7 @@ impl Shared {
                         path = %self.path.display(),
                         bytes = self.bytes,
                         error = %error,
-                        "no room for the next log segment"
+                        "failed to preallocate the next raft log segment"
                     );
                 }
                 State::Failed(error)

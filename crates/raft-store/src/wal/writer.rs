@@ -51,7 +51,7 @@ impl Done {
 impl Drop for Done {
     fn drop(&mut self) {
         if let Some(tell) = self.0.take() {
-            let text = "the log writer has ended";
+            let text = "the log writer has stopped";
             tell(Err(io::Error::new(io::ErrorKind::BrokenPipe, text)));
         }
     }
@@ -464,7 +464,7 @@ impl Writer {
                 && error.kind() != io::ErrorKind::NotFound
             {
                 // It is tried again with the next purge.
-                tracing::warn!(path = %path.display(), %error, "purged segment not removed");
+                tracing::warn!(path = %path.display(), %error, "failed to remove a purged raft log segment");
                 break;
             }
             self.shared.tail().segments.remove(&oldest.sequence);
@@ -482,7 +482,7 @@ impl Writer {
             path = %self.active.segment.path.display(),
             offset = self.active.offset,
             error = %error,
-            "the log cannot be written any more"
+            "failed to write the raft log; no further writes are accepted"
         );
         let text = format!(
             "write the log at offset {} of {}: {error}",

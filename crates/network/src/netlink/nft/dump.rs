@@ -48,10 +48,13 @@ impl Found {
             match self.chains.get(&chain.name) {
                 None => found.push(format!("chain {} is missing", chain.name)),
                 Some(chain_found) if chain_found.hook != wanted.hook => {
-                    found.push(format!("chain {} hangs on another hook", chain.name));
+                    found.push(format!(
+                        "chain {} is attached to the wrong hook",
+                        chain.name
+                    ));
                 }
                 Some(chain_found) if chain_found.rules != wanted.rules => {
-                    found.push(format!("chain {} has other rules", chain.name));
+                    found.push(format!("chain {} has unexpected rules", chain.name));
                 }
                 Some(_) => {}
             }
@@ -61,19 +64,19 @@ impl Found {
             .keys()
             .filter(|name| !names.contains(name.as_str()))
         {
-            found.push(format!("chain {name} is not ours"));
+            found.push(format!("chain {name} was not created by Shoal"));
         }
         for set in &table.sets {
             match self.sets.get(set.name) {
                 None => found.push(format!("set {} is missing", set.name)),
                 Some(length) if *length != set.key_length() => {
-                    found.push(format!("set {} has other keys", set.name));
+                    found.push(format!("set {} has the wrong key type", set.name));
                 }
                 Some(_) => {}
             }
         }
         for name in self.sets.keys().filter(|name| table.set(name).is_none()) {
-            found.push(format!("set {name} is not ours"));
+            found.push(format!("set {name} was not created by Shoal"));
         }
         found
     }

@@ -188,11 +188,11 @@ fn readme(cluster: &mut Cluster) {
             ],
         ),
         (
-            "on the first machine, in a directory of yours",
+            "on the first machine, in any directory",
             &["Creating service shop_page\n", "2/2", "*:8090->80/tcp"],
         ),
         (
-            "on the first machine: prints the command for the second",
+            "on the first machine: print the join command",
             &["shoal swarm join --token SWMTKN-1-", ":2377"],
         ),
     ];
@@ -209,18 +209,18 @@ fn readme(cluster: &mut Cluster) {
     let node = [("NODE", "node2")];
     let both: &[Step] = &[
         (
-            "on the first machine: both nodes are Ready",
+            "on the first machine: check that both nodes are Ready",
             &["node1", "node2"],
         ),
-        ("on the first machine, to begin with", &["node2"]),
+        ("on the first machine: drain the node", &["node2"]),
     ];
     page.follow(cluster.host_mut(0), &node, both);
-    let leaves: &[Step] = &[("on the node that goes", &["Node left the swarm."])];
+    let leaves: &[Step] = &[("on the node to remove", &["Node left the swarm."])];
     page.follow(cluster.host_mut(1), &[], leaves);
     page.follow(
         cluster.host_mut(0),
         &node,
-        &[("on the first machine, to end with", &["node2"])],
+        &[("on the first machine: remove the node", &["node2"])],
     );
     assert_eq!(cluster.nodes(0).len(), 1);
     let everything: &[Step] = &[("on the last machine", &["web\n", "Node left the swarm."])];

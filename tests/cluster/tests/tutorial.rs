@@ -11,11 +11,11 @@ type Step<'a> = (&'a str, &'a [&'a str]);
 
 const TUTORIAL: &[Step] = &[
     (
-        "starts the daemon, and makes this machine the first manager",
+        "start the daemon and create the cluster",
         &["is now a manager.", "Ready     Active         Leader"],
     ),
     (
-        "three replicas behind one port",
+        "run three replicas behind one port",
         &[
             "overall progress: 3 out of 3 tasks",
             "3/3",
@@ -25,23 +25,23 @@ const TUTORIAL: &[Step] = &[
         ],
     ),
     (
-        "one more",
+        "add a replica",
         &["web scaled to 4\n", "overall progress: 4 out of 4 tasks"],
     ),
     (
-        "fetches an image",
+        "pull an image from a registry",
         &[
             "Status: Downloaded newer image for localhost:5000/team/app:1\n",
             "shoal/hello",
         ],
     ),
+    ("create a network and two services", &["till.1.", "    | "]),
     (
-        "a network, and a service that asks another",
-        &["till.1.", "    | "],
+        "remove the services and the network",
+        &["till\nstock\n", "shop\n"],
     ),
-    ("takes them away again", &["till\nstock\n", "shop\n"]),
     (
-        "writes the file",
+        "write the Compose file",
         &[
             "    image: localhost:5000/team/app:1\n",
             "      - CMD-SHELL\n",
@@ -49,7 +49,7 @@ const TUTORIAL: &[Step] = &[
         ],
     ),
     (
-        "deploys it, and waits until all of it runs",
+        "deploy the stack and wait until it runs",
         &[
             "Creating network shop_default\n",
             "Creating secret shop_password\n",
@@ -60,7 +60,7 @@ const TUTORIAL: &[Step] = &[
         ],
     ),
     (
-        "deploys the same by docker, which finds the daemon by its socket",
+        "deploy the same stack with the Docker CLI",
         &[
             "Updating service shop_api (id: ",
             "shop_page",
@@ -69,16 +69,13 @@ const TUTORIAL: &[Step] = &[
         ],
     ),
     (
-        "updates to something that does not work",
+        "update the service to a broken version",
         &["rollback: rollback completed\n", "unhealthy container"],
     ),
-    ("a service with a secret", &[]),
+    ("create a service with a secret", &[]),
+    ("replace the secret", &["password-1\n", "password-2"]),
     (
-        "the next secret in its place",
-        &["password-1\n", "password-2"],
-    ),
-    (
-        "logs, and events of the last minutes",
+        "show recent logs and events",
         &[
             "    | it is second\n",
             " service create ",
@@ -87,12 +84,12 @@ const TUTORIAL: &[Step] = &[
         ],
     ),
     (
-        "empties the node",
+        "drain the node",
         &["vault.1", "Pending", "no suitable node"],
     ),
-    ("and takes it back", &[]),
+    ("make the node available again", &[]),
     (
-        "takes away what was made",
+        "remove everything that the tutorial created",
         &[
             "Removing service shop_api\n",
             "Removing network shop_default\n",

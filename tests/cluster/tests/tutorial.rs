@@ -244,23 +244,17 @@ fn services(host: &mut Host) {
     let mut page = Reading::open("docs/services.md");
     let steps: &[Step] = &[
         (
-            "on the node: makes volumes",
+            "on the node: create volumes",
             &["media\nshare\nfiles\nscratch\n"],
         ),
         (
-            "on a manager: each task on a port of its own node",
+            "on a manager: publish a port on each task's own node",
             &["direct.1"],
         ),
-        ("on a manager: at most 64 MB and half a processor", &[]),
-        ("on a manager: what its containers send to other nodes", &[]),
-        (
-            "on a manager: a program that has the ports of every node",
-            &[],
-        ),
-        (
-            "on a manager: a config that is filled in for each task",
-            &[],
-        ),
+        ("on a manager: limit each task to 64 MB", &[]),
+        ("on a manager: create a network that encrypts", &[]),
+        ("on a manager: run a task in the host network", &[]),
+        ("on a manager: create a config that is expanded", &[]),
     ];
     page.follow(host, &[], steps);
     page.close();

@@ -299,14 +299,14 @@ fn containers(host: &mut Host) {
     let mut page = Reading::open("docs/containers.md");
     let steps: &[Step] = &[
         (
-            "on any node: a container in the background, behind a port",
+            "on any node: run a container in the background",
             &["hostname: ", "0.0.0.0:8085->80/tcp", "GET / 200"],
         ),
+        ("on any node: connect two containers", &["64MiB", "page"]),
         (
-            "on any node: two containers that know each other's names",
-            &["64MiB", "page"],
+            "on any node: remove the containers",
+            &["page\napi\n", "app\n"],
         ),
-        ("on any node: takes them away", &["page\napi\n", "app\n"]),
     ];
     page.follow(host, &[], steps);
     page.close();

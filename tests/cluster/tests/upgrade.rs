@@ -41,7 +41,7 @@ fn token(printed: &str, role: Role) -> String {
 /// A swarm of these managers and workers, brought up as the page says.
 fn bring_up(hosts: usize, managers: usize, workers: usize) -> Cluster {
     let mut cluster = Cluster::new(hosts);
-    let heading = "Bring up";
+    let heading = "Create a cluster";
     run(&mut cluster, 0, heading, "on the first manager", &[]);
     let tokens = run(&mut cluster, 0, heading, "on a manager", &[]);
     let manager = cluster.addr(0).to_string();
@@ -215,7 +215,7 @@ fn the_rest_of_the_page_does_what_it_says() {
         ("TOKEN", for_manager.as_str()),
         ("MANAGER", manager.as_str()),
     ];
-    run(&mut cluster, 3, "Bring up", place, &variables);
+    run(&mut cluster, 3, "Create a cluster", place, &variables);
     cluster.wait_ready(0, 4);
     let hello = [("SERVICE", "hello")];
     run(&mut cluster, 0, "Add a node", "on a manager", &hello);
@@ -249,7 +249,7 @@ fn the_rest_of_the_page_does_what_it_says() {
     );
     assert_eq!(cluster.nodes(0).len(), 3);
     cluster.wait_running(0, "hello", 6);
-    run(&mut cluster, 1, "Bring up", place, &variables);
+    run(&mut cluster, 1, "Create a cluster", place, &variables);
     cluster.wait_ready(0, 4);
 
     // A copy, while the others decide.
@@ -261,7 +261,7 @@ fn the_rest_of_the_page_does_what_it_says() {
     let heading = "Replace a dead manager";
     cluster.host_mut(1).cut_power();
     cluster.wait_status(0, 1, "Down");
-    let printed = run(&mut cluster, 0, heading, "on a living manager", &node);
+    let printed = run(&mut cluster, 0, heading, "on a working manager", &node);
     let for_manager = token(&printed, Role::Manager);
     cluster.host_mut(1).boot();
     cluster.host(1).shoal(&["swarm", "leave", "--force"]);
@@ -282,13 +282,13 @@ fn the_rest_of_the_page_does_what_it_says() {
     for i in [1, 3] {
         cluster.host_mut(i).cut_power();
     }
-    run(&mut cluster, 0, heading, "on one manager that is left", &[]);
+    run(&mut cluster, 0, heading, "on one remaining manager", &[]);
     for lost in ["node2", "node4"] {
         run(
             &mut cluster,
             0,
             heading,
-            "on that manager, for each lost one",
+            "on that manager, for each lost manager",
             &[("NODE", lost)],
         );
     }
@@ -307,7 +307,7 @@ fn the_rest_of_the_page_does_what_it_says() {
         &mut cluster,
         1,
         heading,
-        "on each new manager, and on each old one that is back",
+        "on each new manager, and on each old manager that returns",
         &variables,
     );
     cluster.wait_ready(0, 3);
@@ -332,7 +332,7 @@ fn the_rest_of_the_page_does_what_it_says() {
             &mut cluster,
             3,
             heading,
-            "on that manager, for each lost one",
+            "on that manager, for each lost manager",
             &[("NODE", lost)],
         );
     }

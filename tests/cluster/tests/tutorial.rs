@@ -392,9 +392,12 @@ fn from_swarm(cluster: &mut Cluster) {
 fn troubleshooting(host: &mut Host) {
     let mut page = Reading::open("docs/troubleshooting.md");
     let steps: &[Step] = &[
-        ("on a manager: why tasks do not run", &["chatty.1"]),
         (
-            "on a node: what differs",
+            "on a manager: show why tasks are not running",
+            &["chatty.1"],
+        ),
+        (
+            "on a node: compare its kernel configuration",
             &["The kernel is as the cluster wants it."],
         ),
         ("on the node", &["Images", "Total reclaimed space: "]),

@@ -124,7 +124,7 @@ fn faults_name_file_line_and_field() {
     for (text, said) in [
         (
             "services: {a: {image: x, volumes_from: [b]}}",
-            "bad.yml:1: services.a.volumes_from cannot be had: name a volume",
+            "bad.yml:1: services.a.volumes_from is not supported: name a volume",
         ),
         (
             "services: {a: {image: '${NOT_SET:?give it}'}}",

@@ -228,7 +228,7 @@ fn readme(cluster: &mut Cluster) {
 fn compose(host: &mut Host) {
     let mut page = Reading::open("docs/compose.md");
     let steps: &[Step] = &[(
-        "on a manager, in a directory of yours",
+        "on a manager, in any directory",
         &[
             "GREETING: good day\n",
             "Create service site_page\n",

@@ -12,13 +12,13 @@ pub(crate) enum Role {
     Refused(&'static str),
 }
 
-const SINGLE: &str = "has no effect: it is for single containers";
+const SINGLE: &str = "has no effect: it applies only to standalone containers";
 const FINISHED_IMAGES: &str = "has no effect: build the image first (shoal build), and name it";
 const LIMITS: &str = "has no effect: use deploy.resources.limits.cpus";
-const NO_DEVICES: &str = "has no effect: tasks get no devices of their node";
-const ANY_ADDRESS: &str = "has no effect: the cluster chooses addresses; use names";
-const HOOKS: &str = "has no effect: only the service's own command is run";
-const PULLED: &str = "has no effect: a node pulls an image when it lacks it";
+const NO_DEVICES: &str = "has no effect: tasks cannot use host devices";
+const ANY_ADDRESS: &str = "has no effect: the cluster assigns addresses; use DNS names";
+const HOOKS: &str = "has no effect: lifecycle hooks are not supported";
+const PULLED: &str = "has no effect: a node pulls an image only if it is missing";
 
 /// Keys by their path; `*` stands for any name, and elements of lists have no part of their own. Below a key that has
 /// none here, all names are free.
@@ -40,7 +40,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("include.project_directory", Works),
     (
         "models",
-        Refused("cannot be had: no node runs language models by itself"),
+        Refused("is not supported: nodes have no model runner"),
     ),
     ("name", Works),
     ("networks", Works),
@@ -49,7 +49,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("networks.*.driver_opts", Works),
     (
         "networks.*.enable_ipv4",
-        Ignored("has no effect: all networks of a stack have IPv4"),
+        Ignored("has no effect: stack networks always have IPv4"),
     ),
     (
         "networks.*.enable_ipv6",
@@ -67,7 +67,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("networks.*.ipam.driver", Works),
     (
         "networks.*.ipam.options",
-        Ignored("has no effect: there is one way to give out addresses"),
+        Ignored("has no effect: address allocation has no options"),
     ),
     ("networks.*.labels", Works),
     ("networks.*.name", Works),
@@ -117,11 +117,14 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.cpu_shares", Ignored(LIMITS)),
     ("services.*.cpus", Works),
     ("services.*.cpuset", Ignored(LIMITS)),
-    ("services.*.credential_spec", Refused("is for Windows")),
+    (
+        "services.*.credential_spec",
+        Refused("applies only to Windows"),
+    ),
     (
         "services.*.depends_on",
         Ignored(
-            "has no effect: services start together; let programs try again until the others answer",
+            "has no effect: services start in parallel; make programs retry until their dependencies are ready",
         ),
     ),
     ("services.*.deploy", Works),
@@ -189,7 +192,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.dns_search", Works),
     (
         "services.*.domainname",
-        Ignored("has no effect: write the whole name as hostname"),
+        Ignored("has no effect: put the fully qualified name in hostname"),
     ),
     ("services.*.entrypoint", Works),
     ("services.*.env_file", Works),
@@ -199,14 +202,14 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.environment", Works),
     (
         "services.*.expose",
-        Ignored("has no effect: services in one network reach all ports of each other"),
+        Ignored("has no effect: all ports are open between services on the same network"),
     ),
     ("services.*.extends", Works),
     ("services.*.extends.file", Works),
     ("services.*.extends.service", Works),
     (
         "services.*.external_links",
-        Ignored("has no effect: use a network that both services are in"),
+        Ignored("has no effect: attach both services to one network"),
     ),
     ("services.*.extra_hosts", Works),
     ("services.*.gpus", Ignored(NO_DEVICES)),
@@ -228,7 +231,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.labels", Works),
     (
         "services.*.links",
-        Ignored("has no effect: services find each other by their names"),
+        Ignored("has no effect: services reach each other by name"),
     ),
     ("services.*.logging", Works),
     ("services.*.logging.driver", Works),
@@ -240,7 +243,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.memswap_limit", Works),
     (
         "services.*.models",
-        Refused("cannot be had: no node runs language models by itself"),
+        Refused("is not supported: nodes have no model runner"),
     ),
     (
         "services.*.network_mode",
@@ -264,7 +267,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.pids_limit", Works),
     (
         "services.*.platform",
-        Ignored("has no effect: each node takes the image of its own platform"),
+        Ignored("has no effect: each node pulls the image for its own platform"),
     ),
     ("services.*.ports", Works),
     (
@@ -273,12 +276,12 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ),
     (
         "services.*.ports.host_ip",
-        Ignored("has no effect: the port answers at all addresses of all nodes"),
+        Ignored("has no effect: the port is published on all addresses of all nodes"),
     ),
     ("services.*.ports.mode", Works),
     (
         "services.*.ports.name",
-        Ignored("has no effect: ports have numbers only"),
+        Ignored("has no effect: ports are identified only by number"),
     ),
     ("services.*.ports.protocol", Works),
     ("services.*.ports.published", Works),
@@ -292,7 +295,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.profiles", Works),
     (
         "services.*.provider",
-        Refused("cannot be had: a stack runs containers only"),
+        Refused("is not supported: a stack runs only containers"),
     ),
     ("services.*.pull_policy", Ignored(PULLED)),
     ("services.*.pull_refresh_after", Ignored(PULLED)),
@@ -300,7 +303,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.restart", Works),
     (
         "services.*.runtime",
-        Ignored("has no effect: each node makes tasks by its --default-runtime"),
+        Ignored("has no effect: each node runs tasks with its --default-runtime"),
     ),
     ("services.*.scale", Works),
     ("services.*.secrets", Works),
@@ -330,7 +333,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.uts", Ignored(SINGLE)),
     (
         "services.*.volume_driver",
-        Refused("is of older files: name the driver in the top-level volumes"),
+        Refused("is obsolete: set the driver in the top-level volumes"),
     ),
     ("services.*.volumes", Works),
     ("services.*.volumes.bind", Works),
@@ -339,7 +342,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.volumes.bind.recursive", Works),
     (
         "services.*.volumes.bind.selinux",
-        Ignored("has no effect: SELinux labels are left as they are"),
+        Ignored("has no effect: SELinux labels are not changed"),
     ),
     ("services.*.volumes.cluster", Works),
     ("services.*.volumes.consistency", Works),
@@ -359,7 +362,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     (
         "services.*.volumes_from",
         Refused(
-            "cannot be had: name a volume in the top-level volumes and mount it in both services",
+            "is not supported: name a volume in the top-level volumes and mount it in both services",
         ),
     ),
     ("services.*.working_dir", Works),
@@ -395,17 +398,17 @@ pub(crate) fn manual() -> String {
             Refused(why) => writeln!(refused, "| `{}` | {why} |", shown(path)).unwrap(),
         }
     }
-    let mut page = "| below | these keys work |\n|---|---|\n".to_owned();
+    let mut page = "| section | supported keys |\n|---|---|\n".to_owned();
     for (parent, keys) in works {
         let parent = if parent.is_empty() {
-            "the file".to_owned()
+            "top level".to_owned()
         } else {
             format!("`{parent}`")
         };
         writeln!(page, "| {parent} | {} |", keys.join(", ")).unwrap();
     }
-    page + "\n| has no effect, and a warning says so | why |\n|---|---|\n"
+    page + "\n| ignored with a warning | reason or alternative |\n|---|---|\n"
         + &ignored
-        + "\n| is refused | why |\n|---|---|\n"
+        + "\n| refused | reason or alternative |\n|---|---|\n"
         + &refused
 }

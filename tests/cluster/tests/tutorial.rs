@@ -347,7 +347,7 @@ fn from_swarm(cluster: &mut Cluster) {
     let mut page = Reading::open("docs/from-swarm.md");
     let same: &[Step] = &[
         (
-            "on a manager: Docker's command line drives Shoal",
+            "on a manager: use the Docker CLI with Shoal",
             &["Leader", "chatty"],
         ),
         ("on a manager of the new cluster", &["node1\n"]),
@@ -358,10 +358,7 @@ fn from_swarm(cluster: &mut Cluster) {
     page.follow(
         host,
         &both,
-        &[(
-            "where docker reaches the old swarm, and shoal the new one",
-            &[],
-        )],
+        &[("on a machine where docker connects to the old swarm", &[])],
     );
     let config = host.json(&["config", "inspect", "site.conf"]);
     assert_eq!(config[0]["Spec"]["Data"], "Y29sb3VyID0gYmx1ZQo=");
@@ -377,7 +374,7 @@ fn from_swarm(cluster: &mut Cluster) {
 
     let stack = "services: {page: {image: shoal/hello}}\n";
     fs::write(host.desk().join("stack.yml"), stack).unwrap();
-    let place = "on a manager of the new cluster, where the file is";
+    let place = "on a manager of the new cluster, in the file's directory";
     page.follow(
         host,
         &[],

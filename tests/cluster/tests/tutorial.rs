@@ -279,16 +279,16 @@ fn monitoring(host: &mut Host) {
             ],
         ),
         (
-            "on a manager: what happened in the last ten minutes",
+            "on a manager: show the events",
             &["service create", "\"Type\":\"service\""],
         ),
-        ("on a manager: three files of 10 MB for each task", &[]),
-        ("on a manager: lines go to a server", &[]),
+        ("on a manager: keep three 10 MB log files", &[]),
+        ("on a manager: send a service's logs", &[]),
     ];
     page.follow(host, &[], steps);
     host.wait_running("chatty", 1);
     let inside: &[Step] = &[(
-        "on the node of the task",
+        "on the task's node",
         &["127.0.0.1/8", "task: chatty.1.", "hello\n", "cpu.stat <=="],
     )];
     page.follow(host, &[], inside);

@@ -328,7 +328,7 @@ fn offline(host: &mut Host) {
         ),
         ("on a manager", &[]),
         (
-            "on each node: a tar archive of files becomes an image",
+            "on each node: create an image from a tar archive",
             &["sha256:"],
         ),
     ];

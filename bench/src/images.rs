@@ -35,12 +35,12 @@ pub(crate) fn measure(daemon: &Daemon, plan: &Plan) -> (Vec<Series>, Vec<String>
     let millis = |case: &str| Series::new(case, Unit::Millis);
     let mut builds = [
         millis("docker build, ten steps"),
-        millis("the same again, nothing changed"),
-        millis("the same, one of 10,000 files changed"),
-        millis("ten steps, nothing changed, 100 files"),
-        millis("each side's own command: nothing changed"),
-        millis("each side's own command: one of 10,000 files changed"),
-        millis("each side's own command: nothing changed, 100 files"),
+        millis("docker build, nothing changed"),
+        millis("docker build, one of 10,000 files changed"),
+        millis("docker build, nothing changed, 100 files"),
+        millis("native CLI: nothing changed"),
+        millis("native CLI: one of 10,000 files changed"),
+        millis("native CLI: nothing changed, 100 files"),
     ];
     let size = u64::from(LAYERS) * LAYER_MEBIBYTES as u64;
     let mut transfers = [

@@ -54,7 +54,7 @@ pub(crate) fn measure(dir: &Path, quick: bool) -> Result<Vec<Compared>> {
     let [ours, plain] = pair(&world, "to the other node", [client(THERE), plain])?;
     found.push(("VXLAN and a bridge", ours, plain));
     world.apply(vips(MANY, HERE))?;
-    let what = format!("on one node of {MANY} services");
+    let what = format!("on one node with {MANY} services");
     let [ours, direct] = pair(&world, &what, [client(VIP_HERE), client(HERE)])?;
     found.push(("direct", ours, direct));
     found.push(("direct", changes(&mut world)?.into(), Vec::new()));
@@ -125,10 +125,10 @@ fn in_turns(
 /// what is known, and the kernel's part alone.
 fn changes(world: &mut World) -> Result<[Series; 2]> {
     let series = |whose: &str| {
-        let case = format!("{whose} time for a changed endpoint, {MANY} services");
+        let case = format!("{whose} time per endpoint change, {MANY} services");
         Series::new(case, Unit::Micros)
     };
-    let mut both = [series("processor's"), series("kernel's")];
+    let mut both = [series("CPU"), series("kernel")];
     let count = f64::from(u32::try_from(CHANGES)?);
     for _ in 0..20 {
         let states: Vec<_> = (0..CHANGES)

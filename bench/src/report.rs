@@ -92,7 +92,7 @@ impl Report {
     /// Markdown.
     pub(crate) fn table(&self) -> String {
         let mut text = format!("{}\n\nPeers: {}.\n\n", self.machine, self.peers.join(", "));
-        text.push_str("| case | ours median (min–max) | peer median (min–max) | ratio | n |\n");
+        text.push_str("| case | Shoal median (min–max) | peer median (min–max) | ratio | n |\n");
         text.push_str("|---|---|---|---|---|\n");
         for row in &self.rows {
             let n = match (row.ours, row.peer) {
@@ -113,9 +113,7 @@ impl Report {
                 cell(row.peer, row.unit),
             );
         }
-        text.push_str(
-            "\nThe ratio is that of the medians, above 1 where ours takes less or does more a second.\n",
-        );
+        text.push_str("\nThe ratio compares the medians; above 1 means that Shoal is better.\n");
         for note in &self.notes {
             let _ = writeln!(text, "\nNot measured: {note}");
         }

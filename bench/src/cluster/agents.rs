@@ -62,13 +62,13 @@ impl Taken {
         let with = |what: &str, unit| Series::new(format!("{agents} agents: {what}"), unit);
         Self {
             agents,
-            join: with("first asks to join → all ready", Unit::Millis),
+            join: with("first join request → all ready", Unit::Millis),
             create: with(
                 &format!("{tasks} replicas created → all running"),
                 Unit::Millis,
             ),
             create_cpu: with(
-                &format!("processor time of the managers for {tasks} replicas"),
+                &format!("CPU time of the managers for {tasks} replicas"),
                 Unit::Seconds,
             ),
             lost: with(
@@ -80,8 +80,11 @@ impl Taken {
                 Unit::Millis,
             ),
             restarted: with("tasks restarted because the leader was killed", Unit::Tasks),
-            given_up: with("agents given up because the leader was killed", Unit::Nodes),
-            idle_cpu: with("processor of the leader, nothing to do", Unit::Percent),
+            given_up: with(
+                "agents marked down because the leader was killed",
+                Unit::Nodes,
+            ),
+            idle_cpu: with("idle CPU of the leader", Unit::Percent),
             empty_memory: with("memory of the leader (RSS), no tasks", Unit::Mebibytes),
             full_memory: with(
                 &format!("memory of the leader (RSS), {tasks} tasks"),

@@ -30,10 +30,10 @@ pub(super) async fn measure(
 ) -> (Result<()>, [Vec<Series>; 2]) {
     let managers = managers_word(ours.managers().len());
     let cases = |clients| {
-        let what = format!("{managers}, {clients} at once");
+        let what = format!("{managers}, {clients} in parallel");
         (
-            format!("services created a second, {what}"),
-            format!("latency of a service's creation, {what}"),
+            format!("services created per second, {what}"),
+            format!("latency of service creation, {what}"),
         )
     };
     let one_round = async |clients, round| {

@@ -35,7 +35,7 @@ pub(crate) async fn measure(
     deadline: Deadline,
 ) -> (Result<()>, Vec<Series>) {
     let mut healed = Series::new(
-        "partition of two of five nodes healed → all as wanted, every replica answers",
+        "partition of two of five nodes healed → converged, every replica responds",
         Unit::Millis,
     );
     let result = async {

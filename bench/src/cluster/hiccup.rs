@@ -28,7 +28,7 @@ pub(crate) async fn measure(
     deadline: Deadline,
 ) -> (Result<()>, Vec<Series>) {
     let case = |what| format!("tasks restarted because a worker {what} for 5 s, of {REPLICAS}");
-    let mut frozen = Series::new(case("stood still"), Unit::Tasks);
+    let mut frozen = Series::new(case("was frozen"), Unit::Tasks);
     let mut cut = Series::new(case("had no link"), Unit::Tasks);
     let result = async {
         start(machines).await?;

@@ -43,15 +43,15 @@ impl Way {
         Self {
             address,
             connections: Series::new(
-                "new connections a second, container to container across nodes",
+                "new connections per second, container to container across nodes",
                 Unit::PerSecond,
             ),
             requests: Series::new(
-                "keep-alive requests a second, container to container across nodes",
+                "keep-alive requests per second, container to container across nodes",
                 Unit::PerSecond,
             ),
             cpu: Series::new(
-                "machine's time for a keep-alive request across nodes",
+                "total CPU time per keep-alive request across nodes",
                 Unit::Micros,
             ),
         }

@@ -34,10 +34,10 @@ pub(super) struct Effort {
 
 /// The names of the rows that etcd has, too: a rate and a latency.
 pub(super) fn write_cases(managers: usize, clients: usize) -> (String, String) {
-    let what = format!("{}, {clients} at once", managers_word(managers));
+    let what = format!("{}, {clients} in parallel", managers_word(managers));
     (
-        format!("writes of 256 bytes a second, {what}"),
-        format!("latency of a write of 256 bytes, {what}"),
+        format!("256-byte writes per second, {what}"),
+        format!("latency of a 256-byte write, {what}"),
     )
 }
 

@@ -53,16 +53,19 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
     let mut taken = Series::new("docker run --rm IMAGE true", Unit::Millis);
     let result = by_command_line(daemon, plan, &mut taken);
     keep(taken, result);
-    let mut taken = Series::new("create, start, wait, remove by the API", Unit::Millis);
+    let mut taken = Series::new("API lifecycle: create, start, wait, remove", Unit::Millis);
     let result = one_by_one(daemon, plan, &mut taken).await;
     keep(taken, result);
-    let mut taken = Series::new("the same a second, 16 at once", Unit::PerSecond);
+    let mut taken = Series::new("API lifecycles per second, 16 clients", Unit::PerSecond);
     let result = at_once(daemon, plan, &mut taken).await;
     keep(taken, result);
-    let mut taken = Series::new("exec of true by the API", Unit::Millis);
+    let mut taken = Series::new("exec of true through the API", Unit::Millis);
     let result = executed(daemon, plan, &mut taken).await;
     keep(taken, result);
-    let mut taken = Series::new("output, attached and logged", Unit::MebibytesPerSecond);
+    let mut taken = Series::new(
+        "output throughput, attached and logged",
+        Unit::MebibytesPerSecond,
+    );
     let result = output::measure(daemon, plan, &mut taken).await;
     keep(taken, result);
     if let Some(compose) = &plan.compose {
@@ -72,7 +75,10 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
         keep(up, result);
         keep(down, Ok(()));
     }
-    let case = format!("memory outside the daemon for each of {} idle", plan.idle);
+    let case = format!(
+        "memory outside the daemon per container, {} idle",
+        plan.idle
+    );
     let mut taken = Series::new(case, Unit::Mebibytes);
     let result = idle(daemon, plan, &mut taken).await;
     keep(taken, result);

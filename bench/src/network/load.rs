@@ -44,15 +44,11 @@ impl Kind {
 
     pub(super) fn series(self, what: &str) -> Series {
         match self {
-            Self::Connections => Series::new(
-                format!("processor's time for a connection {what}"),
-                Unit::Micros,
-            ),
-            Self::Requests => Series::new(
-                format!("processor's time for a request {what}"),
-                Unit::Micros,
-            ),
-            Self::Bytes => Series::new(format!("processor's time for a MiB {what}"), Unit::Micros),
+            Self::Connections => {
+                Series::new(format!("CPU time per connection {what}"), Unit::Micros)
+            }
+            Self::Requests => Series::new(format!("CPU time per request {what}"), Unit::Micros),
+            Self::Bytes => Series::new(format!("CPU time per MiB {what}"), Unit::Micros),
         }
     }
 

@@ -120,14 +120,11 @@ async fn rounds(
         .collect();
     let mut cold = [
         Series::new(
-            "container start → main(), no sandbox made ahead",
+            "container start → main(), no prepared sandbox",
             Unit::Millis,
         ),
-        Series::new(
-            "start → exit → deleted, no sandbox made ahead",
-            Unit::Millis,
-        ),
-        Series::new("shoal oci run, until it has ended", Unit::Millis),
+        Series::new("start → exit → deleted, no prepared sandbox", Unit::Millis),
+        Series::new("shoal oci run, until it exits", Unit::Millis),
     ];
     // One of each that does not count, so that programs and files are in memory.
     ours.run().await?;
@@ -181,7 +178,7 @@ async fn rounds(
         sides.entry(name.to_owned()).or_default().push(series);
     }
     for parallel in &plan.parallel {
-        let case = format!("containers run and deleted a second, {parallel} at once");
+        let case = format!("containers run and deleted per second, {parallel} in parallel");
         let mut rates: BTreeMap<&str, Series> = names()
             .map(|name| (name, Series::new(case.as_str(), Unit::PerSecond)))
             .collect();

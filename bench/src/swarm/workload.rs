@@ -46,12 +46,12 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
     let mut memory = idle_memory(0);
     for _ in 0..3 {
         let taken = take_memory(daemon, &mut memory).await;
-        keep("memory at rest".to_owned(), taken);
+        keep("idle memory".to_owned(), taken);
     }
     series.extend(memory);
     let mut processor = idle_processor(0);
     let taken = take_processor(daemon, &mut processor).await;
-    keep("processor at rest".to_owned(), taken);
+    keep("idle CPU".to_owned(), taken);
     series.push(processor);
 
     // The time left is shared by what costs most: starting many tasks.
@@ -182,7 +182,7 @@ async fn take_memory(daemon: &mut Daemon, [pss, rss]: &mut [Series; 2]) -> Resul
 }
 
 fn idle_processor(tasks: usize) -> Series {
-    let case = format!("processor of daemon and helpers, {tasks} tasks, nothing to do");
+    let case = format!("idle CPU of daemon and helpers, {tasks} tasks");
     Series::new(case, Unit::Percent)
 }
 

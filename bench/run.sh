@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Measures Shoal beside crun, runc, dockerd and etcd, and prints a table. Needs root, Debian or Ubuntu, and rustup.
+# Compares Shoal with crun, runc, dockerd and etcd, and prints a table. Needs root, Debian or Ubuntu, and rustup.
 #   bench/run.sh [--quick] [--only start|swarm|containers|images|network] [--json FILE] [--shoal PATH]
 #   bench/run.sh --cluster [--quick] [--case CASE,…] [--json FILE] [--shoal PATH]
-# --cluster     several nodes instead of one: what fails over and how fast, writes, services, traffic; about 55 minutes.
-# --shoal PATH  measures that binary instead of the one built here; whatever is left is passed on to shoal-bench.
-# At most ten minutes, two with --quick, besides the build. Installs nothing: the peers are unpacked into a temporary
-# directory, and everything made is taken away again.
+# --cluster     runs the multi-node cases: failover, writes, services and traffic. Takes about 55 minutes.
+# --shoal PATH  measures that binary instead of the one built here.
+# Other arguments are passed to shoal-bench. A single-node run takes at most ten minutes (two with --quick) plus the build.
+# Nothing is installed: the peers are unpacked into a temporary directory, which is removed afterwards.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 
 die() { echo "bench/run.sh: $*" >&2; exit 1; }
-[ "$(id -u)" = 0 ] || die "the bench makes containers, so it needs root: sudo -E bench/run.sh"
+[ "$(id -u)" = 0 ] || die "the benchmark creates containers, so it needs root: sudo -E bench/run.sh"
 for program in cargo cc make apt-get dpkg unshare nsenter setpriv ip; do
     command -v "$program" >/dev/null || die "$program is missing: apt-get install build-essential util-linux iproute2, and https://rustup.rs"
 done
@@ -32,13 +32,13 @@ while [ $# -gt 0 ]; do
     esac
 done
 
-# Short: the path of a unix socket has 107 bytes.
+# Keep this short: the path of a Unix socket is limited to 107 bytes.
 work=$(mktemp -d /tmp/shoal-bench-XXXXXX)
 bench=
 clean() {
     trap - EXIT INT TERM
     if [ -n "$bench" ]; then
-        # All it started ends with it.
+        # This also stops everything that it started.
         kill "$bench" 2>/dev/null || true
         wait "$bench" 2>/dev/null || true
     fi
@@ -47,32 +47,32 @@ clean() {
         rm -rf --one-file-system "$work" 2>/dev/null && return
         sleep 0.2
     done
-    echo "bench/run.sh: $work could not be removed" >&2
+    echo "bench/run.sh: failed to remove $work" >&2
 }
 trap clean EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-# What of these and their dependencies is not installed is unpacked, so that no service is set up or started.
-echo "bench/run.sh: getting the peers" >&2
+# Unpack missing packages instead of installing them, so that no service is configured or started.
+echo "bench/run.sh: downloading the peers" >&2
 peers=(docker.io docker-registry crun runc iptables busybox-static)
 [ -z "$cluster" ] || peers+=(etcd-server)
 missing() {
     apt-get --simulate --yes --no-install-recommends install "${peers[@]}" | awk '$1 == "Inst" { print $2 }'
 }
 mkdir "$work/tools" "$work/debs"
-packages=$(missing) || { apt-get update -qq && packages=$(missing); } || die "apt-get knows no ${peers[*]}"
+packages=$(missing) || { apt-get update -qq && packages=$(missing); } || die "apt-get failed to resolve ${peers[*]}"
 if [ -n "$packages" ]; then
     (
         cd "$work/debs"
-        # shellcheck disable=SC2086 # a word each
+        # shellcheck disable=SC2086 # one argument per package
         { apt-get download -qq $packages || { apt-get update -qq && apt-get download -qq $packages; }; } 2>&1 \
             | grep -v 'Download is performed unsandboxed' >&2 || true
         for package in ./*.deb; do dpkg -x "$package" "$work/tools"; done
     )
 fi
 rm -r "$work/debs"
-# What the package's installation would have linked.
+# Create the links that installing the package would have created.
 if [ -x "$work/tools/usr/sbin/xtables-nft-multi" ]; then
     mkdir -p "$work/tools/bin"
     for name in iptables iptables-save iptables-restore ip6tables ip6tables-save ip6tables-restore; do
@@ -88,16 +88,16 @@ fi
 
 echo "bench/run.sh: building" >&2
 cd "$here/.."
-# Cargo chooses the features of what is shared by the packages that are built: all, so that nothing is built twice.
+# Build the whole workspace every time, so that Cargo selects the same features and compiles nothing twice.
 build=(--workspace)
 cargo build --quiet --locked --release "${build[@]}"
 target=$(cargo metadata --no-deps --format-version 1 --locked | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 [ -n "$shoal" ] || shoal=$target/release/shoal
 cc -O2 -static -o "$work/stamp" "$here/stamp.c"
 
-# Two measurements are their crates' own.
+# Two measurements are programs in other crates.
 wants() { [ -n "$cluster" ] && case ",${case:-$1}," in *",$1,"*) true ;; *) false ;; esac; }
-# The lines of a program as a block of the report.
+# Appends a program's output to the report as a code block.
 append() {
     local title=$1 file=$work/appendix-$2
     shift 2
@@ -113,13 +113,13 @@ seconds=3
 [ -z "$quick" ] || seconds=1
 if wants writes; then
     cargo build --quiet --locked --release "${build[@]}" --example proposals
-    append 'The replicated log alone, members in one process on one disk, 256 bytes a proposal' proposals \
+    append 'The replicated log alone: all members in one process on one disk, 256 bytes per proposal' proposals \
         "$target/release/examples/proposals" "$work" "$seconds"
 fi
 if wants traffic; then
     overlay=(cargo test --quiet --locked --release "${build[@]}" --test overlay)
     "${overlay[@]}" --no-run
-    append "The overlay beside the kernel's own VXLAN between two namespaces, one stream" overlay \
+    append "The overlay compared with plain VXLAN between two namespaces, one stream" overlay \
         "${overlay[@]}" -- --ignored --nocapture --test-threads 1
 fi
 

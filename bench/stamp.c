@@ -1,5 +1,5 @@
-/* The program of every container of the `start` bench: says when its main() began, in nanoseconds of
-   CLOCK_MONOTONIC, which all namespaces of a machine share. Static, so that no loader is measured. */
+/* The container program for the `start` benchmark. It prints the time at which main() started, in nanoseconds of
+   CLOCK_MONOTONIC, which all namespaces share. It is linked statically so that the dynamic loader is not measured. */
 #include <stdio.h>
 #include <time.h>
 

@@ -1,8 +1,8 @@
-//! Keeps a run within its time, however busy the machine is.
+//! Time limits that keep a run within its duration on a busy machine.
 
 use std::time::{Duration, Instant};
 
-/// Until when something may go on taking samples.
+/// The time after which no more samples are taken.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline(Instant);
 
@@ -15,17 +15,17 @@ impl Deadline {
         Instant::now() >= self.0
     }
 
-    /// Whether sample number `taken` (from 0) of `wanted` is to be taken: the first always, the others in time.
+    /// Returns whether to take sample number `taken` (from 0) of `wanted`. The first sample is taken even after the deadline.
     pub(crate) fn allows(self, taken: usize, wanted: usize) -> bool {
         taken < wanted && (taken == 0 || !self.passed())
     }
 
-    /// The same, `time` later.
+    /// Returns this deadline extended by `time`.
     pub(crate) fn plus(self, time: Duration) -> Self {
         Self(self.0 + time)
     }
 
-    /// The part `share` (0 to 1) of what is left.
+    /// Returns a deadline after `share` (0 to 1) of the remaining time.
     pub(crate) fn share(self, share: f64) -> Self {
         let left = self.0.saturating_duration_since(Instant::now());
         Self::after(left.mul_f64(share))

@@ -1,5 +1,5 @@
-//! Many clients in one thread that cost as little as they can. They run beside the engine that is measured, and what
-//! they take of the processors it does not have.
+//! A load generator with many clients on one thread. It shares the CPUs with the engine under test, so it uses as little CPU
+//! time as possible.
 
 use std::{
     cell::RefCell,
@@ -17,20 +17,20 @@ use tokio::{
 
 use crate::http::API;
 
-/// Bytes that there is room for at each read: more than an answer has.
+/// The buffer space for each read, which is larger than any response.
 const ANSWER: usize = 1024;
 
-/// What became of a flood.
+/// The result of a flood of requests.
 #[derive(Debug)]
 pub(crate) struct Flood {
-    /// The bodies of the successes, with how long each took.
+    /// The body and latency of each successful response.
     pub(crate) answers: Vec<(Bytes, Duration)>,
     pub(crate) took: Duration,
-    /// The first failure. It ends its client's work.
+    /// The first error. A client stops after an error.
     pub(crate) error: Option<anyhow::Error>,
 }
 
-/// A request with JSON, or with an empty body.
+/// Builds a request with a JSON or empty body.
 pub(crate) fn request(method: &str, path: &str, body: &str) -> String {
     let length = body.len();
     format!(
@@ -39,8 +39,8 @@ pub(crate) fn request(method: &str, path: &str, body: &str) -> String {
     )
 }
 
-/// Sends each of `requests` once, from `clients` connections that are there before the clock starts. The first is
-/// asked for when it does.
+/// Sends each of `requests` once, over `clients` connections. The connections are opened before the clock starts, and the first
+/// request is taken from the iterator when it starts.
 pub(crate) async fn flood(
     socket: &Path,
     requests: impl Iterator<Item = String> + Send + 'static,
@@ -100,7 +100,7 @@ impl Connection {
         })
     }
 
-    /// The body of the answer to `request`.
+    /// Sends `request` and returns the response body.
     async fn exchange(&mut self, request: &[u8]) -> Result<Bytes> {
         self.stream.write_all(request).await.context("send")?;
         loop {
@@ -116,12 +116,15 @@ impl Connection {
             }
             self.received.reserve(ANSWER);
             let read = self.stream.read_buf(&mut self.received).await;
-            ensure!(read.context("receive")? > 0, "the engine hung up");
+            ensure!(
+                read.context("receive")? > 0,
+                "the engine closed the connection"
+            );
         }
     }
 }
 
-/// The status, the length of the head and that of the body, once the head is there.
+/// Returns the status and the lengths of the head and the body, once the head is complete.
 fn head(received: &[u8]) -> Result<Option<(u16, usize, usize)>> {
     let mut headers = [httparse::EMPTY_HEADER; 32];
     let mut response = httparse::Response::new(&mut headers);
@@ -132,7 +135,7 @@ fn head(received: &[u8]) -> Result<Option<(u16, usize, usize)>> {
     let is_length =
         |header: &&httparse::Header<'_>| header.name.eq_ignore_ascii_case("content-length");
     let length = response.headers.iter().find(is_length);
-    let length = length.context("the answer's length is not told")?;
+    let length = length.context("the response has no Content-Length")?;
     let length = std::str::from_utf8(length.value)?.parse()?;
     Ok(Some((status, head, length)))
 }

@@ -1,4 +1,4 @@
-//! A client of the Engine API that is neither side's own: one kept-alive connection, JSON in and out.
+//! A minimal Engine API client that is independent of both sides. It sends and receives JSON on one keep-alive connection.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
-/// The newest version that the oldest peer, dockerd 20.10, speaks.
+/// The newest API version that the oldest peer, dockerd 20.10, supports.
 pub(crate) const API: &str = "/v1.41";
 
 /// One connection to an engine.
@@ -37,7 +37,7 @@ impl Engine {
         &self.socket
     }
 
-    /// Another connection to the same engine.
+    /// Opens another connection to the same engine.
     pub(crate) fn another(&self) -> Self {
         Self::new(&self.socket)
     }
@@ -61,7 +61,7 @@ impl Engine {
         self.call(Method::DELETE, path, None).await
     }
 
-    /// The answer's JSON; of a stream of documents the last; null when there is none.
+    /// Returns the response's JSON: the last document of a stream, or null if there is none.
     async fn call(
         &mut self,
         method: Method,
@@ -71,16 +71,16 @@ impl Engine {
         let body = self.bytes(method, path, body).await?;
         let documents = serde_json::Deserializer::from_slice(&body).into_iter::<Value>();
         let last = documents.last().transpose();
-        // A ping answers with plain text.
+        // A ping returns plain text.
         Ok(last.ok().flatten().unwrap_or_default())
     }
 
-    /// The answer as it is.
+    /// Returns the raw response.
     pub(crate) async fn get_bytes(&mut self, path: &str) -> Result<Bytes> {
         self.bytes(Method::GET, path, None).await
     }
 
-    /// The answer to a request without a body, once its first line is there; the rest comes as it is read.
+    /// Sends a request without a body and returns when the response head arrives. The body is streamed.
     pub(crate) async fn open(&mut self, path: &str) -> Result<Incoming> {
         let request = Request::post(format!("{API}{path}"))
             .header(header::HOST, "engine")
@@ -138,7 +138,7 @@ impl Engine {
             let stream = UnixStream::connect(&self.socket).await;
             let stream = stream.with_context(|| format!("connect to {}", self.socket.display()))?;
             let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
-            // Ends by itself when the sender is dropped or the engine hangs up.
+            // The task exits when the sender is dropped or the engine closes the connection.
             tokio::spawn(driver);
             self.connection = Some(sender);
         }
@@ -146,7 +146,7 @@ impl Engine {
     }
 }
 
-/// Filters as Docker's query wants them, percent-encoded.
+/// Encodes filters for a Docker query string.
 pub(crate) fn filters(pairs: &[(&str, &str)]) -> String {
     let object: serde_json::Map<String, Value> = pairs
         .iter()

@@ -1,4 +1,4 @@
-//! The root file system that everything here runs: one static busybox.
+//! The root file system for the benchmarks, which contains one static busybox.
 
 use std::{
     fs::File,
@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 
 const APPLETS: [&str; 6] = ["sh", "sleep", "true", "cat", "yes", "head"];
 
-/// A tar archive with busybox and a few of its names.
+/// Returns a tar archive with busybox and links for a few of its applets.
 pub(crate) fn busybox_tar(busybox: &Path) -> Result<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
     for directory in ["bin", "etc", "tmp", "proc", "sys", "dev"] {

@@ -1,4 +1,4 @@
-//! Images: built, pushed to a registry beside the daemon, and pulled again; the same commands to either side.
+//! Image cases: build, push to a local registry, and pull. Both sides run the same commands.
 
 use std::{
     fs::{self, File},
@@ -22,7 +22,7 @@ const LAYER_MEBIBYTES: usize = 40;
 const FILES: u32 = 10_000;
 const REGISTRY: &str = "127.0.0.1:5000";
 
-/// How much is measured.
+/// The programs to use and the number of samples to take.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) tools: Tools,
@@ -30,7 +30,7 @@ pub(crate) struct Plan {
     pub(crate) deadline: Deadline,
 }
 
-/// Takes every measurement of `plan`; returns also what failed. A case that fails keeps the samples it has.
+/// Runs every case of `plan` and returns the results and the errors. A failed case keeps the samples taken so far.
 pub(crate) fn measure(daemon: &Daemon, plan: &Plan) -> (Vec<Series>, Vec<String>) {
     let millis = |case: &str| Series::new(case, Unit::Millis);
     let mut builds = [
@@ -57,7 +57,7 @@ pub(crate) fn measure(daemon: &Daemon, plan: &Plan) -> (Vec<Series>, Vec<String>
     (builds.into_iter().chain(transfers).collect(), failed)
 }
 
-/// Docker's command line as its users have it, or one that takes the same words.
+/// The Docker CLI, or another CLI that takes the same arguments.
 struct Docker<'a> {
     program: PathBuf,
     daemon: &'a Daemon,
@@ -69,7 +69,7 @@ impl<'a> Docker<'a> {
         Ok(Self { program, daemon })
     }
 
-    /// Runs a command to its end; how long that took in milliseconds.
+    /// Runs a command and returns its duration in milliseconds.
     fn run(&self, args: &[&str]) -> Result<f64> {
         let socket = self.daemon.engine.socket().display().to_string();
         let began = Instant::now();
@@ -87,7 +87,7 @@ impl<'a> Docker<'a> {
     }
 }
 
-/// A Dockerfile whose late step copies a context of many files.
+/// Measures builds of a Dockerfile that copies many files in one of its last steps.
 fn build(daemon: &Daemon, plan: &Plan, series: &mut [Series; 7]) -> Result<()> {
     let docker = Docker::new(daemon, plan)?;
     let context = super::containers::directory(daemon, "context")?;
@@ -113,7 +113,7 @@ fn build(daemon: &Daemon, plan: &Plan, series: &mut [Series; 7]) -> Result<()> {
     };
     let mut changes = 0;
     for (client, same, changed) in [(&docker, 1, 2), (&own, 4, 5)] {
-        // The first takes what the build before it has left.
+        // The first build absorbs leftover work from the previous build.
         client.run(&cached)?;
         while plan
             .deadline
@@ -188,7 +188,7 @@ fn transfer(daemon: &Daemon, plan: &Plan, series: &mut [Series; 2]) -> Result<()
     Ok(())
 }
 
-/// Writes a layer's file, half of which can be compressed.
+/// Writes the file for one layer. Half of its contents is compressible.
 fn fill(path: &Path, seed: u64) -> Result<()> {
     let mut file = BufWriter::new(File::create(path)?);
     let mut state = 0x9e37_79b9_7f4a_7c15 ^ (seed + 1);
@@ -206,7 +206,7 @@ fn fill(path: &Path, seed: u64) -> Result<()> {
     file.flush().context("write a layer")
 }
 
-/// Debian's `docker-registry` in the daemon's sandbox, with which it ends at the latest.
+/// Debian's `docker-registry`, running in the daemon's sandbox. It cannot outlive the sandbox.
 struct Registry {
     process: Child,
     storage: PathBuf,
@@ -235,7 +235,7 @@ impl Registry {
             .spawn()
             .context("start nsenter (util-linux)")?;
         let mut registry = Self { process, storage };
-        // Each try is made in the sandbox, whose loopback it listens on.
+        // Check from inside the sandbox, because the registry listens on its loopback interface.
         for _ in 0..200 {
             if let Some(status) = registry.process.try_wait()? {
                 bail!("docker-registry ended ({status})");
@@ -247,10 +247,10 @@ impl Registry {
             }
             thread::sleep(Duration::from_millis(20));
         }
-        bail!("docker-registry does not listen")
+        bail!("docker-registry is not listening")
     }
 
-    /// Forgets every image, so that all of the next one is sent.
+    /// Deletes all images from the registry, so that the next push uploads every layer.
     fn empty(&self) -> Result<()> {
         match fs::remove_dir_all(&self.storage) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -1,4 +1,4 @@
-//! Where the figures come from.
+//! Describes the machine that runs the benchmark.
 
 use std::{fmt, fs, thread};
 
@@ -11,12 +11,12 @@ pub(crate) struct Machine {
     memory_mib: u64,
     kernel: String,
     distribution: String,
-    /// Processes that ran or wanted to, averaged over the minute before the run.
+    /// The one-minute load average before the run.
     load_before: f64,
 }
 
 impl Machine {
-    /// Whatever cannot be read is left empty: it only describes.
+    /// Fields that cannot be read are left empty, because they are only informational.
     pub(crate) fn read() -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let field = |text: &str, name: &str, separator: char| {

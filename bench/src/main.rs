@@ -1,6 +1,6 @@
-//! Shoal beside its peers, in one run: containers beside crun and runc, services beside dockerd's swarm.
+//! Benchmarks Shoal against its peers in one run: containers against crun and runc, and services against Docker Swarm.
 //!
-//! `bench/run.sh` gets what this needs; `bench/README.md` says what is measured, and what is not equal.
+//! `bench/run.sh` installs the prerequisites. `bench/README.md` describes each case and how the sides differ.
 
 mod cluster;
 mod containers;
@@ -37,31 +37,31 @@ use report::Report;
 use stats::Series;
 use swarm::daemon::{Daemon, Tools};
 
-/// Measures Shoal beside crun, runc and dockerd, and prints a table of medians.
+/// Compares Shoal with crun, runc and dockerd, and prints a table of medians.
 #[derive(Debug, Parser)]
 struct Options {
-    /// Where the peers were unpacked, if they are not installed.
+    /// The directory where the peers were unpacked, if they are not installed.
     #[arg(long)]
     tools: PathBuf,
-    /// A directory for everything this makes; its name is also that of its cgroups.
+    /// The directory for temporary files. Its name is also used for the cgroups.
     #[arg(long)]
     work: PathBuf,
-    /// The static program that prints when its main() began.
+    /// The static program that prints the time at which its main() started.
     #[arg(long)]
     stamp: PathBuf,
     /// The `shoal` binary whose daemon is measured.
     #[arg(long)]
     shoal: Option<PathBuf>,
-    /// Only one part.
+    /// Run only this group of cases.
     #[arg(long, value_enum)]
     only: Option<Part>,
-    /// Several nodes instead of one.
+    /// Run the multi-node cases.
     #[arg(long)]
     cluster: bool,
-    /// With --cluster: only these cases.
+    /// With --cluster: run only these cases.
     #[arg(long, value_enum, value_delimiter = ',', requires = "cluster")]
     case: Vec<cluster::Case>,
-    /// With --cluster: files with what other measurements printed, to be shown below the table.
+    /// With --cluster: files whose contents are printed below the table.
     #[arg(long, requires = "cluster")]
     append: Vec<PathBuf>,
     /// Fewer samples, up to 10 replicas, about two minutes.
@@ -76,15 +76,15 @@ struct Options {
 enum Part {
     Start,
     Swarm,
-    /// Containers that a user starts.
+    /// Standalone containers.
     Containers,
-    /// Images that are built, pushed and pulled.
+    /// Image build, push and pull.
     Images,
-    /// The datapath alone; needs no dockerd.
+    /// The network datapath; does not need dockerd.
     Network,
 }
 
-/// How much is measured, so that all of it ends in time.
+/// The sample counts and time limits that keep a run within its duration.
 struct Amounts {
     dockerd: Duration,
     shoal: Duration,
@@ -140,7 +140,7 @@ fn main() -> Result<ExitCode> {
     let mut args = std::env::args_os().skip(1);
     let first = args.next().unwrap_or_default();
     if first == "supervisor" {
-        // Before any thread: it forks.
+        // This forks, so it must run before any thread is spawned.
         return Ok(shoal_runtime::supervisor_main(args));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -160,17 +160,17 @@ fn main() -> Result<ExitCode> {
         nix::unistd::geteuid().is_root(),
         "the bench makes containers, so it needs root: sudo bench/run.sh"
     );
-    // On this thread: sandboxes end with the thread that started them.
+    // Run on this thread, because a sandbox is killed when the thread that started it exits.
     let measured = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
         tokio::select! {
-            // Dropping it ends its sandboxes.
+            // Dropping the future stops its sandboxes.
             result = run(&options) => result,
             _ = tokio::signal::ctrl_c() => bail!("interrupted"),
             _ = terminate.recv() => bail!("terminated"),
         }
     });
-    // Whoever made them, and also after a failure.
+    // Remove the cgroups of every side, even after a failure.
     let removed = sandbox::remove_cgroups(options.cgroup()?);
     let code = measured?;
     removed?;
@@ -178,10 +178,10 @@ fn main() -> Result<ExitCode> {
 }
 
 impl Options {
-    /// The name of all cgroups that are made here.
+    /// Returns the name of the benchmark's cgroups.
     fn cgroup(&self) -> Result<&str> {
         let name = self.work.file_name().and_then(|name| name.to_str());
-        name.context("--work has a name")
+        name.context("--work has no directory name")
     }
 }
 
@@ -204,7 +204,7 @@ async fn run(options: &Options) -> Result<ExitCode> {
     })
 }
 
-/// Without dockerd there is nothing to compare with, so its failure ends the run; everything else that fails is noted.
+/// Runs the cases. A dockerd failure ends the run, because there is then no baseline; other failures become notes.
 async fn parts(options: &Options, report: &mut Report) -> Result<()> {
     let wants = |part| options.only.is_none_or(|only| only == part);
     if wants(Part::Network) {
@@ -303,7 +303,7 @@ async fn several_nodes(options: &Options, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Shoal's side of the services.
+/// Runs Shoal's side of the cases that need a daemon.
 async fn shoal(
     options: &Options,
     parts: &Asked,
@@ -320,7 +320,7 @@ async fn shoal(
     Ok(series)
 }
 
-/// What a daemon is asked to do.
+/// The cases to run against one daemon.
 struct Asked {
     swarm: Option<swarm::Plan>,
     containers: Option<containers::Plan>,
@@ -412,7 +412,7 @@ async fn start(
     Ok(())
 }
 
-/// The first line of what `program --version` prints.
+/// Returns the first line of `program --version`.
 fn version(tools: &Tools, program: &str) -> Result<String> {
     let output = Command::new(tools.find(program)?)
         .arg("--version")

@@ -1,8 +1,7 @@
-//! The datapath of one node and of two, without daemons: what a virtual address costs beside a direct connection, what
-//! the way between nodes costs beside the kernel's own VXLAN and a bridge, and what a change of one endpoint costs.
+//! Datapath cases on one and two nodes, without daemons. They compare a VIP with a direct connection and the overlay with plain
+//! VXLAN on a bridge, and measure the cost of changing one endpoint.
 //!
-//! Client and server are threads of this program, so its own processor time is all there is, whatever else the machine
-//! does meanwhile.
+//! The client and server are threads of this process, so its CPU time measures them regardless of other load on the machine.
 
 mod load;
 mod world;
@@ -17,20 +16,20 @@ use load::{Kind, OneProcessor, Server};
 use world::World;
 
 pub(super) const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 5);
-/// Servers on the client's node and on the other one.
+/// The servers on the client's node and on the other node.
 pub(super) const HERE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 6);
 pub(super) const THERE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 7);
 const VIP_HERE: Ipv4Addr = Ipv4Addr::new(10, 0, 200, 1);
 const VIP_THERE: Ipv4Addr = Ipv4Addr::new(10, 0, 200, 2);
-/// The server on the other node by a bridge and a VXLAN interface that nothing of ours touches.
+/// The server on the other node, reached through a plain bridge and VXLAN interface.
 pub(super) const PLAIN: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 7);
 const MANY: u32 = 10_000;
 const CHANGES: usize = 100;
 
-/// Ours, and what it is beside, by the peer's name.
+/// A peer's name, Shoal's series and the peer's series.
 pub(crate) type Compared = (&'static str, Vec<Series>, Vec<Series>);
 
-/// Everything, in about two minutes; `quick` in a fifth of it.
+/// Runs all network cases. This takes about two minutes, or a fifth of that with `quick`.
 pub(crate) fn measure(dir: &Path, quick: bool) -> Result<Vec<Compared>> {
     let (rounds, span) = if quick { (5, 100) } else { (60, 100) };
     let span = Duration::from_millis(span);
@@ -67,7 +66,7 @@ pub(crate) fn measure(dir: &Path, quick: bool) -> Result<Vec<Compared>> {
     Ok(found)
 }
 
-/// The servers' virtual addresses, of which the first leads to `first`, and so many others.
+/// Returns the servers' VIPs, the first of which has the backend `first`, and the given number of extra VIPs.
 fn vips(others: u32, first: Ipv4Addr) -> Vec<Vip> {
     let other = |n: u32| Vip {
         addr: (u32::from(Ipv4Addr::new(10, 0, 100, 0)) + n).into(),
@@ -81,7 +80,7 @@ fn vips(others: u32, first: Ipv4Addr) -> Vec<Vip> {
     servers.into_iter().chain((0..others).map(other)).collect()
 }
 
-/// An address, and where it is asked from; `None` is the client's container.
+/// A server address and the namespace to connect from; `None` is the client's container.
 struct Way<'a> {
     from: Option<&'a world::Namespace>,
     to: Ipv4Addr,
@@ -95,7 +94,7 @@ impl<'a> Way<'a> {
     }
 }
 
-/// Every kind of load by both ways, in turns.
+/// Measures every kind of load on both paths, alternating between them.
 fn in_turns(
     world: &World,
     what: &str,
@@ -111,7 +110,7 @@ fn in_turns(
                 let way = &mut ways[at];
                 let from = way.from.unwrap_or(&world.client);
                 let sample = kind.run(from, way.to, span)?;
-                // The first finds neighbours and fills caches.
+                // The first sample resolves neighbours and warms up caches.
                 if let Some(series) = way.series.last_mut().filter(|_| round > 0) {
                     series.samples.push(sample);
                 }
@@ -121,8 +120,8 @@ fn in_turns(
     Ok(ways.map(|way| way.series))
 }
 
-/// The time for one endpoint that comes and another that goes, with all the others there: comparing what is wanted with
-/// what is known, and the kernel's part alone.
+/// Measures replacing one endpoint while all other services exist. Returns the total CPU time, which includes comparing the
+/// desired and current state, and the kernel's share.
 fn changes(world: &mut World) -> Result<[Series; 2]> {
     let series = |whose: &str| {
         let case = format!("{whose} time per endpoint change, {MANY} services");

@@ -1,4 +1,4 @@
-//! Processes as /proc shows them to the outermost pid namespace.
+//! Reads process information from `/proc` in the outermost PID namespace.
 
 use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
 
@@ -9,28 +9,28 @@ fn proc(pid: u32, file: &str) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}/{file}"))
 }
 
-/// All pids.
+/// Returns all PIDs.
 fn all() -> impl Iterator<Item = u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// The processes right in the pid namespace of `init`: not those of namespaces below it, and not `init` itself.
+/// Returns the processes in the PID namespace of `init`, excluding nested namespaces and `init` itself.
 pub(crate) fn in_namespace_of(init: u32) -> Result<Vec<u32>> {
-    let wanted = fs::read_link(proc(init, "ns/pid")).context("the sandbox runs")?;
+    let wanted = fs::read_link(proc(init, "ns/pid")).context("the sandbox is not running")?;
     Ok(all()
         .filter(|pid| *pid != init)
         .filter(|pid| fs::read_link(proc(*pid, "ns/pid")).is_ok_and(|found| found == wanted))
         .collect())
 }
 
-/// The first child of `pid`, once it has one.
+/// Returns the first child of `pid`, once it has one.
 pub(crate) fn first_child(pid: u32) -> Option<u32> {
     let children = fs::read_to_string(proc(pid, &format!("task/{pid}/children"))).ok()?;
     children.split_whitespace().next()?.parse().ok()
 }
 
-/// What `init`'s namespace calls all processes in it and below.
+/// Returns the PIDs, as seen in `init`'s namespace, of all processes in it and in nested namespaces.
 pub(crate) fn inner_pids(init: u32) -> BTreeSet<u32> {
     all()
         .filter_map(|pid| {
@@ -41,7 +41,7 @@ pub(crate) fn inner_pids(init: u32) -> BTreeSet<u32> {
         .collect()
 }
 
-/// The outer pid of what `init`'s namespace calls `inner`.
+/// Translates the PID `inner` from `init`'s namespace to the outermost namespace.
 pub(crate) fn outer_pid(init: u32, inner: u32) -> Option<u32> {
     all().find(|pid| {
         let Ok(status) = fs::read_to_string(proc(*pid, "status")) else {
@@ -74,7 +74,7 @@ fn descends_from(pid: u32, ancestor: u32) -> bool {
     false
 }
 
-/// What a process has had of processors.
+/// Returns the CPU time of a process.
 pub(crate) fn processor_time(pid: u32) -> Result<Duration> {
     let stat = fs::read_to_string(proc(pid, "stat")).with_context(|| format!("{pid} runs"))?;
     ticks(&stat)
@@ -82,9 +82,9 @@ pub(crate) fn processor_time(pid: u32) -> Result<Duration> {
         .context("processor time")
 }
 
-/// User and system time (fields 14 and 15 of proc_pid_stat(5)), in hundredths of a second, which `USER_HZ` is everywhere.
+/// Parses user and system time (fields 14 and 15 of proc_pid_stat(5)). The unit is `USER_HZ`, which is always 1/100 s.
 fn ticks(stat: &str) -> Option<u64> {
-    // The second, in parentheses, may hold anything.
+    // The second field, in parentheses, can contain any character.
     let (_, rest) = stat.rsplit_once(") ")?;
     let mut fields = rest.split_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
@@ -92,23 +92,23 @@ fn ticks(stat: &str) -> Option<u64> {
     Some(user + system)
 }
 
-/// What some processes have had of processors together; one that has ended counts as nothing.
+/// Returns the total CPU time of these processes. A process that has exited counts as zero.
 pub(crate) fn processor_time_of(pids: &[u32]) -> Duration {
     pids.iter()
         .filter_map(|pid| processor_time(*pid).ok())
         .sum()
 }
 
-/// Memory of some processes together, in MiB.
+/// The total memory of a set of processes, in MiB.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Memory {
-    /// Pages counted once a process.
+    /// Counts a shared page once per process.
     pub(crate) rss: f64,
-    /// Pages counted once, shared between those that map them.
+    /// Divides a shared page among the processes that map it.
     pub(crate) pss: f64,
 }
 
-/// A process that ends meanwhile counts as nothing.
+/// A process that exits during the measurement counts as zero.
 pub(crate) fn memory(pids: &[u32]) -> Memory {
     pids.iter().fold(Memory::default(), |sum, pid| {
         let rollup = fs::read_to_string(proc(*pid, "smaps_rollup")).unwrap_or_default();

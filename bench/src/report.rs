@@ -1,4 +1,4 @@
-//! The table and the JSON.
+//! Formats the results as a Markdown table and as JSON.
 
 use std::{fmt::Write as _, fs, path::Path};
 
@@ -10,7 +10,7 @@ use crate::{
     stats::{Series, Summary, Unit, ratio},
 };
 
-/// The number of samples from which on a 99th percentile is shown.
+/// The minimum number of samples for showing the 99th percentile.
 const WITH_P99: usize = 20;
 
 /// One case on both sides.
@@ -21,21 +21,21 @@ pub(crate) struct Row {
     peer_name: String,
     ours: Option<Summary>,
     peer: Option<Summary>,
-    /// Above 1: ours is better.
+    /// Above 1 means that Shoal is better.
     ratio: Option<f64>,
     ours_samples: Vec<f64>,
     peer_samples: Vec<f64>,
 }
 
-/// Everything one run found.
+/// The results of one run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) machine: Machine,
     pub(crate) peers: Vec<String>,
     rows: Vec<Row>,
-    /// What could not be measured, and why.
+    /// The cases that could not be measured, with the reasons.
     notes: Vec<String>,
-    /// What other programs printed, below the table as it is.
+    /// Output of other programs, printed unchanged below the table.
     pub(crate) appendix: Vec<String>,
 }
 
@@ -50,18 +50,18 @@ impl Report {
         }
     }
 
-    /// Says at once, and again below the table, why something is missing from it.
+    /// Prints why a result is missing, and records the reason for the notes below the table.
     pub(crate) fn note(&mut self, note: String) {
         eprintln!("bench: {note}");
         self.notes.push(note);
     }
 
-    /// Whether everything that was wanted was measured.
+    /// Returns whether every requested case was measured.
     pub(crate) fn is_complete(&self) -> bool {
         self.notes.is_empty()
     }
 
-    /// Puts the cases of both sides beside each other, in the peer's order, then those that only ours has.
+    /// Pairs the cases of both sides in the peer's order, followed by the cases that only Shoal has.
     pub(crate) fn compare(&mut self, peer_name: &str, ours: &[Series], peer: &[Series]) {
         let only_ours = ours
             .iter()
@@ -81,7 +81,7 @@ impl Report {
                 ratio: ours_summary
                     .zip(peer_summary)
                     .map(|(ours, peer)| ratio(series.unit, ours, peer))
-                    // Nothing is no multiple of nothing.
+                    // The ratio is undefined if a value is zero.
                     .filter(|ratio| ratio.is_finite()),
                 ours_samples: ours.map(|series| series.samples).unwrap_or_default(),
                 peer_samples: peer.map(|series| series.samples).unwrap_or_default(),
@@ -89,7 +89,7 @@ impl Report {
         }
     }
 
-    /// Markdown.
+    /// Formats the report as Markdown.
     pub(crate) fn table(&self) -> String {
         let mut text = format!("{}\n\nPeers: {}.\n\n", self.machine, self.peers.join(", "));
         text.push_str("| case | Shoal median (min–max) | peer median (min–max) | ratio | n |\n");
@@ -147,7 +147,7 @@ fn cell(summary: Option<Summary>, unit: Unit) -> String {
     )
 }
 
-/// Three significant digits, and no fraction from 100 on.
+/// Formats with three significant digits, and without a fraction from 100 upwards.
 fn digits(value: f64) -> String {
     match value.abs() {
         v if v >= 100.0 => format!("{value:.0}"),

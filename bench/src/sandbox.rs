@@ -1,7 +1,7 @@
-//! A machine of its own for a daemon: network, mount, uts and pid namespaces, `/sys`, `/run`, a cgroup.
+//! An isolated environment for one daemon: network, mount, UTS and PID namespaces, `/sys`, `/run` and a cgroup.
 //!
-//! Nothing of it outlives this process, however that ends: the kernel ends all processes of the pid namespace with
-//! its first one, mounts and links go with their namespaces, and `run.sh` takes away directories and cgroups.
+//! A sandbox never outlives this process. The kernel kills all processes in the PID namespace when its init exits, mounts and
+//! links disappear with their namespaces, and `run.sh` removes the directories and cgroups.
 
 use std::{
     collections::BTreeSet,
@@ -22,14 +22,15 @@ use nix::{
 
 use crate::process;
 
-/// Prepares the namespaces, runs the daemon, and reaps orphans, as the first process of a pid namespace must. It outlives
-/// the daemon, so that what the daemon leaves can be cleared away where it was made.
+/// The sandbox's init script. It prepares the namespaces, runs the daemon and reaps orphans. It outlives the daemon, so that
+/// the daemon's leftovers can be cleaned up inside the sandbox.
 ///
-/// With `SANDBOX_NAME` it has a hostname of its own and waits for the address of `eth0` before it starts the daemon; without, there
-/// is only `lo`. With `SANDBOX_NICE` it yields the processor to others (nice(1)). A daemon that has ended is started again by a
-/// line in the pipe `again`.
+/// With `SANDBOX_NAME`, the sandbox has its own host name and waits for `eth0` to get an address before it starts the daemon;
+/// otherwise it has only `lo`. With `SANDBOX_NICE`, it runs at a lower priority (nice(1)). Writing a line to the FIFO `again`
+/// restarts a daemon that has exited.
 ///
-/// `/run` is empty and in memory, as after a start of the machine. `/sys` has to show the new network namespace's links, with the host's cgroups put back beneath.
+/// `/run` is an empty tmpfs, as after a boot. `/sys` is remounted to show the new network namespace's links, and the host's
+/// cgroups are mounted below it again.
 const INIT: &str = r#"
 set -e
 dir=$1; shift
@@ -60,19 +61,19 @@ while true; do
 done
 "#;
 
-/// Namespaces with a daemon in them.
+/// A set of namespaces with a daemon running in them.
 #[derive(Debug)]
 pub(crate) struct Sandbox {
     dir: PathBuf,
     unshare: Child,
-    /// The first process of the pid namespace.
+    /// The init process of the PID namespace.
     init: u32,
 }
 
 impl Sandbox {
-    /// Starts `program` in namespaces of its own; its output goes to `daemon.log` in `dir`, which is made.
+    /// Creates `dir` and starts `program` in new namespaces, with its output in `dir/daemon.log`.
     ///
-    /// To be called from the main thread: the kernel ends the sandbox with the thread that made it.
+    /// Call this from the main thread: the kernel kills the sandbox when the creating thread exits.
     pub(crate) fn start(
         dir: &Path,
         program: &Path,
@@ -80,7 +81,7 @@ impl Sandbox {
         environment: &[(OsString, OsString)],
     ) -> Result<Self> {
         fs::create_dir(dir).with_context(|| format!("make {}", dir.display()))?;
-        let log = File::create(dir.join("daemon.log")).context("make the daemon's log")?;
+        let log = File::create(dir.join("daemon.log")).context("create the daemon's log")?;
         let mut command = Command::new("setpriv");
         command
             .args([
@@ -121,7 +122,7 @@ impl Sandbox {
         Ok(sandbox)
     }
 
-    /// Fails, with the end of its log, once the daemon is gone.
+    /// Returns an error with the end of the daemon's log if the daemon has exited.
     pub(crate) fn check(&mut self) -> Result<()> {
         if let Some(status) = self.unshare.try_wait().context("wait for the sandbox")? {
             bail!("the sandbox ended ({status}): {}", self.log_tail());
@@ -132,7 +133,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// The last lines the daemon wrote.
+    /// Returns the last lines of the daemon's log.
     pub(crate) fn log_tail(&self) -> String {
         let log = fs::read(self.dir.join("daemon.log")).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
@@ -140,7 +141,7 @@ impl Sandbox {
         lines[lines.len().saturating_sub(8)..].join("\n")
     }
 
-    /// Runs a program to its end beside the daemon.
+    /// Runs a program inside the sandbox and waits for it.
     pub(crate) fn run(&self, program: &Path, args: &[OsString]) -> Result<()> {
         let output = Command::new("nsenter")
             .args(["--net", "--mount", "--uts", "--pid", "--target"])
@@ -163,53 +164,53 @@ impl Sandbox {
         Ok(())
     }
 
-    /// The daemon's process, as this process numbers it.
+    /// Returns the daemon's PID in this process's namespace.
     pub(crate) fn daemon(&self) -> Result<Pid> {
         let pid = fs::read_to_string(self.dir.join("daemon.pid")).context("read daemon.pid")?;
         let pid = pid.trim().parse().context("read daemon.pid")?;
-        let outer = process::outer_pid(self.init, pid).context("the daemon runs")?;
+        let outer = process::outer_pid(self.init, pid).context("the daemon is not running")?;
         Ok(Pid::from_raw(i32::try_from(outer).context("a pid")?))
     }
 
-    /// Starts the daemon again that has ended.
+    /// Restarts the daemon after it has exited.
     pub(crate) fn start_again(&mut self) -> Result<()> {
         while self.check().is_ok() {
             thread::sleep(Duration::from_millis(5));
         }
-        fs::write(self.dir.join("again"), "\n").context("ask for the daemon's next start")?;
-        // What the one before left is removed in the other order.
+        fs::write(self.dir.join("again"), "\n").context("request a restart of the daemon")?;
+        // The init script removes the old PID file before the status file, so a PID file found after that is the new one.
         while self.dir.join("daemon.status").exists() || !self.dir.join("daemon.pid").exists() {
             thread::sleep(Duration::from_millis(5));
         }
         Ok(())
     }
 
-    /// Sends a signal to the daemon and its helpers, not to what runs in containers.
+    /// Sends a signal to the daemon and its helpers, but not to processes in containers.
     pub(crate) fn signal_helpers(&self, signal: Signal) -> Result<()> {
         for pid in process::in_namespace_of(self.init)? {
-            // One that ends meanwhile needs no signal.
+            // Ignore a process that has already exited.
             let _ = kill(Pid::from_raw(i32::try_from(pid)?), signal);
         }
         Ok(())
     }
 
-    /// What the daemon calls process `inner`, as this process numbers it.
+    /// Translates the PID `inner` from the sandbox's namespace to this process's namespace.
     pub(crate) fn outer(&self, inner: u32) -> Result<u32> {
         process::outer_pid(self.init, inner)
             .with_context(|| format!("no process {inner} in the sandbox"))
     }
 
-    /// The first process, whose namespaces are the sandbox's.
+    /// Returns the PID of the sandbox's init process.
     pub(crate) fn init(&self) -> u32 {
         self.init
     }
 
-    /// Ends the daemon with SIGKILL, and nothing else; fine when it has ended.
+    /// Sends SIGKILL to the daemon only. Succeeds if it has already exited.
     pub(crate) fn kill_daemon(&mut self) -> Result<()> {
         let pid = fs::read_to_string(self.dir.join("daemon.pid")).context("read daemon.pid")?;
         let pid = pid.trim().parse().context("read daemon.pid")?;
         while self.check().is_ok() {
-            // One that ends meanwhile has got what it was to get.
+            // Ignore a process that has already exited.
             if let Ok(outer) = self.outer(pid) {
                 let outer = Pid::from_raw(i32::try_from(outer).context("a pid")?);
                 let _ = kill(outer, Signal::SIGKILL);
@@ -219,36 +220,39 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Ends with SIGKILL what the daemon calls process `inner`.
+    /// Sends SIGKILL to the process with the PID `inner` in the sandbox.
     pub(crate) fn kill(&self, inner: u32) -> Result<()> {
         let outer = Pid::from_raw(i32::try_from(self.outer(inner)?).context("a pid")?);
         kill(outer, Signal::SIGKILL).with_context(|| format!("kill {outer}"))
     }
 
-    /// Fails when one of these processes, as the daemon numbers them, does not exist or is named twice.
+    /// Fails if one of these sandbox PIDs does not exist or is listed twice.
     pub(crate) fn check_alive(&self, pids: &[u32]) -> Result<()> {
         let alive = process::inner_pids(self.init);
         let named: BTreeSet<u32> = pids.iter().copied().collect();
         ensure!(
             named.len() == pids.len(),
-            "a process is named twice in {pids:?}"
+            "a PID is listed twice in {pids:?}"
         );
         let missing: Vec<_> = named.difference(&alive).collect();
-        ensure!(missing.is_empty(), "there are no processes {missing:?}");
+        ensure!(
+            missing.is_empty(),
+            "these processes do not exist: {missing:?}"
+        );
         Ok(())
     }
 
-    /// A path as this process can open it, of a file that the sandbox has in a mount of its own.
+    /// Translates a path in the sandbox's mount namespace to a path that this process can open.
     pub(crate) fn path(&self, inside: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/root{inside}", self.init))
     }
 
-    /// Memory of the daemon and its helpers, without what runs in containers.
+    /// Returns the memory of the daemon and its helpers, excluding processes in containers.
     pub(crate) fn memory(&self) -> Result<process::Memory> {
         Ok(process::memory(&process::in_namespace_of(self.init)?))
     }
 
-    /// Processor time that the daemon and its helpers have had, without what runs in containers.
+    /// Returns the CPU time of the daemon and its helpers, excluding processes in containers.
     pub(crate) fn processor_time(&self) -> Result<Duration> {
         let pids = process::in_namespace_of(self.init)?;
         Ok(process::processor_time_of(&pids))
@@ -257,48 +261,54 @@ impl Sandbox {
 
 impl Drop for Sandbox {
     fn drop(&mut self) {
-        // Everything ends with the first process of the pid namespace, and `unshare` with that. The other way round the
-        // first process would be reaped by the machine's init, which may take its time.
+        // Kill the init process, which ends the namespace and then `unshare`. If `unshare` were killed first, the host's init
+        // would reap the sandbox's init, which can be slow.
         let lives = matches!(self.unshare.try_wait(), Ok(None));
         let init = i32::try_from(self.init).ok();
         if let Some(init) = init.filter(|init| lives && *init > 0) {
-            // One that has ended needs no signal.
+            // Ignore a process that has already exited.
             let _ = kill(Pid::from_raw(init), Signal::SIGKILL);
         } else if let Err(error) = self.unshare.kill() {
-            eprintln!("bench: end the sandbox in {}: {error}", self.dir.display());
+            eprintln!(
+                "bench: failed to stop the sandbox in {}: {error}",
+                self.dir.display()
+            );
         }
         if let Err(error) = self.unshare.wait() {
-            eprintln!("bench: end the sandbox in {}: {error}", self.dir.display());
+            eprintln!(
+                "bench: failed to stop the sandbox in {}: {error}",
+                self.dir.display()
+            );
         }
     }
 }
 
-/// Removes the cgroup `name` and all below it from every hierarchy; one that is not there is fine.
+/// Removes the cgroup `name` and its descendants from every hierarchy. A missing cgroup is not an error.
 pub(crate) fn remove_cgroups(name: &str) -> Result<()> {
     let root = Path::new("/sys/fs/cgroup");
     let hierarchies = fs::read_dir(root).context("read /sys/fs/cgroup")?;
     let hierarchies = hierarchies.flatten().map(|entry| entry.path());
     let mut left = Vec::new();
     for hierarchy in hierarchies.chain([root.to_owned()]) {
-        // Several names may lead to one hierarchy.
+        // Several paths can refer to the same hierarchy.
         if !hierarchy.is_symlink() {
             remove_tree(&hierarchy.join(name), &mut left);
         }
     }
     if !left.is_empty() {
-        bail!("cgroups stay: {}", left.join(", "));
+        bail!("failed to remove cgroups: {}", left.join(", "));
     }
     Ok(())
 }
 
-/// Only directories can be removed in a cgroup file system, the innermost first.
+/// In a cgroup file system, only directories can be removed, deepest first.
 fn remove_tree(directory: &Path, left: &mut Vec<String>) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_tree(&entry.path(), left);
         }
     }
-    // The processes may be gone a moment before the kernel lets go of their cgroup.
+    // A cgroup can stay busy for a moment after its processes have exited.
     let mut tries = 0;
     while let Err(error) = fs::remove_dir(directory) {
         if error.kind() == std::io::ErrorKind::NotFound {

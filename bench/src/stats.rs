@@ -1,10 +1,10 @@
-//! Samples of one case, and what the table says of them.
+//! Samples of one case, and their summary statistics.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// What a sample counts.
+/// The unit of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Unit {
     #[serde(rename = "ms")]
@@ -23,7 +23,7 @@ pub(crate) enum Unit {
     Tasks,
     #[serde(rename = "nodes")]
     Nodes,
-    /// Of one processor.
+    /// Percent of one CPU.
     #[serde(rename = "%")]
     Percent,
 }
@@ -62,7 +62,7 @@ pub(crate) struct Summary {
     pub(crate) median: f64,
     pub(crate) min: f64,
     pub(crate) max: f64,
-    /// The least sample that 99 of 100 are not above (nearest rank): below 100 samples, the maximum.
+    /// The nearest-rank 99th percentile. Below 100 samples, this is the maximum.
     pub(crate) p99: f64,
     pub(crate) n: usize,
 }
@@ -76,7 +76,7 @@ impl Series {
         }
     }
 
-    /// `None` without samples.
+    /// Returns `None` if there are no samples.
     pub(crate) fn summary(&self) -> Option<Summary> {
         let mut sorted = self.samples.clone();
         sorted.sort_by(f64::total_cmp);
@@ -91,13 +91,13 @@ impl Series {
     }
 }
 
-/// `count` things in `took`.
+/// Returns the rate per second of `count` events in `took`.
 #[expect(clippy::cast_precision_loss, reason = "counts here are far below 2^52")]
 pub(crate) fn per_second(count: usize, took: Duration) -> f64 {
     count as f64 / took.as_secs_f64()
 }
 
-/// How many times better `ours` is than `peer`: above 1 when it takes less, or does more a second.
+/// Returns how many times better `ours` is than `peer`. Above 1 means a lower cost or a higher rate.
 pub(crate) fn ratio(unit: Unit, ours: Summary, peer: Summary) -> f64 {
     if unit.more_is_better() {
         ours.median / peer.median

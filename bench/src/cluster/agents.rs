@@ -1,4 +1,4 @@
-//! Many agents on three managers: daemons whose tasks run in memory only, so that managers alone are measured.
+//! Many agents on three managers. The agents only simulate their tasks, so the results measure the managers.
 
 use std::{
     collections::BTreeSet,
@@ -21,18 +21,18 @@ use crate::{
 
 const MANAGERS: usize = 3;
 const SERVICE: &str = "agents";
-/// Of the agents, so many are killed at once.
+/// One in this many agents is killed in each round.
 const SHARE_KILLED: usize = 10;
 const TASKS_EACH: usize = 10;
-/// An agent takes less, and the managers the rest.
+/// The memory to allow per agent. An agent uses less, and the remainder covers the managers.
 const AGENT_MEBIBYTES: f64 = 60.0;
-/// Idle managers are watched for so long, and nodes after a change of leader: longer than a new leader is patient.
+/// How long to observe idle managers, and nodes after a leader change. This exceeds a new leader's heartbeat timeout.
 const WATCH: Duration = Duration::from_secs(12);
-/// Between looks at thousands of tasks.
+/// The polling interval for listing thousands of tasks.
 const LOOK: Duration = Duration::from_millis(200);
 const LIMIT: Duration = Duration::from_mins(3);
 
-/// Agents join, get tasks, and are lost; so is the leader.
+/// Measures joining, starting tasks, agent failures and a leader failure.
 pub(crate) async fn measure(plan: &Plan, side: &Side) -> (Result<()>, Vec<Series>) {
     let (agents, rounds) = if plan.quick { (40, 1) } else { (200, 3) };
     let mut taken = Taken::new(agents);
@@ -139,7 +139,7 @@ impl Taken {
             let mut engine = machines.engine(leader);
             if round > 0 {
                 engine.delete(&format!("/services/{SERVICE}")).await?;
-                // Not by the service's name, which nobody knows any more.
+                // Do not filter by the service's name, because the service no longer exists.
                 let limit = Deadline::after(LIMIT);
                 while engine
                     .get("/tasks")
@@ -147,7 +147,10 @@ impl Taken {
                     .as_array()
                     .is_some_and(|all| !all.is_empty())
                 {
-                    ensure!(!limit.passed(), "tasks of a removed service stay");
+                    ensure!(
+                        !limit.passed(),
+                        "the tasks of a removed service were not deleted"
+                    );
                     tokio::time::sleep(LOOK).await;
                 }
             }
@@ -182,8 +185,8 @@ impl Taken {
         Ok(())
     }
 
-    /// Until as many as before run on the agents that are left; then the others are back. In each round others are killed:
-    /// those of before came back with nothing to do.
+    /// Kills some agents, waits until their tasks run on the others, then restarts them. Each round kills different agents,
+    /// because the restarted ones have no tasks.
     async fn kill_some(
         &self,
         machines: &mut Machines,
@@ -221,7 +224,7 @@ impl Taken {
         Ok(took)
     }
 
-    /// A write goes through another manager; then the tasks and nodes of before are looked for.
+    /// Kills the leader and times a write through another manager, then checks that the tasks and nodes are unchanged.
     async fn kill_leader(&mut self, machines: &mut Machines, tasks: usize) -> Result<()> {
         let leader = machines.settled().await?;
         let mut engine = machines.engine(leader);
@@ -258,7 +261,7 @@ impl Taken {
     }
 }
 
-/// Tasks for agents; there is nothing that they would run.
+/// Returns the spec of a service for the agents. Its tasks run no real program.
 fn spec(replicas: usize) -> Value {
     let mut spec = tasks::sleepers(SERVICE, "none", replicas);
     spec["TaskTemplate"]["Placement"] = json!({ "Constraints": ["node.role==worker"] });
@@ -276,7 +279,7 @@ fn count(number: usize) -> Result<f64> {
     Ok(f64::from(u32::try_from(number)?))
 }
 
-/// Waits until the running tasks are as `good` wants them.
+/// Waits until the running tasks satisfy `good`.
 async fn wait_tasks(engine: &mut Engine, good: impl Fn(&[Value]) -> bool) -> Result<()> {
     let limit = Deadline::after(LIMIT);
     loop {
@@ -286,7 +289,7 @@ async fn wait_tasks(engine: &mut Engine, good: impl Fn(&[Value]) -> bool) -> Res
         }
         if limit.passed() {
             bail!(
-                "{} tasks run, and they are not as they should be",
+                "timed out waiting for the expected tasks; {} are running",
                 running.len()
             );
         }
@@ -294,7 +297,7 @@ async fn wait_tasks(engine: &mut Engine, good: impl Fn(&[Value]) -> bool) -> Res
     }
 }
 
-/// Waits until `count` tasks run, by the manager's own count: a list of them all would keep it from working.
+/// Waits until the manager's own count shows `count` running tasks. Listing the tasks would slow the manager down.
 async fn wait_running(engine: &mut Engine, count: usize) -> Result<()> {
     let limit = Deadline::after(LIMIT);
     loop {
@@ -312,13 +315,13 @@ async fn wait_running(engine: &mut Engine, count: usize) -> Result<()> {
     }
 }
 
-/// What a node's daemon has in memory.
+/// Returns the memory use of a node's daemon.
 fn memory(machines: &mut Machines, number: usize) -> Result<process::Memory> {
     let daemon = machines.nodes[number].sandbox()?.daemon()?.as_raw();
     Ok(process::memory(&[u32::try_from(daemon)?]))
 }
 
-/// What the managers' daemons have spent together.
+/// Returns the total CPU time of the managers' daemons.
 fn processor_time(machines: &mut Machines) -> Result<Duration> {
     let mut sum = Duration::ZERO;
     for number in machines.managers() {
@@ -328,7 +331,7 @@ fn processor_time(machines: &mut Machines) -> Result<Duration> {
     Ok(sum)
 }
 
-/// In MiB.
+/// Returns the available memory in MiB.
 fn available_memory() -> Result<f64> {
     let text = fs::read_to_string("/proc/meminfo").context("read /proc/meminfo")?;
     let line = text

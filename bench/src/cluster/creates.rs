@@ -1,4 +1,4 @@
-//! Services created a second. They have no replicas, so that the API and the replicated log are all that is measured.
+//! Services created per second. They have no replicas, so only the API and the replicated log are measured.
 
 use std::time::{Duration, Instant};
 
@@ -18,11 +18,10 @@ use crate::{
     swarm::daemon::text,
 };
 
-/// Stands for a service's name.
+/// The placeholder for a service's name.
 const NAME: &str = "NAME";
 
-/// Creates services through the leaders' daemons, and takes them away again: in turns, so that what else the machine has to
-/// do slows both down.
+/// Creates services on each side's leader, then removes them. The sides alternate, so that other load affects both equally.
 pub(super) async fn measure(
     theirs: &mut Machines,
     ours: &mut Machines,
@@ -30,7 +29,7 @@ pub(super) async fn measure(
 ) -> (Result<()>, [Vec<Series>; 2]) {
     let managers = managers_word(ours.managers().len());
     let cases = |clients| {
-        let what = format!("{managers}, {clients} in parallel");
+        let what = format!("{managers}, concurrency {clients}");
         (
             format!("services created per second, {what}"),
             format!("latency of service creation, {what}"),
@@ -70,7 +69,7 @@ async fn one_round(
     })
 }
 
-/// What takes away the services that were created.
+/// Returns the requests that remove the created services.
 fn deletions(created: &Flood) -> Result<impl Iterator<Item = String> + use<>> {
     let deletion = |(answer, _): &(Bytes, Duration)| {
         let service: Value = serde_json::from_slice(answer)?;

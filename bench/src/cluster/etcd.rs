@@ -1,4 +1,4 @@
-//! etcd with three members on the same switch, written to by a client of the bench's own.
+//! A three-member etcd cluster on the same switch, and a minimal client for it.
 
 use std::{
     net::SocketAddr,
@@ -28,14 +28,14 @@ const VALUE_BYTES: usize = 256;
 
 type Sender = SendRequest<Full<Bytes>>;
 
-/// Puts of 256 bytes to one key, through the leader.
+/// Measures 256-byte puts to one key on the leader.
 pub(crate) async fn measure(
     dir: &Path,
     tools: &Tools,
     effort: Effort,
 ) -> (Result<()>, Vec<Series>) {
     let begun = async {
-        // Dropped last to first: the members end before their switch.
+        // Values are dropped in reverse order, so the members stop before the switch.
         let hub = Hub::new()?;
         let members = start(&hub, dir, tools)?;
         let leader = leader(&hub).await?;
@@ -64,7 +64,7 @@ pub(crate) async fn measure(
     (result, series)
 }
 
-/// Its first word and number.
+/// Returns etcd's name and version.
 pub(crate) fn version(tools: &Tools) -> Result<String> {
     let output = Command::new(tools.find("etcd")?)
         .arg("--version")
@@ -109,7 +109,7 @@ fn start(hub: &Hub, dir: &Path, tools: &Tools) -> Result<Vec<Sandbox>> {
     Ok(sandboxes)
 }
 
-/// Waits until all members answer and one of them leads; where that one listens.
+/// Waits until all members respond and one is the leader, and returns the leader's address.
 async fn leader(hub: &Hub) -> Result<SocketAddr> {
     let started = Instant::now();
     loop {
@@ -128,19 +128,20 @@ async fn leader(hub: &Hub) -> Result<SocketAddr> {
     }
 }
 
-/// `Maintenance/Status`: the leader's id (field 4) is the answering member's own (field 2 of the header, field 1).
+/// Calls `Maintenance/Status`. A member is the leader if the leader ID (field 4) equals its own ID (field 2 of the header in
+/// field 1).
 async fn leads(hub: &Hub, address: SocketAddr) -> Result<bool> {
     let mut sender = connect(hub, address).await?;
     let answer = call(&mut sender, "Maintenance/Status", Bytes::new()).await?;
     let header = field(&answer, 1).context("a header")?;
     let Field::Bytes(header) = header else {
-        bail!("the header is no message");
+        bail!("the response header is not a protobuf message");
     };
     let own = field(header, 2);
     Ok(own.is_some() && own == field(&answer, 4))
 }
 
-/// A connection of its own from the switch, HTTP/2 without TLS.
+/// Opens an HTTP/2 connection without TLS from the switch's namespace.
 async fn connect(hub: &Hub, address: SocketAddr) -> Result<Sender> {
     let limit = Duration::from_secs(2);
     let connecting = within(hub.pid(), move || {
@@ -153,15 +154,17 @@ async fn connect(hub: &Hub, address: SocketAddr) -> Result<Sender> {
     let stream = tokio::net::TcpStream::from_std(stream)?;
     let handshake =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-    let (sender, driver) = handshake.await.context("HTTP/2 with etcd")?;
-    // Ends by itself when the sender is dropped.
+    let (sender, driver) = handshake
+        .await
+        .context("open an HTTP/2 connection to etcd")?;
+    // The task exits when the sender is dropped.
     tokio::spawn(driver);
     Ok(sender)
 }
 
-/// A unary gRPC call; the answer's message.
+/// Makes a unary gRPC call and returns the response message.
 async fn call(sender: &mut Sender, method: &str, message: Bytes) -> Result<Bytes> {
-    // Not compressed, and the length (gRPC over HTTP/2, "Length-Prefixed-Message").
+    // The "uncompressed" flag and the length (gRPC over HTTP/2, "Length-Prefixed-Message").
     let mut body = BytesMut::with_capacity(message.len() + 5);
     body.put_u8(0);
     body.put_u32(u32::try_from(message.len())?);
@@ -173,7 +176,7 @@ async fn call(sender: &mut Sender, method: &str, message: Bytes) -> Result<Bytes
     sender.ready().await?;
     let response = sender.send_request(request).await.context("ask etcd")?;
     let answer = response.into_body().collect().await?;
-    let trailers = answer.trailers().context("an answer ends with trailers")?;
+    let trailers = answer.trailers().context("the response has no trailers")?;
     let status = trailers
         .get("grpc-status")
         .and_then(|status| status.to_str().ok());
@@ -199,7 +202,7 @@ enum Field<'a> {
     Bytes(&'a [u8]),
 }
 
-/// The first field of a protobuf message with this number; only of varints and lengths, which is all that is asked for here.
+/// Returns the first protobuf field with this number. Only varint and length-delimited fields are supported.
 fn field(mut message: &[u8], wanted: u64) -> Option<Field<'_>> {
     while !message.is_empty() {
         let key = varint(&mut message)?;

@@ -1,4 +1,4 @@
-//! The leader's daemon is killed: how long nobody accepts a write.
+//! Measures how long writes are unavailable after the leader's daemon is killed.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +15,13 @@ use crate::{
     swarm::daemon::text,
 };
 
-/// How long a client waits for one answer before it asks anew.
+/// How long a client waits for a response before it retries.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Between two tries.
+/// The delay between two attempts.
 const PAUSE: Duration = Duration::from_millis(10);
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// SIGKILL to the leader's daemon, then a label of a service is changed through each of the other managers.
+/// Sends SIGKILL to the leader's daemon, then updates a service label through each of the other managers.
 pub(crate) async fn measure(
     machines: &mut Machines,
     trials: usize,
@@ -67,7 +67,7 @@ pub(crate) async fn measure(
     (result, vec![any, every])
 }
 
-/// Until a change is acknowledged, counted from `started`.
+/// Returns the time from `started` until an update is acknowledged.
 pub(super) async fn accepted(
     mut engine: Engine,
     name: String,
@@ -78,14 +78,14 @@ pub(super) async fn accepted(
             Ok(Ok(())) => return Ok(started.elapsed()),
             Ok(Err(error)) if started.elapsed() > LIMIT => return Err(error),
             Ok(Err(_)) => {}
-            // The answer to what was given up may still come, on a connection of its own.
+            // Use a new connection, because the response to the abandoned request may still arrive.
             Err(_) => engine = engine.another(),
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// As `service update --label-add`.
+/// Does the same as `service update --label-add`.
 async fn relabel(engine: &mut Engine, name: &str) -> Result<()> {
     let service = engine.get(&format!("/services/{name}")).await?;
     let version = &service["Version"]["Index"];

@@ -1,4 +1,4 @@
-//! The network is parted and healed while services are scaled: how long until every node is as it is meant to be.
+//! Partitions the network while a service is scaled, and measures the time to converge after the partition heals.
 
 use std::time::{Duration, Instant};
 
@@ -17,18 +17,18 @@ use crate::{
     swarm::daemon::text,
 };
 
-/// Runs what answers.
+/// The service that responds to requests.
 const WEB: &str = "web";
-/// Runs on every node, to ask from.
+/// The global service whose containers send the requests.
 const PROBE: &str = "probe";
-/// Between these it is scaled.
+/// The service alternates between these replica counts.
 const SIZES: [usize; 2] = [10, 20];
 const PARTED: Duration = Duration::from_secs(10);
-/// Into the partition.
+/// How long after the partition begins the service is scaled.
 const SCALED_AFTER: Duration = Duration::from_secs(2);
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// Parts a manager that does not lead and a worker from three others.
+/// Partitions a follower and a worker from the other three nodes.
 pub(crate) async fn measure(
     machines: &mut Machines,
     trials: usize,
@@ -108,7 +108,7 @@ async fn one(machines: &mut Machines, size: usize) -> Result<Duration> {
     machines.hub.heal(&apart)?;
     let mut unlike_before = String::new();
     loop {
-        // What is found later than the answer was begun may be fixed by then: the time is when asking began.
+        // A check takes time, so record the moment at which the successful check began.
         let asked = started.elapsed();
         let Some(what) = unlike(machines, leader, Some(size)).await? else {
             return Ok(asked);
@@ -124,8 +124,8 @@ async fn one(machines: &mut Machines, size: usize) -> Result<Duration> {
     }
 }
 
-/// What is not as it is meant to be: the tasks the leader knows, the containers and the kernel of each node, and whether
-/// every replica answers from every node.
+/// Returns the first difference from the desired state. It checks the leader's tasks, each node's containers and kernel, and
+/// that every replica responds from every node.
 async fn unlike(
     machines: &mut Machines,
     leader: usize,
@@ -162,7 +162,7 @@ async fn unlike(
         let Some(node) = found else { continue };
         let netns = node.sandbox()?.outer(pid(probe)?)?;
         if !all_answer(netns, addresses.clone()).await? {
-            return Ok(Some(format!("no answer on node {}", node.number + 1)));
+            return Ok(Some(format!("no response on node {}", node.number + 1)));
         }
     }
     Ok(None)

@@ -1,4 +1,4 @@
-//! A worker only seems to be lost, for a moment.
+//! Counts the tasks that restart when a worker is briefly unresponsive.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,12 +16,12 @@ use crate::{
     stats::{Series, Unit},
 };
 
-/// What no service may notice.
+/// The length of the outage, which should not affect any service.
 const HICCUP: Duration = Duration::from_secs(5);
-/// After a hiccup, so that what it set off is seen.
+/// The wait after an outage, so that its effects become visible.
 const AFTERMATH: Duration = Duration::from_secs(5);
 
-/// How many tasks each hiccup costs.
+/// Counts the tasks that each kind of outage restarts.
 pub(crate) async fn measure(
     machines: &mut Machines,
     trials: usize,
@@ -47,13 +47,13 @@ pub(crate) async fn measure(
 
 #[derive(Debug, Clone, Copy)]
 enum Hiccup {
-    /// The daemon and its helpers get no time.
+    /// The daemon and its helpers are frozen.
     Freeze,
-    /// Frames from and to the worker are dropped.
+    /// All frames to and from the worker are dropped.
     Cut,
 }
 
-/// How many of the tasks are not what they were.
+/// Causes an outage and returns the number of tasks that were restarted.
 async fn hiccup(machines: &mut Machines, hiccup: Hiccup) -> Result<f64> {
     let before = identities(&whole(machines).await?);
     let worker = machines.managers().end;
@@ -77,7 +77,7 @@ async fn hiccup(machines: &mut Machines, hiccup: Hiccup) -> Result<f64> {
     Ok(f64::from(u32::try_from(gone)?))
 }
 
-/// Tasks with their processes: what a restart changes.
+/// Returns each task with its PID; a restart changes one of the two.
 fn identities(tasks: &[Value]) -> BTreeSet<String> {
     let pid = |task: &Value| task["Status"]["ContainerStatus"]["PID"].to_string();
     tasks

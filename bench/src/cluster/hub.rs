@@ -1,4 +1,4 @@
-//! The switch between the nodes: bridges in a network namespace of their own, which ends with this process.
+//! The switch that connects the nodes: bridges in a separate network namespace that ends with this process.
 
 use std::{
     fs::File,
@@ -12,18 +12,18 @@ use std::{
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, setns};
 
-/// The bridge that joins all nodes, and the one for nodes that are cut off from the others.
+/// The bridge for all nodes, and the bridge for nodes that are partitioned from the others.
 const WHOLE: &str = "whole";
 const ISLAND: &str = "island";
 
-/// A port for each node; frames pass between ports on the same bridge.
+/// A switch with one port per node. Frames pass only between ports on the same bridge.
 #[derive(Debug)]
 pub(crate) struct Hub {
     holder: Child,
 }
 
 impl Hub {
-    /// To be called from the main thread, as `Sandbox::start`.
+    /// Call this from the main thread, like `Sandbox::start`.
     pub(crate) fn new() -> Result<Self> {
         let holder = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "unshare", "--net", "--"])
@@ -33,9 +33,9 @@ impl Hub {
             .spawn()
             .context("start setpriv (util-linux)")?;
         let hub = Self { holder };
-        // Until the namespace is there, its /proc shows the one of this process.
+        // Until the new namespace exists, the child's `/proc` entry shows this process's namespace.
         let own = std::fs::read_link("/proc/self/ns/net")?;
-        while std::fs::read_link(netns(hub.pid())).context("the hub runs")? == own {
+        while std::fs::read_link(netns(hub.pid())).context("the hub is not running")? == own {
             thread::sleep(Duration::from_millis(1));
         }
         for bridge in [WHOLE, ISLAND] {
@@ -51,7 +51,7 @@ impl Hub {
         Ok(hub)
     }
 
-    /// Where the bench's own clients are.
+    /// The address of the benchmark's own clients.
     fn own_address() -> Ipv4Addr {
         Ipv4Addr::new(10, 99, 0, 254)
     }
@@ -61,12 +61,12 @@ impl Hub {
         Ipv4Addr::new(10, 99, 0, u8::try_from(node + 1).unwrap_or(u8::MAX))
     }
 
-    /// A process whose network namespace is the hub's.
+    /// Returns the PID of a process in the hub's network namespace.
     pub(crate) fn pid(&self) -> u32 {
         self.holder.id()
     }
 
-    /// Gives the node whose first process is `init` its `eth0`.
+    /// Adds `eth0` to the node whose init process is `init`.
     pub(crate) fn plug(&self, node: usize, init: u32) -> Result<()> {
         self.ip(&format!(
             "link add port{node} type veth peer name eth0 netns {init}"
@@ -74,21 +74,21 @@ impl Hub {
         self.ip(&format!("link set port{node} master {WHOLE} up"))?;
         let inside = |words: &str| ip(init, words);
         inside("link set eth0 up")?;
-        // The last: the sandbox waits for it.
+        // Add the address last, because the sandbox waits for it.
         inside(&format!("address add {}/24 dev eth0", Self::address(node)))
     }
 
-    /// Takes the node's port away, with its end in the node: nothing more comes from there, not even the end of its connections.
+    /// Deletes the node's veth pair. The other nodes receive nothing more from it, not even TCP resets.
     pub(crate) fn unplug(&self, node: usize) -> Result<()> {
         self.ip(&format!("link del port{node}"))
     }
 
-    /// From now on these nodes reach each other and nobody else. Their links stay up.
+    /// Partitions these nodes from all others. Their links stay up.
     pub(crate) fn cut_off(&self, nodes: &[usize]) -> Result<()> {
         self.lead_to(ISLAND, nodes)
     }
 
-    /// Ends [`Hub::cut_off`].
+    /// Undoes [`Hub::cut_off`].
     pub(crate) fn heal(&self, nodes: &[usize]) -> Result<()> {
         self.lead_to(WHOLE, nodes)
     }
@@ -107,7 +107,7 @@ impl Hub {
 impl Drop for Hub {
     fn drop(&mut self) {
         if let Err(error) = self.holder.kill().and_then(|()| self.holder.wait()) {
-            eprintln!("bench: end of the hub: {error}");
+            eprintln!("bench: failed to stop the hub: {error}");
         }
     }
 }
@@ -133,12 +133,13 @@ fn ip(pid: u32, words: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs `work` on a thread in the network namespace of `pid`; sockets made there stay in it.
+/// Runs `work` on a thread in the network namespace of `pid`. Sockets created there stay in that namespace.
 pub(crate) fn within<T: Send + 'static>(
     pid: u32,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<thread::JoinHandle<Result<T>>> {
-    let namespace = File::open(netns(pid)).with_context(|| format!("process {pid} runs"))?;
+    let namespace =
+        File::open(netns(pid)).with_context(|| format!("process {pid} is not running"))?;
     Ok(thread::spawn(move || {
         setns(namespace, CloneFlags::CLONE_NEWNET).context("enter a network namespace")?;
         Ok(work())

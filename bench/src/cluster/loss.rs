@@ -1,4 +1,4 @@
-//! A worker is lost.
+//! Measures how quickly the tasks of a failed worker are replaced.
 
 use std::time::{Duration, Instant};
 
@@ -18,16 +18,16 @@ use crate::{
 };
 
 pub(super) const SERVICE: &str = "loss";
-/// On five nodes: two each.
+/// Two replicas on each of five nodes.
 pub(super) const REPLICAS: usize = 10;
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// Of each kind.
+/// The time limit for the samples of one heartbeat setting.
 const TIME: Duration = Duration::from_mins(6);
-/// The dispatcher's heartbeat period that is to make the most haste.
+/// The dispatcher heartbeat period for the fastest failure detection.
 const TUNED: Duration = Duration::from_secs(1);
 
-/// Workers lose their power in turn, by default and with heartbeats in haste.
+/// Powers workers off, first with the default heartbeat period and then with the short one.
 pub(crate) async fn measure(machines: &mut Machines, trials: usize) -> (Result<()>, Vec<Series>) {
     let lost_power = "worker loses power → its tasks running elsewhere";
     let mut moved = Series::new(lost_power, Unit::Millis);
@@ -42,7 +42,7 @@ pub(crate) async fn measure(machines: &mut Machines, trials: usize) -> (Result<(
         lose(machines, &mut moved_tuned, trials).await?;
         let leader = machines.settled().await?;
         let mut engine = machines.engine(leader);
-        // The default.
+        // Restore the default.
         set_heartbeat(&mut engine, Duration::ZERO).await?;
         engine.delete(&format!("/services/{SERVICE}")).await?;
         Ok(())
@@ -51,7 +51,7 @@ pub(crate) async fn measure(machines: &mut Machines, trials: usize) -> (Result<(
     (result, vec![moved, moved_tuned])
 }
 
-/// The two workers lose power in turn.
+/// Powers off the two workers alternately.
 async fn lose(machines: &mut Machines, times: &mut Series, trials: usize) -> Result<()> {
     let deadline = Deadline::after(TIME);
     while deadline.allows(times.samples.len(), trials) {
@@ -63,7 +63,7 @@ async fn lose(machines: &mut Machines, times: &mut Series, trials: usize) -> Res
     Ok(())
 }
 
-/// As `swarm update --dispatcher-heartbeat`.
+/// Does the same as `swarm update --dispatcher-heartbeat`.
 async fn set_heartbeat(engine: &mut Engine, period: Duration) -> Result<()> {
     let swarm = engine.get("/swarm").await?;
     let mut spec = swarm["Spec"].clone();
@@ -73,13 +73,13 @@ async fn set_heartbeat(engine: &mut Engine, period: Duration) -> Result<()> {
     engine.post(&path, &spec).await.map(drop)
 }
 
-/// Until as many as before run, all of them on other nodes; then the worker is back.
+/// Powers off a worker and times the replacement of its tasks, then powers it on again.
 async fn lost(machines: &mut Machines, worker: usize) -> Result<Duration> {
     let tasks = whole(machines).await?;
     let id = machines.nodes[worker].id.clone();
     let on_it = |task: &Value| text(&task["NodeID"]) == id;
     if !tasks.iter().any(on_it) {
-        // What came back empty gets its share again.
+        // Rebalance, because a restarted worker has no tasks.
         spread(machines).await?;
     }
     let leader = machines.settled().await?;
@@ -101,7 +101,7 @@ async fn lost(machines: &mut Machines, worker: usize) -> Result<Duration> {
     Ok(took)
 }
 
-/// Starts all tasks anew, so that every node has some.
+/// Restarts all tasks, so that every node has some.
 async fn spread(machines: &mut Machines) -> Result<()> {
     let leader = machines.settled().await?;
     let mut engine = machines.engine(leader);
@@ -119,7 +119,7 @@ pub(super) async fn start(machines: &mut Machines) -> Result<()> {
     engine.post("/services/create", &spec).await.map(drop)
 }
 
-/// All tasks, once they run and the swarm is whole.
+/// Waits until all nodes are ready and all tasks run, and returns the tasks.
 pub(super) async fn whole(machines: &mut Machines) -> Result<Vec<Value>> {
     let leader = machines.settled().await?;
     let mut engine = machines.engine(leader);

@@ -1,4 +1,4 @@
-//! Several nodes in one swarm.
+//! Creates and manages a multi-node swarm.
 
 use std::{
     path::Path,
@@ -15,12 +15,12 @@ use super::{
 };
 use crate::{deadline::Deadline, http::Engine, swarm::daemon::text};
 
-/// How long a swarm may take to be whole.
+/// The timeout for all nodes to become ready.
 const LIMIT: Duration = Duration::from_mins(2);
-/// At rest, so that what the last sample left to do is not measured with the next.
+/// The pause between samples, so that leftover work from one is not measured in the next.
 const REST: Duration = Duration::from_secs(2);
 
-/// Agents that ask to join at the same time.
+/// The number of agents that join in parallel.
 const JOIN_TOGETHER: usize = 20;
 
 /// The network that services are attached to.
@@ -33,13 +33,13 @@ pub(crate) struct Machines {
     pub(crate) side: Side,
     pub(crate) nodes: Vec<Node>,
     pub(crate) hub: Hub,
-    /// What services name as their image: for dockerd an id, because by a name it would first ask a registry.
+    /// The image reference for services. For dockerd it is an ID, because a name would cause a registry request.
     pub(crate) image: String,
     managers: usize,
 }
 
 impl Machines {
-    /// Starts `managers + workers` nodes and joins them, with the image on each and the network.
+    /// Starts and joins `managers + workers` nodes, loads the image on each, and creates the network.
     pub(crate) async fn form(
         side: &Side,
         dir: &Path,
@@ -49,8 +49,11 @@ impl Machines {
     ) -> Result<Self> {
         let mut machines = Self::joined(side, dir, managers, workers).await?;
         machines.settled().await?;
-        machines.spread(image).await.context("spread the image")?;
-        // Docker's default of a /24 ends at some 250 tasks.
+        machines
+            .spread(image)
+            .await
+            .context("load the image on all nodes")?;
+        // Docker's default /24 subnet has room for only about 250 tasks.
         let network = json!({
             "Name": NETWORK,
             "Driver": "overlay",
@@ -63,15 +66,15 @@ impl Machines {
         Ok(machines)
     }
 
-    /// Managers with nothing on them.
+    /// Creates a swarm of managers without an image or a network.
     pub(crate) async fn managers_only(side: &Side, dir: &Path, managers: usize) -> Result<Self> {
         let mut machines = Self::joined(side, dir, managers, 0).await?;
         machines.settled().await?;
         Ok(machines)
     }
 
-    /// Starts nodes whose tasks run in memory only, and joins them; how long it took from the first question to the last
-    /// node's being ready.
+    /// Starts and joins nodes that only simulate their tasks. Returns the time from the first join request until the last node
+    /// is ready.
     pub(crate) async fn add_agents(&mut self, dir: &Path, count: usize) -> Result<Duration> {
         let first = self.nodes.len();
         for number in first..first + count {
@@ -94,7 +97,9 @@ impl Machines {
                 joining.spawn(async move { engine.post("/swarm/join", &request).await });
             }
             while let Some(joined) = joining.join_next().await {
-                joined.context("a join")?.context("join an agent")?;
+                joined
+                    .context("wait for a join request")?
+                    .context("join an agent")?;
             }
         }
         self.whole().await?;
@@ -105,7 +110,7 @@ impl Machines {
         Ok(took)
     }
 
-    /// Nodes in one swarm.
+    /// Starts the nodes and joins them into one swarm.
     async fn joined(side: &Side, dir: &Path, managers: usize, workers: usize) -> Result<Self> {
         let hub = Hub::new()?;
         let mut machines = Self {
@@ -148,7 +153,7 @@ impl Machines {
         Ok(())
     }
 
-    /// Puts the image on every node, for dockerd with the same id everywhere.
+    /// Loads the image on every node. For dockerd, it has the same ID on all nodes.
     async fn spread(&mut self, tar: &[u8]) -> Result<()> {
         let import = "/images/create?fromSrc=-&repo=shoal-bench&tag=busybox";
         if self.side.is_shoal() {
@@ -172,12 +177,12 @@ impl Machines {
         Ok(())
     }
 
-    /// The numbers of the managers.
+    /// Returns the managers' node numbers.
     pub(crate) fn managers(&self) -> std::ops::Range<usize> {
         0..self.managers
     }
 
-    /// The nodes as the first manager that answers knows them.
+    /// Lists the nodes through the first manager that responds.
     pub(crate) async fn listed(&mut self) -> Result<Vec<Value>> {
         let mut last = None;
         for number in self.managers() {
@@ -187,21 +192,21 @@ impl Machines {
             match asked {
                 Ok(Ok(nodes)) => return Ok(nodes.as_array().cloned().unwrap_or_default()),
                 Ok(Err(error)) => last = Some(error),
-                // The answer may still come, to nobody.
+                // The abandoned response may still arrive.
                 Err(_) => node.engine = node.engine.another(),
             }
         }
-        Err(last.unwrap_or_else(|| anyhow::anyhow!("no manager answers in time")))
+        Err(last.unwrap_or_else(|| anyhow::anyhow!("no manager responded in time")))
     }
 
-    /// Waits until every node is ready, every manager reachable and one of them leads; returns which, after a rest.
+    /// Waits until all nodes are ready, all managers are reachable and one is the leader. Pauses, then returns the leader.
     pub(crate) async fn settled(&mut self) -> Result<usize> {
         let leader = self.whole().await?;
         tokio::time::sleep(REST).await;
         Ok(leader)
     }
 
-    /// The same without the rest.
+    /// Waits for the same conditions, without the pause.
     async fn whole(&mut self) -> Result<usize> {
         let limit = Deadline::after(LIMIT);
         loop {
@@ -222,7 +227,7 @@ impl Machines {
                 return Ok(node.number);
             }
             if limit.passed() {
-                bail!("the swarm is not whole: {}", Value::Array(nodes));
+                bail!("the swarm is not ready: {}", Value::Array(nodes));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -234,7 +239,7 @@ impl Machines {
     }
 }
 
-/// Where a node is, in the words of `swarm init` and `swarm join`.
+/// Returns a node's addresses in the form that `swarm init` and `swarm join` take.
 fn place(number: usize) -> Value {
     let address = Hub::address(number).to_string();
     json!({ "ListenAddr": format!("{address}:2377"), "AdvertiseAddr": address })

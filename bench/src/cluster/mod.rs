@@ -1,6 +1,6 @@
-//! Several nodes, each in a sandbox, on one switch: what a cluster does when a part of it is lost, and how much it takes.
+//! Multi-node cases: failure recovery and throughput. Each node is a sandbox, and all nodes share one switch.
 //!
-//! Both sides, Shoal's daemons and dockerd's, run on the same machines and are asked the same, one after the other.
+//! Shoal and dockerd run in the same topology and receive the same requests, one side after the other.
 
 mod agents;
 mod creates;
@@ -31,20 +31,20 @@ use machines::Machines;
 use node::Side;
 use writes::Effort;
 
-/// What of a cluster is measured.
+/// A multi-node case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Case {
     /// The leader's daemon is killed.
     Failover,
-    /// Writes a second, beside etcd's, too.
+    /// Writes per second, compared with etcd.
     Writes,
-    /// Services created a second.
+    /// Services created per second.
     Creates,
-    /// A worker stands still for a moment, or has no link.
+    /// A worker is briefly frozen or disconnected.
     Hiccup,
-    /// A worker loses its power.
+    /// A worker loses power.
     Loss,
-    /// The network is parted and healed.
+    /// The network is partitioned and healed.
     Heal,
     /// Requests between containers of two nodes.
     Traffic,
@@ -52,7 +52,7 @@ pub(crate) enum Case {
     Agents,
 }
 
-/// How much is measured.
+/// The cases to run and the number of samples to take.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) dir: PathBuf,
@@ -60,7 +60,7 @@ pub(crate) struct Plan {
     pub(crate) tools: Tools,
     pub(crate) cgroup: String,
     pub(crate) image: Vec<u8>,
-    /// Empty: everything.
+    /// If empty, all cases run.
     pub(crate) cases: Vec<Case>,
     pub(crate) quick: bool,
 }
@@ -78,7 +78,7 @@ impl Plan {
         }
     }
 
-    /// How many samples: of ours, of a peer whose recovery takes ten times as long, and with `quick`.
+    /// Selects the sample count: for Shoal, for a peer that takes ten times as long to recover, or for `quick`.
     fn trials(&self, side: &Side, ours: usize, peer: usize) -> usize {
         match (self.quick, side.is_shoal()) {
             (true, _) => ours.min(3),
@@ -88,7 +88,7 @@ impl Plan {
     }
 }
 
-/// Takes every measurement of `plan`; what fails is noted.
+/// Runs every case of `plan`. Failures become notes in the report.
 pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
     let ours = Side::Shoal {
         program: plan.shoal.clone(),
@@ -157,11 +157,11 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
     }
 }
 
-/// What one side's swarms did.
+/// The results of one side.
 #[derive(Debug, Default)]
 struct Taken {
     series: Vec<Series>,
-    /// Requests through a virtual address, and those that go to the container's own.
+    /// The results through the VIP, and the results for the container's own address.
     vip: Vec<Series>,
     direct: Vec<Series>,
     failed: Vec<String>,
@@ -178,7 +178,7 @@ impl Taken {
     }
 }
 
-/// Has a swarm of each side at once.
+/// Measures service creation with one swarm of each side running at the same time.
 async fn creates_in_turns(
     plan: &Plan,
     [theirs, ours]: [&Side; 2],
@@ -203,7 +203,7 @@ async fn creates_in_turns(
     result
 }
 
-/// The cases that a swarm of this size is for; without any, it is not formed.
+/// Runs the cases that need a swarm of this size. If there are none, no swarm is created.
 async fn one_swarm(
     plan: &Plan,
     side: &Side,
@@ -213,7 +213,7 @@ async fn one_swarm(
     let cases: &[Case] = match size {
         (_, 0) => &[Case::Failover, Case::Writes],
         _ if side.is_shoal() => &[Case::Hiccup, Case::Loss, Case::Heal, Case::Traffic],
-        // It has no doctor to ask, and without IPVS in the kernel no virtual address.
+        // dockerd has no `doctor`, and no VIPs on a kernel without IPVS.
         _ => &[Case::Hiccup, Case::Loss],
     };
     if !cases.iter().any(|case| plan.wants(*case)) {
@@ -248,7 +248,7 @@ async fn one_swarm(
                 let limit = Deadline::after(Duration::from_mins(6));
                 heal::measure(&mut machines, trials, limit).await
             }
-            // Their swarms are not formed here.
+            // These cases create their own swarms.
             Case::Agents | Case::Creates => continue,
             Case::Traffic => {
                 let (rounds, span) = if plan.quick { (5, 500) } else { (20, 500) };

@@ -1,4 +1,4 @@
-//! One machine of a cluster: a sandbox that can lose power, and the daemon in it.
+//! One cluster node: a daemon in a sandbox that can simulate a power failure.
 
 use std::{
     ffi::OsString,
@@ -17,13 +17,13 @@ use crate::{
     swarm::daemon::{Tools, text},
 };
 
-/// How long a daemon may take to come up; generous, because a slow start is not what is measured.
+/// The timeout for a daemon to start. It is generous because startup is not measured.
 const START_LIMIT: Duration = Duration::from_mins(1);
 
-/// In the sandbox's own `/run`.
+/// In the sandbox's `/run`.
 const EXEC_ROOT: &str = "/run/engine";
 
-/// Whose daemon runs on the nodes.
+/// The daemon that the nodes run.
 #[derive(Debug, Clone)]
 pub(crate) enum Side {
     Shoal {
@@ -31,7 +31,7 @@ pub(crate) enum Side {
     },
     Dockerd {
         tools: Tools,
-        /// The parent of its cgroups.
+        /// The parent of the daemon's cgroups.
         cgroup: String,
     },
 }
@@ -81,15 +81,15 @@ impl Side {
     }
 }
 
-/// A node; its directory, with the daemon's data, outlives a loss of power.
+/// A node. Its directory holds the daemon's data and survives a power failure.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) number: usize,
     pub(crate) engine: Engine,
-    /// Its id in the swarm, once it is in one.
+    /// The node's ID, once it has joined a swarm.
     pub(crate) id: String,
     side: Side,
-    /// Its tasks run in memory only.
+    /// Whether the node only simulates its tasks in memory.
     is_load: bool,
     dir: PathBuf,
     sandbox: Option<Sandbox>,
@@ -97,7 +97,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Without power. `dir` is made.
+    /// Creates `dir` and returns a node that is powered off.
     pub(crate) fn new(side: &Side, number: usize, dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
         Ok(Self {
@@ -112,7 +112,7 @@ impl Node {
         })
     }
 
-    /// One whose tasks run in memory only; of Shoal's side.
+    /// Creates a Shoal node that only simulates its tasks in memory.
     pub(crate) fn load(side: &Side, number: usize, dir: &Path) -> Result<Self> {
         let mut node = Self::new(side, number, dir)?;
         node.is_load = true;
@@ -123,21 +123,21 @@ impl Node {
         format!("node{}", number + 1)
     }
 
-    /// Switches the power on; the daemon starts.
+    /// Powers the node on, which starts its daemon.
     pub(crate) fn boot(&mut self, hub: &Hub) -> Result<()> {
         self.boots += 1;
-        // What a machine that lost power leaves.
+        // Remove the socket left by a power failure.
         if let Err(error) = fs::remove_file(self.dir.join("sock"))
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            return Err(error).context("remove a socket of before");
+            return Err(error).context("remove the stale socket");
         }
         let mut environment = self.side.environment();
         environment.push(("SANDBOX_NAME".into(), Self::hostname(self.number).into()));
         let mut args = self.side.args(&self.dir, self.number);
         if self.is_load {
             args.push("--null-runtime".into());
-            // It stands for another machine, and must not take the managers' processor.
+            // The agent represents a separate machine, so it must not take CPU time from the managers.
             environment.push(("SANDBOX_NICE".into(), "19".into()));
         }
         let sandbox = Sandbox::start(
@@ -151,7 +151,7 @@ impl Node {
         Ok(())
     }
 
-    /// Cuts the power: first nobody hears of it any more, then every process of it ends at once.
+    /// Simulates a power failure: disconnects the node, then kills all its processes.
     pub(crate) fn cut_power(&mut self, hub: &Hub) -> Result<()> {
         hub.unplug(self.number)?;
         self.sandbox = None;
@@ -160,14 +160,14 @@ impl Node {
     }
 
     pub(crate) fn sandbox(&mut self) -> Result<&mut Sandbox> {
-        self.sandbox.as_mut().context("the node has power")
+        self.sandbox.as_mut().context("the node is powered off")
     }
 
-    /// Waits until the daemon answers.
+    /// Waits until the daemon responds.
     pub(crate) async fn answers(&mut self) -> Result<()> {
         let limit = Deadline::after(START_LIMIT);
         loop {
-            let sandbox = self.sandbox.as_mut().context("the node has power")?;
+            let sandbox = self.sandbox.as_mut().context("the node is powered off")?;
             sandbox.check()?;
             match self.engine.get("/_ping").await {
                 Ok(_) => return Ok(()),
@@ -177,16 +177,16 @@ impl Node {
         }
     }
 
-    /// Learns the node's id in the swarm.
+    /// Fetches the node's ID in the swarm.
     pub(crate) async fn read_id(&mut self) -> Result<()> {
         let info = self.engine.get("/info").await?;
         text(&info["Swarm"]["NodeID"]).clone_into(&mut self.id);
         Ok(())
     }
 
-    /// Ends the daemon and takes away what it made that does not go with the sandbox.
+    /// Stops the daemon and removes anything that would outlive the sandbox.
     fn purge(&mut self) -> Result<()> {
-        // What runs in memory only has made nothing that does not go with the sandbox.
+        // A node with simulated tasks creates nothing outside the sandbox.
         let Side::Shoal { program } = &self.side else {
             return Ok(());
         };
@@ -207,7 +207,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         if let Err(error) = self.purge() {
             eprintln!(
-                "bench: end of the daemon in {}: {error:#}",
+                "bench: failed to stop the daemon in {}: {error:#}",
                 self.dir.display()
             );
         }

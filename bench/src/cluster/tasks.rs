@@ -1,4 +1,4 @@
-//! Services that run something, and their tasks.
+//! Helpers for services with running tasks.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use crate::{
     http::{Engine, filters},
 };
 
-/// Between looks at a state; the resolution of every figure that waits for one.
+/// The polling interval, which is also the resolution of every polled measurement.
 pub(super) const POLL: Duration = Duration::from_millis(20);
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// Tasks that sleep, on no network of the swarm's, and end at once when they are to.
+/// Returns the spec of a service whose tasks sleep, use no swarm network, and stop immediately.
 pub(super) fn sleepers(name: &str, image: &str, replicas: usize) -> Value {
     json!({
         "Name": name,
@@ -31,7 +31,7 @@ pub(super) fn sleepers(name: &str, image: &str, replicas: usize) -> Value {
     })
 }
 
-/// The tasks of a service that run and are meant to.
+/// Returns the tasks of a service whose desired and observed states are both `running`.
 pub(super) async fn running(engine: &mut Engine, service: &str) -> Result<Vec<Value>> {
     let query = filters(&[("service", service), ("desired-state", "running")]);
     let tasks = engine.get(&format!("/tasks?{query}")).await?;
@@ -59,7 +59,7 @@ pub(super) async fn wait_running(
     }
 }
 
-/// How many containers of a service run, or with `all` are there, on all nodes together.
+/// Counts a service's running containers on all nodes. With `all`, stopped containers count too.
 pub(super) async fn containers(machines: &mut Machines, service: &str, all: bool) -> Result<usize> {
     let label = format!("com.docker.swarm.service.name={service}");
     let query = filters(&[("label", &label)]);

@@ -1,4 +1,4 @@
-//! Requests from a container on one node to a container on another: to its own address, and through the service's virtual one.
+//! Requests between containers on different nodes, both direct and through the service's VIP.
 
 use std::{
     fs,
@@ -21,15 +21,15 @@ use crate::{
     swarm::daemon::text,
 };
 
-/// Clients at once, a thread each.
+/// The number of parallel clients, each on its own thread.
 const CLIENTS: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Of the client's network: by default a port is not used again for a minute, and after some ten thousand connections
-/// the search for a free one would be all that is measured (`ip_sysctl`: a port in TIME_WAIT is free after a second).
+/// Lets the client reuse a port in `TIME_WAIT` after one second (`ip_sysctl`). With the default of a minute, searching for a free
+/// port would dominate the result after about ten thousand connections.
 const CLIENT_SETTINGS: [(&str, &str); 2] =
     [("ip_local_port_range", "1024 65535"), ("tcp_tw_reuse", "1")];
 
-/// Of one way to the server.
+/// The results for one path to the server.
 #[derive(Debug)]
 struct Way {
     address: Ipv4Addr,
@@ -58,7 +58,7 @@ impl Way {
     }
 }
 
-/// The virtual address and the direct one, in turns; series of the first, then of the second.
+/// Measures the VIP and the direct address alternately. Returns the VIP's series, then the direct series.
 pub(crate) async fn measure(
     machines: &mut Machines,
     rounds: usize,
@@ -75,7 +75,7 @@ pub(crate) async fn measure(
     let probe = tasks::wait_running(engine, "probe", 1).await?;
     let service = engine.get("/services/web").await?;
     let vip = service.pointer("/Endpoint/VirtualIPs/0/Addr");
-    let vip = address(vip.context("web has a virtual address")?)?;
+    let vip = address(vip.context("the service web has no VIP")?)?;
     let direct = task_address(&web[0])?;
     let inner = pid(&probe[0])?;
     let netns = machines.nodes[0].sandbox()?.outer(inner)?;
@@ -88,13 +88,13 @@ pub(crate) async fn measure(
         .join()
         .map_err(|_| anyhow::anyhow!("setting panicked"))?;
     set?.context("set the client's ports")?;
-    // The first connections: names and neighbours are found.
+    // Warm up: the first connections resolve names and neighbours.
     for address in [vip, direct] {
         load(netns, address, Duration::from_millis(500), true).await?;
     }
     let mut ways = [Way::new(vip), Way::new(direct)];
     for round in 0..rounds {
-        // Another one first each time.
+        // Alternate which path goes first.
         ways.rotate_left(1);
         for way in &mut ways {
             let (count, took) = load(netns, way.address, span, false).await?;
@@ -133,23 +133,23 @@ fn on_node(name: &str, image: &str, node: usize) -> Value {
 pub(super) fn pid(task: &Value) -> Result<u32> {
     let pid = task["Status"]["ContainerStatus"]["PID"].as_u64();
     let pid = pid.and_then(|pid| u32::try_from(pid).ok());
-    pid.with_context(|| format!("a running task has a pid: {task}"))
+    pid.with_context(|| format!("a running task has no PID: {task}"))
 }
 
 /// The address of a task in its network.
 pub(super) fn task_address(task: &Value) -> Result<Ipv4Addr> {
     let address_of = task.pointer("/NetworksAttachments/0/Addresses/0");
-    address(address_of.with_context(|| format!("an address of {task}"))?)
+    address(address_of.with_context(|| format!("the task has no address: {task}"))?)
 }
 
-/// Of `ADDRESS/PREFIX`.
+/// Parses the address in `ADDRESS/PREFIX`.
 fn address(text_of: &Value) -> Result<Ipv4Addr> {
     let text = text(text_of);
     let address = text.split('/').next().unwrap_or_default();
     address.parse().with_context(|| format!("address {text:?}"))
 }
 
-/// Requests from the network of a process, each on a connection of its own or all of a client's on one.
+/// Sends requests from a process's network namespace, with either one connection per request or one per client.
 async fn load(
     netns: u32,
     address: Ipv4Addr,
@@ -193,7 +193,7 @@ fn connect(to: SocketAddr) -> Result<BufReader<TcpStream>> {
     Ok(BufReader::new(stream))
 }
 
-/// Sends a request and reads the whole answer.
+/// Sends a request and reads the whole response.
 fn request(connection: &mut BufReader<TcpStream>, keep: bool) -> Result<()> {
     let kept = if keep { "keep-alive" } else { "close" };
     let head = format!("GET / HTTP/1.1\r\nHost: web\r\nConnection: {kept}\r\n\r\n");
@@ -213,7 +213,7 @@ fn request(connection: &mut BufReader<TcpStream>, keep: bool) -> Result<()> {
     connection.read_exact(&mut body).context("read the body")
 }
 
-/// Whether something serves at `addresses`, each asked once from the network of a process.
+/// Returns whether each of `addresses` responds to one request from a process's network namespace.
 pub(super) async fn all_answer(netns: u32, addresses: Vec<Ipv4Addr>) -> Result<bool> {
     let asking = within(netns, move || {
         addresses.into_iter().all(|address| {
@@ -230,7 +230,7 @@ pub(super) async fn all_answer(netns: u32, addresses: Vec<Ipv4Addr>) -> Result<b
     joined.map_err(|_| anyhow::anyhow!("asking panicked"))?
 }
 
-/// The time that all processors together have not idled (`proc_stat`(5); a tick is 10 ms on Linux).
+/// Returns the total non-idle time of all CPUs (`proc_stat`(5); a tick is 10 ms on Linux).
 fn busy() -> Result<Duration> {
     let stat = fs::read_to_string("/proc/stat").context("read /proc/stat")?;
     let fields: Vec<u64> = stat
@@ -241,7 +241,7 @@ fn busy() -> Result<Duration> {
         .skip(1)
         .filter_map(|field| field.parse().ok())
         .collect();
-    // user, nice, system, idle, iowait, irq, softirq; what the host stole is not ours.
+    // The fields are user, nice, system, idle, iowait, irq and softirq. Steal time is excluded.
     let working = [0, 1, 2, 5, 6].map(|at| fields.get(at).copied().unwrap_or(0));
     Ok(Duration::from_millis(working.iter().sum::<u64>() * 10))
 }

@@ -1,4 +1,4 @@
-//! Writes that are on the disks of a majority when they are acknowledged: how many a second.
+//! Durable writes per second. A write is acknowledged once a majority has stored it on disk.
 
 use std::{
     sync::{
@@ -19,12 +19,12 @@ use crate::{
     swarm::daemon::text,
 };
 
-/// 256 bytes, as the API takes them.
+/// Returns 256 bytes in the API's encoding.
 fn data() -> String {
     format!("{}eA==", "eHh4".repeat(85))
 }
 
-/// How many clients there are at once, how often, and for how long each time.
+/// The client counts, the number of rounds and the duration of each round.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Effort {
     pub(super) clients: &'static [usize],
@@ -32,9 +32,9 @@ pub(super) struct Effort {
     pub(super) span: Duration,
 }
 
-/// The names of the rows that etcd has, too: a rate and a latency.
+/// Returns the names of the rate and latency rows, which etcd's results also use.
 pub(super) fn write_cases(managers: usize, clients: usize) -> (String, String) {
-    let what = format!("{}, {clients} in parallel", managers_word(managers));
+    let what = format!("{}, concurrency {clients}", managers_word(managers));
     (
         format!("256-byte writes per second, {what}"),
         format!("latency of a 256-byte write, {what}"),
@@ -48,17 +48,17 @@ pub(super) fn managers_word(managers: usize) -> String {
     }
 }
 
-/// Of one round.
+/// The result of one round.
 #[derive(Debug)]
 pub(super) struct Sample {
-    /// How many a second.
+    /// Writes per second.
     pub(super) rate: f64,
-    /// Of each, in milliseconds.
+    /// The latency of each write, in milliseconds.
     pub(super) latencies: Vec<f64>,
 }
 
-/// Takes rounds with each number of clients, of as many sides as `one_round` gives samples of. `cases` names the rate and
-/// the latency; `one_round` is given the clients and the round's number. After a failure there is what was taken before it.
+/// Runs the rounds for each client count. `one_round` takes the client count and the round number, and returns one sample per
+/// side. `cases` names the rate and latency rows. After a failure, the samples taken so far are returned.
 pub(super) async fn take<const SIDES: usize>(
     effort: Effort,
     cases: impl Fn(usize) -> (String, String),
@@ -87,7 +87,7 @@ pub(super) async fn take<const SIDES: usize>(
     (Ok(()), all)
 }
 
-/// Creates configs through the leader's daemon, and takes them away again.
+/// Creates configs on the leader, then removes them.
 pub(super) async fn measure(machines: &mut Machines, effort: Effort) -> (Result<()>, Vec<Series>) {
     let managers = machines.managers().len();
     let one_round = async |clients, round| {
@@ -126,7 +126,7 @@ async fn one_round(
     Ok(sample)
 }
 
-/// Takes away what was created, with a few connections at once.
+/// Removes the created objects over a few parallel connections.
 async fn remove(engine: &Engine, ids: Vec<String>) -> Result<()> {
     let mut workers = JoinSet::new();
     for part in ids.chunks(ids.len().div_ceil(16).max(1)) {
@@ -141,13 +141,13 @@ async fn remove(engine: &Engine, ids: Vec<String>) -> Result<()> {
     workers.join_all().await.into_iter().collect()
 }
 
-/// What several clients did.
+/// The combined results of several clients.
 #[derive(Debug)]
 pub(super) struct Done<T> {
-    /// With how long each took.
+    /// The successful results, each with its latency.
     pub(super) results: Vec<(T, Duration)>,
     pub(super) took: Duration,
-    /// The first failure, which ends its client's work.
+    /// The first error. A client stops after an error.
     pub(super) error: Option<anyhow::Error>,
 }
 
@@ -161,7 +161,7 @@ impl<T> Done<T> {
     }
 }
 
-/// Repeats `work` on each connection for `span`; what is begun is finished.
+/// Repeats `work` on each connection for `span`, and waits for the requests in progress.
 pub(super) async fn for_a_while<C, T, F, W>(connections: Vec<C>, span: Duration, work: W) -> Done<T>
 where
     C: Send + 'static,

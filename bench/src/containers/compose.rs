@@ -1,4 +1,4 @@
-//! An application of five services, by Docker Compose.
+//! Starts and stops a five-service application with Docker Compose.
 
 use std::{
     fs,
@@ -45,8 +45,8 @@ pub(super) fn measure(
     Ok(())
 }
 
-/// Two networks, a volume, and an order in which they start. SIGKILL to stop, because `sleep` as the first process of a
-/// container ignores SIGTERM, and the ten seconds of grace would be all that is measured.
+/// The Compose file: two networks, a volume and dependencies. The stop signal is SIGKILL because `sleep` as PID 1 ignores
+/// SIGTERM, and the ten-second grace period would dominate the result.
 fn application(image: &str) -> String {
     let service = |name: &str, rest: &str| {
         format!(

@@ -1,4 +1,4 @@
-//! Containers that a user starts, the same requests to either side.
+//! Standalone container cases. Both sides receive the same requests.
 
 mod compose;
 mod output;
@@ -22,24 +22,24 @@ use crate::{
     swarm::daemon::{Daemon, text},
 };
 
-/// How many work at once where many do.
+/// The number of clients in the parallel case.
 const AT_ONCE: usize = 16;
 
-/// How much is measured.
+/// The programs to use and the number of samples to take.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
-    /// Docker's command line.
+    /// The Docker CLI.
     pub(crate) docker: PathBuf,
-    /// Docker Compose, if there is one.
+    /// Docker Compose, if it is installed.
     pub(crate) compose: Option<PathBuf>,
     pub(crate) samples: usize,
-    /// How long many work at once.
+    /// The duration of the parallel case.
     pub(crate) burst: Duration,
     pub(crate) idle: usize,
     pub(crate) deadline: Deadline,
 }
 
-/// Takes every measurement of `plan`; returns also what failed. A case that fails keeps the samples it has.
+/// Runs every case of `plan` and returns the results and the errors. A failed case keeps the samples taken so far.
 pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, Vec<String>) {
     let mut series = Vec::new();
     let mut failed = Vec::new();
@@ -135,13 +135,16 @@ async fn at_once(daemon: &Daemon, plan: &Plan, series: &mut Series) -> Result<()
     Ok(())
 }
 
-/// A container from its creation to its removal.
+/// Runs one container from creation to removal.
 async fn run(engine: &mut Engine, image: &str) -> Result<()> {
     let id = create(engine, &json!({ "Image": image, "Cmd": ["true"] })).await?;
     start(engine, &id).await?;
     let path = format!("/containers/{id}/wait");
     let ended = engine.post(&path, &json!({})).await?;
-    ensure!(ended["StatusCode"] == 0, "it failed");
+    ensure!(
+        ended["StatusCode"] == 0,
+        "the container exited with an error"
+    );
     engine.delete(&format!("/containers/{id}")).await.map(drop)
 }
 
@@ -171,11 +174,11 @@ async fn executed(daemon: &mut Daemon, plan: &Plan, series: &mut Series) -> Resu
             let created = engine.post(&path, &body).await?;
             let exec = text(&created["Id"]).to_owned();
             let start = format!("/exec/{exec}/start");
-            // Answered when its output has ended.
+            // The response ends when the process's output ends.
             engine.post(&start, &json!({ "Detach": false })).await?;
             let ended = engine.get(&format!("/exec/{exec}/json")).await?;
             series.samples.push(millis(began));
-            ensure!(ended["ExitCode"] == 0, "it ended so: {ended}");
+            ensure!(ended["ExitCode"] == 0, "the exec failed: {ended}");
         }
         Ok(())
     }
@@ -190,7 +193,7 @@ async fn sleeper(engine: &mut Engine, image: &str) -> Result<String> {
     Ok(id)
 }
 
-/// The proportional memory of all processes that are neither the daemon's own nor in containers.
+/// Measures the PSS of all helper processes, excluding the daemon and the processes in containers.
 async fn idle(daemon: &mut Daemon, plan: &Plan, series: &mut Series) -> Result<()> {
     let before = outside(daemon)?;
     let mut ids = Vec::new();
@@ -226,7 +229,7 @@ fn millis(since: Instant) -> f64 {
     since.elapsed().as_secs_f64() * 1e3
 }
 
-/// A directory of its own for files that a case needs.
+/// Creates a directory for the files of one case.
 pub(crate) fn directory(daemon: &Daemon, name: &str) -> Result<PathBuf> {
     let beside = daemon.engine.socket().with_file_name(name);
     fs::create_dir_all(&beside).with_context(|| format!("make {}", beside.display()))?;

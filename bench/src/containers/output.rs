@@ -1,4 +1,4 @@
-//! What a container writes, on its way to an attached client and into the log.
+//! Throughput of container output that is both logged and sent to an attached client.
 
 use std::time::Instant;
 
@@ -38,7 +38,7 @@ pub(super) async fn measure(daemon: &mut Daemon, plan: &Plan, series: &mut Serie
     Ok(())
 }
 
-/// Counts the bytes within Docker's frames: a header of eight bytes, whose last four are the length of what follows.
+/// Counts the payload bytes in Docker's frames. Each has an eight-byte header whose last four bytes are the payload length.
 async fn payload(mut body: Incoming) -> Result<u64> {
     let (mut payload, mut left) = (0, 0);
     let mut header = Vec::with_capacity(8);

@@ -1,4 +1,4 @@
-//! Connections, requests and bytes from one network namespace to another, and what they cost.
+//! Generates network load between two namespaces and measures its CPU cost.
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -25,13 +25,13 @@ use super::world::Namespace;
 use crate::stats::{Series, Unit};
 
 const PORT: u16 = 80;
-/// Clients at once, and servers, each serving one connection after another.
+/// The number of parallel clients and servers. Each server handles one connection at a time.
 const CLIENTS: usize = 2;
 const SERVERS: usize = 4;
 const MESSAGE: usize = 64;
 const CHUNK: usize = 128 << 10;
 
-/// What the client does.
+/// The kind of load that the client generates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Connections,
@@ -52,7 +52,7 @@ impl Kind {
         }
     }
 
-    /// One sample, of `span`.
+    /// Takes one sample that lasts `span`.
     pub(super) fn run(self, from: &Namespace, to: Ipv4Addr, span: Duration) -> Result<f64> {
         let before = spent()?;
         let started = Instant::now();
@@ -74,7 +74,7 @@ impl Kind {
         Ok(spent()?.saturating_sub(before).as_secs_f64() * 1e6 * unit / count)
     }
 
-    /// Connections, requests or bytes.
+    /// Returns the number of connections, requests or bytes.
     fn client(self, to: Ipv4Addr, started: Instant, span: Duration) -> Result<u64> {
         let connect = || {
             let stream = TcpStream::connect((to, PORT)).with_context(|| format!("to {to}"))?;
@@ -101,7 +101,7 @@ impl Kind {
     }
 }
 
-/// Answers messages; what is longer than one it only reads.
+/// A server that replies to messages and discards longer data.
 #[derive(Debug)]
 pub(super) struct Server {
     stop: Arc<AtomicBool>,
@@ -119,18 +119,18 @@ impl Server {
             thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     if let Ok((stream, _)) = listener.accept() {
-                        // The client's end is the end.
+                        // The connection ends when the client closes it.
                         let _ = serve(stream);
                     }
                 }
             })
         };
         let threads = (0..SERVERS).map(serve).collect();
-        // Those that wait are woken by a connection that says nothing.
+        // An empty connection wakes a thread that is blocked in `accept`.
         Ok(Self { stop, threads })
     }
 
-    /// Ends it; `on` is where it serves.
+    /// Stops the server, which runs in the namespace `on`.
     pub(super) fn end(self, on: &Namespace) -> Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         let count = self.threads.len();
@@ -160,15 +160,15 @@ fn join<T>(thread: JoinHandle<T>) -> Result<T> {
         .map_err(|_| anyhow::anyhow!("a thread panicked"))
 }
 
-/// The processor time of this program, the kernel's for it included.
+/// Returns the user and system CPU time of this process.
 pub(super) fn spent() -> Result<Duration> {
     let usage = getrusage(UsageWho::RUSAGE_SELF)?;
     let micros = usage.user_time().num_microseconds() + usage.system_time().num_microseconds();
     Ok(Duration::from_micros(u64::try_from(micros)?))
 }
 
-/// This thread and those it starts are on one processor until this is dropped: whether a message wakes a processor or
-/// finds it awake is chance, and costs more than anything that is measured here.
+/// Pins this thread and the threads it spawns to one CPU until dropped. Otherwise a message may randomly wake an idle CPU,
+/// which costs more than the work being measured.
 pub(super) struct OneProcessor(CpuSet);
 
 impl OneProcessor {
@@ -177,7 +177,7 @@ impl OneProcessor {
         let before = sched_getaffinity(this)?;
         let first = (0..CpuSet::count()).find(|cpu| before.is_set(*cpu) == Ok(true));
         let mut one = CpuSet::new();
-        one.set(first.context("no processor to run on")?)?;
+        one.set(first.context("no CPU is available")?)?;
         sched_setaffinity(this, &one)?;
         Ok(Self(before))
     }
@@ -185,7 +185,7 @@ impl OneProcessor {
 
 impl Drop for OneProcessor {
     fn drop(&mut self) {
-        // What could be set before can be set again, and else the next measurement is slower.
+        // Restoring the previous affinity should not fail. If it does, the next measurement is only slower.
         let _ = sched_setaffinity(Pid::from_raw(0), &self.0);
     }
 }

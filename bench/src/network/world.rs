@@ -1,4 +1,5 @@
-//! Two nodes on a wire, with containers on our datapath, and two more on a bridge and a VXLAN interface of the kernel.
+//! The test topology: two connected nodes with containers on Shoal's datapath, and two containers on a plain bridge and VXLAN
+//! interface.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,11 +26,11 @@ const NODES: [Ipv4Addr; 2] = [
     Ipv4Addr::new(198, 51, 100, 1),
     Ipv4Addr::new(198, 51, 100, 2),
 ];
-/// A client that makes many connections uses its ports again after a second.
+/// Lets a client that opens many connections reuse its ports after one second.
 const CLIENT_SETTINGS: [(&str, &str); 2] =
     [("ip_local_port_range", "1024 65535"), ("tcp_tw_reuse", "1")];
 
-/// A network namespace; it goes with this and what runs in it.
+/// A network namespace. It exists until this value is dropped and nothing runs in it.
 #[derive(Debug)]
 pub(super) struct Namespace(OwnedFd);
 
@@ -43,10 +44,10 @@ impl Namespace {
         let made = made
             .join()
             .map_err(|_| anyhow::anyhow!("a thread panicked"))?;
-        Ok(Self(made.context("make a network namespace")?))
+        Ok(Self(made.context("create a network namespace")?))
     }
 
-    /// Runs on a thread inside.
+    /// Runs a closure on a thread inside the namespace.
     pub(super) fn thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -64,7 +65,7 @@ impl Namespace {
         done.map_err(|_| anyhow::anyhow!("a thread panicked"))?
     }
 
-    /// How other programs name it.
+    /// Returns the path by which other programs can open the namespace.
     fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
@@ -82,14 +83,14 @@ pub(super) struct World {
     pub(super) client: Namespace,
     pub(super) here: Namespace,
     pub(super) there: Namespace,
-    /// A client's and a server's.
+    /// The client's container and the server's container.
     pub(super) plain: [Namespace; 2],
 }
 
 struct Node {
     namespace: Namespace,
     config: NetworkConfig,
-    /// Its threads are in the namespace.
+    /// The datapath's threads run in the node's namespace.
     runtime: Runtime,
     datapath: Option<Datapath>,
 }
@@ -134,7 +135,7 @@ impl World {
         })
     }
 
-    /// Gives both nodes these virtual addresses.
+    /// Configures these VIPs on both nodes.
     pub(super) fn apply(&mut self, vips: Vec<Vip>) -> Result<()> {
         for (node, state) in self.nodes.iter_mut().zip(states(vips)) {
             node.apply(state)?;
@@ -146,20 +147,20 @@ impl World {
         self.nodes[node].apply(state)
     }
 
-    /// How long the kernel has worked for a node's datapath.
+    /// Returns the time that the kernel has spent on a node's datapath.
     pub(super) fn kernel_took(&self, node: usize) -> Result<Duration> {
         let node = &self.nodes[node];
-        let datapath = node.datapath.as_ref().context("it is open")?;
+        let datapath = node.datapath.as_ref().context("the datapath is closed")?;
         Ok(node.runtime.block_on(datapath.kernel_work()).took)
     }
 
-    /// Takes everything away.
+    /// Removes the whole topology.
     pub(super) fn end(self) -> Result<()> {
         self.nodes.into_iter().try_for_each(Node::end)
     }
 }
 
-/// What each node is to have.
+/// Returns the desired configuration of each node.
 pub(super) fn states(vips: Vec<Vip>) -> Vec<NetworkState> {
     let places = [(CLIENT, 0), (HERE, 0), (THERE, 1)];
     let state = |here: usize| NetworkState {
@@ -222,7 +223,7 @@ impl Node {
     }
 
     fn apply(&self, state: NetworkState) -> Result<()> {
-        let datapath = self.datapath.as_ref().context("it is open")?;
+        let datapath = self.datapath.as_ref().context("the datapath is closed")?;
         let errors = self.runtime.block_on(datapath.apply(vec![state]));
         ensure!(errors.is_empty(), "the datapath refused: {errors:?}");
         Ok(())
@@ -242,7 +243,7 @@ impl Node {
             endpoints: vec![endpoint],
             ..ContainerEndpoints::default()
         };
-        let datapath = self.datapath.as_ref().context("it is open")?;
+        let datapath = self.datapath.as_ref().context("the datapath is closed")?;
         let attached = datapath.attach(container.0.try_clone()?, group);
         self.runtime.block_on(attached)?;
         Ok(container)
@@ -260,7 +261,7 @@ impl Node {
     }
 }
 
-/// A container on a bridge with a VXLAN interface, as other orchestrators make them.
+/// Creates a container on a bridge with a VXLAN interface, as other orchestrators do.
 fn plain(node: &Namespace, number: usize) -> Result<Namespace> {
     let container = Namespace::new()?;
     let (local, remote) = (NODES[number], NODES[1 - number]);

@@ -1,4 +1,4 @@
-//! The same files for all sides: as three layers for ours, as one plain directory for the OCI runtimes.
+//! Prepares the same files for all sides: three layers for Shoal, and one plain directory for the OCI runtimes.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::Plan;
 
-/// What the program in the container is.
+/// The path of the program inside the container.
 pub(super) const PROGRAM: &str = "/stamp";
 
 pub(super) const HOSTNAME: &[u8] = b"bench\n";
@@ -22,9 +22,9 @@ pub(super) const RESOLV_CONF: &[u8] = b"nameserver 127.0.0.11\n";
 #[derive(Debug)]
 pub(super) struct Files {
     pub(super) layers_dir: PathBuf,
-    /// Names in `layers_dir`, the top one first.
+    /// The layer names in `layers_dir`, top layer first.
     pub(super) layers: Vec<String>,
-    /// One bundle for each container that may run at once: they differ in their cgroup.
+    /// One bundle per parallel container. The bundles differ only in their cgroup.
     pub(super) bundles: Vec<PathBuf>,
 }
 
@@ -92,7 +92,7 @@ fn program(root: &Path, stamp: &Path) -> Result<()> {
     Ok(())
 }
 
-/// dockerd's own config with another program and plain files, without what only works beside dockerd.
+/// Adapts dockerd's config: replaces the program and mount sources, and removes the parts that need dockerd.
 fn config(dockerd: &Value, rootfs: &Path, own: &Path, cgroup: &str) -> Result<Value> {
     let mut config = dockerd.clone();
     config["process"]["args"] = json!([PROGRAM]);
@@ -100,21 +100,21 @@ fn config(dockerd: &Value, rootfs: &Path, own: &Path, cgroup: &str) -> Result<Va
     config["root"] = json!({ "path": rootfs, "readonly": false });
     config["linux"]["cgroupsPath"] = json!(cgroup);
     if let Some(fields) = config.as_object_mut() {
-        // They tell dockerd of the network namespace.
+        // The hooks report the network namespace to dockerd.
         fields.remove("hooks");
     }
     if let Some(process) = config["process"].as_object_mut() {
-        // The machine's policy, if it has one, is not loaded for this program.
+        // The AppArmor profile may not be loaded without dockerd.
         process.remove("apparmorProfile");
     }
     let namespaces = config["linux"]["namespaces"].as_array_mut();
-    for namespace in namespaces.context("dockerd's config has namespaces")? {
+    for namespace in namespaces.context("dockerd's config has no namespaces")? {
         if let Some(namespace) = namespace.as_object_mut() {
             namespace.remove("path");
         }
     }
     let mounts = config["mounts"].as_array_mut();
-    for mount in mounts.context("dockerd's config has mounts")? {
+    for mount in mounts.context("dockerd's config has no mounts")? {
         match mount["destination"].as_str().unwrap_or_default() {
             "/dev/shm" => {
                 mount["type"] = json!("tmpfs");

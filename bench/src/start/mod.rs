@@ -1,6 +1,6 @@
-//! One container: from the request to its `main()`, to its end, to nothing left of it; and how many a second.
+//! Container start cases: the time from the request to `main()` and to deletion, and containers per second.
 //!
-//! All of it happens in one sandbox, in interleaved rounds, so that a busy moment of the machine meets every side.
+//! All runtimes run in one sandbox in interleaved rounds, so that other load on the machine affects them equally.
 
 mod bundle;
 mod oci;
@@ -28,17 +28,17 @@ use bundle::Files;
 use oci::OciRuntime;
 use ours::OurRuntime;
 
-/// Between two starts: back to back, the kernel's deferred work for one would be paid by the next.
+/// The pause between two starts, so that one container does not pay for the kernel's deferred work from the previous one.
 const GAP: Duration = Duration::from_millis(20);
 
-/// The first argument of this program when it is to measure inside of a sandbox.
+/// The first argument that makes this program run the measurement inside a sandbox.
 pub(crate) const INSIDE: &str = "start-inside";
 
-/// How much is measured, and with what. Handed to the process inside of the sandbox as JSON.
+/// The programs to use and the number of samples to take. It is passed to the process in the sandbox as JSON.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) rounds: usize,
-    /// Containers for one figure of starts a second, and how many such figures.
+    /// The number of containers in one throughput sample; `bursts` is the number of samples.
     pub(crate) burst: usize,
     pub(crate) bursts: usize,
     pub(crate) parallel: Vec<usize>,
@@ -49,21 +49,21 @@ pub(crate) struct Plan {
     /// The static program of `stamp.c`.
     pub(crate) stamp: PathBuf,
     pub(crate) busybox: PathBuf,
-    /// Above the containers' cgroups.
+    /// The parent of the containers' cgroups.
     pub(crate) cgroup: String,
-    /// What dockerd has its runtime run, to be changed as little as possible.
+    /// The OCI config that dockerd generates. It is modified as little as possible.
     pub(crate) config: Value,
 }
 
-/// The series of each side, by its name.
+/// The series of each side, keyed by the side's name.
 pub(crate) type Sides = BTreeMap<String, Vec<Series>>;
 
 pub(crate) const OURS: &str = "shoal";
 pub(crate) const PEERS: [&str; 2] = ["crun", "runc"];
 
-/// Runs [`inside`] in a sandbox and returns what it found.
+/// Runs [`inside`] in a sandbox and returns its results.
 pub(crate) async fn measure(plan: &Plan) -> Result<Sides> {
-    let program = std::env::current_exe().context("the path of this program")?;
+    let program = std::env::current_exe().context("find the path of this program")?;
     let plan_file = plan.dir.with_extension("plan");
     let result = plan.dir.with_extension("result");
     fs::write(&plan_file, serde_json::to_vec(plan)?).context("write the plan")?;
@@ -72,7 +72,11 @@ pub(crate) async fn measure(plan: &Plan) -> Result<Sides> {
     let hung = Deadline::after(plan.limit + Duration::from_mins(1));
     while !result.exists() {
         sandbox.check()?;
-        ensure!(!hung.passed(), "no answer: {}", sandbox.log_tail());
+        ensure!(
+            !hung.passed(),
+            "timed out waiting for the result: {}",
+            sandbox.log_tail()
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let sides = fs::read(&result).context("read the result")?;
@@ -81,7 +85,7 @@ pub(crate) async fn measure(plan: &Plan) -> Result<Sides> {
     serde_json::from_slice(&sides).context("read the result")
 }
 
-/// The process inside of the sandbox: reads a plan, and writes what it found at once, under a name of its own first.
+/// The entry point inside the sandbox. Reads a plan and writes the results atomically, through a temporary file.
 pub(crate) async fn inside(plan: &Path, result: &Path) -> Result<()> {
     let plan: Plan = serde_json::from_slice(&fs::read(plan).context("read the plan")?)?;
     let files = Files::make(&plan)?;
@@ -100,7 +104,7 @@ pub(crate) async fn inside(plan: &Path, result: &Path) -> Result<()> {
     closed?;
     let unfinished = result.with_extension("unfinished");
     fs::write(&unfinished, serde_json::to_vec(&sides)?).context("write the result")?;
-    fs::rename(unfinished, result).context("name the result")
+    fs::rename(unfinished, result).context("rename the result file")
 }
 
 async fn rounds(
@@ -126,7 +130,7 @@ async fn rounds(
         Series::new("start → exit → deleted, no prepared sandbox", Unit::Millis),
         Series::new("shoal oci run, until it exits", Unit::Millis),
     ];
-    // One of each that does not count, so that programs and files are in memory.
+    // Run each once to warm up the page cache.
     ours.run().await?;
     ours.run_cold().await?;
     for peer in peers.iter().chain([alone]) {
@@ -135,7 +139,7 @@ async fn rounds(
     let mut round = 0;
     while latency.allows(round, plan.rounds) {
         for side in 0..=peers.len() {
-            // Another one begins in each round, so that nobody always follows the same neighbour.
+            // Rotate the order each round, so that no runtime always follows the same one.
             let turn = (side + round) % (peers.len() + 1);
             tokio::time::sleep(GAP).await;
             let (name, sample) = match turn.checked_sub(1) {
@@ -143,7 +147,7 @@ async fn rounds(
                 Some(peer) => (PEERS[peer], peers[peer].run()?),
             };
             for (series, value) in [(&mut main, sample.to_main), (&mut whole, sample.whole)] {
-                let series = series.get_mut(name).context("a series a side")?;
+                let series = series.get_mut(name).context("a side has no series")?;
                 series.samples.push(value.as_secs_f64() * 1e3);
             }
         }
@@ -161,7 +165,7 @@ async fn rounds(
     for name in names() {
         let taken = [&main, &whole, &whole].map(|all| all[name].samples.clone());
         for (ours, theirs) in cold.iter().zip(taken) {
-            // A peer makes nothing ahead, so that its times are the same.
+            // The peers prepare no sandboxes, so their times are the same in both cases.
             let samples = if name == OURS {
                 ours.samples.clone()
             } else {
@@ -178,7 +182,7 @@ async fn rounds(
         sides.entry(name.to_owned()).or_default().push(series);
     }
     for parallel in &plan.parallel {
-        let case = format!("containers run and deleted per second, {parallel} in parallel");
+        let case = format!("containers run and deleted per second, concurrency {parallel}");
         let mut rates: BTreeMap<&str, Series> = names()
             .map(|name| (name, Series::new(case.as_str(), Unit::PerSecond)))
             .collect();
@@ -189,7 +193,7 @@ async fn rounds(
                     None => ours.burst(*parallel, plan.burst).await?,
                     Some(peer) => peers[peer].burst(*parallel, plan.burst)?,
                 };
-                let series = rates.get_mut(name).context("a series a side")?;
+                let series = rates.get_mut(name).context("a side has no series")?;
                 series.samples.push(per_second(plan.burst, took));
             }
             burst += 1;
@@ -201,20 +205,20 @@ async fn rounds(
     Ok(sides)
 }
 
-/// One container's times from the request.
+/// The times of one container, measured from the request.
 #[derive(Debug, Clone, Copy)]
 struct Sample {
     to_main: Duration,
     whole: Duration,
 }
 
-/// Nanoseconds of `CLOCK_MONOTONIC`, which the stamp program reads too.
+/// Returns `CLOCK_MONOTONIC` in nanoseconds, the same clock that the stamp program reads.
 fn monotonic() -> Result<Duration> {
     let now = clock_gettime(ClockId::CLOCK_MONOTONIC).context("read the clock")?;
     Ok(now.into())
 }
 
-/// What the stamp program printed.
+/// Parses the time that the stamp program printed.
 fn stamp(output: &[u8]) -> Result<Duration> {
     let text = String::from_utf8_lossy(output);
     let nanoseconds = text.trim().parse();

@@ -1,4 +1,4 @@
-//! crun, runc and `shoal oci`, by `run`, as a process for each container.
+//! Runs containers with the `run` command of crun, runc and `shoal oci`, one process per container.
 
 use std::{
     ffi::OsString,
@@ -21,14 +21,14 @@ use nix::{
 use super::{Sample, bundle::Files, monotonic, stamp};
 use crate::swarm::daemon::Tools;
 
-/// Where a hybrid host has its v2 hierarchy. crun before 1.9 refuses to run when that holds a controller.
+/// The cgroup v2 mount point on a hybrid host. crun before 1.9 refuses to run if that hierarchy has a controller.
 const HYBRID: &str = "/sys/fs/cgroup/unified";
 
 #[derive(Debug)]
 pub(super) struct OciRuntime {
     name: &'static str,
     program: PathBuf,
-    /// What comes before `run`.
+    /// The arguments before `run`.
     words: &'static [&'static str],
     environment: Vec<(OsString, OsString)>,
     bundles: Vec<PathBuf>,
@@ -61,7 +61,7 @@ impl OciRuntime {
     /// Runs one container from the request to its deletion, which `run` includes.
     pub(super) fn run(&self) -> Result<Sample> {
         let one = || {
-            // Ours takes the host as it is.
+            // Shoal supports hybrid hosts, so nothing is hidden from it.
             if self.words.is_empty() {
                 hide_hybrid()?;
             }
@@ -73,12 +73,12 @@ impl OciRuntime {
                 whole: deleted.saturating_sub(requested),
             })
         };
-        // A thread of its own, because it loses sight of a mount.
+        // Use a separate thread, because hiding the mount affects the whole thread.
         thread::scope(|scope| scope.spawn(one).join())
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// How long `count` containers take, `parallel` at once.
+    /// Returns the time to run `count` containers, `parallel` at a time.
     pub(super) fn burst(&self, parallel: usize, count: usize) -> Result<Duration> {
         let next = AtomicUsize::new(0);
         let ready = Barrier::new(parallel + 1);
@@ -110,7 +110,7 @@ impl OciRuntime {
 
     fn container(&self, slot: usize) -> Result<Output> {
         let number = self.count.fetch_add(1, Ordering::Relaxed);
-        let bundle = self.bundles.get(slot).context("a bundle for each slot")?;
+        let bundle = self.bundles.get(slot).context("the slot has no bundle")?;
         let output = Command::new(&self.program)
             .args(self.words)
             .args(["run", "--bundle"])
@@ -133,7 +133,7 @@ impl OciRuntime {
     }
 }
 
-/// Takes the v2 hierarchy of a hybrid host out of the sight of this thread and of what it starts. Elsewhere: nothing.
+/// On a hybrid host, hides the cgroup v2 hierarchy from this thread and its children. Does nothing on other hosts.
 fn hide_hybrid() -> Result<()> {
     if !Path::new(HYBRID).exists() {
         return Ok(());

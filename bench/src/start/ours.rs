@@ -1,4 +1,4 @@
-//! Our runtime, through its library, as the node's agent uses it.
+//! Runs containers through Shoal's runtime library, as the daemon does.
 
 use std::{
     pin::pin,
@@ -22,13 +22,13 @@ use super::{
     monotonic, stamp,
 };
 
-/// The capabilities of a container that asks for none, by number (capabilities(7)): `CapEff` in a container of dockerd's.
+/// Docker's default capabilities by number (capabilities(7)), taken from `CapEff` in a dockerd container.
 const DOCKER_CAPABILITIES: u64 = 0xa804_25fb;
 
 #[derive(Debug, Clone)]
 pub(super) struct OurRuntime {
     runtime: Runtime,
-    /// Of which every request differs in its id only.
+    /// The template for all requests, which differ only in their ID.
     request: CreateRequest,
     count: Arc<AtomicUsize>,
 }
@@ -36,10 +36,10 @@ pub(super) struct OurRuntime {
 impl OurRuntime {
     pub(super) async fn open(plan: &Plan, files: &Files) -> Result<Self> {
         let runtime = Runtime::open(RuntimeConfig {
-            // In the sandbox's own, as crun and runc keep theirs by default.
+            // Use the sandbox's `/run`, as crun and runc do by default.
             exec_root: "/run/shoal".into(),
             state_root: plan.dir.join("state"),
-            supervisor_exe: std::env::current_exe().context("the path of this program")?,
+            supervisor_exe: std::env::current_exe().context("find the path of this program")?,
             cgroup_parent: plan.cgroup.clone(),
         })
         .await
@@ -51,13 +51,13 @@ impl OurRuntime {
         })
     }
 
-    /// Runs one container from the request to its deletion. Reading what it printed is left out of the time.
+    /// Runs one container from the request to its deletion. The time excludes reading its output.
     pub(super) async fn run(&self) -> Result<Sample> {
         Box::pin(self.run_one(self.next())).await
     }
 
-    /// The same for a container that no sandbox is made ahead for, if it is not asked for several times in a row: what
-    /// is hidden is hidden in another order.
+    /// Runs one container that cannot use a prepared sandbox, because its masked paths are in a different order. This works
+    /// only if it is not called several times in a row.
     pub(super) async fn run_cold(&self) -> Result<Sample> {
         let mut request = self.next();
         let mut hidden = request.spec.linux().clone().unwrap_or_default();
@@ -92,7 +92,7 @@ impl OurRuntime {
         })
     }
 
-    /// How long `count` containers take, `parallel` at once.
+    /// Returns the time to run `count` containers, `parallel` at a time.
     pub(super) async fn burst(&self, parallel: usize, count: usize) -> Result<Duration> {
         let next = Arc::new(AtomicUsize::new(0));
         let mut workers = JoinSet::new();
@@ -115,12 +115,12 @@ impl OurRuntime {
         Ok(monotonic()?.saturating_sub(started))
     }
 
-    /// Ends the supervisor, which refuses as long as there are containers.
+    /// Stops the supervisor, which fails if any container still exists.
     pub(super) async fn close(self) -> Result<()> {
         let left = self.runtime.list().await.context("list containers")?;
-        ensure!(left.is_empty(), "containers stay: {left:?}");
+        ensure!(left.is_empty(), "containers were not deleted: {left:?}");
         let ended = self.runtime.shutdown_supervisor().await;
-        ended.context("end the supervisor")
+        ended.context("stop the supervisor")
     }
 
     async fn to_exit(&self, request: CreateRequest) -> Result<()> {
@@ -141,9 +141,9 @@ impl OurRuntime {
     }
 }
 
-/// Docker's defaults, with the limits that dockerd was asked for.
+/// Returns Docker's default spec with the same limits as dockerd's container.
 fn request(plan: &Plan, files: &Files) -> Result<CreateRequest> {
-    // By way of JSON, so that the limits are those of dockerd's config word by word.
+    // Convert through JSON to copy the limits from dockerd's config exactly.
     let mut spec = serde_json::to_value(default_spec()).context("encode the default spec")?;
     spec["process"]["args"] = serde_json::json!([PROGRAM]);
     for resource in ["memory", "cpu", "pids"] {

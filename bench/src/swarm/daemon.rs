@@ -1,4 +1,4 @@
-//! The two daemons, each a cluster of one in a sandbox.
+//! Starts dockerd or Shoal as a single-node cluster in a sandbox.
 
 use std::{
     ffi::OsString,
@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 
 use crate::{deadline::Deadline, http::Engine, sandbox::Sandbox};
 
-/// How long a daemon may take to come up; generous, because a slow start is not what is measured.
+/// The timeout for a daemon to start. It is generous because startup is not measured.
 const START_LIMIT: Duration = Duration::from_mins(1);
 
-/// In the sandbox's own `/run`, as both have it by default.
+/// In the sandbox's `/run`, which is the default location for both daemons.
 const EXEC_ROOT: &str = "/run/engine";
 
-/// Where the peers were unpacked.
+/// The directory where the peers were unpacked.
 #[derive(Debug, Clone)]
 pub(crate) struct Tools {
     pub(crate) directory: PathBuf,
@@ -34,7 +34,7 @@ impl Tools {
         "sbin",
     ];
 
-    /// A program, unpacked or installed.
+    /// Finds a program, either unpacked or installed.
     pub(crate) fn find(&self, program: &str) -> Result<PathBuf> {
         let unpacked = Self::BIN.iter().map(|bin| self.directory.join(bin));
         let installed = Self::BIN.iter().map(|bin| Path::new("/").join(bin));
@@ -42,10 +42,10 @@ impl Tools {
             .chain(installed)
             .map(|directory| directory.join(program))
             .find(|path| path.is_file())
-            .with_context(|| format!("{program} is missing: run bench/run.sh, which gets it"))
+            .with_context(|| format!("{program} is missing: run bench/run.sh, which downloads it"))
     }
 
-    /// What an unpacked program needs to find its own libraries and helpers.
+    /// Returns the environment that an unpacked program needs to find its libraries and helpers.
     pub(crate) fn environment(&self) -> Vec<(OsString, OsString)> {
         let join = |parts: Vec<PathBuf>| {
             let parts: Vec<_> = parts.iter().map(|part| part.as_os_str()).collect();
@@ -67,20 +67,20 @@ impl Tools {
     }
 }
 
-/// A daemon that answers, with the image and the network that services use.
+/// A running daemon, with the image and network that the services use.
 #[derive(Debug)]
 pub(crate) struct Daemon {
     pub(crate) engine: Engine,
     pub(crate) sandbox: Sandbox,
-    /// The id of the image: by a name, dockerd would first ask a registry for every task.
+    /// The image ID. With a name, dockerd would query a registry for every task.
     pub(crate) image: String,
     dir: PathBuf,
-    /// Takes away, inside of the sandbox, what the daemon made; `None` when that all goes with the sandbox.
+    /// The binary whose `purge` cleans up inside the sandbox, or `None` if removing the sandbox is enough.
     purge: Option<PathBuf>,
 }
 
 impl Daemon {
-    /// dockerd with its own containerd, and a swarm of one node.
+    /// Starts dockerd with its own containerd and creates a single-node swarm.
     pub(crate) async fn dockerd(
         dir: &Path,
         tools: &Tools,
@@ -99,7 +99,7 @@ impl Daemon {
         Ok(daemon)
     }
 
-    /// `shoal daemon --local`, which is a cluster of one from the start.
+    /// Starts `shoal daemon --local`, which is already a single-node cluster.
     pub(crate) async fn shoal(dir: &Path, shoal: &Path, image: &[u8]) -> Result<Self> {
         let mut args = vec!["daemon".into(), "--local".into()];
         args.extend(common_args(dir));
@@ -120,19 +120,19 @@ impl Daemon {
         }
     }
 
-    /// Shoal's program, if this is its daemon.
+    /// Returns the path of the `shoal` binary if this is a Shoal daemon.
     pub(crate) fn program(&self) -> Option<&Path> {
         self.purge.as_deref()
     }
 
-    /// Name and version, as the daemon tells.
+    /// Returns the name and version that the daemon reports.
     pub(crate) async fn version(&mut self) -> Result<String> {
         let version = self.engine.get("/version").await?;
         Ok(text(&version["Version"]).to_owned())
     }
 
-    /// What containerd was told to run for a container of dockerd's with all of Docker's defaults, limits for
-    /// memory, processes and time, and an empty network: the peers' runtimes are measured with the same.
+    /// Returns the OCI config that dockerd generates for a default container with memory, PID and CPU limits and no network.
+    /// The OCI runtimes are measured with this config.
     pub(crate) async fn container_config(&mut self) -> Result<Value> {
         let body = json!({
             "Image": self.image,
@@ -162,7 +162,7 @@ impl Daemon {
         serde_json::from_slice(&config?).context("read dockerd's container config")
     }
 
-    /// Ends the daemon and takes away what it made; for Shoal by its own `purge`.
+    /// Stops the daemon and removes its data. For Shoal, this runs `purge`.
     pub(crate) fn end(mut self) -> Result<()> {
         self.purge()
     }
@@ -177,7 +177,7 @@ impl Daemon {
         self.sandbox.run(&shoal, &args)
     }
 
-    /// Waits until the daemon answers.
+    /// Waits until the daemon responds.
     async fn wait_answering(&mut self) -> Result<()> {
         let limit = Deadline::after(START_LIMIT);
         loop {
@@ -192,7 +192,7 @@ impl Daemon {
         }
     }
 
-    /// Waits until the node takes tasks, then makes the image and the network.
+    /// Waits until the node is ready, then creates the image and the network.
     async fn prepare(&mut self, image: &[u8]) -> Result<()> {
         let limit = Deadline::after(START_LIMIT);
         loop {
@@ -208,10 +208,11 @@ impl Daemon {
         let import = "/images/create?fromSrc=-&repo=shoal-bench&tag=busybox";
         let answer = self.engine.post_tar(import, image.to_vec()).await?;
         let image = self.engine.get("/images/shoal-bench:busybox/json").await;
-        let image = image.with_context(|| format!("import of the image answered {answer}"))?;
+        let image =
+            image.with_context(|| format!("unexpected response to the image import: {answer}"))?;
         text(&image["Id"]).clone_into(&mut self.image);
         ensure!(!self.image.is_empty(), "the image has no id");
-        // Docker's default of a /24 ends at some 250 tasks.
+        // Docker's default /24 subnet has room for only about 250 tasks.
         let network = json!({
             "Name": super::workload::NETWORK,
             "Driver": "overlay",
@@ -223,11 +224,11 @@ impl Daemon {
 }
 
 impl Drop for Daemon {
-    /// After a failure or an interruption, as [`Daemon::end`].
+    /// Cleans up like [`Daemon::end`] after a failure or an interruption.
     fn drop(&mut self) {
         if let Err(error) = self.purge() {
             eprintln!(
-                "bench: end of the daemon in {}: {error:#}",
+                "bench: failed to stop the daemon in {}: {error:#}",
                 self.dir.display()
             );
         }

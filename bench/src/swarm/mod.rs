@@ -1,4 +1,4 @@
-//! Services through the Engine API, the same requests to either side.
+//! Service cases. Both sides receive the same Engine API requests.
 
 pub(crate) mod daemon;
 pub(crate) mod workload;

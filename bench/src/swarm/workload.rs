@@ -1,4 +1,4 @@
-//! What is asked of a daemon, and how long the answers take.
+//! The service cases: sends requests to a daemon and times the results.
 
 use std::time::{Duration, Instant};
 
@@ -15,25 +15,25 @@ use crate::{
 /// The network all services are attached to.
 pub(super) const NETWORK: &str = "shoal-bench";
 
-/// How long after the time for samples a change may still end before it counts as failed.
+/// How long an operation may run past the sampling deadline before it counts as failed.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// Between looks at a state; the resolution of every figure that waits for one.
+/// The polling interval, which is also the resolution of every polled measurement.
 const POLL: Duration = Duration::from_millis(20);
 
-/// How long a daemon at rest is watched: a hundredth of a second, in which the kernel counts, is then 0.05 % of a processor.
+/// How long an idle daemon is observed. One kernel tick of 10 ms then equals 0.05% of a CPU.
 const REST: Duration = Duration::from_secs(20);
 
-/// How much is measured.
+/// The number of samples to take.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
-    /// Numbers of replicas, with the number of samples of each.
+    /// The replica counts, each with its number of samples.
     pub(crate) sizes: Vec<(usize, usize)>,
     pub(crate) kills: usize,
     pub(crate) deadline: Deadline,
 }
 
-/// Takes every measurement of `plan`; returns also what failed. A case that fails keeps the samples it has.
+/// Runs every case of `plan` and returns the results and the errors. A failed case keeps the samples taken so far.
 pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, Vec<String>) {
     let mut series = Vec::new();
     let mut failed = Vec::new();
@@ -54,7 +54,7 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
     keep("idle CPU".to_owned(), taken);
     series.push(processor);
 
-    // The time left is shared by what costs most: starting many tasks.
+    // Divide the remaining time among the most expensive cases, which start many tasks.
     let starts = plan.deadline.share(0.7);
     let limit = plan.deadline.plus(GRACE);
     for (replicas, samples) in &plan.sizes {
@@ -70,7 +70,7 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
     (series, failed)
 }
 
-/// Create to all running, remove to no containers, and memory between, for one number of replicas.
+/// For one replica count, measures service creation, memory use and service removal.
 async fn up_and_down(
     daemon: &mut Daemon,
     replicas: usize,
@@ -97,7 +97,7 @@ async fn up_and_down(
             let done = |tasks: &[Value]| tasks.len() >= replicas;
             let running = wait_running(&mut daemon.engine, &name, limit, done).await?;
             up.samples.push(millis(started.elapsed()));
-            // Whoever says "running" has something that runs.
+            // Verify that every task reported as running has a process.
             let pids = running.iter().map(pid).collect::<Result<Vec<_>>>()?;
             daemon.sandbox.check_alive(&pids)?;
             if replicas >= 10 {
@@ -115,7 +115,7 @@ async fn up_and_down(
     }
     .await;
     if result.is_err() {
-        // So that the next case meets a daemon at rest, if that is still possible.
+        // Try to leave the daemon idle for the next case.
         let name = format!("up-{replicas}-{taken}");
         drop(remove(&mut daemon.engine, &name, limit).await);
     }
@@ -142,9 +142,9 @@ async fn killed_tasks(
         let tasks = |tasks: &[Value]| tasks.len() >= 3;
         while deadline.allows(series.samples.len(), samples) {
             let running = wait_running(&mut daemon.engine, name, limit, tasks).await?;
-            // At rest, so that what the last replacement left to do is not measured.
+            // Let the daemon become idle, so that leftover work from the last replacement is not measured.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let victim = running.first().context("a task runs")?;
+            let victim = running.first().context("no task is running")?;
             let pid = pid(victim)?;
             let (id, slot) = (text(&victim["ID"]).to_owned(), victim["Slot"].clone());
             let started = Instant::now();
@@ -173,7 +173,7 @@ fn idle_memory(tasks: usize) -> [Series; 2] {
 }
 
 async fn take_memory(daemon: &mut Daemon, [pss, rss]: &mut [Series; 2]) -> Result<()> {
-    // What was only needed to get here may be given back first.
+    // Give the daemon time to release temporary memory.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let memory = daemon.sandbox.memory()?;
     pss.samples.push(memory.pss);
@@ -195,8 +195,8 @@ async fn take_processor(daemon: &mut Daemon, series: &mut Series) -> Result<()> 
     Ok(())
 }
 
-/// The same for both daemons. SIGKILL to stop, because a shell's `sleep` as the first process of a container ignores
-/// SIGTERM, and the ten seconds of grace would be all that is measured.
+/// The service spec for both daemons. The stop signal is SIGKILL because `sleep` as PID 1 ignores SIGTERM, and the ten-second
+/// grace period would dominate the result.
 fn service(name: &str, image: &str, replicas: usize) -> Value {
     json!({
         "Name": name,
@@ -213,7 +213,7 @@ fn service(name: &str, image: &str, replicas: usize) -> Value {
     })
 }
 
-/// The process of a running task, as the daemon numbers it.
+/// Returns the PID of a running task in the daemon's PID namespace.
 fn pid(task: &Value) -> Result<u32> {
     let pid = task["Status"]["ContainerStatus"]["PID"].as_u64();
     let pid = pid.and_then(|pid| u32::try_from(pid).ok());
@@ -266,7 +266,7 @@ async fn remove(engine: &mut Engine, service: &str, limit: Deadline) -> Result<(
             return Ok(());
         }
         if limit.passed() {
-            bail!("time is over: {left} containers of {service} are left");
+            bail!("timed out: {left} containers of {service} are left");
         }
         tokio::time::sleep(POLL).await;
     }

@@ -1,19 +1,20 @@
-# Builds the program for the scripts beside this one, which source it from the root of the checkout.
+# Builds Shoal. The other scripts in this directory source this file from the root of the checkout.
 #
-#   build quick      for trying things: compiled in minutes, slower than what is shipped
-#   build release    for use
+#   build quick      for trying Shoal: compiles faster, but runs slower than a release build
+#   build release    for production use
 #
-# Installs a C compiler and the PACKAGES named after the profile if they are missing, shows progress, and sets SHOAL.
+# Further arguments name required programs, as PROGRAM or PROGRAM=PACKAGE. `build` installs them and a C compiler if they
+# are missing, shows progress, and sets SHOAL to the path of the binary.
 # shellcheck shell=bash
 
-# Where `build PROFILE` leaves the program.
+# Prints the path of the binary that `build PROFILE` creates.
 program_of() { echo "${CARGO_TARGET_DIR:-$PWD/target}/$1/shoal"; }
 
 build() {
     local profile=$1 packages=() flags=()
     shift
     command -v cargo >/dev/null || [ ! -f "$HOME/.cargo/env" ] || . "$HOME/.cargo/env"
-    # Under sudo, rustup is often the user's.
+    # Under sudo, rustup is often installed only in the calling user's home.
     if ! command -v cargo >/dev/null && [ -n "${SUDO_USER:-}" ]; then
         local home
         home=$(getent passwd "$SUDO_USER" | cut -d : -f 6)
@@ -32,24 +33,24 @@ build() {
     if [ "$profile" = quick ]; then
         flags=(--profile quick --no-default-features)
         [ -x "$SHOAL" ] || cat <<'TEXT'
-The first build takes 3 to 5 minutes on two idle processors, and less on more. It is one for trying things, and half as fast
-as the real one, which "deploy/install.sh" builds and installs.
+The first build takes 3 to 5 minutes on two idle CPU cores, and about 6 on a slow machine. This build is for trying Shoal:
+it runs half as fast as the release build that "deploy/install.sh" installs.
 TEXT
     else
         flags=(--release)
-        [ -x "$SHOAL" ] || echo "The first build takes about 10 minutes on two idle processors, and less on more."
+        [ -x "$SHOAL" ] || echo "The first build takes about 10 minutes on two idle CPU cores, and less with more cores."
     fi
     run_cargo build --locked --package shoal "${flags[@]}"
 }
 
-# Runs cargo and says every few seconds how far it is; cargo itself says nothing while it compiles the last and largest crates.
+# Runs cargo and reports progress every few seconds, because cargo prints nothing while it compiles the last, largest crates.
 run_cargo() {
     local log total status=0 start=$SECONDS every=10 count crate
     printf '\033[2m$ cargo %s\033[0m\n' "$*"
     log=$(mktemp)
     total=$(cargo tree --locked --package shoal --edges normal,build --prefix none 2>/dev/null | sed 's/ (\*)$//' | sort -u | wc -l) || total=?
     [ ! -t 1 ] || every=1
-    # Huge pages save the compiler some of its time.
+    # Huge pages make the compiler faster.
     MALLOC_CONF=thp:always cargo "$@" >"$log" 2>&1 </dev/null &
     local cargo=$!
     trap 'kill "$cargo" 2>/dev/null' INT TERM
@@ -72,5 +73,5 @@ run_cargo() {
     rm -f "$log"
 }
 
-# One line that is written again and again on a terminal, and a line each time elsewhere.
+# Overwrites the current line on a terminal; otherwise prints a new line.
 progress() { if [ -t 1 ]; then printf '\r\033[K%s' "$1"; else printf '%s\n' "$1"; fi; }

@@ -2,13 +2,13 @@
 # Provides the `docker` command and /var/run/docker.sock on a host without Docker. Installed as shoal-docker-compat.
 #
 #   docker-compat.sh enable     links both to Shoal; does nothing if Docker is installed
-#   docker-compat.sh disable    removes the links that lead to Shoal, and nothing else
+#   docker-compat.sh disable    removes the links if they point to Shoal
 #
-# Disable it before you install Docker. DESTDIR=/some/where works on the files below that directory.
+# Disable it before you install Docker. DESTDIR=/some/where operates on the files under that directory.
 set -eu
 
 DESTDIR=${DESTDIR:-}
-# The link goes beside this script and the program.
+# The docker link is created in the directory of this script and the shoal binary.
 bin=$(cd "$(dirname "$0")" && pwd)
 socket=$DESTDIR/run/docker.sock
 target=/run/shoal/shoal.sock
@@ -48,7 +48,7 @@ enable)
     mkdir -p "$(dirname "$tmpfiles")"
     echo "L /run/docker.sock - - - - $target" >"$tmpfiles"
     [ ! -d "$DESTDIR/run" ] || ln -sfn "$target" "$socket"
-    say "the docker command and /var/run/docker.sock now lead to Shoal; \"shoal-docker-compat disable\" removes them"
+    say "the docker command and /var/run/docker.sock now point to Shoal; \"shoal-docker-compat disable\" removes them"
     ;;
 disable)
     if links_to "$bin/docker" shoal; then rm "$bin/docker"; fi
@@ -57,7 +57,7 @@ disable)
     ;;
 -h | --help) sed -n '2,/^set /{s/^# \{0,1\}//p}' "$0" ;;
 *)
-    say "unknown argument ${1:-(none)}; there are enable, disable and --help" >&2
+    say "unknown argument ${1:-(none)}; use enable, disable or --help" >&2
     exit 1
     ;;
 esac

@@ -1,15 +1,14 @@
 #!/usr/bin/env bash
-# Installs Shoal on this machine as a systemd service; run again, it upgrades.
+# Installs Shoal on this machine as a systemd service. Run it again to upgrade.
 #
-#   install.sh                  installs the program beside this script; in a checkout, builds what is checked out
-#   install.sh --binary FILE    installs that program
-#   install.sh --no-start       installs, enables, and leaves starting to you
+#   install.sh                  installs the binary next to this script; in a checkout, builds it first
+#   install.sh --binary FILE    installs that binary
+#   install.sh --no-start       installs and enables the service, but does not start it
 #   install.sh --no-docker      does not provide the docker command and /var/run/docker.sock
-#   install.sh --docker         provides them on an upgrade too; a first installation does so where Docker is absent
+#   install.sh --docker         provides them on an upgrade too; this is the default for a first installation without Docker
 #
-# Needs root and Linux with systemd; in a checkout, also rustup. With DESTDIR=/some/where it only puts the files below
-# that directory, as a packager wants it, and PREFIX=/usr puts them there instead of /usr/local. uninstall.sh takes
-# everything away.
+# Needs root and Linux with systemd; in a checkout, it also needs rustup. For packaging, DESTDIR=/some/where only copies
+# the files to that directory, and PREFIX=/usr replaces the default /usr/local. uninstall.sh removes everything.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 
@@ -31,39 +30,39 @@ while [ $# -gt 0 ]; do
         sed -n '2,/^set /{s/^# \{0,1\}//p}' "$0"
         exit 0
         ;;
-    *) die "unknown argument $1; there are --binary FILE, --no-start, --docker, --no-docker and --help" ;;
+    *) die "unknown argument $1; use --binary FILE, --no-start, --docker, --no-docker or --help" ;;
     esac
     shift
 done
 DESTDIR=${DESTDIR:-} PREFIX=${PREFIX:-/usr/local}
 
-# What it runs on.
-[ "$(uname -s)" = Linux ] || die "only Linux has what containers are made of; this is $(uname -s)"
+# Check the platform.
+[ "$(uname -s)" = Linux ] || die "Shoal needs Linux, but this system is $(uname -s)"
 case $(uname -m) in
 x86_64 | aarch64) ;;
 *) die "there is no build for $(uname -m); x86_64 and aarch64 are supported" ;;
 esac
 if [ -z "$DESTDIR" ]; then
     [ "$(id -u)" = 0 ] || die "installing needs root: sudo deploy/install.sh"
-    [ -d /run/systemd/system ] || die "systemd does not run here: start \"shoal daemon\" by whatever does instead"
+    [ -d /run/systemd/system ] || die "systemd is not running: start \"shoal daemon\" with your init system instead"
     release=$(uname -r)
     major=${release%%.*} minor=${release#*.}
     minor=${minor%%[!0-9]*}
     [ $((major * 1000 + minor)) -ge 5012 ] || die "kernel $release is too old: containers need 5.12 or later; Debian 11 has one in its backports"
-    # Many kernels have them built in, and then there is nothing to load.
+    # Ignore errors: many kernels have these modules built in.
     for module in overlay veth vxlan nf_tables; do modprobe -q "$module" 2>/dev/null || true; done
     grep -qw overlay /proc/filesystems || die "this kernel has no overlayfs, which image layers need"
     [ -e /sys/fs/cgroup ] || die "no cgroups are mounted at /sys/fs/cgroup"
 fi
 
-# The program.
+# Find or build the binary.
 if [ -z "$binary" ] && [ -x "$here/shoal" ]; then
     binary=$here/shoal
 elif [ -z "$binary" ]; then
     cd "$here/.."
-    [ -f Cargo.toml ] || die "there is no program beside this script; --binary FILE names one"
+    [ -f Cargo.toml ] || die "there is no program beside this script; pass one with --binary FILE"
     . deploy/build.sh
-    # Cargo compiles what has changed since the last build, and nothing if nothing has.
+    # Cargo recompiles only what has changed since the last build.
     build release
     binary=$(realpath "$SHOAL")
 fi
@@ -73,7 +72,7 @@ fi
 [ -n "$docker" ] || [ -e "$DESTDIR$PREFIX/bin/shoal" ] || docker=yes
 
 changed=no
-# place MODE FILE TARGET: copies what differs; a program that runs is replaced, not written into
+# place MODE FILE TARGET: installs FILE if it differs from TARGET. A running binary is replaced, not overwritten.
 place() {
     cmp -s "$2" "$DESTDIR$3" && return
     install -D -m "$1" "$2" "$DESTDIR$3"
@@ -89,20 +88,20 @@ place_pages() {
     changed=yes
 }
 place 755 "$binary" "$PREFIX/bin/shoal"
-# The unit names the program where it is.
+# Adjust the unit's paths to the prefix.
 unit=$(mktemp)
 sed "s|/usr/local/|$PREFIX/|g" "$here/shoal.service" >"$unit"
 place 644 "$unit" "${UNITS:-/etc/systemd/system}/shoal.service"
 rm -f "$unit"
 
-# Only what the daemon runs from is a reason to restart it.
+# Only a new binary or unit requires a restart.
 restart=$changed changed=no
 
-# Pages for man(1), completions for the shells, and the manual. An older program may not have them.
+# Install man pages, shell completions and the manual. An older binary may not generate man pages.
 pages=$(mktemp -d)
 trap 'rm -rf "$pages"' EXIT
 share=$PREFIX/share
-# In a checkout it is above this directory, in an archive beside this script.
+# The manual is next to this script in an archive, and one directory up in a checkout.
 manual=$here
 [ -f "$here/LICENSE" ] || manual=$here/..
 if "$binary" manual --man "$pages" 2>/dev/null; then
@@ -132,26 +131,26 @@ esac
 [ -s /etc/ssl/certs/ca-certificates.crt ] || [ -s /etc/pki/tls/certs/ca-bundle.crt ] || [ -s /etc/ssl/ca-bundle.pem ] ||
     say "no CA certificates were found: install the package ca-certificates, or pulls from public registries fail"
 
-# Who may command containers is root on this machine; the group is for those who may.
-getent group shoal >/dev/null || { groupadd --system shoal && say "made the group shoal"; }
+# Members of this group can use the API socket, which is equivalent to root access.
+getent group shoal >/dev/null || { groupadd --system shoal && say "created the group shoal"; }
 
 systemctl daemon-reload
 systemctl enable --quiet shoal.service
 if [ "$start" = no ]; then
-    say "installed; systemctl start shoal starts it"
+    say "installed; start it with: systemctl start shoal"
     exit 0
 fi
 if [ "$restart" = yes ] && systemctl is-active --quiet shoal.service; then
-    say "restarting the daemon; containers go on"
+    say "restarting the daemon; containers keep running"
     systemctl restart shoal.service
 else
     systemctl start shoal.service
 fi
-# sudo may look for programs elsewhere.
+# sudo's PATH may not include the installed binary.
 shoal() { "$PREFIX/bin/shoal" "$@"; }
 for _ in $(seq 150); do
     ! shoal info >/dev/null 2>&1 || break
     sleep 0.2
 done
-shoal info >/dev/null || die "the daemon does not answer: journalctl -u shoal says why"
-say "$(shoal --version) runs. Next: shoal swarm init, or shoal swarm join; usermod -aG shoal NAME lets somebody use it"
+shoal info >/dev/null || die "the daemon is not responding; see journalctl -u shoal"
+say "$(shoal --version) is running. Next, run shoal swarm init or shoal swarm join. To give a user access: usermod -aG shoal NAME"

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Makes what machines without a compiler install: a .deb, and an archive for all other Linux distributions.
+# Builds binary packages: a .deb, and an archive for other Linux distributions.
 #
-#   deploy/package.sh                  builds the program for glibc 2.31 and newer (Debian 11, RHEL 9, Ubuntu 20.04)
-#   deploy/package.sh --binary FILE    packs that program
+#   deploy/package.sh                  builds the binary for glibc 2.31 and newer (Debian 11, RHEL 9, Ubuntu 20.04)
+#   deploy/package.sh --binary FILE    packages that binary
 #
-# Both land in target/package, or in the directory that OUT names. Needs rustup, Python with venv, and a way to PyPI, from where
-# the linker for older C libraries comes; it is kept in target/zig. Only `dpkg-deb` is missing outside Debian: then there is no .deb.
+# The packages are written to target/package, or to the directory $OUT. Needs rustup, Python with venv, and access to PyPI to
+# download the linker for older C libraries, which is cached in target/zig. Without `dpkg-deb`, only the archive is built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . deploy/build.sh
@@ -29,7 +29,7 @@ while [ $# -gt 0 ]; do
         sed -n '2,/^set /{s/^# \{0,1\}//p}' "$0"
         exit 0
         ;;
-    *) die "unknown argument $1; there are --binary FILE and --help" ;;
+    *) die "unknown argument $1; use --binary FILE or --help" ;;
     esac
     shift
 done
@@ -48,7 +48,7 @@ if [ -z "$binary" ]; then
         python3 -m venv "$zig" || die "python3 with venv is missing: apt-get install python3-venv"
         "$zig/bin/pip" install --quiet --disable-pip-version-check cargo-zigbuild==0.24.1 ziglang==0.17.1
     fi
-    # The C parts are compiled as in every other build; the linker alone is zig's.
+    # Compile C code with the usual compiler, and use zig only as the linker.
     export "CC_${machine}_unknown_linux_gnu=cc" "AR_${machine}_unknown_linux_gnu=ar"
     PATH=$zig/bin:$PATH run_cargo zigbuild --profile dist --locked --package shoal --target "$machine-unknown-linux-gnu.$GLIBC"
     binary=$TARGET/$machine-unknown-linux-gnu/dist/shoal
@@ -59,7 +59,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$OUT"
 
-# The archive: install.sh and uninstall.sh find beside them what they need.
+# Build the archive. install.sh and uninstall.sh expect their files in the same directory.
 name=shoal-$version-linux-$machine
 mkdir "$work/$name"
 install -m 755 "$binary" "$work/$name/shoal"
@@ -67,15 +67,15 @@ cp deploy/{install.sh,uninstall.sh,docker-compat.sh,shoal.service,firewall.md} L
 mkdir "$work/$name/docs"
 cp docs/*.md "$work/$name/docs/"
 tar -C "$work" --owner=0 --group=0 --sort=name -czf "$OUT/$name.tar.gz" "$name"
-say "made $OUT/$name.tar.gz"
+say "created $OUT/$name.tar.gz"
 
-command -v dpkg-deb >/dev/null || { say "no .deb was made: dpkg-deb is missing"; exit 0; }
+command -v dpkg-deb >/dev/null || { say "skipping the .deb: dpkg-deb is missing"; exit 0; }
 root=$work/deb
 mkdir -p "$root/DEBIAN"
 # postinst creates the docker link: as a file of the package it would conflict with Docker's packages.
 DESTDIR=$root PREFIX=/usr UNITS=/usr/lib/systemd/system "$work/$name/install.sh" --no-docker >/dev/null
 gzip -n9 "$root"/usr/share/man/man1/*.1
-# That is where Debian looks for it.
+# Debian expects the licence at this path.
 mv "$root/usr/share/doc/shoal/LICENSE" "$root/usr/share/doc/shoal/copyright"
 cat >"$root/DEBIAN/control" <<CONTROL
 Package: shoal
@@ -87,11 +87,11 @@ Priority: optional
 Installed-Size: $(du -sk "$root/usr" | cut -f 1)
 Depends: libc6 (>= $GLIBC), ca-certificates
 Description: container orchestrator with the commands of Docker Swarm
- Runs services across machines in one program with nothing underneath:
+ Runs services across machines with a single self-contained binary:
  replicated state, containers, networks and the Docker Engine API.
 CONTROL
 cp deploy/debian/* "$root/DEBIAN/"
 chmod 755 "$root"/DEBIAN/{postinst,prerm,postrm}
 package=$OUT/shoal_${version}_$architecture.deb
 dpkg-deb --root-owner-group --build "$root" "$package" >/dev/null
-say "made $package"
+say "created $package"

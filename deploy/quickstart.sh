@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Three replicas behind one address, on this machine, in directories of their own.
+# Runs a demo service with three replicas on this machine, using separate data directories.
 #
-#   deploy/quickstart.sh             builds shoal, starts a one-node cluster and a service, shows it at work
-#   deploy/quickstart.sh --release   the same with an optimised program, which takes twice as long to build
-#   deploy/quickstart.sh --clean     takes everything away again
+#   deploy/quickstart.sh             builds Shoal, starts a single-node cluster and runs the demo
+#   deploy/quickstart.sh --release   does the same with an optimised binary, which takes twice as long to build
+#   deploy/quickstart.sh --clean     removes everything that the demo created
 #
 # Needs root and rustup on Debian or Ubuntu; installs a C compiler and curl when they are missing.
 # PORT=8080 chooses the published port.
@@ -14,7 +14,7 @@ cd "$(dirname "$0")/.."
 DATA=/var/lib/shoal-quickstart
 RUN=/run/shoal-quickstart
 SOCKET=unix://$RUN/shoal.sock
-# The port of an earlier run is used again.
+# Reuse the port of an earlier run.
 PORT=${PORT:-$(cat "$DATA/port" 2>/dev/null || echo 8080)}
 
 bold() { printf '\n\033[1m%s\033[0m\n' "$*"; }
@@ -32,14 +32,14 @@ case "${1:-}" in
     sed -n '2,/^set /{s/^# \{0,1\}//p}' "$0"
     exit 0
     ;;
-*) die "unknown argument $1; there are --release, --clean and --help" ;;
+*) die "unknown argument $1; use --release, --clean or --help" ;;
 esac
 [ "$(id -u)" = 0 ] || die "containers need root: sudo -E deploy/quickstart.sh"
 
 daemon_pid() {
     local pid
     pid=$(cat "$RUN/shoal.pid" 2>/dev/null) || return 1
-    # A pid that was given to another program since is not the daemon's.
+    # The PID may have been reused by another program.
     tr '\0' ' ' 2>/dev/null <"/proc/$pid/cmdline" | grep -q -- "--data-root $DATA" && echo "$pid"
 }
 
@@ -57,12 +57,12 @@ stop_daemon() {
 clean() {
     stop_daemon
     if [ -d "$DATA" ] || [ -d "$RUN" ]; then
-        # Whichever build is there knows what to take away; the one that the daemon ran comes first.
+        # Any build can run the purge; prefer the one that the daemon used.
         for SHOAL in "$(cat "$DATA/program" 2>/dev/null)" "$(program_of quick)" "$(program_of release)"; do
             [ ! -x "$SHOAL" ] || break
         done
         [ -x "$SHOAL" ] || build quick
-        # This script's own, of which purge would say that no daemon made them.
+        # Remove this script's own files first, or purge would report them as unknown.
         rm -f "$DATA"/{daemon.log,port,program}
         "$SHOAL" purge --data-root "$DATA" --exec-root "$RUN"
     fi
@@ -71,16 +71,16 @@ clean() {
 
 if [ "$clean" = yes ]; then
     clean
-    echo "Nothing of the quickstart is left but the build in ${CARGO_TARGET_DIR:-$PWD/target}."
+    echo "Removed the quickstart. The build remains in ${CARGO_TARGET_DIR:-$PWD/target}."
     exit 0
 fi
 
 bold "1. Build"
 build "$profile" curl
 
-bold "2. Start a cluster of one, which listens on nothing but $SOCKET"
+bold "2. Start a single-node cluster that listens only on $SOCKET"
 if daemon_pid >/dev/null; then
-    echo "It runs already (pid $(daemon_pid))."
+    echo "The daemon is already running (PID $(daemon_pid))."
 else
     mkdir -p "$DATA" "$RUN"
     echo "$SHOAL" >"$DATA/program"
@@ -93,28 +93,28 @@ for _ in $(seq 150); do
 done
 show shoal node ls
 
-bold "3. Three replicas of shoal/hello behind one published port"
+bold "3. Run three replicas of shoal/hello behind one published port"
 shoal service rm hello >/dev/null 2>&1 || true
 for try in $(seq 100); do
-    # A port that still answers after a while belongs to another program.
+    # If the port is still open after two seconds, another program is using it.
     (exec 3<>"/dev/tcp/127.0.0.1/$PORT") 2>/dev/null || break
     sleep 0.1
-    [ $((try % 20)) != 0 ] || { PORT=$((PORT + 1)); echo "The port is taken; trying $PORT."; }
+    [ $((try % 20)) != 0 ] || { PORT=$((PORT + 1)); echo "The port is in use; trying $PORT."; }
 done
 echo "$PORT" >"$DATA/port"
 shoal network inspect hello >/dev/null 2>&1 || show shoal network create --driver overlay hello
 show shoal service create --name hello --replicas 3 --network hello --publish "$PORT:80" shoal/hello
 show shoal service ls
 
-bold "4. Thirty requests to one address, answered by all three"
-echo "The service's own address in its networks, which containers reach by the name hello:"
+bold "4. Send thirty requests to one address; all three replicas respond"
+echo "The service's virtual IPs, which containers reach by the name hello:"
 show shoal service inspect hello --format '{{range .Endpoint.VirtualIPs}}{{println .Addr}}{{end}}'
 for _ in $(seq 30); do
     curl -fsS --max-time 5 "http://127.0.0.1:$PORT/" | grep '^task:'
 done | sort | uniq -c
 show curl -fsS --max-time 5 "http://127.0.0.1:$PORT/some/path"
 
-bold "5. Kill one with SIGKILL: the others take its requests, and it is replaced"
+bold "5. Kill one replica; the others serve its requests until it is replaced"
 victim=$(shoal service ps hello -q --no-trunc --filter desired-state=running | head -n 1)
 pid=$(shoal inspect --type task "$victim" --format '{{.Status.ContainerStatus.PID}}')
 show kill -9 "$pid"
@@ -122,20 +122,20 @@ answered=0
 for _ in $(seq 50); do
     curl -fs --max-time 5 "http://127.0.0.1:$PORT/" >/dev/null && answered=$((answered + 1))
 done
-echo "$answered of 50 requests answered meanwhile; lost are those that reach the killed task before it has left the address."
+echo "$answered of 50 requests succeeded. A request fails only if it reaches the killed task before load balancing removes it."
 for _ in $(seq 150); do
     [ "$(shoal service ls --filter name=hello --format '{{.Replicas}}')" != 3/3 ] || break
     sleep 0.1
 done
 show shoal service ps hello
 
-bold "That was it. Try next:"
+bold "Done. Things to try next:"
 cat <<EOF
   alias shoal='$SHOAL --host $SOCKET'
-  shoal service scale hello=5                # more of it
-  shoal service logs --follow hello          # what it says
-  shoal service update --env-add A=b hello   # replaces the tasks one after another
-  kill -9 $(daemon_pid || echo PID)                          # the daemon; the service goes on
-  docker --host $SOCKET service ls           # the docker CLI drives it, too
-  deploy/quickstart.sh --clean               # takes everything away
+  shoal service scale hello=5                # add replicas
+  shoal service logs --follow hello          # follow the logs
+  shoal service update --env-add A=b hello   # run a rolling update
+  kill -9 $(daemon_pid || echo PID)                          # kill the daemon; the service keeps running
+  docker --host $SOCKET service ls           # use the Docker CLI
+  deploy/quickstart.sh --clean               # remove everything
 EOF

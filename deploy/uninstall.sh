@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Takes Shoal away from this machine: the service, all containers and networks, the state, and the program.
+# Removes Shoal from this machine: the service, all containers and networks, the state, and the binary.
 #
-#   uninstall.sh               asks first
+#   uninstall.sh               asks for confirmation
 #   uninstall.sh --yes         does not ask
-#   uninstall.sh --keep-data   leaves /var/lib/shoal: what the cluster knows, images, logs
+#   uninstall.sh --keep-data   keeps /var/lib/shoal, with the cluster state, images and logs
 #
-# A node that is part of a swarm leaves it first: shoal swarm leave. Run again after an error, it goes on.
+# A node that is in a swarm leaves it first (shoal swarm leave). After an error, run the script again to continue.
 set -euo pipefail
 
 DATA=/var/lib/shoal
@@ -23,39 +23,39 @@ for word in "$@"; do
         sed -n '2,/^set /{s/^# \{0,1\}//p}' "$0"
         exit 0
         ;;
-    *) die "unknown argument $word; there are --yes, --keep-data and --help" ;;
+    *) die "unknown argument $word; use --yes, --keep-data or --help" ;;
     esac
 done
-[ "$(id -u)" = 0 ] || die "it needs root: sudo deploy/uninstall.sh"
+[ "$(id -u)" = 0 ] || die "uninstalling needs root: sudo deploy/uninstall.sh"
 
 if [ "$yes" = no ]; then
-    [ -t 0 ] || die "nobody is here to answer; --yes goes on without asking"
-    printf 'Every container of Shoal on this machine ends%s. Go on? [y/N] ' \
-        "$([ $keep = yes ] || echo ', and its state is erased')"
+    [ -t 0 ] || die "cannot ask for confirmation without a terminal; pass --yes"
+    printf 'This removes Shoal from this machine%s. Continue? [y/N] ' \
+        "$([ $keep = yes ] || echo ', stops all its containers and erases its data')"
     read -r answer
     case $answer in y | Y | yes) ;; *) die "nothing was changed" ;; esac
 fi
 
-# sudo may look for programs elsewhere.
+# sudo's PATH may not include the installed binary.
 shoal() { /usr/local/bin/shoal "$@"; }
 if [ -d /run/systemd/system ] && [ -e /etc/systemd/system/shoal.service ]; then
     state=$(shoal info --format '{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}}' 2>/dev/null || true)
     if [ -z "$state" ] && [ "$keep" = no ] && [ -e "$DATA/swarm/membership.json" ]; then
-        say "this node is part of a swarm, and its daemon does not answer: start it (systemctl start shoal), so that the node can leave"
-        die "nothing was changed; --keep-data leaves the node's part of the swarm where it is"
+        say "this node is in a swarm, but its daemon is not responding: start it (systemctl start shoal) so that the node can leave"
+        die "nothing was changed; use --keep-data to uninstall without leaving the swarm"
     fi
     if [ "$state" = "active true" ] && [ "$keep" = no ]; then
-        say "this node is a manager; the others may lose their quorum with it. Run shoal node demote elsewhere first,"
-        say "or shoal swarm leave --force here, when it is the last"
+        say "this node is a manager, and removing it may break the quorum. First run shoal node demote on another manager,"
+        say "or shoal swarm leave --force here, if it is the last manager"
         die "nothing was changed"
     fi
     [ "${state%% *}" != active ] || [ "$keep" = yes ] || shoal swarm leave
     systemctl disable --quiet --now shoal.service || true
 fi
 if [ "$keep" = no ] && { [ -e "$DATA" ] || [ -e "$RUN" ]; }; then
-    [ -x /usr/local/bin/shoal ] || die "/usr/local/bin/shoal is gone, and only it knows what to take away: install it again"
+    [ -x /usr/local/bin/shoal ] || die "/usr/local/bin/shoal is missing, but it is needed to remove the data: install it again"
     /usr/local/bin/shoal purge --data-root "$DATA" --exec-root "$RUN"
-    say "took away containers, networks and state"
+    say "removed containers, networks and state"
 fi
 compat=/usr/local/bin/shoal-docker-compat
 [ ! -x $compat ] || $compat disable
@@ -65,4 +65,4 @@ rm -rf "$share/doc/shoal" "$share"/man/man1/{shoal,shoal-*}.1 "$share/bash-compl
     "$share/zsh/site-functions/_shoal" "$share/fish/vendor_completions.d/shoal.fish"
 [ ! -d /run/systemd/system ] || systemctl daemon-reload
 if getent group shoal >/dev/null; then groupdel shoal; fi
-say "done$([ $keep = no ] || echo "; $DATA is left, and containers that run go on until the next start")"
+say "done$([ $keep = no ] || echo "; $DATA was kept, and running containers were not stopped")"

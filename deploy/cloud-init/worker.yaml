@@ -1,7 +1,7 @@
 #cloud-config
-# A worker. It gets the address of a manager and
+# Sets up a worker. It needs the address of a manager and the token from:
 #   shoal swarm join-token --quiet worker
-# on it. Fill in the lines of /etc/shoal/node.env; firewall.md says which ports the nodes need between them.
+# Fill in /etc/shoal/node.env below. firewall.md lists the ports to open between the nodes.
 packages:
   - curl
   - nftables
@@ -9,10 +9,10 @@ write_files:
   - path: /etc/shoal/node.env
     permissions: "0600"
     content: |
-      # Where the program is, for this machine's architecture, and its SHA-256.
+      # The URL of the binary for this machine's architecture, and its SHA-256.
       SHOAL_URL=https://FILL-IN/shoal
       SHOAL_SHA256=FILL-IN
-      # This node's address or interface towards the other nodes; empty when it has only one.
+      # The address or interface at which other nodes reach this one. Leave it empty if there is only one.
       ADVERTISE=
       # HOST:2377 of a manager and the token for workers.
       JOIN_ADDRESS=FILL-IN:2377
@@ -25,34 +25,34 @@ write_files:
       Documentation=file:/usr/local/share/doc/shoal/operations.md
       After=network-online.target nftables.service firewalld.service ufw.service time-sync.target
       Wants=network-online.target
-      # A daemon that cannot start is tried again for ever: a machine may get its network late.
+      # Keep retrying a failed start, because the network may come up late.
       StartLimitIntervalSec=0
 
       [Service]
       Type=exec
-      # More flags go to /etc/default/shoal: SHOAL_FLAGS="--label zone=a --insecure-registry registry:5000"
+      # Put more flags in /etc/default/shoal: SHOAL_FLAGS="--label zone=a --insecure-registry registry:5000"
       EnvironmentFile=-/etc/default/shoal
       ExecStart=/usr/local/bin/shoal daemon --group shoal $SHOAL_FLAGS
       Restart=always
       RestartSec=1s
-      # Only the daemon is stopped. Containers and the supervisor, which keeps them, go on, and the next daemon
-      # takes them over; so an upgrade is nothing but a restart.
+      # Stop only the daemon. The supervisor and the containers keep running, and the next daemon adopts
+      # them, so an upgrade needs only a restart.
       KillMode=process
       TimeoutStopSec=30s
-      # When the machine goes down, containers are told to end, and ended after ten seconds; systemd would wait for
-      # those that do not listen for a minute and a half.
+      # At shutdown, send SIGTERM to the containers and kill them after ten seconds. systemd would wait 90 seconds
+      # for containers that ignore the signal.
       ExecStopPost=-/bin/sh -c '[ "$$(systemctl is-system-running)" = stopping ] || exit 0; \
           cd "/sys/fs/cgroup/shoal-$$(cat /var/lib/shoal/instance)" && [ -e cgroup.kill ] || exit 0; \
           find . -name cgroup.procs -exec cat {} + | xargs -r kill; \
           for i in 1 2 3 4 5 6 7 8 9 10; do grep -q "populated 0" cgroup.events && exit 0; sleep 1; done; \
           echo 1 >cgroup.kill'
-      # The daemon makes the cgroups of containers itself.
+      # The daemon creates the containers' cgroups itself.
       Delegate=yes
       TasksMax=infinity
       LimitNOFILE=1048576
       LimitNPROC=infinity
       LimitCORE=infinity
-      # Containers get their own score; the daemon is to be the last that the kernel ends.
+      # Make the daemon the last choice of the OOM killer. Containers have their own score.
       OOMScoreAdjust=-500
 
       [Install]
@@ -61,7 +61,7 @@ write_files:
     permissions: "0755"
     content: |
       #!/bin/sh
-      # Installs the program, starts the daemon, and joins the swarm. Does again only what is missing.
+      # Installs the binary, starts the daemon, and joins the swarm. Safe to run again.
       set -eu
       . /etc/shoal/node.env
       if [ ! -x /usr/local/bin/shoal ]; then
@@ -78,7 +78,7 @@ write_files:
       set -- ${ADVERTISE:+--advertise-addr "$ADVERTISE"}
       # The manager may be starting up as well.
       until shoal swarm join "$@" --token "$JOIN_TOKEN" "$JOIN_ADDRESS"; do sleep 5; done
-      # The token is of no more use here.
+      # Remove the token, which is no longer needed.
       sed -i 's/^JOIN_TOKEN=.*/JOIN_TOKEN=/' /etc/shoal/node.env
 runcmd:
   - [/usr/local/sbin/shoal-first-boot]

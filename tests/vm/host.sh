@@ -61,7 +61,7 @@ healthy() { shoal doctor; }
 instances() { ls -d /sys/fs/cgroup/shoal-* 2>/dev/null; }
 
 bad_input() {
-    refused "install: an unknown argument" "there are --binary" deploy/install.sh --no-such
+    refused "install: an unknown argument" "use --binary" deploy/install.sh --no-such
     refused "install: no file named" "needs a file" deploy/install.sh --binary
     refused "install: a file that is not there" "is not a program" deploy/install.sh --binary /nowhere
     printf '#!/bin/false\n' >/tmp/broken
@@ -69,7 +69,7 @@ bad_input() {
     refused "install: a program that does not run" "does not run on this machine" deploy/install.sh --binary /tmp/broken
     refused "install: nothing to install" "no program beside this script" deploy/install.sh
     refused "uninstall: nobody to answer" "--yes" deploy/uninstall.sh
-    refused "uninstall: an unknown argument" "there are --yes" deploy/uninstall.sh --no-such
+    refused "uninstall: an unknown argument" "use --yes" deploy/uninstall.sh --no-such
     is "bad input installs nothing" "$(ls -d /usr/local/bin/shoal /etc/systemd/system/shoal.service 2>/dev/null)" ""
 }
 
@@ -380,7 +380,7 @@ upgrade() {
     before=$(pids web; pids limited) daemon=$(daemon)
     { cat debug/shoal; echo another build; } >/tmp/newer
     chmod 755 /tmp/newer
-    has "an upgrade says what it does" "$(deploy/install.sh --binary /tmp/newer 2>&1)" "containers go on"
+    has "an upgrade says what it does" "$(deploy/install.sh --binary /tmp/newer 2>&1)" "containers keep running"
     ok "the daemon is another one" [ "$(daemon)" != "$daemon" ]
     is "and runs the new program" "$(readlink "/proc/$(daemon)/exe")" /usr/local/bin/shoal
     until_ok "no task was restarted" eval "[ \"\$(pids web; pids limited)\" = '$before' ]"

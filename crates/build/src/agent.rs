@@ -61,7 +61,7 @@ impl Build {
         } else {
             mount.target.clone()
         };
-        let scratch = self.engine.tools().images.scratch();
+        let scratch = self.engine.images().scratch();
         let mode = mount.mode.unwrap_or(SOCKET_MODE);
         let listener = listen(scratch.path(), mode, Some((mount.uid, mount.gid)));
         let listener =

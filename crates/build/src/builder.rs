@@ -105,7 +105,7 @@ pub async fn check_for(engine: &Engine, request: Arc<Request>) -> Result<Checked
 }
 
 fn check_with_images(engine: &Engine, request: &Request) -> Result<Checked, BuildError> {
-    let images = &engine.tools().images;
+    let images = engine.images();
     let variables_of = |name: &str| {
         // What a context has may change with it.
         let is_image = named(&request.contexts, name).is_none();
@@ -140,7 +140,7 @@ pub async fn build(
     let (stages, requested) = Stages::new(&file, &plan);
     let build = Build {
         engine: engine.clone(),
-        workshop: engine.tools().images.workshop(),
+        workshop: engine.images().workshop(),
         stages,
         expander: Expander::new(file.escape),
         used: Used::by(
@@ -274,7 +274,7 @@ impl Build {
         if let Some(files) = known.get(name) {
             return Ok(files.clone());
         }
-        let images = &self.engine.tools().images;
+        let images = self.engine.images();
         let files = match &self.request.contexts[name] {
             Context::Image(image) if image == "scratch" => Ok(Arc::new(Tree::nothing())),
             Context::Image(image) => {

@@ -52,7 +52,7 @@ impl Build {
                 parts.push(part.map_err(|error| begun.error(error))?);
             } else if copy.add && is_remote(source) {
                 let access = self.git_access(source, copy.keep_git_dir).await;
-                let added = remote::added(&self.engine.tools().images, copy, source, &access).await;
+                let added = remote::added(self.engine.images(), copy, source, &access).await;
                 let (tree, name) = added.map_err(|problem| {
                     begun.error(without_login(&format!("ADD {source}: {problem}")))
                 })?;
@@ -89,7 +89,7 @@ impl Build {
 
     /// A file that is written in the Dockerfile.
     fn written(&self, name: &str, content: &str) -> io::Result<Part> {
-        let mut bundle = Bundle::new(self.engine.tools().images.spool()?);
+        let mut bundle = Bundle::new(self.engine.images().spool()?);
         let look = NewFile {
             mode: HEREDOC_MODE,
             modified: self.now(),
@@ -104,7 +104,7 @@ impl Build {
     /// What a source names, with archives unpacked; `None`: it names no archive.
     async fn unpacked(&self, tree: Arc<Tree>, source: &str) -> Result<Option<Vec<Part>>, String> {
         let source = source.to_owned();
-        let images = self.engine.tools().images.clone();
+        let images = self.engine.images().clone();
         let unpacked = blocking(move || {
             let mut parts = Vec::new();
             for name in copy::names(&tree, &source)? {

@@ -22,7 +22,7 @@ impl Build {
         platform: &Platform,
         begun: &Begun,
     ) -> Result<Arc<Image>, BuildError> {
-        let images = &self.engine.tools().images;
+        let images = self.engine.images();
         let local = images.get(name).ok();
         let usable = local
             .as_ref()

@@ -148,7 +148,7 @@ impl Build {
                 }
                 MountKind::Tmpfs => {
                     // On disk: programs may be executed there, and its size needs no limit.
-                    let scratch = self.engine.tools().images.scratch();
+                    let scratch = self.engine.images().scratch();
                     let made = fs::create_dir(scratch.path()).and_then(|()| {
                         let mode = fs::Permissions::from_mode(0o1777);
                         fs::set_permissions(scratch.path(), mode)
@@ -164,7 +164,7 @@ impl Build {
         if let (Command::Shell(_), [script]) = (&run.command, &run.heredocs[..])
             && script.content.starts_with("#!")
         {
-            let scratch = self.engine.tools().images.scratch();
+            let scratch = self.engine.images().scratch();
             let path = scratch.path().join(script_name(script));
             let made = fs::create_dir(scratch.path())
                 .and_then(|()| fs::write(&path, &script.content))
@@ -234,7 +234,7 @@ impl Build {
         }
         let mut opened = BTreeMap::new();
         for (name, (one, sharing)) in wanted {
-            let images = self.engine.tools().images.clone();
+            let images = self.engine.images().clone();
             let open = move || caches::open(&images, &one.mount, sharing, one.files.as_ref());
             let (directory, lock) = blocking(open).await?;
             mounted.locks.push(lock);
@@ -245,7 +245,7 @@ impl Build {
 
     /// Shows a copy of the files. What a step writes there is gone after it.
     async fn bind(&self, mounted: &mut Mounted, asked: &Arc<Asked>) -> io::Result<()> {
-        let (scratch, one) = (self.engine.tools().images.scratch(), asked.clone());
+        let (scratch, one) = (self.engine.images().scratch(), asked.clone());
         let copied = blocking(move || {
             let files = one.files.as_ref().expect("a bind has files");
             files.write(scratch.path()).map(|path| (scratch, path))

@@ -38,7 +38,7 @@ pub struct Kept {
 
 /// All that is kept for later builds. Each layer counts once.
 pub async fn kept(engine: &Engine) -> Vec<Kept> {
-    let images = engine.tools().images.clone();
+    let images = engine.images().clone();
     blocking(move || {
         let (of_images, mut counted) = (layers_of_images(&images), BTreeSet::new());
         let mut all = Vec::new();
@@ -159,7 +159,7 @@ impl Choice {
 
 /// Forgets kept steps and empties caches that no step has mounted.
 pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError> {
-    let images = &engine.tools().images;
+    let images = engine.images();
     let free = free(&images.caches_dir());
     let free = free.map_err(|error| BuildError::Failed(format!("look at the disk: {error}")))?;
     let mut chosen = kept(engine).await;
@@ -195,7 +195,7 @@ pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError
 /// Forgets the steps that were used longest ago, as long as all together take more than `most` bytes beside the files of images. It is tried after each
 /// build, and what fails then is done after the next.
 pub(crate) async fn trim(engine: &Engine, most: u64) {
-    let images = engine.tools().images.clone();
+    let images = engine.images().clone();
     let all = images.clone();
     let gone = blocking(move || surplus(usage(&all), most)).await;
     if !gone.is_empty()

@@ -67,7 +67,7 @@ impl Build {
                 .find_map(|part| part.strip_prefix("ref="))
                 .unwrap_or(name);
             // A pull would take the name from an image of the node.
-            let own = self.engine.tools().images.get(name).ok();
+            let own = self.engine.images().get(name).ok();
             let found = match own.and_then(|image| self.workshop.hold(&image)) {
                 Some(image) => Ok(image),
                 None => self.image(name, &self.plan.platform, begun).await,

@@ -239,7 +239,7 @@ async fn run(flags: DaemonFlags, settings: Settings, logging: Logging) -> Result
         engine.shutdown().await;
         engine.end(endings).await;
     }
-    node.agent().engine().tools().forwarding.close();
+    node.agent().engine().close_log_drivers();
     // What is on the disk is known only to a manager that reads it again.
     match failure {
         Some(reason) => bail!("the swarm's state cannot be stored on this manager: {reason}"),

@@ -32,10 +32,10 @@ impl Reloader {
 
     fn reload(&mut self) -> Result<()> {
         let new = Settings::new(self.settings.config.reloaded(self.flags.load()?)?)?;
-        let tools = self.agent.engine().tools();
-        tools.images.set_registries(new.registries.clone())?;
+        let engine = self.agent.engine();
+        engine.images().set_registries(new.registries.clone())?;
         self.logging.set_level(new.args())?;
-        tools.set_defaults(new.containers.clone());
+        engine.set_defaults(new.containers.clone());
         self.agent.set_labels(new.labels.clone());
         for warning in &new.config.warnings {
             warn!("{warning}");

@@ -94,13 +94,7 @@ impl Defaults {
 }
 
 impl Tools {
-    pub fn defaults(&self) -> Arc<Defaults> {
-        let defaults = self.defaults.read();
-        defaults.clone()
-    }
-
-    /// Replaces the defaults. Running containers are not affected.
-    pub fn set_defaults(&self, defaults: Defaults) {
-        *self.defaults.write() = Arc::new(defaults);
+    pub(crate) fn defaults(&self) -> Arc<Defaults> {
+        self.defaults.read().clone()
     }
 }

@@ -273,6 +273,41 @@ impl Engine {
         &self.inner.tools
     }
 
+    pub fn images(&self) -> &ImageStore {
+        &self.inner.tools.images
+    }
+
+    pub fn volumes(&self) -> &Arc<Volumes> {
+        &self.inner.tools.volumes
+    }
+
+    pub fn runtime(&self) -> &Runtime {
+        &self.inner.tools.runtime
+    }
+
+    pub fn datapath(&self) -> &Datapath {
+        &self.inner.tools.datapath
+    }
+
+    pub fn events(&self) -> &Events {
+        &self.inner.tools.events
+    }
+
+    /// Returns the daemon's current defaults for new containers.
+    pub fn defaults(&self) -> Arc<Defaults> {
+        self.inner.tools.defaults()
+    }
+
+    /// Replaces the defaults. Running containers are not affected.
+    pub fn set_defaults(&self, defaults: Defaults) {
+        *self.inner.tools.defaults.write() = Arc::new(defaults);
+    }
+
+    /// Stops sending container output to log servers, before the daemon exits.
+    pub fn close_log_drivers(&self) {
+        self.inner.tools.forwarding.close();
+    }
+
     pub fn networks(&self) -> &Networks {
         &self.inner.networks
     }

@@ -46,7 +46,7 @@ pub(crate) async fn classic(
         "" => "Dockerfile".to_owned(),
         name => name.to_owned(),
     };
-    let images = &own.tools().images;
+    let images = own.images();
     let files = match query.text("remote") {
         "" => {
             let spool = images.spool().map_err(failed)?;

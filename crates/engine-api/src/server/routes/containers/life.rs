@@ -48,7 +48,7 @@ pub(crate) async fn create(
     if is_before_private_ipc && more.host_config.ipc_mode.is_empty() {
         "shareable".clone_into(&mut more.host_config.ipc_mode);
     }
-    convert::fill_defaults(&mut more.host_config, &own.tools().defaults());
+    convert::fill_defaults(&mut more.host_config, &own.defaults());
     of_platform(&own, &config.image, query.text("platform"))?;
     let warnings = convert::warnings(&more.host_config);
     let mut new = convert::new_container(query.text("name"), config, more)?;
@@ -108,7 +108,7 @@ fn borrowed_mounts(engine: &Engine, task: TaskId) -> Vec<MountPoint> {
 
 /// An image of another platform is as good as none: the client fetches the right one.
 fn of_platform(own: &shoal_engine::Engine, image: &str, platform: &str) -> ApiResult<()> {
-    let Ok(found) = own.tools().images.get(image) else {
+    let Ok(found) = own.images().get(image) else {
         return Ok(());
     };
     let config = found.config.oci();

@@ -30,7 +30,7 @@ impl Engine {
     /// The node's images themselves, for what needs more than [`LocalEngine`](crate::engine::LocalEngine) says of them.
     pub(super) fn images(&self, what: &'static str) -> ApiResult<ImageStore> {
         let own = self.local.own();
-        own.map(|own| own.tools().images.clone())
+        own.map(|own| own.images().clone())
             .ok_or_else(|| ApiError::not_yet(what))
     }
 }
@@ -227,7 +227,7 @@ pub(crate) async fn save_many(State(engine): State<Engine>, query: Query) -> Api
 fn all_tags(engine: &Engine, name: &str) -> Vec<String> {
     let is_bare = !name.rsplit('/').next().unwrap_or(name).contains([':', '@']);
     let own = engine.local.own().filter(|_| is_bare);
-    match own.and_then(|own| own.tools().images.local_tags(name).ok()) {
+    match own.and_then(|own| own.images().local_tags(name).ok()) {
         Some(tags) if !tags.is_empty() => tags.iter().map(|tag| format!("{name}:{tag}")).collect(),
         _ => vec![name.to_owned()],
     }

@@ -38,7 +38,7 @@ pub(super) async fn workers(engine: &Engine) -> ListWorkersResponse {
         && let Ok(bridge) = own.networks().bridge().await
     {
         let label = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
-        let configured = own.tools().defaults().host_gateway.first().copied();
+        let configured = own.defaults().host_gateway.first().copied();
         let gateway = configured.unwrap_or_else(|| bridge.gateway.into());
         labels.insert(label.to_owned(), gateway.to_string());
     }
@@ -201,7 +201,7 @@ async fn export(
         let own = own(engine).map_err(|error| Status::new(Status::UNAVAILABLE, error.message))?;
         let lent = engine.kit.sessions.get(&request.session).await?;
         let call = lent.output(number).await?;
-        let images = &own.tools().images;
+        let images = own.images();
         let sent = output.send(&built, images, &names, call).await;
         step.end(sent.as_ref().err().map(|status| status.message.as_str()));
         sent?;

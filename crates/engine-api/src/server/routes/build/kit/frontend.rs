@@ -120,7 +120,7 @@ pub(super) async fn solve(
         "" => None,
         session => Some(sessions.get(session).await?),
     };
-    let images = &own.tools().images;
+    let images = own.images();
     let uploads = format!("http://{UPLOADS}/");
     let mut is_filtered = options.filters_archive;
     let remote = match options.remote.as_str() {

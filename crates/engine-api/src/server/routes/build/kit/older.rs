@@ -65,7 +65,7 @@ impl Uploads {
         // Also when the client goes away in the middle.
         let coming = Coming(self.clone(), id.to_owned());
         let received = async {
-            let spool = own.tools().images.spool()?;
+            let spool = own.images().spool()?;
             Bundle::receive(spool, reader(body)).await
         };
         let received = received.await;

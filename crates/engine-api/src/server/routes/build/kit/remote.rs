@@ -35,7 +35,7 @@ pub(super) async fn solve(
         .get(&running.asked().await?.session)
         .await?;
     let access = super::git_access(Some(&lent), &url, &Default::default()).await;
-    let files = shoal_build::remote_files(&own.tools().images, &url, "context", &access).await;
+    let files = shoal_build::remote_files(own.images(), &url, "context", &access).await;
     let files = files.map_err(|problem| Status::new(Status::UNKNOWN, problem))?;
     let reference = Reference {
         id: running.keep_files(Arc::new(files)),

@@ -67,10 +67,10 @@ impl Engine {
             }
         }
         for container in self.node.agent().engine().list() {
-            let blueprint = &container.wanted.blueprint;
+            let blueprint = &container.desired.blueprint;
             for image in blueprint
                 .images()
-                .chain([container.wanted.image_id.as_str()])
+                .chain([container.desired.image_id.as_str()])
             {
                 add(image.to_owned(), blueprint.id);
             }
@@ -347,7 +347,7 @@ impl LocalEngine for Engine {
                 let own = self.node.agent().engine().find(id.as_str()).ok();
                 image::ImageUser {
                     container: id.to_string(),
-                    is_running: own.is_none_or(|own| own.seen.status.is_active()),
+                    is_running: own.is_none_or(|own| own.observed.status.is_active()),
                 }
             };
             let users = |image: &ImageId| -> Vec<image::ImageUser> {
@@ -536,7 +536,7 @@ impl LocalEngine for Engine {
             let image = task.and_then(|task| self.image_of(task));
             let image = image.or_else(|| {
                 let own = self.node.agent().engine().find(container.as_str()).ok()?;
-                self.images().get(&own.wanted.image_id).ok()
+                self.images().get(&own.desired.image_id).ok()
             });
             let (runtime, id) = (self.tools().runtime.clone(), container.to_string());
             let counted = tokio::task::spawn_blocking(move || runtime.layer_size(&id)).await;

@@ -21,7 +21,7 @@ use shoal_types::{Timestamp, spec::LogDriver};
 use super::translate;
 
 pub(crate) fn container(container: &Snapshot, engine: &Engine) -> ContainerInfo {
-    let (wanted, seen) = (&container.wanted, &container.seen);
+    let (wanted, seen) = (&container.desired, &container.observed);
     let (blueprint, run) = (&wanted.blueprint, &seen.run);
     let spec = &blueprint.spec;
     let tools = engine.tools();
@@ -138,7 +138,7 @@ pub(crate) fn mac(asked: Option<[u8; 6]>, addr: Ipv4Addr) -> String {
 }
 
 fn networks(container: &Snapshot, engine: &Engine) -> Vec<ContainerNetwork> {
-    let (wanted, seen) = (&container.wanted, &container.seen);
+    let (wanted, seen) = (&container.desired, &container.observed);
     let bare = |name: &str| ContainerNetwork {
         name: name.to_owned(),
         id: String::new(),
@@ -189,10 +189,10 @@ fn networks(container: &Snapshot, engine: &Engine) -> Vec<ContainerNetwork> {
 
 /// Those that lead to it, and those that it exposes.
 fn ports(container: &Snapshot, of_image: Vec<String>) -> Vec<ContainerPort> {
-    let published = if container.seen.pid == 0 {
+    let published = if container.observed.pid == 0 {
         &[][..]
     } else {
-        &container.seen.run.ports[..]
+        &container.observed.run.ports[..]
     };
     let any = Ipv4Addr::UNSPECIFIED.into();
     let port = |port: &PortBinding| ContainerPort {
@@ -202,7 +202,7 @@ fn ports(container: &Snapshot, of_image: Vec<String>) -> Vec<ContainerPort> {
     };
     let mut ports: Vec<ContainerPort> = published.iter().map(port).collect();
     let mut known: BTreeSet<_> = published.iter().map(|p| (p.target, p.protocol)).collect();
-    let asked = container.wanted.request["ExposedPorts"].as_object();
+    let asked = container.desired.request["ExposedPorts"].as_object();
     let asked = asked.into_iter().flat_map(|ports| ports.keys().cloned());
     for text in asked.chain(of_image) {
         let Some((number, protocol)) = shoal_engine::exposed(&text) else {

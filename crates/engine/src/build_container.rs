@@ -15,7 +15,7 @@ use tracing::warn;
 use crate::{
     Engine, EngineError, Inner,
     blueprint::{Blueprint, HostOptions, MountPoint, NetworkMode},
-    container::make::{self, ImageDefaults, Place},
+    container::make::{self, ImageDefaults, RunContext},
     error_chain,
     files::{pack_layer, remove_empty},
     network::Member,
@@ -204,15 +204,15 @@ impl Engine {
         &self,
         network: StepNetwork,
         held: &mut Held,
-    ) -> Result<(NetworkMode, Place), EngineError> {
+    ) -> Result<(NetworkMode, RunContext), EngineError> {
         match network {
-            StepNetwork::Host => return Ok((NetworkMode::Host, Place::default())),
-            StepNetwork::None => return Ok((NetworkMode::None, Place::default())),
+            StepNetwork::Host => return Ok((NetworkMode::Host, RunContext::default())),
+            StepNetwork::None => return Ok((NetworkMode::None, RunContext::default())),
             StepNetwork::Container(name) => {
                 let other = self.entry(&name)?.id;
                 let process = self.inner.process_of(other, "network").await;
                 let process = process.map_err(|error| EngineError::Failed(error.into_text()))?;
-                let mut place = Place::default();
+                let mut place = RunContext::default();
                 place.joins.network = Some((process, self.inner.etc_of(other)));
                 return Ok((NetworkMode::Of(other), place));
             }
@@ -244,10 +244,10 @@ impl Engine {
                 "some networks differ from their desired state"
             );
         }
-        let place = Place {
+        let place = RunContext {
             addresses: vec![addr.into()],
             gateway: Some(bridge.gateway),
-            ..Place::default()
+            ..RunContext::default()
         };
         Ok((NetworkMode::Own, place))
     }

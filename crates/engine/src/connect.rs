@@ -5,9 +5,9 @@ use std::{net::IpAddr, sync::Arc};
 use crate::{
     Engine, EngineError,
     blueprint::NetworkMode,
-    create::{NetworkWish, membership},
+    create::{NetworkRequest, membership},
     network::{BRIDGE, LocalNetwork, NetworkError},
-    standalone::{Membership, Placed, Seen, entry::Entry},
+    standalone::{Attachment, Membership, Observed, entry::Entry},
 };
 
 impl Engine {
@@ -22,7 +22,7 @@ impl Engine {
     }
 
     /// Returns when the container is in the network, if it runs.
-    pub async fn connect(&self, reference: &str, wish: &NetworkWish) -> Result<(), EngineError> {
+    pub async fn connect(&self, reference: &str, wish: &NetworkRequest) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         wish.check()?;
         let own = if wish.of_swarm {
@@ -33,8 +33,8 @@ impl Engine {
         let network = own.as_ref().map_or(&wish.network, |network| &network.name);
         let id = own.as_ref().map_or(&wish.network, |network| &network.id);
         let (name, id) = (entry.name(), id.clone());
-        let wanted = entry.wanted();
-        let refusal = match wanted.blueprint.network {
+        let desired = entry.desired();
+        let refusal = match desired.blueprint.network {
             NetworkMode::Own => None,
             NetworkMode::None => Some(
                 "container cannot be connected to multiple networks with one of the networks in private (none) mode",
@@ -50,7 +50,7 @@ impl Engine {
             return Err(EngineError::Invalid(text.to_owned()));
         }
         let is_there = |membership: &Membership| membership.network == id;
-        if entry.seen().status.is_active() && wanted.networks.iter().any(is_there) {
+        if entry.observed().status.is_active() && desired.networks.iter().any(is_there) {
             return Err(EngineError::Forbidden(format!(
                 "endpoint with name {name} already exists in network {network}"
             )));
@@ -68,14 +68,14 @@ impl Engine {
         );
         let links = self.find_links(&wish.links, std::slice::from_ref(&next))?;
         let engine = self.clone();
-        let changed = self.inner.change(&entry, move |wanted| {
-            engine.resolve_missing(wanted);
+        let changed = self.inner.change(&entry, move |desired| {
+            engine.resolve_missing(desired);
             for link in links {
-                if !wanted.links.contains(&link) {
-                    wanted.links.push(link);
+                if !desired.links.contains(&link) {
+                    desired.links.push(link);
                 }
             }
-            let networks = &mut wanted.networks;
+            let networks = &mut desired.networks;
             if let Some(known) = networks.iter_mut().find(|m| m.network == next.network) {
                 // A stopped container gets the new settings.
                 next.number = known.number;
@@ -85,12 +85,13 @@ impl Engine {
                 next.number = numbers.max().map_or(0, |last| last + 1);
                 networks.push(next);
             }
-            if wanted.request.is_object() && asked.is_object() {
-                wanted.request["NetworkingConfig"]["EndpointsConfig"][name] = asked;
+            if desired.request.is_object() && asked.is_object() {
+                desired.request["NetworkingConfig"]["EndpointsConfig"][name] = asked;
             }
         });
         changed.await.map_err(EngineError::Failed)?;
-        let has_joined = |seen: &Seen| seen.run.places.iter().any(|place| is_in(place, &id));
+        let has_joined =
+            |observed: &Observed| observed.run.places.iter().any(|place| is_in(place, &id));
         let joined = settled(&entry, has_joined).await;
         if let Err(trouble) = joined {
             self.leave(&entry, &id).await?;
@@ -102,13 +103,13 @@ impl Engine {
     /// Takes away what the container calls another one by. It forgets the name with its next start.
     pub async fn unlink(&self, reference: &str, alias: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
-        if !entry.wanted().links.iter().any(|(_, name)| name == alias) {
+        if !entry.desired().links.iter().any(|(_, name)| name == alias) {
             return Err(EngineError::NotFound(format!("{reference}/{alias}")));
         }
         let alias = alias.to_owned();
-        let changed = self.inner.change(&entry, move |wanted| {
-            wanted.links.retain(|(_, name)| *name != alias);
-            if let Some(links) = wanted.request["HostConfig"]["Links"].as_array_mut() {
+        let changed = self.inner.change(&entry, move |desired| {
+            desired.links.retain(|(_, name)| *name != alias);
+            if let Some(links) = desired.request["HostConfig"]["Links"].as_array_mut() {
                 let is_it = |link: &str| link.rsplit(':').next() == Some(&alias);
                 links.retain(|link| !link.as_str().is_some_and(is_it));
             }
@@ -122,13 +123,13 @@ impl Engine {
         let own = self.network(network).await.ok();
         let id = own.as_ref().map_or(network, |network| &network.id);
         let entry = self.entry(reference)?;
-        let (wanted, seen) = (entry.wanted(), entry.seen());
+        let (desired, observed) = (entry.desired(), entry.observed());
         let is_it = |membership: &&Membership| {
-            let place = seen.run.place(membership);
+            let place = observed.run.place(membership);
             [id, network].contains(&membership.network.as_str())
                 || place.is_some_and(|place| is_in(place, id))
         };
-        let Some(membership) = wanted.networks.iter().find(is_it) else {
+        let Some(membership) = desired.networks.iter().find(is_it) else {
             let name = own.as_ref().map_or(network, |network| &network.name);
             return Err(EngineError::Forbidden(format!(
                 "container {} is not connected to network {name}",
@@ -136,27 +137,28 @@ impl Engine {
             )));
         };
         self.leave(&entry, &membership.network).await?;
-        let has_left = |seen: &Seen| !seen.run.places.iter().any(|place| is_in(place, id));
+        let has_left =
+            |observed: &Observed| !observed.run.places.iter().any(|place| is_in(place, id));
         settled(&entry, has_left).await.map_err(EngineError::Failed)
     }
 
     /// Takes a container out of the network `none`, so that it can be connected to others.
     pub async fn leave_none(&self, reference: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
-        if entry.wanted().blueprint.network != NetworkMode::None {
+        if entry.desired().blueprint.network != NetworkMode::None {
             let text = format!("container {} is not connected to network none", entry.id);
             return Err(EngineError::Forbidden(text));
         }
-        let changed = self
-            .inner
-            .change(&entry, |wanted| wanted.blueprint.network = NetworkMode::Own);
+        let changed = self.inner.change(&entry, |desired| {
+            desired.blueprint.network = NetworkMode::Own
+        });
         changed.await.map(drop).map_err(EngineError::Failed)
     }
 
     async fn leave(&self, entry: &Arc<Entry>, network: &str) -> Result<(), EngineError> {
         let network = network.to_owned();
-        let changed = self.inner.change(entry, move |wanted| {
-            wanted
+        let changed = self.inner.change(entry, move |desired| {
+            desired
                 .networks
                 .retain(|membership| membership.network != network);
         });
@@ -165,20 +167,22 @@ impl Engine {
     }
 }
 
-fn is_in(place: &Placed, network: &str) -> bool {
+fn is_in(place: &Attachment, network: &str) -> bool {
     place.network == network || place.wish == network
 }
 
 /// Waits until a running container is as it should be, or something keeps it from that.
-async fn settled(entry: &Entry, is_so: impl Fn(&Seen) -> bool) -> Result<(), String> {
-    let mut seen = entry.seen.subscribe();
+async fn settled(entry: &Entry, is_so: impl Fn(&Observed) -> bool) -> Result<(), String> {
+    let mut observed = entry.observed.subscribe();
     // What was in the way before does not count.
-    let before = entry.seen().trouble.clone();
-    let is_over = |seen: &Arc<Seen>| {
-        seen.pid == 0 || is_so(seen) || !seen.trouble.is_empty() && seen.trouble != before
+    let before = entry.observed().trouble.clone();
+    let is_over = |observed: &Arc<Observed>| {
+        observed.pid == 0
+            || is_so(observed)
+            || !observed.trouble.is_empty() && observed.trouble != before
     };
-    match seen.wait_for(is_over).await {
-        Ok(seen) if seen.pid != 0 && !is_so(&seen) => Err(seen.trouble.clone()),
+    match observed.wait_for(is_over).await {
+        Ok(observed) if observed.pid != 0 && !is_so(&observed) => Err(observed.trouble.clone()),
         _ => Ok(()),
     }
 }

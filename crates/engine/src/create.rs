@@ -28,7 +28,7 @@ use crate::{
     },
     error_chain, names,
     network::NetworkError,
-    standalone::{Goal, GoalState, Lookup, Membership, RestartPolicy, Run, Wanted, entry::Entry},
+    standalone::{Desired, Goal, GoalState, Lookup, Membership, RestartPolicy, Run, entry::Entry},
     volumes::VolumeError,
 };
 
@@ -99,14 +99,14 @@ impl Entrypoint {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NetworkChoice {
     /// None named: `bridge`.
-    Own(Vec<NetworkWish>),
+    Own(Vec<NetworkRequest>),
     Host,
     None,
     Of(String),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NetworkWish {
+pub struct NetworkRequest {
     pub network: String,
     /// The managers are asked for it, by id or name.
     pub of_swarm: bool,
@@ -125,7 +125,7 @@ pub struct NetworkWish {
     pub links: Vec<(String, String)>,
 }
 
-impl NetworkWish {
+impl NetworkRequest {
     /// Networks of the swarm have addresses of IPv4 alone.
     pub(crate) fn check(&self) -> Result<(), NetworkError> {
         match self.addr6.filter(|_| self.of_swarm) {
@@ -140,10 +140,10 @@ impl NetworkWish {
 
 impl Inner {
     /// From here on the container exists. Returns the volumes that were made for it.
-    fn write(&self, wanted: &Wanted) -> Result<Vec<String>, EngineError> {
+    fn write(&self, desired: &Desired) -> Result<Vec<String>, EngineError> {
         let mut new = Vec::new();
-        let id = wanted.blueprint.id;
-        for volume in wanted.blueprint.volumes() {
+        let id = desired.blueprint.id;
+        for volume in desired.blueprint.volumes() {
             let owner = volume.anonymous.then_some(id);
             let volumes = &self.tools.volumes;
             let made = volumes.ensure(&volume.name, &volume.labels, &volume.options, owner);
@@ -154,9 +154,9 @@ impl Inner {
             }
             new.extend(made.is_new.then_some(made.name));
         }
-        self.records.store(wanted).map_err(EngineError::failed)?;
-        if !wanted.auto_remove {
-            self.disown_volumes(wanted);
+        self.records.store(desired).map_err(EngineError::failed)?;
+        if !desired.auto_remove {
+            self.disown_volumes(desired);
         }
         Ok(new)
     }
@@ -183,18 +183,18 @@ impl Engine {
         } else {
             self.reserve(new.name.strip_prefix('/').unwrap_or(&new.name))?
         };
-        let wanted = self.write_down(new, &image, reserved.name.clone()).await?;
-        let id = wanted.blueprint.id;
+        let desired = self.write_down(new, &image, reserved.name.clone()).await?;
+        let id = desired.blueprint.id;
         let inner = self.inner.clone();
         // To the end, also when the client goes away: then it exists, or nothing is left of it.
         let make = move || {
             inner.making.lock().insert(id);
-            let made = inner.write(&wanted);
+            let made = inner.write(&desired);
             match &made {
                 Ok(volumes) => {
-                    let entry = Arc::new(Entry::new(wanted, Run::default()));
+                    let entry = Arc::new(Entry::new(desired, Run::default()));
                     for volume in volumes.iter().cloned() {
-                        inner.tell(&entry, crate::events::Happening::VolumeCreated { volume });
+                        inner.emit(&entry, crate::events::EventKind::VolumeCreated { volume });
                     }
                     inner.clone().employ(entry, true);
                 }
@@ -222,7 +222,7 @@ impl Engine {
         mut new: NewContainer,
         image: &Image,
         name: String,
-    ) -> Result<Wanted, EngineError> {
+    ) -> Result<Desired, EngineError> {
         let id = ContainerId::from_random(rand::random());
         let defaults = ImageDefaults::of(image, PathBuf::new());
         let command = new.entrypoint.apply(&mut new.spec, &defaults);
@@ -249,7 +249,7 @@ impl Engine {
             NetworkMode::Of(other) => self.inner.hostname_of(other),
             _ => new.spec.hostname.clone(),
         };
-        let wanted = Wanted {
+        let desired = Desired {
             blueprint: Blueprint {
                 id,
                 name,
@@ -287,24 +287,24 @@ impl Engine {
                 Goal::new(stopped, 0, self.inner.boot().to_owned())
             },
         };
-        make::check(&wanted.blueprint)
+        make::check(&desired.blueprint)
             .map_err(|error| EngineError::Invalid(error_chain(&error)))?;
         self.inner
             .tools
-            .check_binds(&wanted.blueprint)
+            .check_binds(&desired.blueprint)
             .map_err(EngineError::Invalid)?;
-        apparmor::check(&wanted.blueprint).map_err(EngineError::Invalid)?;
-        let found = defaults.runtimes.find(&wanted.blueprint.host.runtime);
+        apparmor::check(&desired.blueprint).map_err(EngineError::Invalid)?;
+        let found = defaults.runtimes.find(&desired.blueprint.host.runtime);
         let other = found.map_err(|error| EngineError::Invalid(error.to_string()))?;
-        if other.is_some() && wanted.blueprint.spec.init == Some(true) {
-            let name = &wanted.blueprint.host.runtime;
+        if other.is_some() && desired.blueprint.spec.init == Some(true) {
+            let name = &desired.blueprint.host.runtime;
             let text =
                 format!("the init process is Shoal's own: leave --init out with --runtime {name}");
             return Err(EngineError::Invalid(text));
         }
-        cdi::check(&wanted.blueprint.host.cdi, &defaults.cdi_dirs)
+        cdi::check(&desired.blueprint.host.cdi, &defaults.cdi_dirs)
             .map_err(|error| EngineError::Invalid(error.to_string()))?;
-        Ok(wanted)
+        Ok(desired)
     }
 
     async fn memberships(
@@ -323,7 +323,7 @@ impl Engine {
         };
         if wishes.is_empty() {
             let bridge = self.inner.networks.bridge().await?;
-            let membership = membership(&bridge.id, 0, &NetworkWish::default());
+            let membership = membership(&bridge.id, 0, &NetworkRequest::default());
             return Ok((NetworkMode::Own, vec![membership]));
         }
         let mut memberships = Vec::new();
@@ -350,7 +350,7 @@ impl Engine {
     }
 }
 
-pub(crate) fn membership(network: &str, number: u32, wish: &NetworkWish) -> Membership {
+pub(crate) fn membership(network: &str, number: u32, wish: &NetworkRequest) -> Membership {
     Membership {
         network: network.to_owned(),
         lookup: match (wish.is_missing, wish.of_swarm) {

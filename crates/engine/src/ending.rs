@@ -22,13 +22,13 @@ impl Engine {
     /// What users' containers want that run.
     pub fn endings(&self) -> Vec<Ending> {
         let containers = self.list().into_iter();
-        let running = containers.filter(|container| container.seen.pid != 0);
+        let running = containers.filter(|container| container.observed.pid != 0);
         let ending = |container: crate::standalone::Snapshot| {
-            let wanted = &container.wanted;
-            let image = self.tools().images.get(&wanted.image_id).ok();
-            let spec = &wanted.blueprint.spec;
+            let desired = &container.desired;
+            let image = self.tools().images.get(&desired.image_id).ok();
+            let spec = &desired.blueprint.spec;
             Ending {
-                id: wanted.blueprint.id,
+                id: desired.blueprint.id,
                 signal: stop_signal(&spec.stop_signal, image.as_deref()),
                 grace: spec.stop_grace,
             }

@@ -18,8 +18,8 @@ const WAITING: usize = 4096;
 #[derive(Debug, Clone)]
 pub struct Event {
     pub at: Timestamp,
-    pub of: Arc<Subject>,
-    pub what: Happening,
+    pub subject: Arc<Subject>,
+    pub kind: EventKind,
 }
 
 /// What is told of a container with each event.
@@ -46,7 +46,7 @@ pub struct VolumeMounted {
 
 /// In the order in which they can happen to one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Happening {
+pub enum EventKind {
     /// Its image came from a registry. Told once when several containers waited for it.
     Pulled {
         /// Of the image.
@@ -144,7 +144,7 @@ impl Default for Events {
 }
 
 impl Events {
-    pub fn tell(&self, event: Event) {
+    pub fn emit(&self, event: Event) {
         // Without a listener the first ones stay, and go with the agent.
         let _ = self.sender.try_send(event);
     }

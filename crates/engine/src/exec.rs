@@ -9,7 +9,7 @@ use tokio::{io::BufReader, time};
 
 use crate::{
     Engine, EngineError, clock, error_chain,
-    events::{Event, Happening, Subject},
+    events::{Event, EventKind, Subject},
 };
 
 /// How long the exit code of a process is kept.
@@ -107,7 +107,7 @@ impl Engine {
         let subject = exec.subject.clone();
         self.inner.execs.lock().insert(id.clone(), exec);
         let exec = id.clone();
-        self.tell_of_exec(&subject, Happening::ExecCreated { exec, command });
+        self.emit_exec(&subject, EventKind::ExecCreated { exec, command });
         Ok(id)
     }
 
@@ -169,17 +169,17 @@ impl Engine {
             exec.running = Some(running.clone());
         }
         let exec = id.to_owned();
-        self.tell_of_exec(&subject, Happening::ExecStarted { exec, command });
+        self.emit_exec(&subject, EventKind::ExecStarted { exec, command });
         let (engine, exec) = (self.clone(), id.to_owned());
         tokio::spawn(async move {
             // A supervisor that was replaced has ended it.
             let code = running.wait().await.unwrap_or(137);
             engine.ended(&exec, code);
-            let died = Happening::ExecDied {
+            let died = EventKind::ExecDied {
                 exec: exec.clone(),
                 code,
             };
-            engine.tell_of_exec(&subject, died);
+            engine.emit_exec(&subject, died);
         });
         Ok(streams)
     }
@@ -243,11 +243,11 @@ impl Engine {
         of.map(|exec| exec.state.id.clone()).collect()
     }
 
-    fn tell_of_exec(&self, subject: &Arc<Subject>, what: Happening) {
-        self.inner.tools.events.tell(Event {
+    fn emit_exec(&self, subject: &Arc<Subject>, kind: EventKind) {
+        self.inner.tools.events.emit(Event {
             at: clock::now(),
-            of: subject.clone(),
-            what,
+            subject: subject.clone(),
+            kind,
         });
     }
 }

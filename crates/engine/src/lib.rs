@@ -52,7 +52,7 @@ pub use self::log_drivers::{Forwarding, LogSource};
 pub use self::{
     build_container::{Ran, Step, StepNetwork, StepOutput},
     create::{
-        Entrypoint, NetworkChoice, NetworkWish, NewContainer, NewMount, VolumesFrom, clean_path,
+        Entrypoint, NetworkChoice, NetworkRequest, NewContainer, NewMount, VolumesFrom, clean_path,
         exposed,
     },
     ending::Ending,
@@ -63,7 +63,7 @@ pub use self::{
         FileContent, FileStatus, Files, NewFile, NewImage, PathStat, Tree, unpack_archive,
     },
     life::{Ended, Update, WaitFor},
-    streams::{Attachment, Streams, Wish},
+    streams::{PendingStreams, StreamRequest, Streams},
     top::Top,
     usage::{Packets, Traffic, Usage},
 };
@@ -73,7 +73,7 @@ use self::{
     events::Events,
     network::Networks,
     standalone::{
-        Run, Snapshot, Wanted,
+        Desired, Run, Snapshot,
         entry::Entry,
         records::{Found, Records, boot_id},
         restart,
@@ -198,7 +198,7 @@ impl Engine {
         let mut whole = Vec::new();
         for found in found {
             match found {
-                Found::Whole(wanted, run) => whole.push((*wanted, run)),
+                Found::Whole(desired, run) => whole.push((*desired, run)),
                 Found::Damaged(id) => {
                     damaged.insert(id);
                 }
@@ -207,7 +207,7 @@ impl Engine {
         let boot = boot_id();
         let running = whole
             .iter()
-            .filter(|(wanted, run)| wanted.goal.boot == boot && run.end.is_none());
+            .filter(|(desired, run)| desired.goal.boot == boot && run.end.is_none());
         networks.configure_bridge(running.map(|(_, run)| run), &config.host_subnets)?;
         let inner = Arc::new(Inner {
             tools: Arc::new(tools),
@@ -224,7 +224,7 @@ impl Engine {
             exec_ended: Notify::new(),
         });
         // All addresses are kept before anybody looks for a free one.
-        let take_over = |(wanted, run)| inner.take_over(wanted, run);
+        let take_over = |(desired, run)| inner.take_over(desired, run);
         let entries: Vec<_> = whole.into_iter().map(take_over).collect();
         for entry in entries {
             inner.clone().employ(entry, false);
@@ -355,8 +355,8 @@ impl Engine {
     pub fn uses_network(&self, id: &str) -> bool {
         let containers = self.inner.containers();
         containers.values().any(|entry| {
-            let wanted = entry.wanted();
-            wanted.networks.iter().any(|place| place.network == id)
+            let desired = entry.desired();
+            desired.networks.iter().any(|place| place.network == id)
         })
     }
 
@@ -364,10 +364,14 @@ impl Engine {
     pub fn runs_with_volume(&self, name: &str) -> bool {
         let containers = self.inner.containers();
         containers.values().any(|entry| {
-            let wanted = entry.wanted();
-            let is_active = entry.seen().status.is_active()
-                || wanted.goal.state == standalone::GoalState::Running;
-            is_active && wanted.blueprint.volumes().any(|volume| volume.name == name)
+            let desired = entry.desired();
+            let is_active = entry.observed().status.is_active()
+                || desired.goal.state == standalone::GoalState::Running;
+            is_active
+                && desired
+                    .blueprint
+                    .volumes()
+                    .any(|volume| volume.name == name)
         })
     }
 
@@ -428,19 +432,19 @@ impl Engine {
 
 fn snapshot(entry: &Entry) -> Snapshot {
     Snapshot {
-        wanted: entry.wanted(),
-        seen: entry.seen(),
+        desired: entry.desired(),
+        observed: entry.observed(),
     }
 }
 
 impl Inner {
     /// Goes on with a container that an earlier engine knew.
-    fn take_over(&self, mut wanted: Wanted, run: Run) -> Arc<Entry> {
-        let next = restart::goal_after_boot(wanted.restart, &wanted.goal, &run, &self.boot);
+    fn take_over(&self, mut desired: Desired, run: Run) -> Arc<Entry> {
+        let next = restart::goal_after_boot(desired.restart, &desired.goal, &run, &self.boot);
         let mut is_unsaved = false;
         if let Some(goal) = next {
-            wanted.goal = goal;
-            if let Err(error) = self.records.store(&wanted) {
+            desired.goal = goal;
+            if let Err(error) = self.records.store(&desired) {
                 is_unsaved = true;
                 warn!(
                     error = error_chain(&error),
@@ -449,17 +453,17 @@ impl Inner {
             }
         }
         // An engine that ended in the middle of a start may have begun a run that the record does not count.
-        wanted.goal.starts = wanted.goal.starts.max(run.start);
-        if wanted.auto_remove && wanted.goal.starts == 0 {
+        desired.goal.starts = desired.goal.starts.max(run.start);
+        if desired.auto_remove && desired.goal.starts == 0 {
             // The client of `run --rm` lost its connection before the start. Docker removes such containers, too.
-            wanted.goal.state = standalone::GoalState::Gone { volumes: true };
+            desired.goal.state = standalone::GoalState::Gone { volumes: true };
         }
         // An engine that ended while it made the container may have left this undone.
-        if !wanted.auto_remove {
-            self.disown_volumes(&wanted);
+        if !desired.auto_remove {
+            self.disown_volumes(&desired);
         }
-        self.keep_addresses(&wanted, &run);
-        let mut entry = Entry::new(wanted, run);
+        self.keep_addresses(&desired, &run);
+        let mut entry = Entry::new(desired, run);
         *entry.is_unsaved.get_mut() = is_unsaved;
         Arc::new(entry)
     }
@@ -490,8 +494,8 @@ impl Inner {
     pub(crate) fn users_of_volume(&self, name: &str, but: Option<ContainerId>) -> Vec<ContainerId> {
         let containers = self.containers();
         let uses = |entry: &&Arc<Entry>| {
-            let wanted = entry.wanted();
-            let mut volumes = wanted.blueprint.volumes();
+            let desired = entry.desired();
+            let mut volumes = desired.blueprint.volumes();
             Some(entry.id) != but && volumes.any(|volume| volume.name == name)
         };
         containers

@@ -14,10 +14,10 @@ use crate::{
     Engine, EngineError,
     blueprint::HostLimits,
     container::{make, signal},
-    events::Happening,
+    events::EventKind,
     names,
     standalone::{
-        Goal, GoalState, RestartPolicy, Seen, Snapshot, Status, Wanted, entry::Entry, places,
+        Desired, Goal, GoalState, Observed, RestartPolicy, Snapshot, Status, entry::Entry, places,
     },
 };
 
@@ -47,11 +47,11 @@ impl Engine {
     /// Starts a container; returns when its program runs and its ports answer.
     pub async fn start(&self, reference: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
-        if entry.seen().status == Status::Paused {
+        if entry.observed().status == Status::Paused {
             let text = "cannot start a paused container, try unpause instead";
             return Err(EngineError::Conflict(text.to_owned()));
         }
-        if entry.seen().status.is_active() {
+        if entry.observed().status.is_active() {
             return Err(EngineError::Unchanged("container is running".to_owned()));
         }
         self.begin(&entry).await
@@ -59,40 +59,40 @@ impl Engine {
 
     async fn begin(&self, entry: &Arc<Entry>) -> Result<(), EngineError> {
         let boot = self.inner.boot().to_owned();
-        let mut seen = entry.seen.subscribe();
+        let mut observed = entry.observed.subscribe();
         let engine = self.clone();
-        let started = self.inner.change_ahead(entry, move |wanted| {
-            engine.resolve_missing(wanted);
-            if !matches!(wanted.goal.state, GoalState::Gone { .. }) {
-                let starts = wanted.goal.starts + 1;
-                wanted.goal = Goal::new(GoalState::Running, starts, boot);
+        let started = self.inner.change_ahead(entry, move |desired| {
+            engine.resolve_missing(desired);
+            if !matches!(desired.goal.state, GoalState::Gone { .. }) {
+                let starts = desired.goal.starts + 1;
+                desired.goal = Goal::new(GoalState::Running, starts, boot);
             }
         });
-        let wanted = started.await.map_err(EngineError::Failed)?;
-        if wanted.goal.state != GoalState::Running {
+        let desired = started.await.map_err(EngineError::Failed)?;
+        if desired.goal.state != GoalState::Running {
             return Err(EngineError::Conflict(format!(
                 "container is marked for removal and cannot be started: {}",
                 entry.id
             )));
         }
-        let start = wanted.goal.starts;
-        let is_over = |seen: &Arc<Seen>| {
-            let run = &seen.run;
-            seen.status == Status::Removing
+        let start = desired.goal.starts;
+        let is_over = |observed: &Arc<Observed>| {
+            let run = &observed.run;
+            observed.status == Status::Removing
                 || run.start >= start && (run.started.is_some() || run.end.is_some())
         };
-        let mut goal = entry.wanted.subscribe();
-        let seen = tokio::select! {
+        let mut goal = entry.desired.subscribe();
+        let observed = tokio::select! {
             biased;
-            seen = async { seen.wait_for(is_over).await.map(|seen| seen.clone()) } => seen,
-            _taken_back = goal.wait_for(|wanted| wanted.goal.state != GoalState::Running) => {
+            observed = async { observed.wait_for(is_over).await.map(|observed| observed.clone()) } => observed,
+            _taken_back = goal.wait_for(|desired| desired.goal.state != GoalState::Running) => {
                 let text = format!("container {} was stopped before it ran", entry.id);
                 return Err(EngineError::Conflict(text));
             }
         };
-        match seen {
-            Ok(seen) => match &seen.run.end {
-                Some(end) if seen.run.started.is_none() => Err(EngineError::Start {
+        match observed {
+            Ok(observed) => match &observed.run.end {
+                Some(end) if observed.run.started.is_none() => Err(EngineError::Start {
                     message: end.error.clone(),
                     code: end.code,
                 }),
@@ -111,14 +111,15 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         let signal = signal.map(number).transpose()?;
-        if !entry.seen().status.is_active() && entry.wanted().goal.state != GoalState::Running {
+        if !entry.observed().status.is_active() && entry.desired().goal.state != GoalState::Running
+        {
             return Err(EngineError::Unchanged(
                 "container is not running".to_owned(),
             ));
         }
         let stopped = GoalState::Stopped { signal, grace };
         let stored = self.inner.set_goal(&entry, stopped).await;
-        entry.until(|seen| !seen.status.is_active()).await?;
+        entry.until(|observed| !observed.status.is_active()).await?;
         stored.map_err(unsaved_stop)
     }
 
@@ -135,27 +136,27 @@ impl Engine {
         let restart = async move {
             entry.restarting.store(true, Ordering::Release);
             let begun = async {
-                let is_active = entry.seen().status.is_active();
+                let is_active = entry.observed().status.is_active();
                 let boot = engine.inner.boot().to_owned();
-                let prepare = move |wanted: &mut Wanted| {
+                let prepare = move |desired: &mut Desired| {
                     // It is the same container afterwards, with its files.
-                    wanted.blueprint.keeps_layer = true;
+                    desired.blueprint.keeps_layer = true;
                     if is_active {
                         let stopped = GoalState::Stopped { signal, grace };
-                        wanted.goal = Goal::new(stopped, wanted.goal.starts, boot);
+                        desired.goal = Goal::new(stopped, desired.goal.starts, boot);
                     }
                 };
                 // On a full disk this fails before the container is stopped, since it could not be started again.
                 let prepared = engine.inner.change(&entry, prepare).await;
                 prepared.map_err(EngineError::Failed)?;
-                entry.until(|seen| !seen.status.is_active()).await?;
+                entry.until(|observed| !observed.status.is_active()).await?;
                 engine.begin(&entry).await
             }
             .await;
             entry.restarting.store(false, Ordering::Release);
             entry.look.notify_one();
             begun?;
-            engine.inner.tell(&entry, Happening::Restarted);
+            engine.inner.emit(&entry, EventKind::Restarted);
             Ok(())
         };
         let done = tokio::spawn(restart).await;
@@ -166,13 +167,13 @@ impl Engine {
     pub async fn kill(&self, reference: &str, signal: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         let number = number(if signal.is_empty() { "KILL" } else { signal })?;
-        let seen = entry.seen();
-        if !seen.status.is_active() {
+        let observed = entry.observed();
+        if !observed.status.is_active() {
             return Err(not_running(&entry));
         }
-        let wanted = entry.wanted();
-        let own = &wanted.blueprint.spec.stop_signal;
-        let image = self.inner.tools.images.get(&wanted.image_id).ok();
+        let desired = entry.desired();
+        let own = &desired.blueprint.spec.stop_signal;
+        let image = self.inner.tools.images.get(&desired.image_id).ok();
         let stop = crate::container::stop_signal(own, image.as_deref());
         let invalid = || EngineError::Invalid(format!("invalid signal: {signal}"));
         let signal = shoal_runtime::signal(number).ok_or_else(invalid)?;
@@ -191,12 +192,12 @@ impl Engine {
         match self.inner.send_signal(&entry, signal).await {
             Ok(()) => self
                 .inner
-                .tell(&entry, Happening::Signalled { signal: number }),
+                .emit(&entry, EventKind::Signalled { signal: number }),
             Err(OperationError::NotFound(_) | OperationError::State(_)) => {
                 // It is between two runs. The worker signals a run that was already starting.
                 if is_stop {
                     stored = stop_with(Some(number)).await;
-                } else if entry.wanted().restart == RestartPolicy::No {
+                } else if entry.desired().restart == RestartPolicy::No {
                     return Err(not_running(&entry));
                 }
             }
@@ -204,14 +205,14 @@ impl Engine {
         }
         if signal == Signal::KILL {
             // A client that removes the container next must find it ended.
-            entry.until(|seen| !seen.status.is_active()).await?;
+            entry.until(|observed| !observed.status.is_active()).await?;
         }
         stored.map_err(unsaved_stop)
     }
 
     pub async fn pause(&self, reference: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
-        match entry.seen().status {
+        match entry.observed().status {
             Status::Running => {}
             Status::Paused => {
                 let text = format!("Container {} is already paused", entry.id);
@@ -221,19 +222,19 @@ impl Engine {
         }
         let paused = self.inner.tools.runtime.pause(entry.id.as_str()).await;
         self.settle(&entry, paused, Status::Paused).await?;
-        self.inner.tell(&entry, Happening::Paused);
+        self.inner.emit(&entry, EventKind::Paused);
         Ok(())
     }
 
     pub async fn unpause(&self, reference: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
-        if entry.seen().status != Status::Paused {
+        if entry.observed().status != Status::Paused {
             let text = format!("Container {} is not paused", entry.id);
             return Err(EngineError::Conflict(text));
         }
         let unpaused = self.inner.tools.runtime.unpause(entry.id.as_str()).await;
         self.settle(&entry, unpaused, Status::Running).await?;
-        self.inner.tell(&entry, Happening::Unpaused);
+        self.inner.emit(&entry, EventKind::Unpaused);
         Ok(())
     }
 
@@ -248,7 +249,7 @@ impl Engine {
         entry.look.notify_one();
         // It may have ended, or be gone, by now.
         entry
-            .until(|seen| seen.status == status || seen.pid == 0)
+            .until(|observed| observed.status == status || observed.pid == 0)
             .await
     }
 
@@ -264,15 +265,15 @@ impl Engine {
         let to = name.clone();
         let renamed = self
             .inner
-            .change(&entry, move |wanted| wanted.blueprint.name = to);
-        let wanted = renamed.await.map_err(EngineError::Failed)?;
+            .change(&entry, move |desired| desired.blueprint.name = to);
+        let desired = renamed.await.map_err(EngineError::Failed)?;
         drop(reserved);
-        let run = entry.seen().run.clone();
+        let run = entry.observed().run.clone();
         self.inner.networks.edit(entry.id, |network, member| {
-            *member = places::member(&wanted, &run, network);
+            *member = places::member(&desired, &run, network);
         });
         self.inner.networks.apply().await;
-        self.inner.tell(&entry, Happening::Renamed { from });
+        self.inner.emit(&entry, EventKind::Renamed { from });
         Ok(())
     }
 
@@ -287,10 +288,10 @@ impl Engine {
         if !force {
             self.notice_end(&entry).await;
         }
-        let seen = entry.seen();
+        let observed = entry.observed();
         let name = entry.name();
-        if !force && seen.status.is_active() {
-            let (status, way) = match seen.status {
+        if !force && observed.status.is_active() {
+            let (status, way) = match observed.status {
                 Status::Paused => ("paused", "unpause and then stop"),
                 Status::Restarting => ("restarting", "stop"),
                 _ => ("running", "stop"),
@@ -305,23 +306,24 @@ impl Engine {
             .inner
             .set_goal(&entry, GoalState::Gone { volumes })
             .await;
-        entry.until(|seen| seen.is_gone).await
+        entry.until(|observed| observed.is_gone).await
     }
 
     /// Returns when the end of a container is shown, if its program has ended: a client that has read all its output, or its exit
     /// code, may be ahead of that.
     async fn notice_end(&self, entry: &Entry) {
-        let runs = |seen: &Arc<Seen>| seen.status == Status::Running;
-        if !runs(&entry.seen()) {
+        let runs = |observed: &Arc<Observed>| observed.status == Status::Running;
+        if !runs(&entry.observed()) {
             return;
         }
         let state = self.inner.tools.runtime.state(entry.id.as_str()).await;
         if let Ok(Some(state)) = state
             && matches!(state.phase, Phase::Exited(_))
         {
-            let mut seen = entry.seen.subscribe();
+            let mut observed = entry.observed.subscribe();
             // A restart by policy may be quicker, and the container runs again.
-            let _ = time::timeout(END_IS_SHOWN, seen.wait_for(|seen| !runs(seen))).await;
+            let _ =
+                time::timeout(END_IS_SHOWN, observed.wait_for(|observed| !runs(observed))).await;
         }
     }
 
@@ -332,13 +334,13 @@ impl Engine {
         condition: WaitFor,
     ) -> Result<impl Future<Output = Ended> + Send + 'static, EngineError> {
         let entry = self.entry(reference)?;
-        let seen = entry.seen.subscribe();
-        let ends = entry.seen().ends;
+        let observed = entry.observed.subscribe();
+        let ends = entry.observed().ends;
         let mut stuck = entry.stuck.subscribe();
         Ok(async move {
             tokio::select! {
                 biased;
-                ended = ended(seen, condition, ends) => ended,
+                ended = ended(observed, condition, ends) => ended,
                 Ok(()) = stuck.changed(), if condition == WaitFor::Removed => Ended {
                     code: 125,
                     error: stuck.borrow().clone(),
@@ -350,8 +352,8 @@ impl Engine {
     /// Changes the limits and the restart policy of a container.
     pub async fn update(&self, reference: &str, update: Update) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
-        let wanted = entry.wanted();
-        if wanted.auto_remove
+        let desired = entry.desired();
+        if desired.auto_remove
             && update
                 .restart
                 .is_some_and(|policy| policy != RestartPolicy::No)
@@ -360,27 +362,27 @@ impl Engine {
                 "Restart policy cannot be updated because AutoRemove is enabled for the container";
             return Err(EngineError::Invalid(text.to_owned()));
         }
-        let next = update.apply((*wanted).clone());
+        let next = update.apply((*desired).clone());
         make::check(&next.blueprint).map_err(|error| EngineError::Invalid(error.to_string()))?;
-        if entry.seen().pid != 0 {
+        if entry.observed().pid != 0 {
             let resources = make::resources_of(&next.blueprint);
             let resources = resources.map_err(|error| EngineError::Invalid(error.to_string()))?;
             let runtime = &self.inner.tools.runtime;
             let updated = runtime.update(entry.id.as_str(), &resources).await;
             updated.map_err(EngineError::failed)?;
         }
-        let changed = self.inner.change(&entry, move |wanted| {
-            *wanted = update.apply(wanted.clone());
+        let changed = self.inner.change(&entry, move |desired| {
+            *desired = update.apply(desired.clone());
         });
         if let Err(error) = changed.await {
             // A failed command changes nothing.
-            if let Ok(resources) = make::resources_of(&entry.wanted().blueprint) {
+            if let Ok(resources) = make::resources_of(&entry.desired().blueprint) {
                 let runtime = &self.inner.tools.runtime;
                 let _ = runtime.update(entry.id.as_str(), &resources).await;
             }
             return Err(EngineError::Failed(error));
         }
-        self.inner.tell(&entry, Happening::Updated);
+        self.inner.emit(&entry, EventKind::Updated);
         Ok(())
     }
 
@@ -388,10 +390,10 @@ impl Engine {
     pub async fn prune(&self, which: impl Fn(&Snapshot) -> bool) -> (Vec<ContainerId>, u64) {
         let (mut removed, mut bytes) = (Vec::new(), 0);
         for container in self.list() {
-            if container.seen.status.is_active() || !which(&container) {
+            if container.observed.status.is_active() || !which(&container) {
                 continue;
             }
-            let id = container.wanted.blueprint.id;
+            let id = container.desired.blueprint.id;
             let size = self.size(id).await;
             if self.remove(id.as_str(), false, false).await.is_ok() {
                 removed.push(id);
@@ -471,8 +473,8 @@ pub struct Update {
 }
 
 impl Update {
-    fn apply(&self, mut wanted: Wanted) -> Wanted {
-        let blueprint = &mut wanted.blueprint;
+    fn apply(&self, mut desired: Desired) -> Desired {
+        let blueprint = &mut desired.blueprint;
         if let Some(limits) = &self.limits {
             blueprint.limits.clone_from(limits);
         }
@@ -483,19 +485,23 @@ impl Update {
             blueprint.host.limits.clone_from(host);
         }
         if let Some(restart) = self.restart {
-            wanted.restart = restart;
+            desired.restart = restart;
         }
-        if let Some(known) = wanted.request["HostConfig"].as_object_mut() {
+        if let Some(known) = desired.request["HostConfig"].as_object_mut() {
             known.extend(self.request.clone());
         }
-        wanted
+        desired
     }
 }
 
-async fn ended(mut seen: watch::Receiver<Arc<Seen>>, condition: WaitFor, ends: u64) -> Ended {
+async fn ended(
+    mut observed: watch::Receiver<Arc<Observed>>,
+    condition: WaitFor,
+    ends: u64,
+) -> Ended {
     let mut last = Ended::default();
     loop {
-        let now = seen.borrow_and_update().clone();
+        let now = observed.borrow_and_update().clone();
         if let Some(end) = &now.run.end {
             last = Ended {
                 code: end.code,
@@ -512,7 +518,7 @@ async fn ended(mut seen: watch::Receiver<Arc<Seen>>, condition: WaitFor, ends: u
             return last;
         }
         // One that is gone has ended in every way.
-        if now.is_gone || seen.changed().await.is_err() {
+        if now.is_gone || observed.changed().await.is_err() {
             if condition == WaitFor::Removed {
                 // That worked, whatever the program did.
                 last.error.clear();

@@ -17,7 +17,7 @@ use crate::{
     container::{StepError, make},
     create::exposed,
     network::BRIDGE,
-    standalone::{Membership, Placed, Wanted, entry::Entry, etc::LinkHost},
+    standalone::{Attachment, Desired, Membership, entry::Entry, etc::LinkHost},
 };
 
 /// Another container by its id in `bridge`, and elsewhere by its name, which a successor may take; with the name that this one has for it.
@@ -59,10 +59,10 @@ impl Engine {
     fn network_owner(&self, mut entry: Arc<Entry>) -> Result<ContainerId, EngineError> {
         let mut visited = BTreeSet::new();
         while visited.insert(entry.id) {
-            let wanted = entry.wanted();
-            let owner = match wanted.blueprint.network {
+            let desired = entry.desired();
+            let owner = match desired.blueprint.network {
                 NetworkMode::Of(owner) => owner.to_string(),
-                NetworkMode::Unresolved => wanted.blueprint.host.network_owner.clone(),
+                NetworkMode::Unresolved => desired.blueprint.host.network_owner.clone(),
                 NetworkMode::Own | NetworkMode::None => break,
                 NetworkMode::Host => {
                     return Err(EngineError::Invalid(format!(
@@ -93,16 +93,16 @@ impl Inner {
     }
 
     /// Names that this container alone can look up: what its `--link`s say.
-    pub(crate) fn links(&self, wanted: &Wanted) -> BTreeMap<String, Vec<Ipv4Addr>> {
+    pub(crate) fn links(&self, desired: &Desired) -> BTreeMap<String, Vec<Ipv4Addr>> {
         let mut names: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
-        for (other, alias) in &wanted.links {
+        for (other, alias) in &desired.links {
             let Some(entry) = self.linked(other) else {
                 continue;
             };
-            let Some(addr) = address(&entry, wanted) else {
+            let Some(addr) = address(&entry, desired) else {
                 continue;
             };
-            let hostname = make::hostname(&entry.wanted().blueprint, &self.tools.hostname);
+            let hostname = make::hostname(&entry.desired().blueprint, &self.tools.hostname);
             let own = [
                 alias.clone(),
                 entry.name(),
@@ -117,45 +117,45 @@ impl Inner {
     }
 
     /// The hosts file entries for the links of a container in `bridge`.
-    pub(crate) fn link_hosts(&self, wanted: &Wanted) -> Vec<LinkHost> {
-        if wanted.links.is_empty() || !self.is_in_bridge(&wanted.networks) {
+    pub(crate) fn link_hosts(&self, desired: &Desired) -> Vec<LinkHost> {
+        if desired.links.is_empty() || !self.is_in_bridge(&desired.networks) {
             return Vec::new();
         }
         let host = |(other, alias): &Link| {
             let entry = self.linked(other)?;
             Some(LinkHost {
-                addr: address(&entry, wanted)?,
+                addr: address(&entry, desired)?,
                 alias: alias.clone(),
-                hostname: make::hostname(&entry.wanted().blueprint, &self.tools.hostname),
+                hostname: make::hostname(&entry.desired().blueprint, &self.tools.hostname),
                 name: entry.name(),
             })
         };
-        wanted.links.iter().filter_map(host).collect()
+        desired.links.iter().filter_map(host).collect()
     }
 
     /// The variables by which a container in `bridge` finds those that it is linked to; they must run.
-    pub(crate) fn link_variables(&self, wanted: &Wanted) -> Result<Vec<String>, StepError> {
-        let is_told = wanted.blueprint.network == NetworkMode::Own
-            && !wanted.links.is_empty()
-            && self.is_in_bridge(&wanted.networks);
+    pub(crate) fn link_variables(&self, desired: &Desired) -> Result<Vec<String>, StepError> {
+        let is_told = desired.blueprint.network == NetworkMode::Own
+            && !desired.links.is_empty()
+            && self.is_in_bridge(&desired.networks);
         if !is_told {
             return Ok(Vec::new());
         }
-        let own = &wanted.blueprint.name;
+        let own = &desired.blueprint.name;
         let mut all = Vec::new();
-        for (other, alias) in &wanted.links {
+        for (other, alias) in &desired.links {
             let entry = self.linked(other);
             let name = entry
                 .as_ref()
                 .map_or_else(|| other.clone(), |entry| entry.name());
-            let running = entry.and_then(|entry| Some((address(&entry, wanted)?, entry)));
+            let running = entry.and_then(|entry| Some((address(&entry, desired)?, entry)));
             let Some((addr, entry)) = running else {
                 // Docker's words.
-                return Err(StepError::Final(format!(
+                return Err(StepError::Permanent(format!(
                     "Cannot link to a non running container: /{name} AS /{own}/{alias}"
                 )));
             };
-            let (ports, env) = self.told_of(&entry.wanted());
+            let (ports, env) = self.told_of(&entry.desired());
             let told = Told {
                 addr,
                 name: format!("/{own}/{alias}"),
@@ -168,17 +168,20 @@ impl Inner {
     }
 
     /// The ports that a container listens on, as far as it or its image says so, and its variables.
-    fn told_of(&self, wanted: &Wanted) -> (BTreeSet<(u16, Protocol)>, Vec<String>) {
-        let image = self.tools.images.get(&wanted.image_id).ok();
+    fn told_of(&self, desired: &Desired) -> (BTreeSet<(u16, Protocol)>, Vec<String>) {
+        let image = self.tools.images.get(&desired.image_id).ok();
         let config = image.and_then(|image| image.config.oci().config().clone());
         let config = config.unwrap_or_default();
         let of_image = config.exposed_ports().clone().unwrap_or_default();
-        let asked = wanted.request["ExposedPorts"].as_object();
+        let asked = desired.request["ExposedPorts"].as_object();
         let texts = asked.into_iter().flatten().map(|(text, _)| text);
         let exposed = texts.chain(&of_image).filter_map(|text| exposed(text));
-        let published = wanted.ports.iter().map(|port| (port.target, port.protocol));
+        let published = desired
+            .ports
+            .iter()
+            .map(|port| (port.target, port.protocol));
         let env = config.env().clone().unwrap_or_default().into_iter();
-        let env = env.chain(wanted.blueprint.spec.env.clone());
+        let env = env.chain(desired.blueprint.spec.env.clone());
         (exposed.chain(published).collect(), env.collect())
     }
 
@@ -186,24 +189,24 @@ impl Inner {
     pub(crate) fn wake_linked(&self, entry: &Entry) {
         let (id, name) = (entry.id.to_string(), entry.name());
         for other in self.containers().values() {
-            let wanted = other.wanted();
-            if wanted.links.iter().any(|(to, _)| *to == id || *to == name) {
+            let desired = other.desired();
+            if desired.links.iter().any(|(to, _)| *to == id || *to == name) {
                 other.look.notify_one();
             }
         }
     }
 }
 
-/// Where a running container is, in a network that `wanted` is in too if there is one.
-fn address(entry: &Entry, wanted: &Wanted) -> Option<Ipv4Addr> {
-    let seen = entry.seen();
-    let is_shared = |place: &&Placed| {
-        let mut own = wanted.networks.iter();
+/// Where a running container is, in a network that `desired` is in too if there is one.
+fn address(entry: &Entry, desired: &Desired) -> Option<Ipv4Addr> {
+    let observed = entry.observed();
+    let is_shared = |place: &&Attachment| {
+        let mut own = desired.networks.iter();
         own.any(|own| [&place.network, &place.wish].contains(&&own.network))
     };
-    let places = &seen.run.places;
+    let places = &observed.run.places;
     let place = places.iter().find(is_shared).or_else(|| places.first());
-    place.filter(|_| seen.pid != 0).map(|place| place.addr)
+    place.filter(|_| observed.pid != 0).map(|place| place.addr)
 }
 
 impl Told {
@@ -252,7 +255,7 @@ mod tests {
                 .map(str::to_owned)
                 .into(),
         };
-        let wanted = [
+        let desired = [
             "MY_DB_NAME=/web/my-db",
             "MY_DB_PORT=tcp://172.17.0.5:5432",
             "MY_DB_PORT_53_UDP=udp://172.17.0.5:53",
@@ -265,6 +268,6 @@ mod tests {
             "MY_DB_PORT_5432_TCP_PROTO=tcp",
             "MY_DB_ENV_PGDATA=/data",
         ];
-        assert_eq!(told.variables("my-db"), wanted);
+        assert_eq!(told.variables("my-db"), desired);
     }
 }

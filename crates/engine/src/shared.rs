@@ -12,10 +12,10 @@ use crate::{
     clock,
     container::{Container, StepError, make},
     error_chain,
-    events::{Event, Happening},
+    events::{Event, EventKind},
     network::NetworkError,
     standalone::{
-        Goal, GoalState, Placed, Run, Wanted, entry::Entry, places, records::RecordError,
+        Attachment, Desired, Goal, GoalState, Run, entry::Entry, places, records::RecordError,
         worker::subject,
     },
 };
@@ -32,7 +32,7 @@ enum Apply {
 }
 
 /// The record after a change. A container that is being removed stays so, whatever the change was.
-fn edited(before: &Wanted, edit: impl FnOnce(&mut Wanted)) -> Wanted {
+fn edited(before: &Desired, edit: impl FnOnce(&mut Desired)) -> Desired {
     let mut next = before.clone();
     edit(&mut next);
     if matches!(before.goal.state, GoalState::Gone { .. }) {
@@ -45,9 +45,12 @@ impl Inner {
     /// The first process of a container whose namespace another one is to share.
     pub(crate) async fn process_of(&self, id: ContainerId, what: &str) -> Result<u32, StepError> {
         let state = self.tools.runtime.state(id.as_str()).await;
-        match state.map_err(StepError::passing)?.map(|state| state.phase) {
+        match state
+            .map_err(StepError::transient)?
+            .map(|state| state.phase)
+        {
             Some(Phase::Running(started)) => Ok(started.pid),
-            _ => Err(StepError::Final(format!(
+            _ => Err(StepError::Permanent(format!(
                 "cannot join {what} namespace of a non running container: {id}"
             ))),
         }
@@ -60,8 +63,8 @@ impl Inner {
             // A task's.
             return crate::standalone::etc::files(&self.tools.runtime.places(id.as_str()).etc);
         };
-        let (wanted, seen) = (entry.wanted(), entry.seen());
-        let place = self.place(&seen.run, make::Joins::default());
+        let (desired, observed) = (entry.desired(), entry.observed());
+        let place = self.place(&observed.run, make::Joins::default());
         let tools = &self.tools;
         let around = make::Surroundings {
             hostname: tools.hostname.clone(),
@@ -70,13 +73,13 @@ impl Inner {
             files: make::NodeFiles::read().unwrap_or_default(),
             ..make::Surroundings::default()
         };
-        make::etc_of(&wanted.blueprint, &place, &around)
+        make::etc_of(&desired.blueprint, &place, &around)
     }
 
-    pub(crate) fn place(&self, run: &Run, joins: make::Joins) -> make::Place {
+    pub(crate) fn place(&self, run: &Run, joins: make::Joins) -> make::RunContext {
         let first = run.places.iter().min_by_key(|place| place.internal);
         let first = first.and_then(|first| self.networks.get(&first.network));
-        make::Place {
+        make::RunContext {
             addresses: crate::standalone::places::addresses(&run.places),
             gateway: first.map(|network| network.gateway),
             joins,
@@ -92,9 +95,9 @@ impl Inner {
         signal: Signal,
     ) -> Result<(), StepError> {
         let sent = self.send_signal(entry, signal).await;
-        sent.map_err(StepError::passing)?;
+        sent.map_err(StepError::transient)?;
         let signal = signal.as_raw();
-        container.tell(Happening::Signalled { signal });
+        container.emit(EventKind::Signalled { signal });
         Ok(())
     }
 
@@ -105,7 +108,7 @@ impl Inner {
     ) -> Result<(), OperationError> {
         let (runtime, id) = (&self.tools.runtime, entry.id);
         runtime.signal(id.as_str(), signal).await?;
-        if entry.seen().status == crate::standalone::Status::Paused {
+        if entry.observed().status == crate::standalone::Status::Paused {
             runtime.unpause(id.as_str()).await?;
             entry.look.notify_one();
         }
@@ -116,8 +119,8 @@ impl Inner {
     pub(crate) async fn change(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
-        edit: impl FnOnce(&mut Wanted) + Send + 'static,
-    ) -> Result<Arc<Wanted>, String> {
+        edit: impl FnOnce(&mut Desired) + Send + 'static,
+    ) -> Result<Arc<Desired>, String> {
         self.change_by(entry, Apply::AfterStore, edit).await
     }
 
@@ -126,8 +129,8 @@ impl Inner {
     pub(crate) async fn change_ahead(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
-        edit: impl FnOnce(&mut Wanted) + Send + 'static,
-    ) -> Result<Arc<Wanted>, String> {
+        edit: impl FnOnce(&mut Desired) + Send + 'static,
+    ) -> Result<Arc<Desired>, String> {
         self.change_by(entry, Apply::Ahead, edit).await
     }
 
@@ -135,34 +138,34 @@ impl Inner {
         self: &Arc<Self>,
         entry: &Arc<Entry>,
         apply: Apply,
-        edit: impl FnOnce(&mut Wanted) + Send + 'static,
-    ) -> Result<Arc<Wanted>, String> {
+        edit: impl FnOnce(&mut Desired) + Send + 'static,
+    ) -> Result<Arc<Desired>, String> {
         let (inner, entry) = (self.clone(), entry.clone());
         let change = move || {
             let _alone = entry.changing.lock();
             if !inner.containers().contains_key(&entry.id) {
                 return match apply {
                     // A removed container is as good as stopped.
-                    Apply::Always => Ok(entry.wanted()),
+                    Apply::Always => Ok(entry.desired()),
                     _ => Err(format!("No such container: {}", entry.id)),
                 };
             }
-            let next = Arc::new(edited(&entry.wanted(), edit));
+            let next = Arc::new(edited(&entry.desired(), edit));
             if apply == Apply::Ahead {
-                entry.wanted.send_replace(next.clone());
+                entry.desired.send_replace(next.clone());
             }
             let Err(error) = inner.records.store(&next) else {
                 entry.is_unsaved.store(false, Ordering::Release);
                 if apply != Apply::Ahead {
-                    entry.wanted.send_replace(next.clone());
+                    entry.desired.send_replace(next.clone());
                 }
                 return Ok(next);
             };
             let error = error_chain(&error);
             let next = match apply {
                 Apply::AfterStore => return Err(error),
-                Apply::Ahead => Arc::new(edited(&next, |wanted| {
-                    wanted.goal.state = GoalState::Stopped {
+                Apply::Ahead => Arc::new(edited(&next, |desired| {
+                    desired.goal.state = GoalState::Stopped {
                         signal: None,
                         grace: Some(0),
                     };
@@ -173,7 +176,7 @@ impl Inner {
             let is_stopped = matches!(next.goal.state, GoalState::Stopped { .. });
             let is_marked = is_stopped && inner.records.store_stop(&next).is_ok();
             entry.is_unsaved.store(true, Ordering::Release);
-            entry.wanted.send_replace(next.clone());
+            entry.desired.send_replace(next.clone());
             if is_marked && apply == Apply::Always {
                 Ok(next)
             } else {
@@ -213,10 +216,10 @@ impl Inner {
         is_so: impl Fn(&Goal) -> bool + Send + 'static,
     ) -> Result<(), String> {
         let boot = self.boot().to_owned();
-        let edit = move |wanted: &mut Wanted| {
-            if is_so(&wanted.goal) {
-                let starts = wanted.goal.starts;
-                wanted.goal = Goal::new(state, starts, boot);
+        let edit = move |desired: &mut Desired| {
+            if is_so(&desired.goal) {
+                let starts = desired.goal.starts;
+                desired.goal = Goal::new(state, starts, boot);
             }
         };
         self.change_by(entry, Apply::Always, edit).await.map(drop)
@@ -228,11 +231,15 @@ impl Inner {
         entry: &Arc<Entry>,
         with_volumes: bool,
     ) -> Result<(), StepError> {
-        let (inner, wanted, entry) = (self.clone(), entry.wanted(), entry.clone());
+        let (inner, desired, entry) = (self.clone(), entry.desired(), entry.clone());
         let forget = move || -> Result<(), RecordError> {
-            let id = wanted.blueprint.id;
+            let id = desired.blueprint.id;
             if with_volumes {
-                for volume in wanted.blueprint.volumes().filter(|volume| volume.anonymous) {
+                for volume in desired
+                    .blueprint
+                    .volumes()
+                    .filter(|volume| volume.anonymous)
+                {
                     let users = || {
                         let users = inner.users_of_volume(&volume.name, Some(id));
                         users.iter().map(ToString::to_string).collect()
@@ -240,12 +247,12 @@ impl Inner {
                     // One that another container mounts stays, and so does one that cannot be removed.
                     if inner.tools.volumes.remove(&volume.name, users).is_ok() {
                         let volume = volume.name.clone();
-                        inner.tell(&entry, Happening::VolumeRemoved { volume });
+                        inner.emit(&entry, EventKind::VolumeRemoved { volume });
                     }
                 }
             }
             let _alone = entry.changing.lock();
-            inner.records.remove(&wanted)?;
+            inner.records.remove(&desired)?;
             inner.containers().remove(&id);
             inner.execs.forget(id);
             Ok(())
@@ -253,12 +260,16 @@ impl Inner {
         let forgotten = tokio::task::spawn_blocking(forget).await;
         let forgotten =
             forgotten.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        forgotten.map_err(StepError::passing)
+        forgotten.map_err(StepError::transient)
     }
 
     /// Lets the container's anonymous volumes outlive it; until its record exists they would be removed with it.
-    pub(crate) fn disown_volumes(&self, wanted: &Wanted) {
-        for volume in wanted.blueprint.volumes().filter(|volume| volume.anonymous) {
+    pub(crate) fn disown_volumes(&self, desired: &Desired) {
+        for volume in desired
+            .blueprint
+            .volumes()
+            .filter(|volume| volume.anonymous)
+        {
             if let Err(error) = self.tools.volumes.disown(&volume.name) {
                 warn!(
                     error = error_chain(&error),
@@ -269,19 +280,22 @@ impl Inner {
     }
 
     /// Reserves the addresses of a container that may still run.
-    pub(crate) fn keep_addresses(&self, wanted: &Wanted, run: &Run) {
-        let runs = run.end.is_none() && run.start > 0 && run.start == wanted.goal.starts;
-        if !runs || wanted.blueprint.network != NetworkMode::Own {
+    pub(crate) fn keep_addresses(&self, desired: &Desired, run: &Run) {
+        let runs = run.end.is_none() && run.start > 0 && run.start == desired.goal.starts;
+        if !runs || desired.blueprint.network != NetworkMode::Own {
             return;
         }
         for place in &run.places {
-            if let Some(membership) = wanted.networks.iter().find(|m| run.place(m) == Some(place))
+            if let Some(membership) = desired
+                .networks
+                .iter()
+                .find(|m| run.place(m) == Some(place))
                 && membership.is_of_swarm()
             {
-                let wish = places::wish(wanted, membership, Some(place.addr));
+                let wish = places::wish(desired, membership, Some(place.addr));
                 self.networks.wish(wish);
             }
-            if let Err(error) = self.keep_address(wanted, run, place) {
+            if let Err(error) = self.keep_address(desired, run, place) {
                 warn!(
                     error = error_chain(&error),
                     "failed to reserve the address of a running container"
@@ -293,11 +307,11 @@ impl Inner {
     /// Notes that a container that runs has an address.
     pub(crate) fn keep_address(
         &self,
-        wanted: &Wanted,
+        desired: &Desired,
         run: &Run,
-        place: &Placed,
+        place: &Attachment,
     ) -> Result<(), NetworkError> {
-        let member = places::member(wanted, run, &place.network);
+        let member = places::member(desired, run, &place.network);
         if place.wish.is_empty() {
             let taken = self.networks.take(&place.network, Some(place.addr), member);
             return taken.map(drop);
@@ -307,13 +321,13 @@ impl Inner {
     }
 
     /// Tells of something that was done at a user's request.
-    pub(crate) fn tell(&self, entry: &Entry, what: Happening) {
-        let wanted = entry.wanted();
-        let image = self.tools.images.get(&wanted.image_id).ok();
-        self.tools.events.tell(Event {
+    pub(crate) fn emit(&self, entry: &Entry, kind: EventKind) {
+        let desired = entry.desired();
+        let image = self.tools.images.get(&desired.image_id).ok();
+        self.tools.events.emit(Event {
             at: clock::now(),
-            of: Arc::new(subject(self, &wanted, image.as_deref())),
-            what,
+            subject: Arc::new(subject(self, &desired, image.as_deref())),
+            kind,
         });
     }
 }

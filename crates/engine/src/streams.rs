@@ -6,13 +6,13 @@ use shoal_runtime::{ContainerOutput, InputWriter, OperationError, TerminalSize};
 use tokio::sync::oneshot;
 
 use crate::{
-    Engine, EngineError, Inner, container::StepError, events::Happening, life::not_running,
+    Engine, EngineError, Inner, container::StepError, events::EventKind, life::not_running,
     standalone::entry::Entry,
 };
 
 /// Which streams a client wants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct StreamRequest {
     pub stdin: bool,
     pub stdout: bool,
     pub stderr: bool,
@@ -27,12 +27,12 @@ pub struct Streams {
 }
 
 /// Streams that come when the container is made.
-pub struct Attachment {
+pub struct PendingStreams {
     pub has_terminal: bool,
     streams: oneshot::Receiver<Streams>,
 }
 
-impl Attachment {
+impl PendingStreams {
     /// `None`: the container was not started, and will not be.
     pub async fn streams(self) -> Option<Streams> {
         self.streams.await.ok()
@@ -41,14 +41,18 @@ impl Attachment {
 
 impl Engine {
     /// Gives a client the container's streams: now if it runs, else as soon as it is made, so that nothing is missed.
-    pub async fn attach(&self, reference: &str, wish: Wish) -> Result<Attachment, EngineError> {
+    pub async fn attach(
+        &self,
+        reference: &str,
+        wish: StreamRequest,
+    ) -> Result<PendingStreams, EngineError> {
         let entry = self.entry(reference)?;
-        let wanted = entry.wanted();
+        let desired = entry.desired();
         let (sender, streams) = oneshot::channel();
         let sender = {
             // Its worker serves the list after it has shown that the container runs.
             let mut waiting = entry.waiting();
-            if entry.seen().pid == 0 {
+            if entry.observed().pid == 0 {
                 waiting.retain(|(_, sender)| !sender.is_closed());
                 waiting.push((wish, sender));
                 None
@@ -62,9 +66,9 @@ impl Engine {
             // The receiver is below.
             let _ = sender.send(connected);
         }
-        self.inner.tell(&entry, Happening::Attached);
-        Ok(Attachment {
-            has_terminal: wanted.blueprint.spec.tty,
+        self.inner.emit(&entry, EventKind::Attached);
+        Ok(PendingStreams {
+            has_terminal: desired.blueprint.spec.tty,
             streams,
         })
     }
@@ -84,7 +88,7 @@ impl Engine {
         }?;
         let (rows, columns) = (size.rows, size.columns);
         self.inner
-            .tell(&entry, Happening::Resized { rows, columns });
+            .emit(&entry, EventKind::Resized { rows, columns });
         Ok(())
     }
 }
@@ -94,22 +98,22 @@ impl Inner {
     pub(crate) async fn connect(
         &self,
         entry: &Arc<Entry>,
-        wish: Wish,
+        wish: StreamRequest,
     ) -> Result<Streams, StepError> {
         let (runtime, id) = (&self.tools.runtime, entry.id);
         let output = if wish.stdout || wish.stderr {
             let attached = runtime.attach(id.as_str(), wish.stdout, wish.stderr).await;
-            Some(attached.map_err(StepError::passing)?)
+            Some(attached.map_err(StepError::transient)?)
         } else {
             None
         };
-        let wanted = entry.wanted();
-        let spec = &wanted.blueprint.spec;
+        let desired = entry.desired();
+        let spec = &desired.blueprint.spec;
         let input = if !wish.stdin || !(spec.open_stdin || spec.tty) {
             None
-        } else if spec.tty || !wanted.blueprint.host.stdin_once {
+        } else if spec.tty || !desired.blueprint.host.stdin_once {
             let input = runtime.input(id.as_str()).await;
-            Some(input.map_err(StepError::passing)?)
+            Some(input.map_err(StepError::transient)?)
         } else {
             // Only the first client gets the input.
             entry.input().take()

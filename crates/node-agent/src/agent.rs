@@ -48,7 +48,7 @@ use crate::{
     task::{
         blueprint, container_id, mounts,
         requests::Requests,
-        worker::{Shown, Tools, Wanted},
+        worker::{Assignment, Shown, Tools},
     },
 };
 
@@ -130,7 +130,7 @@ struct Running {
 }
 
 struct Entry {
-    wanted: watch::Sender<Wanted>,
+    wanted: watch::Sender<Assignment>,
     shown: Arc<Mutex<Shown>>,
     requests: Arc<Requests>,
 }

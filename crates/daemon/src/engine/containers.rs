@@ -36,8 +36,8 @@ impl Engine {
         }
         let engine = agent.engine();
         for container in engine.list() {
-            let wanted = &container.wanted;
-            let is_active = container.seen.status.is_active() || !wanted.links.is_empty();
+            let wanted = &container.desired;
+            let is_active = container.observed.status.is_active() || !wanted.links.is_empty();
             if selection.includes(&wanted.blueprint.id, &wanted.blueprint.name, is_active) {
                 containers.push(standalone::container(&container, engine));
             }
@@ -57,7 +57,7 @@ impl Engine {
         let own = self.node.agent().engine().list();
         let own = own
             .iter()
-            .map(|container| standalone::state(container.seen.status));
+            .map(|container| standalone::state(container.observed.status));
         Ok(tasks.chain(own).collect())
     }
 

@@ -113,7 +113,7 @@ pub(super) fn provide(blueprint: &Blueprint) -> Result<Option<String>, StepError
         return Ok(Some(wanted.to_owned()));
     }
     if wanted != DEFAULT {
-        return Err(StepError::Final(format!(
+        return Err(StepError::Permanent(format!(
             "AppArmor profile {wanted:?} is not loaded: load it with apparmor_parser, then start the container again"
         )));
     }
@@ -127,7 +127,7 @@ pub(super) fn provide(blueprint: &Blueprint) -> Result<Option<String>, StepError
             warn!(%error, "failed to replace the AppArmor profile {DEFAULT}; using the loaded one");
         }
         Err(error) => {
-            return Err(StepError::Passing(format!(
+            return Err(StepError::Transient(format!(
                 "AppArmor is enabled, but the profile {DEFAULT} could not be loaded: {error}"
             )));
         }

@@ -23,7 +23,7 @@ use tokio::time::{self, Instant};
 use tracing::{info, warn};
 
 use self::{
-    make::{ImageDefaults, NodeFiles, Place, SpecError, Surroundings},
+    make::{ImageDefaults, NodeFiles, RunContext, SpecError, Surroundings},
     ports::{Held, PortError},
     telling::Told,
 };
@@ -31,7 +31,7 @@ use crate::{
     Tools,
     blueprint::{Blueprint, MountPoint, MountSource, NetworkMode, PortBinding},
     error_chain,
-    events::{Happening, Subject},
+    events::{EventKind, Subject},
     log_drivers::{LogSource, Order},
     volumes::{Volume, VolumeError, Volumes},
 };
@@ -40,30 +40,30 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StepError {
     /// Doing it again would fail again.
-    Final(String),
+    Permanent(String),
     /// Something of the node itself, which may pass.
-    Passing(String),
+    Transient(String),
 }
 
 impl StepError {
-    pub fn passing(error: impl std::error::Error) -> Self {
-        Self::Passing(error_chain(&error))
+    pub fn transient(error: impl std::error::Error) -> Self {
+        Self::Transient(error_chain(&error))
     }
 
-    pub fn lasting(error: impl std::error::Error) -> Self {
-        Self::Final(error_chain(&error))
+    pub fn permanent(error: impl std::error::Error) -> Self {
+        Self::Permanent(error_chain(&error))
     }
 
     pub fn into_text(self) -> String {
         match self {
-            Self::Final(text) | Self::Passing(text) => text,
+            Self::Permanent(text) | Self::Transient(text) => text,
         }
     }
 }
 
 impl From<SpecError> for StepError {
     fn from(error: SpecError) -> Self {
-        Self::lasting(error)
+        Self::permanent(error)
     }
 }
 
@@ -104,7 +104,9 @@ impl Container {
     /// Where the runtime has it; `None`: there is none.
     pub async fn phase(&self) -> Result<Option<Phase>, StepError> {
         let state = self.tools.runtime.state(self.id.as_str()).await;
-        Ok(state.map_err(StepError::passing)?.map(|state| state.phase))
+        Ok(state
+            .map_err(StepError::transient)?
+            .map(|state| state.phase))
     }
 
     /// The image of this name: the node's own when it has one, else the registry's.
@@ -118,17 +120,17 @@ impl Container {
             return Ok(image);
         }
         let auth = auth.map(RegistryAuth::from_header).transpose();
-        let auth = auth.map_err(StepError::lasting)?.flatten();
+        let auth = auth.map_err(StepError::permanent)?.flatten();
         let began = Instant::now();
         let pulled = self.tools.images.pull(name, auth, progress);
         let pulled = pulled.await.map_err(|error| {
             let error = shoal_types::text::without_error_numbers(&error_chain(&error));
-            StepError::Final(format!("No such image: {name}: {error}"))
+            StepError::Permanent(format!("No such image: {name}: {error}"))
         })?;
         if self.tools.events.is_new_pull(name, began) {
             let config = pulled.config.oci().config().clone();
             let labels = config.and_then(|config| config.labels().clone());
-            self.tell(Happening::Pulled {
+            self.emit(EventKind::Pulled {
                 labels: labels.unwrap_or_default().into_iter().collect(),
             });
         }
@@ -141,7 +143,7 @@ impl Container {
         &mut self,
         blueprint: &Blueprint,
         image: &Image,
-        place: Place,
+        place: RunContext,
         files: Vec<shoal_runtime::ContainerFile>,
         group: ContainerEndpoints,
     ) -> Result<(), StepError> {
@@ -178,9 +180,9 @@ impl Container {
                 }
                 Err(match error {
                     CreateError::Invalid(_) | CreateError::Impossible(_) => {
-                        StepError::lasting(error)
+                        StepError::permanent(error)
                     }
-                    error => StepError::passing(error),
+                    error => StepError::transient(error),
                 })
             }
         }
@@ -206,7 +208,11 @@ impl Container {
             labels: &self.subject.labels,
             env: env.unwrap_or_default(),
         };
-        if driver.destination().map_err(StepError::lasting)?.is_none() {
+        if driver
+            .destination()
+            .map_err(StepError::permanent)?
+            .is_none()
+        {
             let (attributes, errors) = source.attributes(&driver);
             for error in errors {
                 warn!(container.id = %self.id, error, "ignoring an invalid log option");
@@ -216,14 +222,14 @@ impl Container {
             self.tools.forwarding.dismiss(&self.id);
             return Ok(());
         }
-        let origin = source.origin(&driver).map_err(StepError::Final)?;
+        let origin = source.origin(&driver).map_err(StepError::Permanent)?;
         let order = Order {
             driver,
             origin,
             sent: None,
         };
         let assigned = self.tools.forwarding.assign(self.id, order);
-        assigned.map_err(StepError::passing)
+        assigned.map_err(StepError::transient)
     }
 
     /// The blueprint with the layers of the images that it mounts; `None`: it mounts none.
@@ -265,11 +271,11 @@ impl Container {
         for volume in provided?.into_iter().flatten() {
             if volume.is_new {
                 let volume = volume.name.clone();
-                self.tell(Happening::VolumeCreated { volume });
+                self.emit(EventKind::VolumeCreated { volume });
             }
             if !volume.options.is_empty() {
                 let mounted = self.tools.mounted.provide(volume).await;
-                mounted.map_err(StepError::lasting)?;
+                mounted.map_err(StepError::permanent)?;
             }
         }
         Ok(())
@@ -292,11 +298,11 @@ impl Container {
         }
         if !group.endpoints.is_empty() {
             let netns = self.tools.runtime.netns(self.id.as_str()).await;
-            let netns = netns.map_err(StepError::passing)?;
+            let netns = netns.map_err(StepError::transient)?;
             let attached = self.tools.datapath.attach(netns, group.clone()).await;
             attached.map_err(|error| match error {
-                AttachError::InterfaceTaken { .. } => StepError::lasting(error),
-                error => StepError::passing(error),
+                AttachError::InterfaceTaken { .. } => StepError::permanent(error),
+                error => StepError::transient(error),
             })?;
         }
         let before = self.attached.iter().flat_map(|known| &known.endpoints);
@@ -312,7 +318,7 @@ impl Container {
     pub async fn leave(&self, network: &str, addr: std::net::Ipv4Addr) -> Result<(), StepError> {
         let (datapath, id) = (&self.tools.datapath, self.id.as_str());
         let disconnected = datapath.disconnect(network, addr, id).await;
-        disconnected.map_err(StepError::passing)
+        disconnected.map_err(StepError::transient)
     }
 
     /// Gives the container's addresses and ports up, before anybody is told that it has ended. `endpoints` are those it
@@ -386,8 +392,8 @@ impl Container {
         let id = id.as_str();
         info!(signal = signal.as_raw(), ?grace, "stopping the container");
         let signalled = runtime.signal(id, signal).await;
-        signalled.map_err(StepError::passing)?;
-        self.tell(Happening::Signalled {
+        signalled.map_err(StepError::transient)?;
+        self.emit(EventKind::Signalled {
             signal: signal.as_raw(),
         });
         let ended = async {
@@ -400,13 +406,13 @@ impl Container {
             exit
         } else {
             warn!(?grace, "the container did not stop in time and is killed");
-            runtime.kill(id).await.map_err(StepError::passing)?;
-            self.tell(Happening::Signalled {
+            runtime.kill(id).await.map_err(StepError::transient)?;
+            self.emit(EventKind::Signalled {
                 signal: Signal::KILL.as_raw(),
             });
             runtime.wait(id).await
         };
-        exit.map_err(StepError::passing)
+        exit.map_err(StepError::transient)
     }
 
     /// Takes the container away, except for what is to be kept. Its endpoints are given up before.
@@ -415,7 +421,7 @@ impl Container {
             self.tools.forwarding.removed(&self.id).await;
         }
         let deleted = self.tools.runtime.delete_keeping(self.id.as_str(), keep);
-        deleted.await.map_err(StepError::passing)
+        deleted.await.map_err(StepError::transient)
     }
 
     /// Removes the volumes that were made for this container alone, and tells that nothing is left of it.
@@ -425,7 +431,7 @@ impl Container {
             .tools
             .mounted
             .release_owned(|owner| *owner == container);
-        unmounted.await.map_err(StepError::passing)?;
+        unmounted.await.map_err(StepError::transient)?;
         let volumes = self.tools.volumes.clone();
         let remove = move || volumes.remove_owned(|owner| *owner == container);
         let removed = tokio::task::spawn_blocking(remove).await;
@@ -436,7 +442,7 @@ impl Container {
             return Ok(());
         }
         let errors: Vec<String> = errors.iter().map(error_chain).collect();
-        Err(StepError::Passing(errors.join("; ")))
+        Err(StepError::Transient(errors.join("; ")))
     }
 }
 
@@ -484,12 +490,12 @@ fn provide(
                 let made = std::fs::create_dir_all(&bind.source);
                 return made.map(|()| None).map_err(|error| {
                     let error = error_chain(&error);
-                    StepError::Final(format!(
+                    StepError::Permanent(format!(
                         "error while creating mount source path '{source}': {error}"
                     ))
                 });
             }
-            Err(StepError::Final(no_source(&bind.source)))
+            Err(StepError::Permanent(no_source(&bind.source)))
         }
         MountSource::Volume(volume) => {
             let owner = volume.anonymous.then_some(container);
@@ -504,7 +510,7 @@ fn provide(
                     if volume.no_copy && found.options.is_empty() {
                         // Other mounts recover when the volume is populated for them.
                         let recovered = shoal_runtime::recover_population(&found.mountpoint);
-                        recovered.map_err(StepError::passing)?;
+                        recovered.map_err(StepError::transient)?;
                     }
                     Ok(Some(found))
                 }
@@ -515,9 +521,12 @@ fn provide(
                     | VolumeError::Options(_)),
                 ) => {
                     let error = error_chain(&error);
-                    Err(StepError::Final(format!("create {}: {error}", volume.name)))
+                    Err(StepError::Permanent(format!(
+                        "create {}: {error}",
+                        volume.name
+                    )))
                 }
-                Err(error) => Err(StepError::passing(error)),
+                Err(error) => Err(StepError::transient(error)),
             }
         }
     }
@@ -547,7 +556,7 @@ impl Tools {
         blueprint: &Blueprint,
     ) -> Result<Surroundings, StepError> {
         let files = if blueprint.network == NetworkMode::Host {
-            NodeFiles::read().map_err(StepError::passing)?
+            NodeFiles::read().map_err(StepError::transient)?
         } else {
             NodeFiles::default()
         };
@@ -566,7 +575,7 @@ impl Tools {
             None
         } else {
             let found = defaults.runtimes.find(name);
-            found.map_err(StepError::lasting)?.cloned()
+            found.map_err(StepError::permanent)?.cloned()
         };
         Ok(Surroundings {
             runtime,

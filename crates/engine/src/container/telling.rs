@@ -5,7 +5,7 @@ use shoal_runtime::{ExitStatus, Phase};
 use super::Container;
 use crate::{
     clock,
-    events::{Event, Happening},
+    events::{Event, EventKind},
 };
 
 /// How far a container's life has been told.
@@ -59,7 +59,7 @@ impl Container {
     pub(super) fn tell_created(&mut self) {
         let told = self.told.get_or_insert_default();
         if !std::mem::replace(&mut told.created, true) {
-            self.tell(Happening::Created);
+            self.emit(EventKind::Created);
         }
     }
 
@@ -70,17 +70,17 @@ impl Container {
             return;
         }
         for (network, name) in self.subject.networks.clone() {
-            self.tell(Happening::Connected { network, name });
+            self.emit(EventKind::Connected { network, name });
         }
         for volume in self.subject.volumes.clone() {
-            self.tell(Happening::Mounted(volume));
+            self.emit(EventKind::Mounted(volume));
         }
     }
 
     pub(super) fn tell_started(&mut self, at: jiff::Timestamp) {
         let told = self.told.get_or_insert_default();
         if told.running.replace(at).is_none() {
-            self.tell(Happening::Started);
+            self.emit(EventKind::Started);
         }
     }
 
@@ -91,11 +91,11 @@ impl Container {
             return;
         }
         for (network, name) in self.subject.networks.clone() {
-            self.tell(Happening::Disconnected { network, name });
+            self.emit(EventKind::Disconnected { network, name });
         }
         for volume in &self.subject.volumes {
             let volume = volume.name.clone();
-            self.tell(Happening::Unmounted { volume });
+            self.emit(EventKind::Unmounted { volume });
         }
     }
 
@@ -105,10 +105,10 @@ impl Container {
             return;
         };
         if exit.oom_killed {
-            self.tell(Happening::OutOfMemory);
+            self.emit(EventKind::OutOfMemory);
         }
         let lived = exit.at.duration_since(since).try_into();
-        self.tell(Happening::Died {
+        self.emit(EventKind::Died {
             code: exit.code,
             lived: lived.unwrap_or_default(),
         });
@@ -117,19 +117,19 @@ impl Container {
     /// `whole`: nothing of it is left.
     pub(super) fn tell_removed(&mut self, volumes: Vec<String>, whole: bool) {
         for volume in volumes {
-            self.tell(Happening::VolumeRemoved { volume });
+            self.emit(EventKind::VolumeRemoved { volume });
         }
         let told = self.told.get_or_insert_default();
         if whole && std::mem::take(&mut told.created) {
-            self.tell(Happening::Removed);
+            self.emit(EventKind::Removed);
         }
     }
 
-    pub fn tell(&self, what: Happening) {
-        self.tools.events.tell(Event {
+    pub fn emit(&self, kind: EventKind) {
+        self.tools.events.emit(Event {
             at: clock::now(),
-            of: self.subject.clone(),
-            what,
+            subject: self.subject.clone(),
+            kind,
         });
     }
 }

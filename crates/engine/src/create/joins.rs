@@ -6,7 +6,7 @@ use super::{NetworkChoice, NewContainer};
 use crate::{
     Engine, EngineError, Inner,
     blueprint::{NetworkMode, Share},
-    standalone::{Lookup, Wanted},
+    standalone::{Desired, Lookup},
 };
 
 impl Engine {
@@ -26,7 +26,7 @@ impl Engine {
         }
         if let Share::Of(other) = host.ipc {
             host.ipc_is_private = !self.entry(other.as_str()).is_ok_and(|entry| {
-                let other = entry.wanted();
+                let other = entry.desired();
                 other.blueprint.host.ipc != Share::Own
                     || other.request["HostConfig"]["IpcMode"] == "shareable"
             });
@@ -50,8 +50,8 @@ impl Engine {
     }
 
     /// Looks up the networks and the network owner that did not exist when the container was created.
-    pub(crate) fn resolve_missing(&self, wanted: &mut Wanted) {
-        for membership in &mut wanted.networks {
+    pub(crate) fn resolve_missing(&self, desired: &mut Desired) {
+        for membership in &mut desired.networks {
             if membership.lookup != Lookup::Done
                 && let Some(network) = self.inner.networks.find(&membership.network)
             {
@@ -59,7 +59,7 @@ impl Engine {
                 membership.lookup = Lookup::Done;
             }
         }
-        let blueprint = &mut wanted.blueprint;
+        let blueprint = &mut desired.blueprint;
         if blueprint.host.network_owner.is_empty() {
             return;
         }

@@ -77,7 +77,7 @@ impl Engine {
             let (theirs, writable_submounts) = if let Some(theirs) = &from.mounts {
                 (theirs.clone(), Vec::new())
             } else {
-                let other = self.entry(&from.container)?.wanted();
+                let other = self.entry(&from.container)?.desired();
                 let other = &other.blueprint;
                 (other.mounts.clone(), other.host.writable_submounts.clone())
             };

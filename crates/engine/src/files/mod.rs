@@ -52,7 +52,7 @@ pub use self::{
 };
 use crate::{
     Engine, EngineError, clock, error_chain,
-    events::{Event, Happening, Subject},
+    events::{Event, EventKind, Subject},
     standalone::entry::Entry,
 };
 
@@ -137,8 +137,8 @@ impl Engine {
 impl Files {
     pub async fn stat(&self, path: &str) -> Result<PathStat, EngineError> {
         let opened = self.open().await?;
-        let wanted = path.to_owned();
-        let found = blocking(move || (stat(&opened.root, &wanted), opened))
+        let requested = path.to_owned();
+        let found = blocking(move || (stat(&opened.root, &requested), opened))
             .await
             .0;
         Ok(found.map_err(|errno| self.path_error(path, errno))?.0)
@@ -147,8 +147,8 @@ impl Files {
     /// What is at a path, as an archive in which it has the path's last name.
     pub async fn copy_out(&self, path: &str) -> Result<(PathStat, Archive), EngineError> {
         let opened = self.open().await?;
-        let wanted = path.to_owned();
-        let (found, opened) = blocking(move || (stat(&opened.root, &wanted), opened)).await;
+        let requested = path.to_owned();
+        let (found, opened) = blocking(move || (stat(&opened.root, &requested), opened)).await;
         let (found, real) = found.map_err(|errno| self.path_error(path, errno))?;
         // The root has no name, only the slash after it.
         let name = found.name.trim_start_matches('/').to_owned();
@@ -156,7 +156,7 @@ impl Files {
             opened.pack(&real, Some(name.as_bytes()), out)
         });
         let path = path.to_owned();
-        self.tell(Happening::Copied { out: true, path });
+        self.emit(EventKind::Copied { out: true, path });
         Ok((found, archive))
     }
 
@@ -168,23 +168,23 @@ impl Files {
         archive: impl AsyncRead + Unpin + Send + 'static,
     ) -> Result<(), EngineError> {
         let opened = self.open().await?;
-        let (wanted, of) = (path.to_owned(), self.of.clone());
+        let (requested, of) = (path.to_owned(), self.of.clone());
         let archive = Blocking::watched(archive, self.watchdog());
         // The layers of other containers do not outlive a boot.
         let is_kept = self
             .entry()
-            .is_some_and(|entry| !entry.wanted().auto_remove);
+            .is_some_and(|entry| !entry.desired().auto_remove);
         let runtime = &self.engine.inner.tools.runtime;
         let layer = is_kept.then(|| runtime.layer(of.subject.id.as_str()));
         let unpacked = blocking(move || {
             // Moves the lock into the closure, too.
             let opened = opened;
             let root = &opened.root;
-            let into = root.resolve(wanted.as_bytes()).and_then(|into| {
+            let into = root.resolve(requested.as_bytes()).and_then(|into| {
                 let found = root.find(&into)?;
                 Ok((into, kind(&fs::fstat(found)?)))
             });
-            let (into, kind) = into.map_err(|errno| path_error(&of, &wanted, errno))?;
+            let (into, kind) = into.map_err(|errno| path_error(&of, &requested, errno))?;
             if kind != FileType::Directory {
                 let text = "extraction point is not a directory";
                 return Err(EngineError::Invalid(text.to_owned()));
@@ -218,7 +218,7 @@ impl Files {
         });
         unpacked.await?;
         let path = path.to_owned();
-        self.tell(Happening::Copied { out: false, path });
+        self.emit(EventKind::Copied { out: false, path });
         Ok(())
     }
 
@@ -256,7 +256,7 @@ impl Files {
             root,
             _lock: lock.filter(|_| !runs),
         };
-        self.tell(Happening::Exported);
+        self.emit(EventKind::Exported);
         Ok(packed(self.watchdog(), move |out| {
             opened.pack(b"", None, out)
         }))
@@ -338,7 +338,7 @@ impl Files {
                 EngineError::failed(error)
             }
         })?;
-        self.tell(Happening::Committed);
+        self.emit(EventKind::Committed);
         Ok(image.id.to_string())
     }
 
@@ -391,11 +391,11 @@ impl Files {
         path_error(&self.of, path, errno)
     }
 
-    fn tell(&self, what: Happening) {
-        self.engine.inner.tools.events.tell(Event {
+    fn emit(&self, kind: EventKind) {
+        self.engine.inner.tools.events.emit(Event {
             at: clock::now(),
-            of: Arc::new(self.of.subject.clone()),
-            what,
+            subject: Arc::new(self.of.subject.clone()),
+            kind,
         });
     }
 }

@@ -26,9 +26,9 @@ impl Files {
         let entry = self.entry();
         let is_new = entry
             .as_ref()
-            .is_some_and(|entry| entry.seen().run.started.is_none());
+            .is_some_and(|entry| entry.observed().run.started.is_none());
         let blueprint = entry.map(|entry| {
-            let blueprint = &entry.wanted().blueprint;
+            let blueprint = &entry.desired().blueprint;
             tools
                 .stand_ins
                 .fill(blueprint)

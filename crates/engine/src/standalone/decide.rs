@@ -7,19 +7,19 @@ use super::{Goal, GoalState, Run};
 
 /// Where the runtime has the container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Presence {
     Absent,
     /// Made, and waiting for its start.
-    Made,
+    Created,
     Running,
     /// Its end has not been noted yet.
-    Ended,
+    Exited,
 }
 
 pub(crate) struct View<'a> {
     pub goal: &'a Goal,
     pub auto_remove: bool,
-    pub place: Place,
+    pub presence: Presence,
     pub run: &'a Run,
     pub now: Timestamp,
 }
@@ -28,7 +28,7 @@ pub(crate) struct View<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Make the container, in a new run.
-    Make,
+    Create,
     Start,
     Stop {
         signal: Option<i32>,
@@ -52,15 +52,15 @@ pub(crate) fn decide(view: &View<'_>) -> Step {
     let View {
         goal,
         auto_remove,
-        place,
+        presence,
         run,
         now,
     } = *view;
-    match (goal.state, place) {
+    match (goal.state, presence) {
         (GoalState::Gone { .. }, _) => Step::Remove,
-        (GoalState::Stopped { signal, grace }, Place::Running) => Step::Stop { signal, grace },
-        (_, Place::Ended) | (GoalState::Stopped { .. }, Place::Made) => Step::Clear,
-        (GoalState::Stopped { .. }, Place::Absent) => {
+        (GoalState::Stopped { signal, grace }, Presence::Running) => Step::Stop { signal, grace },
+        (_, Presence::Exited) | (GoalState::Stopped { .. }, Presence::Created) => Step::Clear,
+        (GoalState::Stopped { .. }, Presence::Absent) => {
             let has_run = run.start > 0;
             match &run.end {
                 None if has_run => Step::Lose,
@@ -68,13 +68,13 @@ pub(crate) fn decide(view: &View<'_>) -> Step {
                 _ => Step::Wait { until: None },
             }
         }
-        (GoalState::Running, Place::Made) => Step::Start,
-        (GoalState::Running, Place::Running) => Step::Wait { until: None },
-        (GoalState::Running, Place::Absent) if run.start != goal.starts => Step::Make,
-        (GoalState::Running, Place::Absent) => match &run.end {
+        (GoalState::Running, Presence::Created) => Step::Start,
+        (GoalState::Running, Presence::Running) => Step::Wait { until: None },
+        (GoalState::Running, Presence::Absent) if run.start != goal.starts => Step::Create,
+        (GoalState::Running, Presence::Absent) => match &run.end {
             None => Step::Lose,
             Some(end) => match end.again {
-                Some(at) if at <= now => Step::Make,
+                Some(at) if at <= now => Step::Create,
                 Some(at) => Step::Wait { until: Some(at) },
                 None if auto_remove => Step::Retire,
                 None => Step::Wait { until: None },
@@ -100,7 +100,7 @@ mod tests {
     struct World {
         goal: Goal,
         auto_remove: bool,
-        place: Place,
+        presence: Presence,
         run: Run,
         now: Timestamp,
         is_gone: bool,
@@ -112,7 +112,7 @@ mod tests {
             let step = decide(&View {
                 goal: &self.goal,
                 auto_remove: self.auto_remove,
-                place: self.place,
+                presence: self.presence,
                 run: &self.run,
                 now: self.now,
             });
@@ -121,28 +121,28 @@ mod tests {
                 ..End::default()
             };
             match step {
-                Step::Make => {
+                Step::Create => {
                     let restarts = if self.run.start == self.goal.starts {
                         self.run.restarts + 1
                     } else {
                         0
                     };
-                    self.place = Place::Made;
+                    self.presence = Presence::Created;
                     self.run = Run {
                         start: self.goal.starts,
                         restarts,
                         ..Run::default()
                     };
                 }
-                Step::Start => self.place = Place::Running,
-                Step::Stop { .. } => self.place = Place::Ended,
+                Step::Start => self.presence = Presence::Running,
+                Step::Stop { .. } => self.presence = Presence::Exited,
                 Step::Clear => {
-                    self.place = Place::Absent;
+                    self.presence = Presence::Absent;
                     self.run.end.get_or_insert_with(end);
                 }
                 Step::Lose => self.run.end = Some(end()),
                 Step::Remove => {
-                    self.place = Place::Absent;
+                    self.presence = Presence::Absent;
                     self.is_gone = true;
                 }
                 Step::Retire => self.goal.state = GONE,
@@ -164,18 +164,18 @@ mod tests {
 
     fn worlds() -> impl Strategy<Value = World> {
         let state = prop_oneof![Just(GONE), Just(STOPPED), Just(GoalState::Running)];
-        let place = prop_oneof![
-            Just(Place::Absent),
-            Just(Place::Made),
-            Just(Place::Running),
-            Just(Place::Ended)
+        let presence = prop_oneof![
+            Just(Presence::Absent),
+            Just(Presence::Created),
+            Just(Presence::Running),
+            Just(Presence::Exited)
         ];
         let end = prop::option::of((0..3i32, prop::option::of(0..3i64)));
-        (state, 0..3u32, any::<bool>(), place, 0..3u32, end).prop_map(
-            |(state, starts, auto_remove, place, start, end)| World {
+        (state, 0..3u32, any::<bool>(), presence, 0..3u32, end).prop_map(
+            |(state, starts, auto_remove, presence, start, end)| World {
                 goal: Goal::new(state, starts.max(start), String::new()),
                 auto_remove,
-                place,
+                presence,
                 run: Run {
                     start,
                     end: end.map(|(code, again)| End {
@@ -198,11 +198,11 @@ mod tests {
             world.settle();
             match goal {
                 GoalState::Gone { .. } => prop_assert!(world.is_gone),
-                GoalState::Stopped { .. } => prop_assert!(world.place == Place::Absent),
+                GoalState::Stopped { .. } => prop_assert!(world.presence == Presence::Absent),
                 GoalState::Running => {
                     // It runs, or had ended and is not to be started again.
                     let over = world.run.end.is_some() || world.is_gone;
-                    prop_assert!(world.place == Place::Running || over);
+                    prop_assert!(world.presence == Presence::Running || over);
                 }
             }
         }
@@ -211,10 +211,10 @@ mod tests {
         fn a_new_start_runs(mut world in worlds()) {
             prop_assume!(world.goal.state == GoalState::Running);
             // A start is only taken when the run before it is over.
-            world.place = Place::Absent;
+            world.presence = Presence::Absent;
             world.goal.starts = world.run.start + 1;
             world.settle();
-            prop_assert!(world.place == Place::Running);
+            prop_assert!(world.presence == Presence::Running);
         }
 
         #[test]

@@ -10,16 +10,16 @@ use tokio::sync::{Notify, oneshot, watch};
 use crate::{
     EngineError,
     files::Access,
-    standalone::{Run, Seen, Status, Wanted},
-    streams::{Streams, Wish},
+    standalone::{Desired, Observed, Run, Status},
+    streams::{StreamRequest, Streams},
 };
 
 pub(crate) struct Entry {
     pub(crate) id: ContainerId,
-    pub(crate) wanted: watch::Sender<Arc<Wanted>>,
-    pub(crate) seen: watch::Sender<Arc<Seen>>,
+    pub(crate) desired: watch::Sender<Arc<Desired>>,
+    pub(crate) observed: watch::Sender<Arc<Observed>>,
     /// Clients that want its streams, and came before the container was made.
-    pub(crate) waiting: Mutex<Vec<(Wish, oneshot::Sender<Streams>)>>,
+    pub(crate) waiting: Mutex<Vec<(StreamRequest, oneshot::Sender<Streams>)>>,
     /// Keeps its standard input from ending before a client has come for it.
     pub(crate) input: Mutex<Option<InputWriter>>,
     /// Wakes the worker after a change that it does not notice itself, such as a pause.
@@ -30,14 +30,14 @@ pub(crate) struct Entry {
     pub(crate) changing: Mutex<()>,
     /// `docker restart` is between its stop and its start.
     pub(crate) restarting: AtomicBool,
-    /// The record on disk is older than `wanted`; the worker writes it again.
+    /// The record on disk is older than `desired`; the worker writes it again.
     pub(crate) is_unsaved: AtomicBool,
     /// The error of a step that keeps failing, sent after each further attempt.
     pub(crate) stuck: watch::Sender<String>,
 }
 
 impl Entry {
-    pub(crate) fn new(wanted: Wanted, run: Run) -> Self {
+    pub(crate) fn new(desired: Desired, run: Run) -> Self {
         // Its worker finds out whether it still runs. Until then it must not count as ended.
         let status = match &run.end {
             _ if run.start == 0 => Status::Created,
@@ -45,15 +45,15 @@ impl Entry {
             Some(_) => Status::Exited,
             None => Status::Running,
         };
-        let seen = Seen {
+        let observed = Observed {
             status,
             run,
-            ..Seen::default()
+            ..Observed::default()
         };
         Self {
-            id: wanted.blueprint.id,
-            wanted: watch::Sender::new(Arc::new(wanted)),
-            seen: watch::Sender::new(Arc::new(seen)),
+            id: desired.blueprint.id,
+            desired: watch::Sender::new(Arc::new(desired)),
+            observed: watch::Sender::new(Arc::new(observed)),
             waiting: Mutex::default(),
             input: Mutex::default(),
             look: Notify::new(),
@@ -65,29 +65,29 @@ impl Entry {
         }
     }
 
-    pub(crate) fn wanted(&self) -> Arc<Wanted> {
-        self.wanted.borrow().clone()
+    pub(crate) fn desired(&self) -> Arc<Desired> {
+        self.desired.borrow().clone()
     }
 
-    pub(crate) fn seen(&self) -> Arc<Seen> {
-        self.seen.borrow().clone()
+    pub(crate) fn observed(&self) -> Arc<Observed> {
+        self.observed.borrow().clone()
     }
 
     /// Waits until the worker shows a state, or reports that it cannot get there. The worker keeps trying.
-    pub(crate) async fn until(&self, is_so: impl Fn(&Seen) -> bool) -> Result<(), EngineError> {
-        let (mut seen, mut stuck) = (self.seen.subscribe(), self.stuck.subscribe());
+    pub(crate) async fn until(&self, is_so: impl Fn(&Observed) -> bool) -> Result<(), EngineError> {
+        let (mut observed, mut stuck) = (self.observed.subscribe(), self.stuck.subscribe());
         tokio::select! {
             biased;
-            _ = seen.wait_for(|seen| seen.is_gone || is_so(seen)) => Ok(()),
+            _ = observed.wait_for(|observed| observed.is_gone || is_so(observed)) => Ok(()),
             _ = stuck.changed() => Err(EngineError::Failed(self.stuck.borrow().clone())),
         }
     }
 
     pub(crate) fn name(&self) -> String {
-        self.wanted.borrow().blueprint.name.clone()
+        self.desired.borrow().blueprint.name.clone()
     }
 
-    pub(crate) fn waiting(&self) -> MutexGuard<'_, Vec<(Wish, oneshot::Sender<Streams>)>> {
+    pub(crate) fn waiting(&self) -> MutexGuard<'_, Vec<(StreamRequest, oneshot::Sender<Streams>)>> {
         self.waiting.lock()
     }
 

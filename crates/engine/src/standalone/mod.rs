@@ -13,7 +13,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use serde::{Deserialize, Serialize};
 use shoal_types::Timestamp;
 
-pub use self::{places::Placed, restart::RestartPolicy};
+pub use self::{places::Attachment, restart::RestartPolicy};
 use crate::{
     blueprint::{Blueprint, PortBinding},
     container::health::Health,
@@ -22,7 +22,7 @@ use crate::{
 
 /// A container as its user wants it. Complete: nothing in it has to be looked up later.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Wanted {
+pub struct Desired {
     pub blueprint: Blueprint,
     pub created: Timestamp,
     /// Of the image, `sha256:…`; its name is in the blueprint.
@@ -136,7 +136,7 @@ pub struct Run {
     pub started: Option<Timestamp>,
     pub end: Option<End>,
     /// In the order in which it came into them.
-    pub places: Vec<Placed>,
+    pub places: Vec<Attachment>,
     pub ports: Vec<PortBinding>,
     pub healthy: bool,
 }
@@ -189,7 +189,7 @@ impl Status {
 
 /// What is known of a container that a user wants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct Observed {
     pub status: Status,
     pub run: Run,
     /// In the node's own pid namespace; 0: it does not run.
@@ -206,6 +206,6 @@ pub struct Seen {
 /// What a listing shows of a container.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
-    pub wanted: std::sync::Arc<Wanted>,
-    pub seen: std::sync::Arc<Seen>,
+    pub desired: std::sync::Arc<Desired>,
+    pub observed: std::sync::Arc<Observed>,
 }

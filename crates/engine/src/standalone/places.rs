@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 use shoal_network::Endpoint;
 use shoal_types::object::ContainerWish;
 
-use super::{Membership, Run, Wanted};
+use super::{Desired, Membership, Run};
 use crate::network::Member;
 
 /// Where a run of a container is in a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Placed {
+pub struct Attachment {
     /// Id of the network.
     pub network: String,
     /// What the membership calls a network of the swarm; else empty.
@@ -31,8 +31,8 @@ pub struct Placed {
 }
 
 impl Run {
-    pub fn place(&self, membership: &Membership) -> Option<&Placed> {
-        let is_it = |place: &&Placed| {
+    pub fn place(&self, membership: &Membership) -> Option<&Attachment> {
+        let is_it = |place: &&Attachment| {
             let names = [&place.network, &place.wish];
             place.number == membership.number && names.contains(&&membership.network)
         };
@@ -41,16 +41,16 @@ impl Run {
 }
 
 /// Memberships that the run has no place for yet.
-pub(crate) fn missing<'a>(wanted: &'a Wanted, run: &Run) -> Vec<&'a Membership> {
-    let all = wanted.networks.iter();
+pub(crate) fn missing<'a>(desired: &'a Desired, run: &Run) -> Vec<&'a Membership> {
+    let all = desired.networks.iter();
     all.filter(|membership| run.place(membership).is_none())
         .collect()
 }
 
 /// Places that are not wanted any more.
-pub(crate) fn surplus(wanted: &Wanted, run: &Run) -> Vec<Placed> {
-    let is_wanted = |place: &&Placed| {
-        let mut all = wanted.networks.iter();
+pub(crate) fn surplus(desired: &Desired, run: &Run) -> Vec<Attachment> {
+    let is_wanted = |place: &&Attachment| {
+        let mut all = desired.networks.iter();
         all.any(|membership| run.place(membership) == Some(*place))
     };
     let places = run.places.iter().filter(|place| !is_wanted(place));
@@ -58,21 +58,21 @@ pub(crate) fn surplus(wanted: &Wanted, run: &Run) -> Vec<Placed> {
 }
 
 /// Of both versions.
-pub(crate) fn addresses(places: &[Placed]) -> Vec<IpAddr> {
-    let of = |place: &Placed| [Some(place.addr.into()), place.addr6.map(IpAddr::V6)];
+pub(crate) fn addresses(places: &[Attachment]) -> Vec<IpAddr> {
+    let of = |place: &Attachment| [Some(place.addr.into()), place.addr6.map(IpAddr::V6)];
     places.iter().flat_map(of).flatten().collect()
 }
 
-fn asked_for<'a>(wanted: &'a Wanted, place: &Placed) -> Option<&'a Membership> {
-    let mut own = wanted.networks.iter();
+fn asked_for<'a>(desired: &'a Desired, place: &Attachment) -> Option<&'a Membership> {
+    let mut own = desired.networks.iter();
     own.find(|membership| membership.number == place.number)
 }
 
 /// The places in the order in which they are taken as the way out.
-fn ranked<'a>(wanted: &Wanted, run: &'a Run) -> Vec<&'a Placed> {
-    let mut places: Vec<&Placed> = run.places.iter().collect();
+fn ranked<'a>(desired: &Desired, run: &'a Run) -> Vec<&'a Attachment> {
+    let mut places: Vec<&Attachment> = run.places.iter().collect();
     places.sort_by_key(|place| {
-        let membership = asked_for(wanted, place);
+        let membership = asked_for(desired, place);
         (
             place.internal,
             Reverse(membership.map_or(0, |own| own.priority)),
@@ -82,30 +82,30 @@ fn ranked<'a>(wanted: &Wanted, run: &'a Run) -> Vec<&'a Placed> {
 }
 
 /// Where the default route leaves and published ports come in.
-pub(crate) fn way_out<'a>(wanted: &Wanted, run: &'a Run) -> Option<&'a Placed> {
-    ranked(wanted, run)
+pub(crate) fn way_out<'a>(desired: &Desired, run: &'a Run) -> Option<&'a Attachment> {
+    ranked(desired, run)
         .into_iter()
         .find(|place| !place.internal)
 }
 
 /// What others in a network know of the container.
-pub(crate) fn member(wanted: &Wanted, run: &Run, network: &str) -> Member {
+pub(crate) fn member(desired: &Desired, run: &Run, network: &str) -> Member {
     let place = run.places.iter().find(|place| place.network == network);
-    let mut own = wanted.networks.iter();
+    let mut own = desired.networks.iter();
     let membership = own.find(|membership| {
         membership.network == network || place.is_some() && run.place(membership) == place
     });
     Member {
-        container: wanted.blueprint.id,
+        container: desired.blueprint.id,
         addr6: match place {
             Some(place) => place.addr6,
             None => membership.and_then(|membership| membership.addr6),
         },
         names: names(
-            wanted,
+            desired,
             membership.map_or(&[], |membership| &membership.aliases),
         ),
-        ports: if way_out(wanted, run).is_some_and(|way| way.network == network) {
+        ports: if way_out(desired, run).is_some_and(|way| way.network == network) {
             run.ports.clone()
         } else {
             Vec::new()
@@ -115,22 +115,22 @@ pub(crate) fn member(wanted: &Wanted, run: &Run, network: &str) -> Member {
 
 /// What the managers are asked for: the address `addr`, or the one that the user wants.
 pub(crate) fn wish(
-    wanted: &Wanted,
+    desired: &Desired,
     membership: &Membership,
     addr: Option<Ipv4Addr>,
 ) -> ContainerWish {
     ContainerWish {
-        container: wanted.blueprint.id,
+        container: desired.blueprint.id,
         ticket: rand::random(),
         network: membership.network.clone(),
         addr: addr.or(membership.addr),
-        names: names(wanted, &membership.aliases),
+        names: names(desired, &membership.aliases),
     }
 }
 
 /// What other containers call this one: its name first.
-pub(crate) fn names(wanted: &Wanted, aliases: &[String]) -> Vec<String> {
-    let blueprint = &wanted.blueprint;
+pub(crate) fn names(desired: &Desired, aliases: &[String]) -> Vec<String> {
+    let blueprint = &desired.blueprint;
     let own = [blueprint.name.clone(), blueprint.id.short().to_owned()];
     let mut names: Vec<String> = own.into_iter().chain(aliases.iter().cloned()).collect();
     names.extend(Some(blueprint.spec.hostname.clone()).filter(|name| !name.is_empty()));
@@ -139,9 +139,9 @@ pub(crate) fn names(wanted: &Wanted, aliases: &[String]) -> Vec<String> {
     names
 }
 
-pub(crate) fn endpoints(wanted: &Wanted, run: &Run) -> Vec<Endpoint> {
-    let endpoint = |place: &Placed| {
-        let asked = asked_for(wanted, place);
+pub(crate) fn endpoints(desired: &Desired, run: &Run) -> Vec<Endpoint> {
+    let endpoint = |place: &Attachment| {
+        let asked = asked_for(desired, place);
         Endpoint {
             network: place.network.clone(),
             addr: place.addr,
@@ -150,13 +150,13 @@ pub(crate) fn endpoints(wanted: &Wanted, run: &Run) -> Vec<Endpoint> {
             interface: asked.and_then(|asked| asked.interface.clone()),
         }
     };
-    ranked(wanted, run).into_iter().map(endpoint).collect()
+    ranked(desired, run).into_iter().map(endpoint).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::standalone::worker::tests::wanted;
+    use crate::standalone::worker::tests::desired;
 
     fn membership(network: &str, number: u32, aliases: &[&str]) -> Membership {
         Membership {
@@ -172,8 +172,8 @@ mod tests {
         }
     }
 
-    fn placed(network: &str, number: u32) -> Placed {
-        Placed {
+    fn placed(network: &str, number: u32) -> Attachment {
+        Attachment {
             network: network.to_owned(),
             wish: String::new(),
             number,
@@ -186,27 +186,27 @@ mod tests {
     #[test]
     fn others_find_a_container_by_its_name_first_and_by_each_name_once() {
         let aliases = ["web", "c1"].map(str::to_owned);
-        let names = names(&wanted(1), &aliases);
+        let names = names(&desired(1), &aliases);
         assert_eq!(names, ["c1", "010101010101", "web"]);
     }
 
     #[test]
     fn a_network_that_was_left_and_joined_again_is_another_place() {
-        let mut wanted = wanted(1);
-        wanted.networks = vec![membership("a", 0, &[]), membership("b", 2, &["web"])];
+        let mut desired = desired(1);
+        desired.networks = vec![membership("a", 0, &[]), membership("b", 2, &["web"])];
         let run = Run {
             places: vec![placed("a", 0), placed("b", 1)],
             ..Run::default()
         };
-        assert_eq!(missing(&wanted, &run), [&wanted.networks[1]]);
-        assert_eq!(surplus(&wanted, &run), [placed("b", 1)]);
+        assert_eq!(missing(&desired, &run), [&desired.networks[1]]);
+        assert_eq!(surplus(&desired, &run), [placed("b", 1)]);
     }
 
     #[test]
     fn a_network_of_the_swarm_may_be_called_by_its_name() {
-        let mut wanted = wanted(1);
-        wanted.networks = vec![membership("front", 0, &["web"])];
-        let place = Placed {
+        let mut desired = desired(1);
+        desired.networks = vec![membership("front", 0, &["web"])];
+        let place = Attachment {
             wish: "front".to_owned(),
             ..placed("y2b9", 0)
         };
@@ -214,20 +214,20 @@ mod tests {
             places: vec![place.clone()],
             ..Run::default()
         };
-        assert!(missing(&wanted, &run).is_empty() && surplus(&wanted, &run).is_empty());
+        assert!(missing(&desired, &run).is_empty() && surplus(&desired, &run).is_empty());
         assert!(
-            member(&wanted, &run, "y2b9")
+            member(&desired, &run, "y2b9")
                 .names
                 .contains(&"web".to_owned())
         );
-        wanted.networks = vec![membership("back", 0, &[])];
-        assert_eq!(surplus(&wanted, &run), [place]);
+        desired.networks = vec![membership("back", 0, &[])];
+        assert_eq!(surplus(&desired, &run), [place]);
     }
 
     #[test]
     fn ports_lead_through_the_first_network_alone() {
-        let mut wanted = wanted(1);
-        wanted.networks = vec![membership("a", 0, &[]), membership("b", 1, &["web"])];
+        let mut desired = desired(1);
+        desired.networks = vec![membership("a", 0, &[]), membership("b", 1, &["web"])];
         let port = crate::blueprint::PortBinding {
             protocol: shoal_types::spec::Protocol::Tcp,
             target: 80,
@@ -240,8 +240,8 @@ mod tests {
             ports: vec![port.clone()],
             ..Run::default()
         };
-        assert_eq!(member(&wanted, &run, "a").ports, [port]);
-        let other = member(&wanted, &run, "b");
+        assert_eq!(member(&desired, &run, "a").ports, [port]);
+        let other = member(&desired, &run, "b");
         assert!(other.ports.is_empty() && other.names.contains(&"web".to_owned()));
     }
 }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use shoal_types::ContainerId;
 use tracing::warn;
 
-use super::{Goal, GoalState, Lookup, Run, Wanted};
+use super::{Desired, Goal, GoalState, Lookup, Run};
 
 /// Of files that name the containers which stand still for the engine, not for their users.
 const HELD: &str = "held-";
@@ -63,7 +63,7 @@ pub(crate) struct Records {
 /// What was found of one container.
 #[derive(Debug)]
 pub(crate) enum Found {
-    Whole(Box<Wanted>, Run),
+    Whole(Box<Desired>, Run),
     /// It exists, and cannot be read: nothing of it may be removed.
     Damaged(ContainerId),
 }
@@ -99,17 +99,17 @@ impl Records {
                     }
                     continue;
                 }
-                match read::<Wanted>(&path) {
-                    Ok(Some(mut wanted)) => {
+                match read::<Desired>(&path) {
+                    Ok(Some(mut desired)) => {
                         if let Some(state) = marked(&path) {
-                            let Goal { starts, boot, .. } = wanted.goal;
-                            wanted.goal = Goal::new(state, starts, boot);
-                        } else if let Some(goal) = marked_stopped(&path, &wanted.goal) {
-                            wanted.goal = goal;
+                            let Goal { starts, boot, .. } = desired.goal;
+                            desired.goal = Goal::new(state, starts, boot);
+                        } else if let Some(goal) = marked_stopped(&path, &desired.goal) {
+                            desired.goal = goal;
                         }
                         let run_in = |root: &Path| read(&run_path(root, &id)).ok().flatten();
                         let run = run_in(&self.volatile).or_else(|| run_in(root));
-                        found.push(Found::Whole(Box::new(wanted), run.unwrap_or_default()));
+                        found.push(Found::Whole(Box::new(desired), run.unwrap_or_default()));
                     }
                     Ok(None) => {}
                     Err(error) => {
@@ -124,14 +124,16 @@ impl Records {
     }
 
     /// Writes what is wanted of a container. Blocks until it is on the disk, if it is to outlive a boot.
-    pub(crate) fn store(&self, wanted: &Wanted) -> Result<(), RecordError> {
-        if let GoalState::Gone { volumes } = wanted.goal.state {
-            let mark = self.path(wanted).with_extension(GONE[usize::from(volumes)]);
+    pub(crate) fn store(&self, desired: &Desired) -> Result<(), RecordError> {
+        if let GoalState::Gone { volumes } = desired.goal.state {
+            let mark = self
+                .path(desired)
+                .with_extension(GONE[usize::from(volumes)]);
             return fs::write(&mark, "").map_err(failed("write", &mark));
         }
-        let flushed = !wanted.auto_remove;
-        let path = self.path(wanted);
-        write_as(version_of(wanted), &path, wanted, flushed)?;
+        let flushed = !desired.auto_remove;
+        let path = self.path(desired);
+        write_as(version_of(desired), &path, desired, flushed)?;
         if flushed {
             sync_parent(&path)?;
         }
@@ -141,9 +143,9 @@ impl Records {
     }
 
     /// Stores that the container is stopped, when there is no room for its record.
-    pub(crate) fn store_stop(&self, wanted: &Wanted) -> Result<(), RecordError> {
-        let mark = self.path(wanted).with_extension(STOPPED);
-        let target = PathBuf::from(format!("{} {}", wanted.goal.starts, wanted.goal.boot));
+    pub(crate) fn store_stop(&self, desired: &Desired) -> Result<(), RecordError> {
+        let mark = self.path(desired).with_extension(STOPPED);
+        let target = PathBuf::from(format!("{} {}", desired.goal.starts, desired.goal.boot));
         if fs::read_link(&mark).ok().as_ref() != Some(&target) {
             let fresh = mark.with_extension("stopping");
             let _ = fs::remove_file(&fresh);
@@ -153,10 +155,10 @@ impl Records {
         sync_parent(&mark)
     }
 
-    pub(crate) fn store_run(&self, wanted: &Wanted, run: &Run) -> Result<(), RecordError> {
-        let id = &wanted.blueprint.id;
-        let written = write(&run_path(self.root(wanted), id), run, false);
-        if !wanted.auto_remove {
+    pub(crate) fn store_run(&self, desired: &Desired, run: &Run) -> Result<(), RecordError> {
+        let id = &desired.blueprint.id;
+        let written = write(&run_path(self.root(desired), id), run, false);
+        if !desired.auto_remove {
             let spare = run_path(&self.volatile, id);
             if written.is_ok() || write(&spare, run, false).is_err() {
                 let _ = fs::remove_file(spare);
@@ -186,10 +188,11 @@ impl Records {
     }
 
     /// From here on the container does not exist.
-    pub(crate) fn remove(&self, wanted: &Wanted) -> Result<(), RecordError> {
-        let record = self.path(wanted);
+    pub(crate) fn remove(&self, desired: &Desired) -> Result<(), RecordError> {
+        let record = self.path(desired);
         let marks = [STOPPED, GONE[0], GONE[1]].map(|extension| record.with_extension(extension));
-        let runs = [&self.lasting, &self.volatile].map(|root| run_path(root, &wanted.blueprint.id));
+        let runs =
+            [&self.lasting, &self.volatile].map(|root| run_path(root, &desired.blueprint.id));
         // The marks last: without them it would be back.
         for path in [record.clone()].into_iter().chain(runs).chain(marks) {
             match fs::remove_file(&path) {
@@ -199,23 +202,23 @@ impl Records {
                 _ => {}
             }
         }
-        if wanted.auto_remove {
+        if desired.auto_remove {
             return Ok(());
         }
         sync_parent(&record)
     }
 
-    fn root(&self, wanted: &Wanted) -> &Path {
-        if wanted.auto_remove {
+    fn root(&self, desired: &Desired) -> &Path {
+        if desired.auto_remove {
             &self.volatile
         } else {
             &self.lasting
         }
     }
 
-    fn path(&self, wanted: &Wanted) -> PathBuf {
-        let name = format!("{}.json", wanted.blueprint.id);
-        self.root(wanted).join("containers").join(name)
+    fn path(&self, desired: &Desired) -> PathBuf {
+        let name = format!("{}.json", desired.blueprint.id);
+        self.root(desired).join("containers").join(name)
     }
 }
 
@@ -276,9 +279,9 @@ pub(crate) fn write<T: Serialize>(
 }
 
 /// Version 2 has settings that release 0.2.0 would ignore; it refuses such a record instead.
-fn version_of(wanted: &Wanted) -> u32 {
-    let host = &wanted.blueprint.host;
-    let mut networks = wanted.networks.iter();
+fn version_of(desired: &Desired) -> u32 {
+    let host = &desired.blueprint.host;
+    let mut networks = desired.networks.iter();
     let has_pending_lookup = networks.any(|network| network.lookup != Lookup::Done);
     if has_pending_lookup || host.read_only_cgroups || !host.writable_submounts.is_empty() {
         2
@@ -344,7 +347,7 @@ pub(crate) fn boot_id() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::standalone::worker::tests::wanted;
+    use crate::standalone::worker::tests::desired;
 
     #[test]
     fn a_stop_mark_holds_until_the_next_start() {
@@ -352,10 +355,10 @@ mod tests {
         let records =
             Records::open(directory.path().join("a"), directory.path().join("b")).unwrap();
         let goal = || match records.load().unwrap().remove(0) {
-            Found::Whole(wanted, _) => wanted.goal,
+            Found::Whole(desired, _) => desired.goal,
             Found::Damaged(id) => panic!("{id} is damaged"),
         };
-        let mut running = wanted(1);
+        let mut running = desired(1);
         records.store(&running).unwrap();
         records.store_stop(&running).unwrap();
         // Loading keeps the mark.
@@ -373,22 +376,22 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let roots = [directory.path().join("a"), directory.path().join("b")];
         let records = Records::open(roots[0].clone(), roots[1].clone()).unwrap();
-        let lasting = wanted(1);
-        let volatile = Wanted {
+        let lasting = desired(1);
+        let volatile = Desired {
             auto_remove: true,
-            ..wanted(2)
+            ..desired(2)
         };
         let run = Run {
             start: 3,
             ..Run::default()
         };
-        for wanted in [&lasting, &volatile] {
-            records.store(wanted).unwrap();
-            records.store_run(wanted, &run).unwrap();
+        for desired in [&lasting, &volatile] {
+            records.store(desired).unwrap();
+            records.store_run(desired, &run).unwrap();
         }
-        let half = roots[0].join(format!("containers/{}.new", wanted(3).blueprint.id));
+        let half = roots[0].join(format!("containers/{}.new", desired(3).blueprint.id));
         fs::write(&half, "{").unwrap();
-        let damaged = wanted(4).blueprint.id;
+        let damaged = desired(4).blueprint.id;
         fs::write(roots[0].join(format!("containers/{damaged}.json")), "{").unwrap();
 
         let found = records.load().unwrap();
@@ -409,7 +412,7 @@ mod tests {
         assert_eq!(records.load().unwrap().len(), 2);
         // One that was about to go still is.
         let gone = GoalState::Gone { volumes: true };
-        let going = Wanted {
+        let going = Desired {
             goal: Goal::new(gone, 1, boot_id()),
             ..lasting.clone()
         };

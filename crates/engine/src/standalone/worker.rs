@@ -15,8 +15,8 @@ use tokio::{sync::watch, time};
 use tracing::warn;
 
 use super::{
-    End, GoalState, Run, Seen, Status, Wanted,
-    decide::{self, Place, Step, View},
+    Desired, End, GoalState, Observed, Run, Status,
+    decide::{self, Presence, Step, View},
     entry::Entry,
 };
 use crate::{
@@ -29,7 +29,7 @@ use crate::{
         make::{self, Joins},
     },
     error_chain,
-    events::{Happening, Subject, VolumeMounted},
+    events::{EventKind, Subject, VolumeMounted},
     files::Priority,
 };
 
@@ -43,9 +43,9 @@ const SAVE_RETRY: Duration = Duration::from_secs(1);
 pub(crate) struct Worker {
     engine: Arc<Inner>,
     entry: Arc<Entry>,
-    wanted: watch::Receiver<Arc<Wanted>>,
+    desired: watch::Receiver<Arc<Desired>>,
     /// The record that `container.subject` was made from.
-    known: Arc<Wanted>,
+    known: Arc<Desired>,
     container: Container,
     image: Option<Arc<Image>>,
     run: Run,
@@ -66,17 +66,17 @@ enum Then {
 
 impl Worker {
     pub(crate) fn new(engine: Arc<Inner>, entry: Arc<Entry>, is_new: bool) -> Self {
-        let wanted = entry.wanted();
-        let image = engine.tools.images.get(&wanted.image_id).ok();
-        let run = entry.seen().run.clone();
-        let subject = subject(&engine, &wanted, image.as_deref());
+        let desired = entry.desired();
+        let image = engine.tools.images.get(&desired.image_id).ok();
+        let run = entry.observed().run.clone();
+        let subject = subject(&engine, &desired, image.as_deref());
         let container = Container::new(engine.tools.clone(), subject, run.end.is_some());
         if is_new {
-            container.tell(Happening::Created);
+            container.emit(EventKind::Created);
         }
         Self {
-            wanted: entry.wanted.subscribe(),
-            known: wanted,
+            desired: entry.desired.subscribe(),
+            known: desired,
             engine,
             entry,
             container,
@@ -92,101 +92,101 @@ impl Worker {
     /// Runs until the container was removed or the engine shuts down.
     pub(crate) async fn run(mut self) {
         loop {
-            let wanted = self.wanted.borrow_and_update().clone();
-            if !Arc::ptr_eq(&wanted, &self.known) {
-                if wanted.goal != self.known.goal {
+            let desired = self.desired.borrow_and_update().clone();
+            if !Arc::ptr_eq(&desired, &self.known) {
+                if desired.goal != self.known.goal {
                     self.failures = 0;
                 }
-                let subject = subject(&self.engine, &wanted, self.image.as_deref());
+                let subject = subject(&self.engine, &desired, self.image.as_deref());
                 self.container.subject = Arc::new(subject);
-                self.known = wanted.clone();
+                self.known = desired.clone();
             }
-            match self.advance(&wanted).await {
+            match self.advance(&desired).await {
                 Ok(Then::GoOn) => {}
                 Ok(Then::End) => return,
-                Err(error) => self.failed(&wanted, error).await,
+                Err(error) => self.failed(&desired, error).await,
             }
         }
     }
 
     /// Retries a failed step after a pause; after too many failures the start counts as failed.
-    async fn failed(&mut self, wanted: &Wanted, error: StepError) {
+    async fn failed(&mut self, desired: &Desired, error: StepError) {
         self.failures += 1;
-        let is_final = matches!(error, StepError::Final(_)) || self.failures >= ATTEMPTS;
+        let is_final = matches!(error, StepError::Permanent(_)) || self.failures >= ATTEMPTS;
         let error = error.into_text();
-        if self.failures <= ATTEMPTS || self.entry.seen().trouble != error {
+        if self.failures <= ATTEMPTS || self.entry.observed().trouble != error {
             warn!(container.id = %self.entry.id, error, failures = self.failures, "container step failed");
         }
-        let is_waiting = self.run.start != wanted.goal.starts && self.entry.seen().pid == 0;
-        if is_final && wanted.goal.state == GoalState::Running && is_waiting {
+        let is_waiting = self.run.start != desired.goal.starts && self.entry.observed().pid == 0;
+        if is_final && desired.goal.state == GoalState::Running && is_waiting {
             // The start has failed before it had a run.
             self.run = Run {
-                start: wanted.goal.starts,
+                start: desired.goal.starts,
                 ..Run::default()
             };
         }
         let is_starting = self.run.end.is_none() && self.run.started.is_none();
-        if is_final && wanted.goal.state == GoalState::Running && is_starting {
+        if is_final && desired.goal.state == GoalState::Running && is_starting {
             self.failures = 0;
-            self.give_up(wanted, &error, 128).await;
+            self.give_up(desired, &error, 128).await;
             return;
         }
-        self.show(|seen| seen.trouble.clone_from(&error));
+        self.show(|observed| observed.trouble.clone_from(&error));
         if is_final {
             self.entry.stuck.send_replace(error);
         }
         let pause = RETRY * self.failures.min(ATTEMPTS);
         // Shutdown aborts this task.
-        let _ = time::timeout(pause, self.wanted.changed()).await;
+        let _ = time::timeout(pause, self.desired.changed()).await;
     }
 
-    async fn advance(&mut self, wanted: &Arc<Wanted>) -> Result<Then, StepError> {
+    async fn advance(&mut self, desired: &Arc<Desired>) -> Result<Then, StepError> {
         let state = self
             .engine
             .tools
             .runtime
             .state(self.entry.id.as_str())
             .await;
-        let state = state.map_err(StepError::passing)?;
+        let state = state.map_err(StepError::transient)?;
         let (phase, paused) = state.map_or((None, false), |s| (Some(s.phase), s.paused));
         let place = match &phase {
-            None => Place::Absent,
-            Some(Phase::Created { .. }) => Place::Made,
-            Some(Phase::Running(_)) => Place::Running,
-            Some(Phase::Exited(_)) => Place::Ended,
+            None => Presence::Absent,
+            Some(Phase::Created { .. }) => Presence::Created,
+            Some(Phase::Running(_)) => Presence::Running,
+            Some(Phase::Exited(_)) => Presence::Exited,
         };
         // `end` reports the end, after it was saved.
         let _ = self.container.notice(phase.as_ref());
         self.container.was_told_of();
-        if place != Place::Running {
+        if place != Presence::Running {
             self.monitor = None;
             self.stopping = None;
         }
         if let Some(Phase::Running(started)) = &phase {
-            self.keep_running(wanted, started, paused).await;
+            self.keep_running(desired, started, paused).await;
         }
         let view = View {
-            goal: &wanted.goal,
-            auto_remove: wanted.auto_remove && !self.entry.restarting.load(Ordering::Acquire),
-            place,
+            goal: &desired.goal,
+            auto_remove: desired.auto_remove && !self.entry.restarting.load(Ordering::Acquire),
+            presence: place,
             run: &self.run,
             now: clock::now(),
         };
         match decide::decide(&view) {
-            Step::Make => self.make(wanted).await?,
-            Step::Start => self.start(wanted).await?,
-            Step::Stop { signal, grace } => self.stop(wanted, signal, grace).await?,
-            Step::Clear => self.clear(wanted, phase).await?,
+            Step::Create => self.make(desired).await?,
+            Step::Start => self.start(desired).await?,
+            Step::Stop { signal, grace } => self.stop(desired, signal, grace).await?,
+            Step::Clear => self.clear(desired, phase).await?,
             Step::Lose => {
                 let end = End {
                     at: clock::now(),
                     code: 255,
                     ..End::default()
                 };
-                self.end(wanted, end, None).await;
+                self.end(desired, end, None).await;
             }
             Step::Remove => {
-                self.remove(wanted).await?;
+                self.remove(desired).await?;
                 return Ok(Then::End);
             }
             Step::Retire => {
@@ -196,8 +196,8 @@ impl Worker {
             }
             Step::Wait { until } => {
                 self.failures = 0;
-                let is_over = place == Place::Absent && until.is_none();
-                if is_over && self.entry.seen().status.is_active() {
+                let is_over = place == Presence::Absent && until.is_none();
+                if is_over && self.entry.observed().status.is_active() {
                     self.take_back_restart();
                 }
                 self.wait(place, until).await;
@@ -213,16 +213,18 @@ impl Worker {
         }
         self.save();
         let run = self.run.clone();
-        self.show(|seen| (seen.status, seen.run, seen.pid) = (Status::Exited, run, 0));
+        self.show(|observed| {
+            (observed.status, observed.run, observed.pid) = (Status::Exited, run, 0)
+        });
     }
 
     /// Waits for the container's end, a changed record, a health result, or the time of the next restart.
-    async fn wait(&mut self, place: Place, until: Option<Timestamp>) {
+    async fn wait(&mut self, place: Presence, until: Option<Timestamp>) {
         let (runtime, id) = (self.engine.tools.runtime.clone(), self.entry.id);
         let has_networks = self.known.blueprint.network == NetworkMode::Own;
         let is_loose = has_networks && !self.container.is_attached();
         let ended = async {
-            if place == Place::Running {
+            if place == Presence::Running {
                 // Waiting for an ended container returns at once. An error shows in the next pass.
                 if runtime.wait(id.as_str()).await.is_err() {
                     time::sleep(RETRY).await;
@@ -235,7 +237,7 @@ impl Worker {
             match until {
                 Some(at) => time::sleep(at.since(clock::now())).await,
                 // After a restart of the daemon, networks of the swarm are there once a manager has told of them.
-                None if place == Place::Running && is_loose => time::sleep(5 * RETRY).await,
+                None if place == Presence::Running && is_loose => time::sleep(5 * RETRY).await,
                 None => std::future::pending().await,
             }
         };
@@ -246,66 +248,66 @@ impl Worker {
             () = pause => {}
             () = self.entry.look.notified() => {}
             () = health_change(self.monitor.as_mut()) => {}
-            _changed = self.wanted.changed() => {}
+            _changed = self.desired.changed() => {}
         }
     }
 
-    async fn make(&mut self, wanted: &Arc<Wanted>) -> Result<(), StepError> {
+    async fn make(&mut self, desired: &Arc<Desired>) -> Result<(), StepError> {
         let before = self.run.clone();
-        let is_restart = self.run.start == wanted.goal.starts;
+        let is_restart = self.run.start == desired.goal.starts;
         let last = self.run.end.take().filter(|_| is_restart);
         // Errors from here on belong to the new run.
         self.run = Run {
-            start: wanted.goal.starts,
+            start: desired.goal.starts,
             restarts: last.as_ref().map_or(0, |_| self.run.restarts + 1),
             pause_ms: last.map_or(0, |end| end.pause_ms),
             ..Run::default()
         };
-        let made = self.make_run(wanted).await;
-        if matches!(made, Err(StepError::Passing(_))) && self.failures + 1 < ATTEMPTS {
+        let made = self.make_run(desired).await;
+        if matches!(made, Err(StepError::Transient(_))) && self.failures + 1 < ATTEMPTS {
             // The next pass decides again from the state before.
-            self.give_up_places(wanted).await;
+            self.give_up_places(desired).await;
             self.run = before;
         }
         made
     }
 
-    async fn make_run(&mut self, wanted: &Arc<Wanted>) -> Result<(), StepError> {
-        let image = self.image(wanted)?;
-        let joins = self.joins(wanted).await?;
-        let asked = self.ask_managers(wanted).await;
-        asked.map_err(StepError::lasting)?;
-        self.take_addresses(wanted).map_err(StepError::lasting)?;
-        let place = make::Place {
-            variables: self.engine.link_variables(wanted)?,
+    async fn make_run(&mut self, desired: &Arc<Desired>) -> Result<(), StepError> {
+        let image = self.image(desired)?;
+        let joins = self.joins(desired).await?;
+        let asked = self.ask_managers(desired).await;
+        asked.map_err(StepError::permanent)?;
+        self.take_addresses(desired).map_err(StepError::permanent)?;
+        let place = make::RunContext {
+            variables: self.engine.link_variables(desired)?,
             ..self.engine.place(&self.run, joins)
         };
-        let group = self.group(wanted).await;
+        let group = self.group(desired).await;
         let entry = self.entry.clone();
         let _files = entry.files.acquire(Priority::Lifecycle).await;
-        let blueprint = &wanted.blueprint;
+        let blueprint = &desired.blueprint;
         let made = self
             .container
             .make(blueprint, &image, place, Vec::new(), group);
         made.await?;
-        self.attach(wanted).await?;
-        self.connect(wanted).await
+        self.attach(desired).await?;
+        self.connect(desired).await
     }
 
     /// The image, held for as long as the container exists.
-    fn image(&mut self, wanted: &Wanted) -> Result<Arc<Image>, StepError> {
+    fn image(&mut self, desired: &Desired) -> Result<Arc<Image>, StepError> {
         if let Some(image) = &self.image {
             return Ok(image.clone());
         }
-        let found = self.engine.tools.images.get(&wanted.image_id);
-        let image = found.map_err(StepError::lasting)?;
+        let found = self.engine.tools.images.get(&desired.image_id);
+        let image = found.map_err(StepError::permanent)?;
         self.image = Some(image.clone());
         Ok(image)
     }
 
     /// The processes whose namespaces the container joins; their containers must run.
-    async fn joins(&self, wanted: &Wanted) -> Result<Joins, StepError> {
-        let blueprint = &wanted.blueprint;
+    async fn joins(&self, desired: &Desired) -> Result<Joins, StepError> {
+        let blueprint = &desired.blueprint;
         let host = &blueprint.host;
         let process = async |share: Share, what: &str| match share {
             Share::Of(other) => self.engine.process_of(other, what).await.map(Some),
@@ -327,12 +329,12 @@ impl Worker {
     }
 
     /// Connects waiting clients to the streams before the program writes anything.
-    async fn connect(&mut self, wanted: &Wanted) -> Result<(), StepError> {
-        let spec = &wanted.blueprint.spec;
+    async fn connect(&mut self, desired: &Desired) -> Result<(), StepError> {
+        let spec = &desired.blueprint.spec;
         let (runtime, id) = (&self.engine.tools.runtime, self.entry.id);
-        if spec.open_stdin && wanted.blueprint.host.stdin_once && !spec.tty {
+        if spec.open_stdin && desired.blueprint.host.stdin_once && !spec.tty {
             let input = runtime.input(id.as_str()).await;
-            *self.entry.input() = Some(input.map_err(StepError::passing)?);
+            *self.entry.input() = Some(input.map_err(StepError::transient)?);
         }
         self.serve_waiting().await
     }
@@ -358,14 +360,14 @@ impl Worker {
         Ok(())
     }
 
-    async fn start(&mut self, wanted: &Arc<Wanted>) -> Result<(), StepError> {
-        if self.run.start != wanted.goal.starts || self.run.end.is_some() {
+    async fn start(&mut self, desired: &Arc<Desired>) -> Result<(), StepError> {
+        if self.run.start != desired.goal.starts || self.run.end.is_some() {
             // Made for a start that was cancelled or has failed.
-            return self.clear(wanted, None).await;
+            return self.clear(desired, None).await;
         }
-        self.attach(wanted).await?;
-        if let Err(error) = self.publish(wanted).await {
-            self.give_up(wanted, &error, 128).await;
+        self.attach(desired).await?;
+        if let Err(error) = self.publish(desired).await {
+            self.give_up(desired, &error, 128).await;
             return Ok(());
         }
         self.save();
@@ -382,17 +384,17 @@ impl Worker {
                 served
             }
             Err(StartError::Exec { message, exit_code }) => {
-                self.give_up(wanted, &message, exit_code).await;
+                self.give_up(desired, &message, exit_code).await;
                 Ok(())
             }
-            Err(error) => Err(StepError::passing(error)),
+            Err(error) => Err(StepError::transient(error)),
         }
     }
 
     /// Keeps a running container connected, published and checked, also after a restart of the daemon.
     async fn keep_running(
         &mut self,
-        wanted: &Arc<Wanted>,
+        desired: &Arc<Desired>,
         started: &shoal_runtime::Started,
         paused: bool,
     ) {
@@ -400,11 +402,11 @@ impl Worker {
             self.run.started = Some(from_jiff(started.started_at));
         }
         let mut trouble = String::new();
-        if wanted.blueprint.network == NetworkMode::Own
-            && let Err(error) = self.keep_connected(wanted).await
+        if desired.blueprint.network == NetworkMode::Own
+            && let Err(error) = self.keep_connected(desired).await
         {
             // The container runs on with its old connections.
-            if self.entry.seen().trouble != error {
+            if self.entry.observed().trouble != error {
                 warn!(container.id = %self.entry.id, error, "failed to update the container's networks");
             }
             trouble = error;
@@ -412,20 +414,20 @@ impl Worker {
         if paused {
             // Probes would freeze with the container.
             self.monitor = None;
-        } else if wanted.goal.state == GoalState::Running {
-            self.watch_health(wanted, started);
+        } else if desired.goal.state == GoalState::Running {
+            self.watch_health(desired, started);
         }
         self.show_running(started.pid, paused, trouble);
     }
 
-    fn watch_health(&mut self, wanted: &Wanted, started: &shoal_runtime::Started) {
+    fn watch_health(&mut self, desired: &Desired, started: &shoal_runtime::Started) {
         if self.monitor.is_none() {
             let fields = self
                 .image
                 .as_ref()
                 .map(|image| image.config.docker().clone());
             let check = Check::of(
-                wanted.blueprint.spec.health.as_ref(),
+                desired.blueprint.spec.health.as_ref(),
                 &fields.unwrap_or_default(),
             );
             let Some(check) = check else {
@@ -443,19 +445,19 @@ impl Worker {
         let health = monitor.health.borrow_and_update().clone();
         let before = self
             .entry
-            .seen()
+            .observed()
             .health
             .as_ref()
             .map(|health| health.status);
         let (status, was_healthy) = (health.status, self.run.healthy);
-        self.show(|seen| seen.health = Some(health));
+        self.show(|observed| observed.health = Some(health));
         if status == HealthStatus::Healthy && !was_healthy {
             self.run.healthy = true;
             self.save();
         }
         let is_known = before.is_none() && (status == HealthStatus::Starting || was_healthy);
         if before != Some(status) && !is_known {
-            self.container.tell(Happening::Health(status));
+            self.container.emit(EventKind::Health(status));
         }
     }
 
@@ -464,7 +466,7 @@ impl Worker {
         let saved = self
             .engine
             .records
-            .store_run(&self.entry.wanted(), &self.run);
+            .store_run(&self.entry.desired(), &self.run);
         self.is_run_unsaved = saved.is_err();
         if let Err(error) = saved {
             warn!(
@@ -481,21 +483,21 @@ impl Worker {
             Status::Running
         };
         let run = &self.run;
-        let before = self.entry.seen();
-        self.entry.seen.send_if_modified(|seen| {
-            if seen.status == status
-                && seen.pid == pid
-                && seen.run == *run
-                && seen.trouble == trouble
+        let before = self.entry.observed();
+        self.entry.observed.send_if_modified(|observed| {
+            if observed.status == status
+                && observed.pid == pid
+                && observed.run == *run
+                && observed.trouble == trouble
             {
                 return false;
             }
-            *seen = Arc::new(Seen {
+            *observed = Arc::new(Observed {
                 status,
                 pid,
                 run: run.clone(),
                 trouble,
-                ..(**seen).clone()
+                ..(**observed).clone()
             });
             true
         });
@@ -504,10 +506,10 @@ impl Worker {
         }
     }
 
-    fn show(&self, edit: impl FnOnce(&mut Seen)) {
+    fn show(&self, edit: impl FnOnce(&mut Observed)) {
         self.entry
-            .seen
-            .send_modify(|seen| edit(Arc::make_mut(seen)));
+            .observed
+            .send_modify(|observed| edit(Arc::make_mut(observed)));
     }
 }
 
@@ -519,7 +521,7 @@ async fn save_again(engine: &Arc<Inner>, entry: &Arc<Entry>, run: Option<Run>) {
     }
     loop {
         time::sleep(SAVE_RETRY).await;
-        let store = |run| engine.records.store_run(&entry.wanted(), run).is_ok();
+        let store = |run| engine.records.store_run(&entry.desired(), run).is_ok();
         let is_run_saved = run.as_ref().is_none_or(store);
         if (!is_unsaved() || engine.change(entry, |_| {}).await.is_ok()) && is_run_saved {
             return;
@@ -543,8 +545,8 @@ pub(crate) fn from_jiff(at: jiff::Timestamp) -> Timestamp {
 }
 
 /// The description of the container in events.
-pub(crate) fn subject(engine: &Inner, wanted: &Wanted, image: Option<&Image>) -> Subject {
-    let blueprint = &wanted.blueprint;
+pub(crate) fn subject(engine: &Inner, desired: &Desired, image: Option<&Image>) -> Subject {
+    let blueprint = &desired.blueprint;
     let config = image.and_then(|image| image.config.oci().config().clone());
     let of_image = config.and_then(|config| config.labels().clone());
     let mut labels: std::collections::BTreeMap<_, _> =
@@ -571,7 +573,7 @@ pub(crate) fn subject(engine: &Inner, wanted: &Wanted, image: Option<&Image>) ->
         name: blueprint.name.clone(),
         image: blueprint.spec.image.clone(),
         labels,
-        networks: wanted.networks.iter().map(network).collect(),
+        networks: desired.networks.iter().map(network).collect(),
         volumes: volumes.collect(),
     }
 }
@@ -589,8 +591,8 @@ pub(crate) mod tests {
         standalone::{Goal, RestartPolicy},
     };
 
-    pub(crate) fn wanted(n: u8) -> Wanted {
-        Wanted {
+    pub(crate) fn desired(n: u8) -> Desired {
+        Desired {
             blueprint: Blueprint {
                 id: ContainerId::from_random([n; 32]),
                 name: format!("c{n}"),

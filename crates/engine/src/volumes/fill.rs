@@ -27,7 +27,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let (entry, tools) = (self.entry(id.as_str())?, &self.inner.tools);
         let mut empty = Vec::new();
-        for mount in &entry.wanted().blueprint.mounts {
+        for mount in &entry.desired().blueprint.mounts {
             if let MountSource::Volume(used) = &mount.source
                 && !used.no_copy
                 && let Ok(volume) = tools.volumes.get(&used.name)
@@ -58,7 +58,7 @@ impl Engine {
             lower: image.lower.clone(),
         };
         let _files = entry.files.acquire(Priority::Transfer).await;
-        if entry.seen().run.started.is_some() {
+        if entry.observed().run.started.is_some() {
             // The start was faster, and has populated the volumes.
             return Ok(());
         }

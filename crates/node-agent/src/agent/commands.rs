@@ -10,7 +10,7 @@ use shoal_engine::{
     EngineError, Update, WaitFor, clock,
     container::{make, signal, stop_signal},
     error_chain,
-    events::{Event, Happening},
+    events::{Event, EventKind},
     image::Image,
     runtime::{self, ContainerState, OperationError, Phase, Runtime, Signal},
 };
@@ -93,7 +93,7 @@ impl TaskContainer {
             self.kill_if_running().await?;
             self.until(has_ended).await;
         }
-        self.tell(Happening::Stopped);
+        self.emit(EventKind::Stopped);
         Ok(())
     }
 
@@ -112,7 +112,7 @@ impl TaskContainer {
                 "it stopped with exit code 0, and the service's restart condition is \"on-failure\"",
             ));
         }
-        self.tell(Happening::Restarted);
+        self.emit(EventKind::Restarted);
         Ok(())
     }
 
@@ -124,7 +124,7 @@ impl TaskContainer {
         let paused = self.runtime().pause(self.id.as_str()).await;
         paused.map_err(|error| self.error(error))?;
         self.requests.wake();
-        self.tell(Happening::Paused);
+        self.emit(EventKind::Paused);
         Ok(())
     }
 
@@ -136,7 +136,7 @@ impl TaskContainer {
         let resumed = self.runtime().unpause(self.id.as_str()).await;
         resumed.map_err(|error| self.error(error))?;
         self.requests.wake();
-        self.tell(Happening::Unpaused);
+        self.emit(EventKind::Unpaused);
         Ok(())
     }
 
@@ -186,7 +186,7 @@ impl TaskContainer {
             saved.store_updated(&self.task.id, &shown.updated)
         };
         saved.map_err(|error| EngineError::Failed(error_chain(&error)))?;
-        self.tell(Happening::Updated);
+        self.emit(EventKind::Updated);
         Ok(())
     }
 
@@ -208,7 +208,7 @@ impl TaskContainer {
         let paused = self.running().await?.paused;
         let sent = runtime.signal(id, signal).await;
         sent.map_err(|error| self.error(error))?;
-        self.tell(Happening::Signalled {
+        self.emit(EventKind::Signalled {
             signal: signal.as_raw(),
         });
         if paused {
@@ -265,14 +265,14 @@ impl TaskContainer {
         known.or_else(|| images.get(&self.task.spec.container.image).ok())
     }
 
-    fn tell(&self, what: Happening) {
+    fn emit(&self, kind: EventKind) {
         let set = self.agent.assignments.borrow().clone().unwrap_or_default();
         let node = self.agent.description.borrow().clone();
         let subject = blueprint::subject(&self.task, self.image().as_deref(), &set, &node);
-        self.agent.tools.engine.events.tell(Event {
+        self.agent.tools.engine.events.emit(Event {
             at: clock::now(),
-            of: Arc::new(subject),
-            what,
+            subject: Arc::new(subject),
+            kind,
         });
     }
 

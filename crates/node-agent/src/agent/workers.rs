@@ -19,7 +19,7 @@ use crate::{
         memory::MemoryWorker,
         ports,
         requests::Requests,
-        worker::{Shown, Wanted, Worker},
+        worker::{Assignment, Shown, Worker},
     },
 };
 
@@ -56,8 +56,8 @@ impl Inner {
         for (id, entry) in tasks.iter() {
             if !wanted.contains(id) {
                 entry.wanted.send_if_modified(|now| {
-                    let changed = matches!(now, Wanted::Task(_));
-                    *now = Wanted::Nothing;
+                    let changed = matches!(now, Assignment::Task(_));
+                    *now = Assignment::Nothing;
                     changed
                 });
             }
@@ -65,9 +65,9 @@ impl Inner {
         for task in &set.tasks {
             if let Some(entry) = tasks.get(&task.id) {
                 entry.wanted.send_if_modified(|now| match now {
-                    Wanted::Task(old) if old.desired == task.desired => false,
+                    Assignment::Task(old) if old.desired == task.desired => false,
                     _ => {
-                        *now = Wanted::Task(task.clone());
+                        *now = Assignment::Task(task.clone());
                         true
                     }
                 });
@@ -89,7 +89,7 @@ impl Inner {
                 updated: self.saved.updated_of(&task.id),
             };
             let shown = Arc::new(Mutex::new(shown));
-            let (sender, receiver) = watch::channel(Wanted::Task(task.clone()));
+            let (sender, receiver) = watch::channel(Assignment::Task(task.clone()));
             let requests = Arc::new(Requests::default());
             let worker = self.worker(task.id, receiver, shown.clone(), requests.clone());
             let span = info_span!("task", task.id = %task.id, service.id = %task.service);
@@ -120,7 +120,7 @@ impl Inner {
     pub(super) fn worker(
         &self,
         id: TaskId,
-        wanted: watch::Receiver<Wanted>,
+        wanted: watch::Receiver<Assignment>,
         shown: Arc<Mutex<Shown>>,
         requests: Arc<Requests>,
     ) -> impl Future<Output = ()> + Send + 'static {

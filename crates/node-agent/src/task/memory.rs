@@ -13,13 +13,13 @@ use tokio::sync::watch;
 use super::{
     container_id,
     machine::{self, Action, Container},
-    worker::{Shown, Wanted},
+    worker::{Assignment, Shown},
 };
 use crate::session::Outbox;
 
 pub(crate) struct MemoryWorker {
     pub(crate) id: TaskId,
-    pub(crate) wanted: watch::Receiver<Wanted>,
+    pub(crate) wanted: watch::Receiver<Assignment>,
     pub(crate) shown: Arc<Mutex<Shown>>,
     /// Told whenever `shown` changes.
     pub(crate) changed: watch::Sender<u64>,
@@ -32,7 +32,7 @@ impl MemoryWorker {
         let mut container = Container::Absent;
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
-            let Wanted::Task(task) = wanted else {
+            let Assignment::Task(task) = wanted else {
                 self.outbox.forget(&self.id);
                 return;
             };
@@ -123,7 +123,7 @@ mod tests {
             },
             ..tests::task()
         };
-        let (wanted, receiver) = watch::channel(Wanted::Task(Arc::new(task.clone())));
+        let (wanted, receiver) = watch::channel(Assignment::Task(Arc::new(task.clone())));
         let shown = Shown {
             task: Arc::new(task.clone()),
             status: task.status.clone(),
@@ -148,9 +148,9 @@ mod tests {
             desired: Desired::Shutdown,
             ..task
         };
-        wanted.send_replace(Wanted::Task(Arc::new(stopped)));
+        wanted.send_replace(Assignment::Task(Arc::new(stopped)));
         until(&outbox, TaskState::Shutdown).await;
-        wanted.send_replace(Wanted::Nothing);
+        wanted.send_replace(Assignment::Nothing);
         running.await.unwrap();
     }
 }

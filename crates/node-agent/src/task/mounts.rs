@@ -95,7 +95,7 @@ pub(crate) fn keep_borrowed(
 ) -> Result<(), VolumeError> {
     let volumes = &engine.tools().volumes;
     for container in engine.list() {
-        let used = container.wanted.blueprint.volumes();
+        let used = container.desired.blueprint.volumes();
         // Only anonymous volumes have an owner, and their names have the form of an id.
         for used in used.filter(|used| !used.anonymous && used.name.parse::<ContainerId>().is_ok())
         {

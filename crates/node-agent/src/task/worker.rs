@@ -18,7 +18,7 @@ use shoal_engine::{
     },
     datapath::{ContainerEndpoints, Endpoint, HostPort, PortUser},
     error_chain,
-    events::Happening,
+    events::EventKind,
     image::Image,
     runtime::{Phase, StartError},
 };
@@ -74,13 +74,13 @@ impl Tools {
 
 /// What a task is to become; the newest wins.
 #[derive(Debug, Clone)]
-pub(crate) enum Wanted {
+pub(crate) enum Assignment {
     Task(Arc<Task>),
     /// The manager has forgotten the task: stop it, and leave nothing.
     Nothing,
 }
 
-impl Wanted {
+impl Assignment {
     fn wants_run(&self) -> bool {
         matches!(self, Self::Task(task) if task.desired.wants_run())
     }
@@ -156,7 +156,7 @@ pub(crate) struct Worker {
     tools: Arc<Tools>,
     id: TaskId,
     container: Container,
-    wanted: watch::Receiver<Wanted>,
+    wanted: watch::Receiver<Assignment>,
     shown: Arc<Mutex<Shown>>,
     /// Told whenever `shown` changes.
     changed: watch::Sender<u64>,
@@ -172,7 +172,7 @@ impl Worker {
     pub(crate) fn new(
         tools: Arc<Tools>,
         id: TaskId,
-        wanted: watch::Receiver<Wanted>,
+        wanted: watch::Receiver<Assignment>,
         shown: Arc<Mutex<Shown>>,
         changed: watch::Sender<u64>,
         requests: Arc<Requests>,
@@ -211,12 +211,12 @@ impl Worker {
                     continue;
                 }
                 Ok(Then::End) => return,
-                Err(StepError::Passing(error)) => {
+                Err(StepError::Transient(error)) => {
                     self.failures += 1;
                     warn!(error, failures = self.failures, "a step of the task failed");
                     error
                 }
-                Err(StepError::Final(error)) => {
+                Err(StepError::Permanent(error)) => {
                     self.failures = ATTEMPTS;
                     error
                 }
@@ -235,7 +235,7 @@ impl Worker {
     }
 
     /// Takes one step.
-    async fn advance(&mut self, wanted: &Wanted) -> Result<Then, StepError> {
+    async fn advance(&mut self, wanted: &Assignment) -> Result<Then, StepError> {
         let (phase, paused) = self.inspect().await?;
         if let Some(exit) = self.container.notice(phase.as_ref()) {
             drop(self.requests.signalling().await);
@@ -244,8 +244,8 @@ impl Worker {
         }
         let (observed, age) = seen(phase);
         let task = match wanted {
-            Wanted::Task(task) => task.clone(),
-            Wanted::Nothing => {
+            Assignment::Task(task) => task.clone(),
+            Assignment::Nothing => {
                 if observed == Observed::Running {
                     self.stop(paused).await?;
                     // Users may be waiting for the exit code.
@@ -337,7 +337,7 @@ impl Worker {
     async fn inspect(&self) -> Result<(Option<Phase>, bool), StepError> {
         let id = self.container.id();
         let state = self.tools.engine.runtime.state(id.as_str()).await;
-        let state = state.map_err(StepError::passing)?;
+        let state = state.map_err(StepError::transient)?;
         Ok(state.map_or((None, false), |state| (Some(state.phase), state.paused)))
     }
 
@@ -358,7 +358,7 @@ impl Worker {
         let again = self.poll_at.take();
         tokio::select! {
             // Waiting again for a container that has ended answers at once.
-            exit = exit => { exit.map_err(StepError::passing)?; }
+            exit = exit => { exit.map_err(StepError::transient)?; }
             () = until(again) => {}
             () = self.requests.woken() => {}
             () = health_change(self.monitor.as_mut()) => {}
@@ -400,7 +400,7 @@ impl Worker {
             let status = health.status;
             self.show(|shown| shown.health = Some(health));
             if status != HealthStatus::Starting && !was_known {
-                self.container.tell(Happening::Health(status));
+                self.container.emit(EventKind::Health(status));
             }
         }
         if healthy && !self.shown().was_healthy {
@@ -475,7 +475,7 @@ impl Worker {
                 .tools
                 .saved
                 .store_updated(&self.id, &serde_json::Map::new());
-            cleared.map_err(StepError::passing)?;
+            cleared.map_err(StepError::transient)?;
         }
         match self.container.start().await {
             Ok(_started) => Ok(()),
@@ -484,7 +484,7 @@ impl Worker {
                 self.enter(TaskState::Failed, "starting", error_chain(&error))
                     .await
             }
-            Err(error) => Err(StepError::passing(error)),
+            Err(error) => Err(StepError::transient(error)),
         }
     }
 

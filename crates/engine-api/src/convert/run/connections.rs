@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use shoal_engine::{NetworkChoice, NetworkWish, blueprint::PortBinding};
+use shoal_engine::{NetworkChoice, NetworkRequest, blueprint::PortBinding};
 use shoal_types::spec::Protocol;
 
 use crate::{
@@ -41,7 +41,7 @@ pub(super) fn network(mode: &str, config: wire::NetworkingConfig) -> Result<Netw
     Ok(NetworkChoice::Own(wishes))
 }
 
-pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<NetworkWish> {
+pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<NetworkRequest> {
     let field = |name: &str| format!("NetworkingConfig.EndpointsConfig.{network}.{name}");
     let request = super::document(&endpoint).into();
     let ipam = endpoint.ipam_config.unwrap_or_default();
@@ -53,7 +53,7 @@ pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<
         &field("IPAMConfig.LinkLocalIPs"),
         "addresses come from the network's subnet",
     )?;
-    Ok(NetworkWish {
+    Ok(NetworkRequest {
         interface: interface(
             &endpoint.driver_opts.unwrap_or_default(),
             &field("DriverOpts"),

@@ -94,7 +94,7 @@ pub struct Surroundings {
 
 /// Where the container is put.
 #[derive(Debug, Clone, Default)]
-pub struct Place {
+pub struct RunContext {
     /// In its networks, in their order.
     pub addresses: Vec<IpAddr>,
     /// Leads from the container to the host: what `host-gateway` stands for.
@@ -185,7 +185,7 @@ pub fn request(
     image: &ImageDefaults,
     around: &Surroundings,
     volumes: &Volumes,
-    place: Place,
+    place: RunContext,
     files: Vec<ContainerFile>,
 ) -> Result<CreateRequest, SpecError> {
     let blueprint = &around.defaults.apply(blueprint, around.runtime.is_none());
@@ -285,7 +285,7 @@ pub fn hostname(blueprint: &Blueprint, node: &str) -> String {
 }
 
 /// The files of `/etc` that containers which share this one's network have, too.
-pub fn etc_of(blueprint: &Blueprint, place: &Place, around: &Surroundings) -> EtcFiles {
+pub fn etc_of(blueprint: &Blueprint, place: &RunContext, around: &Surroundings) -> EtcFiles {
     let hostname = hostname(blueprint, &around.hostname);
     names::etc(
         &around.defaults.apply(blueprint, false),

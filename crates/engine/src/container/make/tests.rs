@@ -53,14 +53,14 @@ fn around() -> Surroundings {
     }
 }
 
-fn build_at(blueprint: &Blueprint, place: Place) -> Result<CreateRequest, SpecError> {
+fn build_at(blueprint: &Blueprint, place: RunContext) -> Result<CreateRequest, SpecError> {
     let directory = tempfile::tempdir().unwrap();
     let volumes = Volumes::open(directory.path().to_owned()).unwrap();
     request(blueprint, &image(), &around(), &volumes, place, Vec::new())
 }
 
 fn build(blueprint: &Blueprint) -> Result<CreateRequest, SpecError> {
-    build_at(blueprint, Place::default())
+    build_at(blueprint, RunContext::default())
 }
 
 fn words(words: &[&str]) -> Vec<String> {
@@ -191,7 +191,7 @@ fn hosts_and_resolver_name_the_container_and_the_embedded_server() {
     let mut wanted = blueprint();
     wanted.spec.hostname = "web".to_owned();
     wanted.spec.hosts = words(&["1.2.3.4 db db2", "host-gateway host.docker.internal"]);
-    let place = Place {
+    let place = RunContext {
         addresses: vec![[172, 17, 0, 5].into(), "fd00::5".parse().unwrap()],
         gateway: Some(Ipv4Addr::new(172, 17, 0, 1)),
         joins: Joins::default(),
@@ -263,12 +263,12 @@ fn shared_namespaces_are_joined_by_the_others_process() {
     let mut wanted = blueprint();
     wanted.host.pid = Share::Of(other);
     wanted.host.ipc = Share::Host;
-    let place = Place {
+    let place = RunContext {
         joins: Joins {
             pid: Some(17),
             ..Joins::default()
         },
-        ..Place::default()
+        ..RunContext::default()
     };
     let request = build_at(&wanted, place).unwrap();
     let linux = request.spec.linux().clone().unwrap();

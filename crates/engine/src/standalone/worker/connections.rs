@@ -8,21 +8,21 @@ use crate::{
     blueprint::NetworkMode,
     container::{StepError, make},
     error_chain,
-    events::Happening,
+    events::EventKind,
     network::{BRIDGE, NetworkError},
-    standalone::{Membership, Placed, Wanted, etc, places},
+    standalone::{Attachment, Desired, Membership, etc, places},
 };
 
 impl Worker {
     /// Has the managers put the container into networks of the swarm.
-    pub(super) async fn ask_managers(&mut self, wanted: &Wanted) -> Result<(), NetworkError> {
-        let missing = places::missing(wanted, &self.run).into_iter();
+    pub(super) async fn ask_managers(&mut self, desired: &Desired) -> Result<(), NetworkError> {
+        let missing = places::missing(desired, &self.run).into_iter();
         let of_swarm = missing.filter(|membership| membership.is_of_swarm());
         let of_swarm: Vec<Membership> = of_swarm.cloned().collect();
         let engine = self.engine.clone();
         let networks = &engine.networks;
         for membership in of_swarm {
-            let wish = places::wish(wanted, &membership, None);
+            let wish = places::wish(desired, &membership, None);
             networks.wish(wish.clone());
             let (network, addr) = match networks.place_of(&wish).await {
                 Ok(given) => given,
@@ -31,7 +31,7 @@ impl Worker {
                     return Err(error);
                 }
             };
-            let place = Placed {
+            let place = Attachment {
                 network: network.to_string(),
                 wish: membership.network,
                 number: membership.number,
@@ -40,19 +40,19 @@ impl Worker {
                 internal: self.is_internal(network.as_str()),
             };
             self.run.places.push(place.clone());
-            let member = places::member(wanted, &self.run, &place.network);
+            let member = places::member(desired, &self.run, &place.network);
             networks.hold(&place.network, addr, member);
         }
         Ok(())
     }
 
     /// Takes addresses in networks where the container has none yet.
-    pub(super) fn take_addresses(&mut self, wanted: &Wanted) -> Result<(), NetworkError> {
-        for membership in places::missing(wanted, &self.run) {
-            let member = places::member(wanted, &self.run, &membership.network);
+    pub(super) fn take_addresses(&mut self, desired: &Desired) -> Result<(), NetworkError> {
+        for membership in places::missing(desired, &self.run) {
+            let member = places::member(desired, &self.run, &membership.network);
             let networks = &self.engine.networks;
             let (addr, addr6) = networks.take(&membership.network, membership.addr, member)?;
-            self.run.places.push(Placed {
+            self.run.places.push(Attachment {
                 network: membership.network.clone(),
                 wish: String::new(),
                 number: membership.number,
@@ -70,13 +70,13 @@ impl Worker {
     }
 
     /// Connects the container to its networks. Also used for running containers after a restart of the daemon.
-    pub(super) async fn attach(&mut self, wanted: &Wanted) -> Result<(), StepError> {
-        if wanted.blueprint.network != NetworkMode::Own {
+    pub(super) async fn attach(&mut self, desired: &Desired) -> Result<(), StepError> {
+        if desired.blueprint.network != NetworkMode::Own {
             return Ok(());
         }
-        let group = self.group(wanted).await;
+        let group = self.group(desired).await;
         let directory = self.engine.tools.runtime.places(self.entry.id.as_str()).etc;
-        if let Err(error) = etc::set_links(&directory, &self.engine.link_hosts(wanted)) {
+        if let Err(error) = etc::set_links(&directory, &self.engine.link_hosts(desired)) {
             warn!(container.id = %self.entry.id, %error, "failed to write links to the container's hosts file");
         }
         self.container.attach(group).await?;
@@ -85,7 +85,7 @@ impl Worker {
     }
 
     /// Its places in networks, which are there.
-    pub(super) async fn group(&self, wanted: &Wanted) -> ContainerEndpoints {
+    pub(super) async fn group(&self, desired: &Desired) -> ContainerEndpoints {
         if let Some(error) = self.engine.networks.apply().await.first() {
             // Other networks work, and perhaps this container's.
             warn!(
@@ -95,19 +95,19 @@ impl Worker {
         }
         ContainerEndpoints {
             owner: self.entry.id.to_string(),
-            endpoints: places::endpoints(wanted, &self.run),
+            endpoints: places::endpoints(desired, &self.run),
             group: "".into(),
             search: Vec::new(),
-            names: self.engine.links(wanted),
-            dns: nameservers(wanted),
+            names: self.engine.links(desired),
+            dns: nameservers(desired),
         }
     }
 
     /// Reserves the container's host ports and publishes them.
-    pub(super) async fn publish(&mut self, wanted: &Wanted) -> Result<(), String> {
+    pub(super) async fn publish(&mut self, desired: &Desired) -> Result<(), String> {
         let known = &self.run.ports;
         let ports = if known.is_empty() {
-            &wanted.ports
+            &desired.ports
         } else {
             known
         };
@@ -115,7 +115,7 @@ impl Worker {
             return Ok(());
         }
         // As in Docker, ports wait until the container is in a network that has a way in.
-        let Some(way) = places::way_out(wanted, &self.run) else {
+        let Some(way) = places::way_out(desired, &self.run) else {
             return Ok(());
         };
         let network = self.engine.networks.get(&way.network);
@@ -129,7 +129,7 @@ impl Worker {
             Err(error) => return Err(self.container.port_trouble(error).await),
         };
         self.run.ports.clone_from(&taken);
-        self.introduce(wanted);
+        self.introduce(desired);
         let errors = self.engine.networks.apply().await;
         match errors.iter().find(|error| self.is_in_the_way(error)) {
             Some(error) => Err(error_chain(error)),
@@ -157,17 +157,17 @@ impl Worker {
     }
 
     /// Connects and disconnects the container until its networks match the record.
-    pub(super) async fn keep_connected(&mut self, wanted: &Wanted) -> Result<(), String> {
+    pub(super) async fn keep_connected(&mut self, desired: &Desired) -> Result<(), String> {
         let text = |error: NetworkError| error_chain(&error);
         let was_attached = self.container.is_attached();
         let (left, joined) = (
-            places::surplus(wanted, &self.run),
-            places::missing(wanted, &self.run),
+            places::surplus(desired, &self.run),
+            places::missing(desired, &self.run),
         );
         if was_attached && left.is_empty() && joined.is_empty() {
-            if !self.container.has_names(&self.engine.links(wanted)) {
+            if !self.container.has_names(&self.engine.links(desired)) {
                 // A container that it is linked to has come, gone or moved.
-                self.attach(wanted).await.map_err(StepError::into_text)?;
+                self.attach(desired).await.map_err(StepError::into_text)?;
             }
             return Ok(());
         }
@@ -175,14 +175,14 @@ impl Worker {
         if !was_attached {
             // An earlier daemon started the container: take its addresses over.
             for place in &self.run.places {
-                let taken = self.engine.keep_address(wanted, &self.run, place);
+                let taken = self.engine.keep_address(desired, &self.run, place);
                 taken.map_err(text)?;
             }
         }
         self.run.places.retain(|place| !left.contains(place));
-        self.ask_managers(wanted).await.map_err(text)?;
-        self.take_addresses(wanted).map_err(text)?;
-        let attached = self.attach(wanted).await;
+        self.ask_managers(desired).await.map_err(text)?;
+        self.take_addresses(desired).map_err(text)?;
+        let attached = self.attach(desired).await;
         if attached.is_err() {
             self.run
                 .places
@@ -203,17 +203,17 @@ impl Worker {
             self.tell_of_network(network, true);
         }
         if !left.is_empty() || !joined.is_empty() {
-            self.update_hosts(wanted, &left);
+            self.update_hosts(desired, &left);
         }
-        self.introduce(wanted);
+        self.introduce(desired);
         self.save();
-        self.publish(wanted).await?;
+        self.publish(desired).await?;
         here.apply().await;
         Ok(())
     }
 
-    fn update_hosts(&self, wanted: &Wanted, left: &[Placed]) {
-        let (blueprint, tools) = (&wanted.blueprint, &self.engine.tools);
+    fn update_hosts(&self, desired: &Desired, left: &[Attachment]) {
+        let (blueprint, tools) = (&desired.blueprint, &self.engine.tools);
         let names = make::own_names(blueprint, &make::hostname(blueprint, &tools.hostname));
         let (addresses, left) = (places::addresses(&self.run.places), places::addresses(left));
         let directory = tools.runtime.places(self.entry.id.as_str()).etc;
@@ -223,9 +223,9 @@ impl Worker {
     }
 
     /// Updates the container's names and ports in its networks.
-    fn introduce(&self, wanted: &Wanted) {
+    fn introduce(&self, desired: &Desired) {
         self.engine.networks.edit(self.entry.id, |network, member| {
-            *member = places::member(wanted, &self.run, network);
+            *member = places::member(desired, &self.run, network);
         });
     }
 
@@ -233,18 +233,18 @@ impl Worker {
         let network = id.to_owned();
         let name = self.engine.networks.known(id);
         let name = name.map_or_else(|| network.clone(), |network| network.name);
-        self.container.tell(if joined {
-            Happening::Connected { network, name }
+        self.container.emit(if joined {
+            EventKind::Connected { network, name }
         } else {
-            Happening::Disconnected { network, name }
+            EventKind::Disconnected { network, name }
         });
     }
 
-    pub(super) async fn give_up_places(&mut self, wanted: &Wanted) {
-        let endpoints = places::endpoints(wanted, &self.run);
+    pub(super) async fn give_up_places(&mut self, desired: &Desired) {
+        let endpoints = places::endpoints(desired, &self.run);
         self.container.detach(&endpoints).await;
         self.engine.networks.release(self.entry.id, None);
-        let has_names = wanted.networks.iter().any(|membership| {
+        let has_names = desired.networks.iter().any(|membership| {
             let network = self.engine.networks.get(&membership.network);
             network.is_some_and(|network| network.name != BRIDGE)
         });
@@ -254,8 +254,8 @@ impl Worker {
     }
 }
 
-fn nameservers(wanted: &Wanted) -> Option<Vec<std::net::SocketAddr>> {
-    let servers = wanted.blueprint.spec.dns.nameservers.iter();
+fn nameservers(desired: &Desired) -> Option<Vec<std::net::SocketAddr>> {
+    let servers = desired.blueprint.spec.dns.nameservers.iter();
     let servers = servers.filter_map(|server| server.parse::<std::net::IpAddr>().ok());
     let servers: Vec<_> = servers.map(|addr| (addr, 53).into()).collect();
     (!servers.is_empty()).then_some(servers)

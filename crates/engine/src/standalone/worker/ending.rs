@@ -9,26 +9,26 @@ use super::{Worker, from_jiff};
 use crate::{
     clock,
     container::{StepError, stop_signal},
-    events::Happening,
+    events::EventKind,
     files::Priority,
-    standalone::{End, GoalState, Status, Wanted, restart},
+    standalone::{Desired, End, GoalState, Status, restart},
 };
 
 impl Worker {
     /// Sends the stop signal once for each order, and SIGKILL after the deadline.
     pub(super) async fn stop(
         &mut self,
-        wanted: &Wanted,
+        desired: &Desired,
         signal: Option<i32>,
         grace: Option<i64>,
     ) -> Result<(), StepError> {
-        let order = wanted.goal.state;
+        let order = desired.goal.state;
         let id = self.entry.id;
         let runtime = self.engine.tools.runtime.clone();
         let until = match &self.stopping {
             Some((known, until)) if *known == order => *until,
             _ => {
-                let own = &wanted.blueprint.spec;
+                let own = &desired.blueprint.spec;
                 let grace = grace.map_or(Some(own.stop_grace), |seconds| {
                     u64::try_from(seconds).ok().map(Duration::from_secs)
                 });
@@ -55,13 +55,13 @@ impl Worker {
             }
         };
         tokio::select! {
-            exit = runtime.wait(id.as_str()) => { exit.map_err(StepError::passing)?; }
-            _changed = self.wanted.changed() => {}
+            exit = runtime.wait(id.as_str()) => { exit.map_err(StepError::transient)?; }
+            _changed = self.desired.changed() => {}
             () = self.entry.look.notified() => {}
             () = is_late => {
-                runtime.kill(id.as_str()).await.map_err(StepError::passing)?;
+                runtime.kill(id.as_str()).await.map_err(StepError::transient)?;
                 let signal = Signal::KILL.as_raw();
-                self.container.tell(Happening::Signalled { signal });
+                self.container.emit(EventKind::Signalled { signal });
                 self.stopping = Some((order, None));
             }
         }
@@ -71,7 +71,7 @@ impl Worker {
     /// Saves how the run ended, and removes the container except for its layer and log.
     pub(super) async fn clear(
         &mut self,
-        wanted: &Arc<Wanted>,
+        desired: &Arc<Desired>,
         phase: Option<Phase>,
     ) -> Result<(), StepError> {
         let exit = match phase {
@@ -86,27 +86,27 @@ impl Worker {
                 error: exit.reason.clone().unwrap_or_default(),
                 ..End::default()
             });
-            self.end(wanted, end, exit.as_ref()).await;
+            self.end(desired, end, exit.as_ref()).await;
         }
         let keep = Keep {
             log: true,
-            layer: wanted.blueprint.keeps_layer,
+            layer: desired.blueprint.keeps_layer,
         };
         self.container.delete(keep).await
     }
 
     /// Ends the run: releases addresses and ports, then publishes the end.
-    pub(super) async fn end(&mut self, wanted: &Wanted, mut end: End, exit: Option<&ExitStatus>) {
-        self.give_up_places(wanted).await;
+    pub(super) async fn end(&mut self, desired: &Desired, mut end: End, exit: Option<&ExitStatus>) {
+        self.give_up_places(desired).await;
         self.entry.input().take();
         let lasted = self
             .run
             .started
             .map_or(Duration::ZERO, |at| end.at.since(at));
-        if wanted.goal.state == GoalState::Running {
-            self.plan_restart(wanted, &mut end, lasted);
+        if desired.goal.state == GoalState::Running {
+            self.plan_restart(desired, &mut end, lasted);
         }
-        let was_stopped = matches!(wanted.goal.state, GoalState::Stopped { .. });
+        let was_stopped = matches!(desired.goal.state, GoalState::Stopped { .. });
         self.finish(end);
         let lost = ExitStatus {
             code: 255,
@@ -117,24 +117,24 @@ impl Worker {
         };
         self.container.tell_end(exit.unwrap_or(&lost));
         if was_stopped {
-            self.container.tell(Happening::Stopped);
+            self.container.emit(EventKind::Stopped);
         }
     }
 
-    pub(super) fn plan_restart(&self, wanted: &Wanted, end: &mut End, lasted: Duration) {
+    pub(super) fn plan_restart(&self, desired: &Desired, end: &mut End, lasted: Duration) {
         let last = Duration::from_millis(self.run.pause_ms);
         let restarts = self.run.restarts;
-        let pause = restart::pause_after(wanted.restart, end.code, restarts, lasted, last);
+        let pause = restart::pause_after(desired.restart, end.code, restarts, lasted, last);
         end.again = pause.map(|pause| clock::now().after(pause));
         end.pause_ms = pause.map_or(0, |pause| u64::try_from(pause.as_millis()).unwrap_or(0));
     }
 
     /// Ends a failed start. Only restarts by policy are tried again.
-    pub(super) async fn give_up(&mut self, wanted: &Wanted, error: &str, code: i32) {
-        self.give_up_places(wanted).await;
+    pub(super) async fn give_up(&mut self, desired: &Desired, error: &str, code: i32) {
+        self.give_up_places(desired).await;
         self.entry.waiting().clear();
         self.entry.input().take();
-        let is_restart = self.run.restarts > 0 || wanted.goal.by_boot;
+        let is_restart = self.run.restarts > 0 || desired.goal.by_boot;
         let mut end = End {
             at: clock::now(),
             code,
@@ -142,11 +142,11 @@ impl Worker {
             ..End::default()
         };
         if is_restart {
-            self.plan_restart(wanted, &mut end, Duration::ZERO);
+            self.plan_restart(desired, &mut end, Duration::ZERO);
         }
         self.finish(end);
         if !is_restart {
-            let next = if wanted.auto_remove {
+            let next = if desired.auto_remove {
                 GoalState::Gone { volumes: true }
             } else {
                 GoalState::Stopped {
@@ -169,18 +169,18 @@ impl Worker {
         self.run.end = Some(end);
         self.save();
         let run = self.run.clone();
-        self.show(|seen| {
-            (seen.status, seen.run, seen.pid) = (status, run, 0);
-            seen.ends += 1;
+        self.show(|observed| {
+            (observed.status, observed.run, observed.pid) = (status, run, 0);
+            observed.ends += 1;
         });
         self.engine.wake_linked(&self.entry);
     }
 
-    pub(super) async fn remove(&mut self, wanted: &Arc<Wanted>) -> Result<(), StepError> {
-        self.show(|seen| seen.status = Status::Removing);
+    pub(super) async fn remove(&mut self, desired: &Arc<Desired>) -> Result<(), StepError> {
+        self.show(|observed| observed.status = Status::Removing);
         self.entry.waiting().clear();
         self.entry.input().take();
-        self.give_up_places(wanted).await;
+        self.give_up_places(desired).await;
         let files = self.entry.clone();
         let _files = files.files.acquire(Priority::Lifecycle).await;
         // The event of its end comes before the one of its removal.
@@ -191,18 +191,18 @@ impl Worker {
             runtime
                 .kill(id.as_str())
                 .await
-                .map_err(StepError::passing)?;
+                .map_err(StepError::transient)?;
             let exit = runtime
                 .wait(id.as_str())
                 .await
-                .map_err(StepError::passing)?;
-            self.end(wanted, end_of(&exit), Some(&exit)).await;
+                .map_err(StepError::transient)?;
+            self.end(desired, end_of(&exit), Some(&exit)).await;
         }
         self.container.delete(Keep::default()).await?;
-        let volumes = matches!(wanted.goal.state, GoalState::Gone { volumes: true });
+        let volumes = matches!(desired.goal.state, GoalState::Gone { volumes: true });
         self.engine.forget(&self.entry, volumes).await?;
-        self.container.tell(Happening::Removed);
-        self.show(|seen| seen.is_gone = true);
+        self.container.emit(EventKind::Removed);
+        self.show(|observed| observed.is_gone = true);
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::{net::Ipv4Addr, pin::pin, sync::Arc};
 use shoal_engine::{
     container::{
         StepError,
-        make::{Joins, Place},
+        make::{Joins, RunContext},
     },
     error_chain,
     image::{Image, ProgressSink},
@@ -15,7 +15,7 @@ use shoal_types::{TaskState, object::Task};
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::{Observed, Wanted, Worker, seen};
+use super::{Assignment, Observed, Worker, seen};
 use crate::task::{
     blueprint,
     files::{self, FilesError},
@@ -42,7 +42,7 @@ impl Worker {
                 }
                 Ok(())
             }
-            Err(StepError::Final(err)) => {
+            Err(StepError::Permanent(err)) => {
                 self.delete().await?;
                 self.enter(TaskState::Rejected, "preparing", err).await
             }
@@ -58,8 +58,8 @@ impl Worker {
         let node = self.tools.description.borrow().clone();
         let (set, _) = self.tools.newest();
         self.container.subject = Arc::new(blueprint::subject(task, Some(&image), &set, &node));
-        let blueprint = blueprint::blueprint(task, &image, &node).map_err(StepError::lasting)?;
-        let place = Place {
+        let blueprint = blueprint::blueprint(task, &image, &node).map_err(StepError::permanent)?;
+        let place = RunContext {
             addresses: task.attachments.iter().map(|a| a.addr.into()).collect(),
             gateway: self.host_address(task).await,
             joins: Joins::default(),
@@ -146,18 +146,18 @@ impl Worker {
                         self.show(|shown| shown.status.message = reason.into());
                     }
                 }
-                Err(error) => return Err(StepError::Final(error_chain(&error))),
+                Err(error) => return Err(StepError::Permanent(error_chain(&error))),
             }
             if assignments.changed().await.is_err() {
                 let reason = "the agent goes down".to_owned();
-                return Err(StepError::Passing(reason));
+                return Err(StepError::Transient(reason));
             }
         }
     }
 }
 
 /// Ends when the task is no longer to run, or the agent goes down.
-async fn unwanted(mut wanted: watch::Receiver<Wanted>) {
+async fn unwanted(mut wanted: watch::Receiver<Assignment>) {
     // An error says that the agent is going down: preparing ends, too.
     let _ = wanted.wait_for(|wanted| !wanted.wants_run()).await;
 }

@@ -2,7 +2,7 @@
 
 use shoal_engine::{
     container::{StepError, stop_signal},
-    events::Happening,
+    events::EventKind,
     runtime::{Keep, OperationError},
 };
 
@@ -23,14 +23,14 @@ impl Worker {
             let id = self.container.id();
             match self.tools.engine.runtime.unpause(id.as_str()).await {
                 Ok(()) | Err(OperationError::State(_)) => {}
-                Err(error) => return Err(StepError::passing(error)),
+                Err(error) => return Err(StepError::transient(error)),
             }
         }
         let exit = self.container.stop(signal, Some(grace)).await?;
         drop(self.requests.signalling().await);
         self.detach().await;
         self.container.tell_end(&exit);
-        self.container.tell(Happening::Stopped);
+        self.container.emit(EventKind::Stopped);
         Ok(())
     }
 
@@ -41,14 +41,16 @@ impl Worker {
             for mounted in &self.container.subject.volumes {
                 let found = volumes.get(&mounted.name);
                 if found.is_ok_and(|volume| volume.owner == Some(id)) {
-                    volumes.disown(&mounted.name).map_err(StepError::passing)?;
+                    volumes
+                        .disown(&mounted.name)
+                        .map_err(StepError::transient)?;
                 }
             }
         }
         self.detach().await;
         self.container.delete(Keep::default()).await?;
         let kept = mounts::keep_borrowed(&self.tools.containers, |owner| *owner == id);
-        kept.map_err(StepError::passing)?;
+        kept.map_err(StepError::transient)?;
         self.container.remove_volumes().await?;
         if self.status().state.is_terminal() {
             self.mark_removed();

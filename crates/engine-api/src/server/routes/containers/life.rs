@@ -373,7 +373,7 @@ pub(crate) async fn prune(
     if let Some(own) = engine.local.own() {
         let (removed, bytes) = own
             .prune(|container| {
-                let wanted = &container.wanted;
+                let wanted = &container.desired;
                 let labels = &wanted.blueprint.spec.labels;
                 filters.labels("label", labels)
                     && !filters.spares("label!", labels)

@@ -78,7 +78,7 @@ impl Engine {
         let own = self.own()?;
         let name = reference.strip_prefix('/').unwrap_or(reference);
         let is_exact = own.find(reference).is_ok_and(|found| {
-            let blueprint = &found.wanted.blueprint;
+            let blueprint = &found.desired.blueprint;
             blueprint.name == name || blueprint.id.as_str() == reference
         });
         if is_exact {

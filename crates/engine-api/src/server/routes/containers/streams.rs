@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream::BoxStream};
 use http::{Request, StatusCode, header};
 use shoal_api_types::DetachKeys;
 use shoal_engine::{
-    Attachment, EngineError, Streams, Wish,
+    EngineError, PendingStreams, StreamRequest, Streams,
     runtime::{ExecStreams, TerminalSize},
 };
 use tokio::{
@@ -63,7 +63,7 @@ pub(super) struct Place {
     /// Input that has an end of its own leaves the client listening.
     ends_alone: bool,
     past: Option<BoxStream<'static, Bytes>>,
-    attachment: Option<Attachment>,
+    attachment: Option<PendingStreams>,
 }
 
 impl Place {
@@ -78,7 +78,7 @@ impl Place {
             return Err(ApiError::new(StatusCode::CONFLICT, message));
         }
         let keys = detach_keys(query, container.spec.tty)?;
-        let wish = Wish {
+        let wish = StreamRequest {
             stdin: query.flag("stdin"),
             stdout: query.flag("stdout"),
             stderr: query.flag("stderr"),
@@ -130,7 +130,7 @@ fn own_input(engine: &Engine, container: &ContainerInfo) -> bool {
     let own = engine.local.own();
     let found = own.and_then(|own| own.find(container.id.as_str()).ok());
     found.is_some_and(|found| {
-        let blueprint = &found.wanted.blueprint;
+        let blueprint = &found.desired.blueprint;
         blueprint.host.stdin_once && !blueprint.spec.tty
     })
 }

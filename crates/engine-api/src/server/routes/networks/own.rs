@@ -13,7 +13,7 @@ use http::{Method, StatusCode, header, request::Parts};
 use http_body::Body as _;
 use serde_json::json;
 use shoal_engine::{
-    NetworkWish,
+    NetworkRequest,
     network::{BRIDGE, LocalNetwork, NetworkError},
 };
 use shoal_types::object::Network;
@@ -294,9 +294,9 @@ pub(crate) async fn disconnect(
         own.leave_none(&request.container).await?;
         return Ok(StatusCode::OK);
     }
-    let mut left = NetworkWish {
+    let mut left = NetworkRequest {
         network,
-        ..NetworkWish::default()
+        ..NetworkRequest::default()
     };
     // A container can leave a network that is gone, as are those of a swarm that the node has left.
     let located = locate(&engine, &mut left).await;
@@ -311,7 +311,7 @@ pub(crate) async fn disconnect(
 }
 
 /// Finds the network that a user's container is to be in, or to leave: one of this node, else one of the swarm's.
-pub(crate) async fn locate(engine: &Engine, wish: &mut NetworkWish) -> ApiResult<()> {
+pub(crate) async fn locate(engine: &Engine, wish: &mut NetworkRequest) -> ApiResult<()> {
     let own = engine.own()?;
     if is_bridge(engine, &wish.network) {
         BRIDGE.clone_into(&mut wish.network);

@@ -35,7 +35,8 @@ enum Message {
 /// leaves everything in the kernel as it is: traffic goes on, only names are no longer answered.
 #[derive(Debug, Clone)]
 pub struct Datapath {
-    jobs: mpsc::Sender<Message>,
+    /// `None` for an [inert](Self::inert) datapath.
+    jobs: Option<mpsc::Sender<Message>>,
     uplinks6: Ipv6Net,
 }
 
@@ -85,7 +86,14 @@ impl Datapath {
                 }
             })
             .map_err(failed)?;
+        let jobs = Some(jobs);
         Ok(Self { jobs, uplinks6 })
+    }
+
+    /// Returns a datapath that never touches the kernel: changes succeed without effect, and queries find nothing.
+    pub fn inert(uplinks6: Ipv6Net) -> Self {
+        let jobs = None;
+        Self { jobs, uplinks6 }
     }
 
     /// The subnet that the uplinks' addresses of IPv6 are of. The 48 bits that it begins with are this instance's own, and stay
@@ -107,6 +115,9 @@ impl Datapath {
         desired: Vec<NetworkState>,
         others: fn(&str) -> bool,
     ) -> Vec<ApplyError> {
+        if self.jobs.is_none() {
+            return Vec::new();
+        }
         let errors = self.run(move |state| state.apply(desired, others)).await;
         errors.unwrap_or_else(|| vec![ApplyError::Closed])
     }
@@ -122,6 +133,9 @@ impl Datapath {
         netns: OwnedFd,
         group: ContainerEndpoints,
     ) -> Result<(), AttachError> {
+        if self.jobs.is_none() {
+            return Ok(());
+        }
         let result = self.run(move |state| state.attach(&netns, &group)).await;
         result.unwrap_or(Err(AttachError::Closed))
     }
@@ -268,7 +282,7 @@ impl Datapath {
         for server in servers.into_iter().flatten() {
             server.end().await;
         }
-        let _ = self.jobs.send(Message::Close);
+        let _ = self.jobs.map(|jobs| jobs.send(Message::Close));
     }
 
     /// Removes every trace of the instance from the kernel, in the calling thread's network
@@ -296,7 +310,7 @@ impl Datapath {
             // Nobody waits any more if the caller was cancelled; the job is done all the same.
             let _ = answer.send(job(state));
         };
-        self.jobs.send(Message::Job(Box::new(job))).ok()?;
+        self.jobs.as_ref()?.send(Message::Job(Box::new(job))).ok()?;
         answered.await.ok()
     }
 }

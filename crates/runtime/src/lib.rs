@@ -27,7 +27,7 @@ mod sys;
 
 pub use cgroup::{BlockStatistic, LimitSupport, MemoryStatistics, ProcessorStatistics, Statistics};
 pub use child::{needs_population, open_subpath, recover_population};
-pub use client::{ContainerOutput, Population};
+pub use client::{ContainerOutput, FakeSupervisor, Population};
 pub use client::{
     CreateError, CreateRequest, DeleteError, ExecError, ExecOutcome, ExecSpec, ExecStart,
     ExecStreams, ExecTerminal, HostMount, HostMountError, InputWriter, Keep, LivingSupervisor,

@@ -68,6 +68,9 @@ pub enum OpenError {
     /// Supervisors came and went for too long.
     #[error("no supervisor answered for {0:?}")]
     GaveUp(Duration),
+    /// The operation needs a supervisor process, which a fake runtime does not have.
+    #[error("the containers of this node exist in memory only")]
+    Fake,
     /// What answers at the socket is no supervisor of ours.
     #[error("the supervisor's answer makes no sense")]
     Protocol(#[source] Option<Box<dyn std::error::Error + Send + Sync>>),

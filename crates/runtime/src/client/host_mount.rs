@@ -75,6 +75,9 @@ impl Runtime {
 
     /// The directories below `directory` on which something is mounted. Asks no file system.
     pub async fn mounts_below(&self, directory: &Path) -> Result<Vec<PathBuf>, HostMountError> {
+        if self.is_fake() {
+            return Ok(Vec::new());
+        }
         let pid = self.connected_pid().await?;
         below(directory, &pid.to_string()).map_err(HostMountError::Kernel)
     }

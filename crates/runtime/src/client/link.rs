@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::connection::{Connection, Disconnected};
 use super::error::OpenError;
+use super::fake::FakeSupervisor;
 use super::living::living_supervisors;
 use super::runtime::RuntimeConfig;
 use super::unmount::Layers;
@@ -32,6 +33,8 @@ pub(super) const LONGEST_BACKOFF: Duration = Duration::from_secs(1);
 pub(super) struct Inner {
     pub(super) config: RuntimeConfig,
     pub(super) paths: Paths,
+    /// Answers all requests in place of a supervisor process.
+    pub(super) fake: Option<FakeSupervisor>,
     pub(super) connection: tokio::sync::Mutex<Option<Arc<Connection>>>,
     supervisor_pid: AtomicU32,
     peer: Mutex<Peer>,
@@ -57,10 +60,11 @@ struct Held {
 }
 
 impl Inner {
-    pub(super) fn new(config: RuntimeConfig, paths: Paths) -> Self {
+    pub(super) fn new(config: RuntimeConfig, paths: Paths, fake: Option<FakeSupervisor>) -> Self {
         Self {
             config,
             paths,
+            fake,
             connection: tokio::sync::Mutex::new(None),
             supervisor_pid: AtomicU32::new(0),
             peer: Mutex::new(Peer::default()),
@@ -77,6 +81,9 @@ impl Inner {
         self: &Arc<Self>,
         request: &Request,
     ) -> Result<(Reply, Vec<OwnedFd>), OpenError> {
+        if let Some(fake) = &self.fake {
+            return Ok(fake.answer(request).await);
+        }
         let mut failing_since: Option<Instant> = None;
         let mut backoff = FIRST_BACKOFF;
         loop {
@@ -111,6 +118,9 @@ impl Inner {
 
     /// The open connection, or a new one to the living or a new supervisor.
     pub(super) async fn connect(self: &Arc<Self>) -> Result<Arc<Connection>, OpenError> {
+        if self.fake.is_some() {
+            return Err(OpenError::Fake);
+        }
         let mut slot = self.connection.lock().await;
         if let Some(connection) = slot.as_ref().filter(|connection| connection.is_open()) {
             return Ok(Arc::clone(connection));

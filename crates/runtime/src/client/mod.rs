@@ -6,6 +6,7 @@ mod data;
 mod dropped;
 mod error;
 mod exec;
+mod fake;
 mod host_mount;
 mod layers;
 mod link;
@@ -27,6 +28,7 @@ pub use error::{
     SignalError, StartError, WaitError,
 };
 pub use exec::{ExecOutcome, ExecSpec};
+pub use fake::FakeSupervisor;
 pub use host_mount::{HostMount, own_mounts_below};
 pub use living::{LivingSupervisor, living_supervisors};
 pub use logs::{LogLine, LogOptions};

@@ -15,6 +15,7 @@ use super::data::empty_trash;
 use super::error::{
     CreateError, LogError, OpenError, OperationError, SignalError, StartError, WaitError,
 };
+use super::fake::FakeSupervisor;
 use super::link::{FIRST_BACKOFF, Inner, LONGEST_BACKOFF, PATIENCE};
 use super::logs::{self, LogLine, LogOptions};
 use crate::paths::Paths;
@@ -105,7 +106,7 @@ impl Runtime {
     /// tried.
     pub fn open(config: RuntimeConfig) -> BoxFuture<'static, Result<Self, OpenError>> {
         Box::pin(async move {
-            let runtime = Self::unconnected(config)?;
+            let runtime = Self::new(config, None)?;
             let deadline = Instant::now() + PATIENCE;
             let mut backoff = FIRST_BACKOFF;
             loop {
@@ -142,8 +143,22 @@ impl Runtime {
         self.upgrade_if_other().await
     }
 
-    /// A handle that does what [`Self::open`] does when it is first asked something.
-    pub fn unconnected(config: RuntimeConfig) -> Result<Self, OpenError> {
+    /// Opens a runtime that starts no supervisor and no processes; see [`FakeSupervisor`].
+    pub fn fake(config: RuntimeConfig) -> Result<Self, OpenError> {
+        Self::new(config, Some(FakeSupervisor::default()))
+    }
+
+    /// Returns the supervisor of a runtime that was opened with [`Self::fake`].
+    pub fn as_fake(&self) -> Option<&FakeSupervisor> {
+        self.inner.fake.as_ref()
+    }
+
+    /// Whether the runtime was opened with [`Self::fake`].
+    pub fn is_fake(&self) -> bool {
+        self.inner.fake.is_some()
+    }
+
+    fn new(config: RuntimeConfig, fake: Option<FakeSupervisor>) -> Result<Self, OpenError> {
         let paths = Paths {
             exec_root: config.exec_root.clone(),
             state_root: config.state_root.clone(),
@@ -151,7 +166,7 @@ impl Runtime {
         check(&config, &paths)?;
         empty_trash(&paths)?;
         Ok(Self {
-            inner: Arc::new(Inner::new(config, paths)),
+            inner: Arc::new(Inner::new(config, paths, fake)),
         })
     }
 

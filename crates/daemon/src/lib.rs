@@ -264,7 +264,7 @@ async fn start_agent(
     let args = settings.args();
     let config = runtime_config(home)?;
     let runtime = if args.null_runtime {
-        Runtime::unconnected(config)
+        Runtime::fake(config)
     } else {
         Runtime::open(config).await
     };
@@ -297,7 +297,6 @@ async fn start_agent(
         defaults: settings.containers.clone(),
         networks: settings.networks.clone(),
         socket,
-        in_memory: args.null_runtime,
     });
     Ok(Agent::start(AgentConfig {
         dir: home.directory("agent")?,

@@ -1,10 +1,10 @@
-//! Containers of build steps: no record has them, no list shows them, and they go with the value that stands for them. What a
-//! killed daemon leaves is swept away by the next.
+//! The containers of build steps. They have no record, are not listed, and are removed when their handle is dropped. If the daemon
+//! is killed, the next one removes them.
 
-use std::{fs::File, io, path::PathBuf, sync::Arc};
+use std::{fs::File, io, path::PathBuf};
 
-use shoal_network::{ContainerEndpoints, Endpoint};
-use shoal_runtime::{ContainerFile, StartError};
+use shoal_network::Endpoint;
+use shoal_runtime::{ContainerFile, CreateRequest, ExitStatus, Keep, Phase, StartError};
 use shoal_types::{
     ContainerId,
     spec::{ContainerSpec, LogDriver, Resources},
@@ -13,23 +13,27 @@ use tokio::{io::AsyncReadExt, runtime::Handle};
 use tracing::warn;
 
 use crate::{
-    Engine, EngineError, Inner,
+    Engine, EngineError,
     blueprint::{Blueprint, HostOptions, MountPoint, NetworkMode},
-    container::make::{self, ImageDefaults, RunContext},
+    container::{
+        Container, StepError,
+        make::{self, ImageDefaults, RunContext},
+    },
+    driver::{self, Flow, Observation, Plan, Recovery, Workload},
     error_chain,
     files::{pack_layer, remove_empty},
     network::Member,
 };
 
-/// How much output is read at once.
-const PIECE: usize = 64 << 10;
+/// The most output that is read at once.
+const CHUNK_SIZE: usize = 64 << 10;
 
-/// A program that is run once over the files of an image.
+/// A command that runs once on top of an image's layers.
 #[derive(Debug, Clone)]
 pub struct Step {
-    /// Layers of the image, the top one first.
+    /// The image's layers, topmost first.
     pub lower: Vec<String>,
-    /// Its program is in `command`.
+    /// The command to run is in `spec.command`.
     pub spec: ContainerSpec,
     pub host: HostOptions,
     pub limits: Resources,
@@ -44,26 +48,26 @@ pub enum StepNetwork {
     Bridge,
     Host,
     None,
-    /// One of the node, by name or id.
+    /// A local network, by name or id.
     Of(String),
-    /// That of a running container, by name or id.
+    /// The network namespace of a running container, by name or id.
     Container(String),
 }
 
-/// Takes the program's output as it comes: the number of the stream, 1 or 2, and the bytes.
+/// Receives the command's output: the stream number (1 for stdout, 2 for stderr) and the data.
 pub type StepOutput<'a> = &'a (dyn Fn(u8, &[u8]) + Send + Sync);
 
-/// A program that has ended, with the files that it wrote.
+/// A finished step, with the files that it wrote.
 pub struct Ran {
     pub code: i32,
     pub oom_killed: bool,
     layer: PathBuf,
-    _held: Held,
+    _guard: Guard,
 }
 
 impl Ran {
-    /// Packs what the program changed as a layer of an image, without these directories if nothing is in them. No file in it is
-    /// newer than `latest`, in seconds since the epoch.
+    /// Packs the step's changes as an image layer, omitting the directories in `without` if they are empty. Modification times are
+    /// clamped to `latest`, in seconds since the epoch.
     pub fn pack(
         &self,
         file: &mut File,
@@ -75,57 +79,55 @@ impl Ran {
     }
 }
 
-/// Keeps a container from being swept away, and removes it in the end.
-struct Held {
-    inner: Arc<Inner>,
+/// Protects a container from [`Engine::sweep`], and removes it when dropped.
+struct Guard {
+    engine: Engine,
     id: ContainerId,
-    endpoint: Option<Endpoint>,
-    runtime: Handle,
+    endpoints: Vec<Endpoint>,
+    executor: Handle,
 }
 
-impl Held {
-    fn new(inner: Arc<Inner>) -> Self {
+impl Guard {
+    fn new(engine: Engine) -> Self {
         let id = ContainerId::from_random(rand::random());
-        inner.making.lock().insert(id);
+        engine.inner.making.lock().insert(id);
         Self {
-            inner,
+            engine,
             id,
-            endpoint: None,
-            runtime: Handle::current(),
+            endpoints: Vec::new(),
+            executor: Handle::current(),
         }
     }
 }
 
-impl Drop for Held {
+impl Drop for Guard {
     fn drop(&mut self) {
-        let (inner, id, endpoint) = (self.inner.clone(), self.id, self.endpoint.take());
-        self.runtime.spawn(async move {
-            if let Some(Endpoint { network, addr, .. }) = endpoint {
-                let detached = inner.tools.datapath.detach(&network, addr, id.as_str());
-                if let Err(error) = detached.await {
-                    warn!(error = error_chain(&error), %addr, "build step not detached");
-                }
-                inner.networks.release(id, None);
+        let (engine, id) = (self.engine.clone(), self.id);
+        let endpoints = std::mem::take(&mut self.endpoints);
+        self.executor.spawn(async move {
+            let mut container = Container::unlisted(&engine, id);
+            container.detach(&endpoints).await;
+            engine.inner.networks.release(id, None);
+            if let Err(error) = container.delete(Keep::default()).await {
+                let error = error.into_text();
+                warn!(container.id = %id, error, "failed to remove the container of a build step");
             }
-            if let Err(error) = inner.tools.runtime.delete(id.as_str()).await {
-                warn!(error = error_chain(&error), container.id = %id, "build step not removed");
-            }
-            // Whatever is left is swept away later.
-            inner.making.lock().remove(&id);
+            // A later sweep removes anything that is left.
+            engine.inner.making.lock().remove(&id);
         });
     }
 }
 
 impl Engine {
-    /// Runs a program to its end. Dropping the future ends it at once.
+    /// Runs a step until it exits. Dropping the future kills it.
     pub async fn run_step(&self, step: Step, output: StepOutput<'_>) -> Result<Ran, EngineError> {
-        if self.inner.in_memory {
+        if self.is_in_memory() {
             let text = "this daemon runs tasks in memory only, and builds nothing";
             return Err(EngineError::Invalid(text.to_owned()));
         }
-        let mut held = Held::new(self.inner.clone());
-        let (id, tools) = (held.id, &self.inner.tools);
-        let (network, place) = self.place_step(step.network, &mut held).await?;
+        let mut guard = Guard::new(self.clone());
+        let (id, tools) = (guard.id, &self.inner.tools);
+        let (network, context) = self.step_network(step.network, &mut guard).await?;
         let blueprint = Blueprint {
             id,
             name: id.short().to_owned(),
@@ -145,8 +147,8 @@ impl Engine {
             network,
             keeps_layer: false,
         };
-        let around = tools.surroundings(&blueprint).await;
-        let around = around.map_err(|error| EngineError::Failed(error.into_text()))?;
+        let node = tools.surroundings(&blueprint).await;
+        let node = node.map_err(|error| EngineError::Failed(error.into_text()))?;
         let image = ImageDefaults {
             layers_dir: tools.images.layers_dir().to_owned(),
             lower: step.lower,
@@ -155,55 +157,34 @@ impl Engine {
         let request = make::request(
             &blueprint,
             &image,
-            &around,
+            &node,
             &tools.volumes,
-            place,
+            context,
             step.files,
         );
         let request = request.map_err(|error| EngineError::Invalid(error_chain(&error)))?;
-        let runtime = &tools.runtime;
-        runtime.create(request).await.map_err(EngineError::failed)?;
-        if let Some(endpoint) = &held.endpoint {
-            let netns = runtime.netns(id.as_str()).await;
-            let group = ContainerEndpoints {
-                owner: id.to_string(),
-                endpoints: vec![endpoint.clone()],
-                group: "".into(),
-                search: Vec::new(),
-                names: std::collections::BTreeMap::new(),
-                dns: None,
-            };
-            let netns = netns.map_err(EngineError::failed)?;
-            let attached = tools.datapath.attach(netns, group).await;
-            attached.map_err(EngineError::failed)?;
-        }
-        let stream = runtime.attach(id.as_str(), true, true).await;
-        let mut stream = stream.map_err(EngineError::failed)?;
-        match runtime.start(id.as_str()).await {
-            Ok(_started) => {}
-            Err(StartError::Exec { message, exit_code }) => {
-                let code = exit_code;
-                return Err(EngineError::Start { message, code });
-            }
-            Err(error) => return Err(EngineError::failed(error)),
-        }
-        if let Err(error) = relay(&mut stream, output).await {
-            warn!(%error, "output of a build step cut off");
-        }
-        let exit = runtime.wait(id.as_str()).await;
-        let exit = exit.map_err(EngineError::failed)?;
+        let mut worker = Worker {
+            container: Container::unlisted(self, id),
+            blueprint: &blueprint,
+            request: Some(request),
+            endpoints: &guard.endpoints,
+            output,
+            result: Err(EngineError::NotFound(id.to_string())),
+        };
+        driver::drive(&mut worker).await;
+        let exit = worker.result?;
         Ok(Ran {
             code: exit.code,
             oom_killed: exit.oom_killed,
-            layer: runtime.layer(id.as_str()),
-            _held: held,
+            layer: tools.runtime.layer(id.as_str()),
+            _guard: guard,
         })
     }
 
-    async fn place_step(
+    async fn step_network(
         &self,
         network: StepNetwork,
-        held: &mut Held,
+        guard: &mut Guard,
     ) -> Result<(NetworkMode, RunContext), EngineError> {
         match network {
             StepNetwork::Host => return Ok((NetworkMode::Host, RunContext::default())),
@@ -212,9 +193,9 @@ impl Engine {
                 let other = self.entry(&name)?.id;
                 let process = self.inner.process_of(other, "network").await;
                 let process = process.map_err(|error| EngineError::Failed(error.into_text()))?;
-                let mut place = RunContext::default();
-                place.joins.network = Some((process, self.inner.etc_of(other)));
-                return Ok((NetworkMode::Of(other), place));
+                let mut context = RunContext::default();
+                context.joins.network = Some((process, self.inner.etc_of(other)));
+                return Ok((NetworkMode::Of(other), context));
             }
             StepNetwork::Bridge | StepNetwork::Of(_) => {}
         }
@@ -225,12 +206,12 @@ impl Engine {
         };
         let member = Member {
             addr6: None,
-            container: held.id,
+            container: guard.id,
             names: Vec::new(),
             ports: Vec::new(),
         };
         let (addr, _) = networks.take(&bridge.id, None, member)?;
-        held.endpoint = Some(Endpoint {
+        guard.endpoints.push(Endpoint {
             network: bridge.id.clone(),
             addr,
             number: 0,
@@ -238,27 +219,112 @@ impl Engine {
             interface: None,
         });
         if let Some(error) = networks.apply().await.first() {
-            // The step may do without.
+            // The step may not need the network.
             warn!(
                 error = error_chain(error),
-                "some networks differ from their desired state"
+                "failed to configure some of the node's networks"
             );
         }
-        let place = RunContext {
+        let context = RunContext {
             addresses: vec![addr.into()],
             gateway: Some(bridge.gateway),
             ..RunContext::default()
         };
-        Ok((NetworkMode::Own, place))
+        Ok((NetworkMode::Own, context))
     }
 }
 
-/// Takes Docker's frames apart: the stream, three bytes that are 0, the length, the bytes.
+/// The [`Workload`] of a build step: it runs once, and the first failure fails the build.
+struct Worker<'a> {
+    container: Container,
+    blueprint: &'a Blueprint,
+    /// Taken when the container is created.
+    request: Option<CreateRequest>,
+    endpoints: &'a [Endpoint],
+    output: StepOutput<'a>,
+    /// Keeps its initial error if the container disappears.
+    result: Result<ExitStatus, EngineError>,
+}
+
+enum Action {
+    Create,
+    Run,
+    Finish,
+}
+
+impl Workload for Worker<'_> {
+    type Action = Action;
+
+    fn container(&mut self) -> &mut Container {
+        &mut self.container
+    }
+
+    fn decide(&self, observed: &Observation) -> Plan<Action> {
+        Plan::from(match observed.phase {
+            None if self.request.is_some() => driver::Step::Act(Action::Create),
+            Some(Phase::Created { .. }) => driver::Step::Act(Action::Run),
+            Some(Phase::Running(_)) => driver::Step::Wait { timeout: None },
+            None | Some(Phase::Exited(_)) => driver::Step::Act(Action::Finish),
+        })
+    }
+
+    async fn act(&mut self, action: Action, observed: &Observation) -> Result<Flow, StepError> {
+        match action {
+            Action::Create => self.create().await.map(|()| Flow::Inspect),
+            Action::Run => self.run().await,
+            Action::Finish => {
+                if let Some(Phase::Exited(exit)) = &observed.phase {
+                    self.result = Ok(exit.clone());
+                }
+                Ok(Flow::Done)
+            }
+        }
+    }
+
+    async fn failed(&mut self, error: &str, _is_final: bool) -> Recovery {
+        self.result = Err(EngineError::Failed(error.to_owned()));
+        Recovery::Abort
+    }
+}
+
+impl Worker<'_> {
+    async fn create(&mut self) -> Result<(), StepError> {
+        let (container, blueprint) = (&mut self.container, self.blueprint);
+        let endpoints = container.endpoints(self.endpoints.to_vec(), &blueprint.spec);
+        if let Some(request) = self.request.take() {
+            let created = container.create_sandbox(blueprint, request, &endpoints);
+            created.await?;
+        }
+        container.attach(endpoints).await
+    }
+
+    /// Starts the command and relays its output until the streams close.
+    async fn run(&mut self) -> Result<Flow, StepError> {
+        let id = self.container.id();
+        let stream = self.container.runtime().attach(id.as_str(), true, true);
+        let mut stream = stream.await.map_err(StepError::transient)?;
+        match self.container.start().await {
+            Ok(_started) => {}
+            Err(StartError::Exec { message, exit_code }) => {
+                let code = exit_code;
+                self.result = Err(EngineError::Start { message, code });
+                return Ok(Flow::Done);
+            }
+            Err(error) => return Err(StepError::transient(error)),
+        }
+        if let Err(error) = relay(&mut stream, self.output).await {
+            warn!(container.id = %id, %error, "failed to read the output of a build step");
+        }
+        Ok(Flow::Inspect)
+    }
+}
+
+/// Decodes Docker's multiplexed stream. Each frame has the stream number, three zero bytes, the length and the data.
 async fn relay(
     stream: &mut (impl tokio::io::AsyncRead + Unpin),
     output: StepOutput<'_>,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; PIECE];
+    let mut buffer = vec![0; CHUNK_SIZE];
     let mut header = [0; 8];
     loop {
         match stream.read_exact(&mut header).await {
@@ -268,7 +334,7 @@ async fn relay(
         let [number, _, _, _, length @ ..] = header;
         let mut left = u32::from_be_bytes(length) as usize;
         while left > 0 {
-            let most = left.min(PIECE);
+            let most = left.min(CHUNK_SIZE);
             let count = stream.read(&mut buffer[..most]).await?;
             if count == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());

@@ -165,7 +165,7 @@ impl Inner {
 impl Engine {
     /// Makes a container that is not started yet. It exists when this returns, whatever happens afterwards.
     pub async fn create(&self, new: NewContainer) -> Result<ContainerId, EngineError> {
-        if self.inner.in_memory {
+        if self.is_in_memory() {
             let text = "this daemon runs tasks in memory only, and no containers";
             return Err(EngineError::Invalid(text.to_owned()));
         }

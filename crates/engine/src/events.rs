@@ -149,6 +149,10 @@ impl Events {
         let _ = self.sender.try_send(event);
     }
 
+    pub(crate) fn sender(&self) -> mpsc::Sender<Event> {
+        self.sender.clone()
+    }
+
     /// Everything since the agent started, for the first who asks.
     pub fn listen(&self) -> Option<mpsc::Receiver<Event>> {
         let mut receiver = self.receiver.lock();

@@ -17,11 +17,14 @@ mod connect;
 pub mod container;
 mod create;
 pub mod defaults;
+pub mod driver;
 mod ending;
 mod error;
 pub mod events;
 mod exec;
 mod files;
+#[doc(hidden)]
+pub mod for_tests;
 mod life;
 mod links;
 mod log_drivers;
@@ -121,8 +124,6 @@ pub struct EngineConfig {
     pub host_subnets: Vec<shoal_types::spec::Ipv4Net>,
     /// The socket of the API, for containers that mount Docker's.
     pub socket: Option<PathBuf>,
-    /// Nothing is asked of `runtime` or `datapath`, and users can have no containers.
-    pub in_memory: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -145,7 +146,6 @@ pub(crate) struct Inner {
     pub(crate) tools: Arc<Tools>,
     pub(crate) records: Records,
     pub(crate) networks: Networks,
-    pub(crate) in_memory: bool,
     boot: String,
     containers: Mutex<BTreeMap<ContainerId, Arc<Entry>>>,
     /// Names of containers that are about to exist.
@@ -162,7 +162,10 @@ pub(crate) struct Inner {
 
 impl Engine {
     /// Takes over what an earlier engine left. After a reboot, containers are started again as their policies say.
-    pub fn open(config: EngineConfig) -> Result<Self, OpenError> {
+    pub fn open(mut config: EngineConfig) -> Result<Self, OpenError> {
+        if config.runtime.is_fake() {
+            config.datapath = Datapath::inert(config.datapath.uplinks6());
+        }
         let volumes = Arc::new(config.volumes);
         let stand_ins = StandIns {
             socket: config.socket,
@@ -191,8 +194,7 @@ impl Engine {
         };
         let records = Records::open(config.dir.clone(), config.volatile)?;
         let networks = config.dir.join("networks");
-        let networks =
-            Networks::open(config.datapath, networks, config.networks, config.in_memory)?;
+        let networks = Networks::open(config.datapath, networks, config.networks)?;
         let found = records.load()?;
         let mut damaged = BTreeSet::new();
         let mut whole = Vec::new();
@@ -213,7 +215,6 @@ impl Engine {
             tools: Arc::new(tools),
             records,
             networks,
-            in_memory: config.in_memory,
             boot,
             containers: Mutex::default(),
             reserved: Mutex::default(),
@@ -237,12 +238,8 @@ impl Engine {
                 }
             });
         }
-        if !inner.in_memory {
-            inner
-                .workers
-                .lock()
-                .spawn(inner.tools.runtime.clone().report_dropped_lines());
-        }
+        let dropped_lines = inner.tools.runtime.clone().report_dropped_lines();
+        inner.workers.lock().spawn(dropped_lines);
         Ok(Self { inner })
     }
 
@@ -255,12 +252,7 @@ impl Engine {
     /// Gives the socket of the API to containers that have mounted that of an earlier daemon.
     pub async fn renew_socket(&self) {
         let tools = &self.inner.tools;
-        let Some(socket) = tools
-            .stand_ins
-            .socket
-            .as_ref()
-            .filter(|_| !self.inner.in_memory)
-        else {
+        let Some(socket) = tools.stand_ins.socket.as_ref() else {
             return;
         };
         if let Err(error) = tools.runtime.renew(socket).await {
@@ -312,8 +304,9 @@ impl Engine {
         &self.inner.networks
     }
 
+    /// Whether the runtime is fake. Such a node is a load generator for managers: it runs tasks, but no programs.
     pub fn is_in_memory(&self) -> bool {
-        self.inner.in_memory
+        self.inner.tools.runtime.is_fake()
     }
 
     /// Users' containers, by id.
@@ -471,11 +464,11 @@ impl Inner {
     /// Has a worker look after the container.
     pub(crate) fn employ(self: Arc<Self>, entry: Arc<Entry>, is_new: bool) {
         self.containers().insert(entry.id, entry.clone());
-        let worker = Worker::new(self.clone(), entry, is_new);
+        let mut worker = Worker::new(self.clone(), entry, is_new);
         let mut workers = self.workers.lock();
         // Those that are done need no more room.
         while workers.try_join_next().is_some() {}
-        workers.spawn(worker.run());
+        workers.spawn(async move { driver::drive(&mut worker).await });
     }
 
     pub(crate) fn containers(&self) -> MutexGuard<'_, BTreeMap<ContainerId, Arc<Entry>>> {

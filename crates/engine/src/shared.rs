@@ -10,7 +10,7 @@ use crate::{
     Inner,
     blueprint::NetworkMode,
     clock,
-    container::{Container, StepError, make},
+    container::{StepError, make},
     error_chain,
     events::{Event, EventKind},
     network::NetworkError,
@@ -87,20 +87,7 @@ impl Inner {
         }
     }
 
-    /// Signals a container; one that is paused goes on, since it would not notice otherwise.
-    pub(crate) async fn signal(
-        &self,
-        entry: &Entry,
-        container: &Container,
-        signal: Signal,
-    ) -> Result<(), StepError> {
-        let sent = self.send_signal(entry, signal).await;
-        sent.map_err(StepError::transient)?;
-        let signal = signal.as_raw();
-        container.emit(EventKind::Signalled { signal });
-        Ok(())
-    }
-
+    /// Signals the first process. Resumes a paused container, which could not react otherwise.
     pub(crate) async fn send_signal(
         &self,
         entry: &Entry,

@@ -93,8 +93,6 @@ struct Inner {
     engine: Engine,
     tools: Arc<Tools>,
     name_servers: fn() -> io::Result<Vec<SocketAddr>>,
-    /// Tasks run in memory only, and nothing is asked of the engine: such a node is a load generator for managers.
-    in_memory: bool,
     saved: Saved,
     description: watch::Sender<NodeDescription>,
     assignments: watch::Sender<Option<Arc<Assignments>>>,
@@ -156,7 +154,6 @@ impl Agent {
             saved: saved.clone(),
         };
         let inner = Arc::new(Inner {
-            in_memory: config.engine.is_in_memory(),
             engine: config.engine,
             tools: Arc::new(tools),
             name_servers: config.name_servers,
@@ -187,10 +184,8 @@ impl Agent {
         });
         let reconcile = tokio::spawn(inner.clone().reconcile());
         inner.running().reconcile = Some(reconcile);
-        if !inner.in_memory {
-            let ask_nodes = tokio::spawn(inner.clone().ask_nodes());
-            inner.running().ask_nodes = Some(ask_nodes);
-        }
+        let ask_nodes = tokio::spawn(inner.clone().ask_nodes());
+        inner.running().ask_nodes = Some(ask_nodes);
         Self { inner }
     }
 
@@ -301,7 +296,7 @@ impl Agent {
 
     /// Whether tasks run in memory only.
     pub fn is_in_memory(&self) -> bool {
-        self.inner.in_memory
+        self.inner.engine.is_in_memory()
     }
 
     pub fn engine(&self) -> &Engine {
@@ -462,7 +457,7 @@ impl Inner {
         let loaded = self.tools.loaded.clone();
         let alone = self.after_reboot(loaded.as_ref(), &mut assignments).await;
         let mut saved = loaded.clone();
-        let (mut swept, mut looked) = (false, self.in_memory);
+        let (mut swept, mut looked) = (false, false);
         let mut is_heard = false;
         let mut resync = time::interval_at(Instant::now() + RESYNC, RESYNC);
         resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -495,10 +490,8 @@ impl Inner {
                 .avoiding(&silent.borrow_and_update());
             let (gone, ports) = (self.gone(&set), self.ports(&set));
             let mut desired = network::desired(&set, &gone, &ports, &nodes);
-            if !self.in_memory {
-                self.reserve_ports(&mut desired).await;
-            }
-            if !self.in_memory && last.as_ref() != Some(&desired) {
+            self.reserve_ports(&mut desired).await;
+            if last.as_ref() != Some(&desired) {
                 let errors = self.engine.networks().apply_swarm(desired.clone()).await;
                 last = errors.is_empty().then_some(desired);
                 self.note(nodes.problems, &errors);
@@ -517,7 +510,7 @@ impl Inner {
                 is_heard = true;
                 self.tell_again(&set);
             }
-            if !swept && !is_loaded && !self.in_memory {
+            if !swept && !is_loaded {
                 swept = self.sweep(&set).await;
             }
             self.applied.send_replace(set.generation);
@@ -529,15 +522,15 @@ impl Inner {
                 result = described.changed() => if result.is_err() { return },
                 result = silent.changed() => if result.is_err() { return },
                 Some(_ended) = workers.join_next() => {}
-                () = time::sleep_until(look_at_paths), if !self.in_memory && !peers.is_empty() => {
+                () = time::sleep_until(look_at_paths), if !peers.is_empty() => {
                     let is_new = self.tools.engine.datapath.look_at_paths().await;
                     let pause = if is_new { PATH_ANSWER } else { LOOK_AT_PATHS };
                     look_at_paths = Instant::now() + pause;
                     last = None;
                 }
                 () = time::sleep(LOOK_AT_PORTS), if !self.taken.borrow().is_empty() => {}
-                () = time::sleep(RETRY), if last.is_none() && !self.in_memory => {}
-                _ = resync.tick(), if !self.in_memory => {
+                () = time::sleep(RETRY), if last.is_none() => {}
+                _ = resync.tick() => {
                     // Also makes the datapath doubt what it knows of the kernel.
                     for difference in self.tools.engine.datapath.drift().await {
                         warn!(%difference, "the kernel was changed by somebody else; it is set right");

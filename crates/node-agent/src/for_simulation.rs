@@ -5,5 +5,5 @@ pub use crate::{
     network::{Nodes, desired, gone},
     restart::{alone, with_own_statuses},
     session::{Outbox, succeed},
-    task::machine::{Action, Container, decide},
+    task::machine::{Action, Container, Transition, decide},
 };

@@ -3,8 +3,8 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use shoal_image::{DockerFields, Healthcheck};
-use shoal_runtime::{ExecError, ExecOutcome, ExecSpec, OperationError, Runtime};
+use shoal_image::{DockerFields, Healthcheck, Image};
+use shoal_runtime::{ExecError, ExecOutcome, ExecSpec, OperationError, Runtime, Started};
 use shoal_types::{ContainerId, Timestamp, spec::HealthCheck};
 use tokio::{
     sync::watch,
@@ -43,9 +43,17 @@ pub struct Check {
 }
 
 impl Check {
+    /// Returns the effective health check of a container, or `None` if it has none or it is disabled.
+    pub fn of(own: Option<&HealthCheck>, image: Option<&Image>) -> Option<Self> {
+        match image {
+            Some(image) => Self::merge(own, image.config.docker()),
+            None => Self::merge(own, &DockerFields::default()),
+        }
+    }
+
     /// The service's check over the image's, each value that is unset being the image's, else Docker's default. `None`:
     /// there is none, or it is switched off.
-    pub fn of(service: Option<&HealthCheck>, image: &DockerFields) -> Option<Self> {
+    fn merge(service: Option<&HealthCheck>, image: &DockerFields) -> Option<Self> {
         let image_check = image.healthcheck.as_ref();
         let test = service.map(|check| &check.test);
         let test = test
@@ -160,9 +168,9 @@ impl Health {
     }
 }
 
-/// Probes one container for as long as it is kept.
-pub struct Monitor {
-    pub health: watch::Receiver<Health>,
+/// Probes one container until it is dropped.
+pub(crate) struct Monitor {
+    health: watch::Receiver<Health>,
     work: JoinHandle<()>,
 }
 
@@ -173,14 +181,15 @@ impl Drop for Monitor {
 }
 
 impl Monitor {
-    /// `age`: for how long the container has run.
-    pub fn start(
+    pub(crate) fn start(
         runtime: Runtime,
         container: ContainerId,
         check: Check,
-        age: Duration,
+        process: Started,
         health: Health,
     ) -> Self {
+        let age = jiff::Timestamp::now().duration_since(process.started_at);
+        let age = Duration::try_from(age).unwrap_or_default();
         let started = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
         let (sender, receiver) = watch::channel(health.clone());
         let work = async move {
@@ -196,7 +205,7 @@ impl Monitor {
                 let before = health.status;
                 health.probed(&check, age, probe);
                 if health.status != before {
-                    info!(from = ?before, to = ?health.status, "container health changed");
+                    info!(container.id = %container, from = ?before, to = ?health.status, "container health changed");
                 }
                 if sender.send(health.clone()).is_err() {
                     return;
@@ -207,6 +216,17 @@ impl Monitor {
         Self {
             health: receiver,
             work: tokio::spawn(work),
+        }
+    }
+
+    pub(crate) fn latest(&mut self) -> Health {
+        self.health.borrow_and_update().clone()
+    }
+
+    /// Resolves when there is a result that [`Self::latest`] has not returned yet.
+    pub(crate) async fn changed(&mut self) {
+        if self.health.changed().await.is_err() {
+            std::future::pending::<()>().await;
         }
     }
 }
@@ -327,9 +347,9 @@ mod tests {
     #[test]
     fn the_services_values_go_over_the_images_and_the_defaults() {
         let none = DockerFields::default();
-        assert_eq!(Check::of(None, &none), None);
-        assert_eq!(Check::of(Some(&service(&[])), &none), None);
-        let check = Check::of(Some(&service(&["CMD", "a", "b"])), &none).expect("a check");
+        assert_eq!(Check::merge(None, &none), None);
+        assert_eq!(Check::merge(Some(&service(&[])), &none), None);
+        let check = Check::merge(Some(&service(&["CMD", "a", "b"])), &none).expect("a check");
         let expected = Check {
             command: words(&["a", "b"]),
             interval: INTERVAL,
@@ -340,20 +360,20 @@ mod tests {
         };
         assert_eq!(check, expected);
         let of_image = image(&["CMD-SHELL", "curl x"]);
-        let check = Check::of(None, &of_image).expect("the image's");
+        let check = Check::merge(None, &of_image).expect("the image's");
         assert_eq!(check.command, words(&["/bin/sh", "-c", "curl x"]));
         assert_eq!((check.interval.as_secs(), check.retries), (7, 9));
         let mut own = service(&[]);
         own.retries = 2;
-        let check = Check::of(Some(&own), &of_image).expect("both");
+        let check = Check::merge(Some(&own), &of_image).expect("both");
         assert_eq!((check.interval.as_secs(), check.retries), (7, 2));
-        assert_eq!(Check::of(Some(&service(&["NONE"])), &of_image), None);
-        assert_eq!(Check::of(None, &image(&["NONE"])), None);
+        assert_eq!(Check::merge(Some(&service(&["NONE"])), &of_image), None);
+        assert_eq!(Check::merge(None, &image(&["NONE"])), None);
         let with_shell = DockerFields {
             shell: Some(words(&["/bin/bash", "-xc"])),
             ..of_image
         };
-        let check = Check::of(None, &with_shell).expect("a check");
+        let check = Check::merge(None, &with_shell).expect("a check");
         assert_eq!(check.command, words(&["/bin/bash", "-xc", "curl x"]));
     }
 
@@ -383,7 +403,7 @@ mod tests {
             start_period in 0u64..20,
             results in prop::collection::vec((0u64..3, any::<bool>()), 0..40),
         ) {
-            let mut check = Check::of(Some(&service(&["CMD", "x"])), &DockerFields::default())
+            let mut check = Check::merge(Some(&service(&["CMD", "x"])), &DockerFields::default())
                 .expect("a check");
             check.retries = retries;
             check.start_period = Duration::from_secs(start_period);
@@ -424,7 +444,7 @@ mod tests {
             start_period in 0u64..100,
             code in prop::option::of(0..2),
         ) {
-            let mut check = Check::of(Some(&service(&["CMD", "x"])), &DockerFields::default())
+            let mut check = Check::merge(Some(&service(&["CMD", "x"])), &DockerFields::default())
                 .expect("a check");
             check.start_period = Duration::from_secs(start_period);
             check.retries = 1;

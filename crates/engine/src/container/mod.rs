@@ -1,99 +1,89 @@
-//! One container of the node and the steps of its life, for tasks and for users. Every step can be repeated, and works
-//! whatever was done before it.
+//! The operations on one container. Each is idempotent and works in any state; [`crate::driver`] puts them in order.
 
 pub mod apparmor;
 pub mod cdi;
+mod error;
 pub mod health;
 pub mod make;
 pub mod ports;
+pub(crate) mod reporter;
 pub mod runtimes;
 pub mod signal;
+mod sources;
 pub mod stand_ins;
-mod telling;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
 use shoal_image::{Image, ProgressSink, RegistryAuth};
-use shoal_network::{AttachError, ContainerEndpoints};
+use shoal_network::{AttachError, ContainerEndpoints, Endpoint};
 use shoal_runtime::{
-    CreateError, CreateRequest, ExitStatus, Keep, Phase, Signal, StartError, Started,
+    ContainerFile, CreateError, CreateRequest, ExitStatus, Keep, OperationError, Phase, Runtime,
+    Signal, StartError, Started,
 };
-use shoal_types::{ContainerId, spec::LogDriver};
-use tokio::time::{self, Instant};
-use tracing::{info, warn};
+use shoal_types::{
+    ContainerId,
+    spec::{ContainerSpec, LogDriver},
+};
+use tokio::time::Instant;
+use tracing::warn;
 
+pub use self::{error::StepError, reporter::Reporter};
 use self::{
-    make::{ImageDefaults, NodeFiles, RunContext, SpecError, Surroundings},
+    make::{ImageDefaults, NodeFiles, RunContext, Surroundings},
     ports::{Held, PortError},
-    telling::Told,
 };
 use crate::{
-    Tools,
+    Engine, Tools,
     blueprint::{Blueprint, MountPoint, MountSource, NetworkMode, PortBinding},
     error_chain,
     events::{EventKind, Subject},
     log_drivers::{LogSource, Order},
-    volumes::{Volume, VolumeError, Volumes},
 };
 
-/// A step that did not work, as text with its causes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StepError {
-    /// Doing it again would fail again.
-    Permanent(String),
-    /// Something of the node itself, which may pass.
-    Transient(String),
-}
-
-impl StepError {
-    pub fn transient(error: impl std::error::Error) -> Self {
-        Self::Transient(error_chain(&error))
-    }
-
-    pub fn permanent(error: impl std::error::Error) -> Self {
-        Self::Permanent(error_chain(&error))
-    }
-
-    pub fn into_text(self) -> String {
-        match self {
-            Self::Permanent(text) | Self::Transient(text) => text,
-        }
-    }
-}
-
-impl From<SpecError> for StepError {
-    fn from(error: SpecError) -> Self {
-        Self::permanent(error)
-    }
-}
-
-/// The node's side of one container.
+/// A container of this node, with the addresses and ports that it holds.
 pub struct Container {
     tools: Arc<Tools>,
     id: ContainerId,
-    /// What events tell of it.
-    pub subject: Arc<Subject>,
-    /// Its places in networks, since this process attached it.
+    pub events: Reporter,
+    /// The endpoints that this daemon attached.
     attached: Option<ContainerEndpoints>,
-    /// Its addresses were given up. They may be another container's by now: never done twice.
+    /// The addresses were released. They must not be released twice, because another container may have them by now.
     detached: bool,
-    /// Keeps the ports of the node that lead to the container from others; `None` until they were taken.
+    /// The reservation of the published host ports.
     held: Option<Arc<Held>>,
-    /// `None` until it has been looked for.
-    told: Option<Told>,
 }
 
 impl Container {
-    /// `detached`: whatever addresses it had are another's by now.
-    pub fn new(tools: Arc<Tools>, subject: Subject, detached: bool) -> Self {
+    /// Returns a handle to a container that may or may not exist. `detached` is set if its addresses were already released.
+    pub fn new(engine: &Engine, subject: Subject, detached: bool) -> Self {
+        let tools = engine.inner.tools.clone();
         Self {
-            tools,
             id: subject.id,
-            subject: Arc::new(subject),
+            events: Reporter::new(subject, Some(tools.events.sender())),
+            tools,
             attached: None,
             detached,
             held: None,
-            told: None,
+        }
+    }
+
+    /// Returns a handle to a container that emits no events.
+    pub(crate) fn unlisted(engine: &Engine, id: ContainerId) -> Self {
+        let subject = Subject {
+            id,
+            name: id.short().to_owned(),
+            image: String::new(),
+            labels: BTreeMap::new(),
+            networks: Vec::new(),
+            volumes: Vec::new(),
+        };
+        Self {
+            events: Reporter::new(subject.clone(), None),
+            ..Self::new(engine, subject, false)
         }
     }
 
@@ -101,15 +91,18 @@ impl Container {
         self.id
     }
 
-    /// Where the runtime has it; `None`: there is none.
-    pub async fn phase(&self) -> Result<Option<Phase>, StepError> {
-        let state = self.tools.runtime.state(self.id.as_str()).await;
-        Ok(state
-            .map_err(StepError::transient)?
-            .map(|state| state.phase))
+    pub(crate) fn runtime(&self) -> &Runtime {
+        &self.tools.runtime
     }
 
-    /// The image of this name: the node's own when it has one, else the registry's.
+    /// Returns the container's phase, or `None` if it does not exist, and whether it is paused.
+    pub async fn inspect(&self) -> Result<(Option<Phase>, bool), StepError> {
+        let state = self.tools.runtime.state(self.id.as_str()).await;
+        let state = state.map_err(StepError::transient)?;
+        Ok(state.map_or((None, false), |state| (Some(state.phase), state.paused)))
+    }
+
+    /// Returns the image `name`, and pulls it if the node does not have it.
     pub async fn image(
         &self,
         name: &str,
@@ -130,62 +123,65 @@ impl Container {
         if self.tools.events.is_new_pull(name, began) {
             let config = pulled.config.oci().config().clone();
             let labels = config.and_then(|config| config.labels().clone());
-            self.emit(EventKind::Pulled {
+            self.events.emit(EventKind::Pulled {
                 labels: labels.unwrap_or_default().into_iter().collect(),
             });
         }
         Ok(pulled)
     }
 
-    /// Makes the container up to, and without, its program. Meanwhile it gets its places in networks, where that can be;
-    /// [`Self::attach`] sees to what is missing.
-    pub async fn make(
+    /// Creates the container and the sources of its mounts, without starting it. Call [`Self::attach`] afterwards.
+    pub async fn create(
         &mut self,
         blueprint: &Blueprint,
         image: &Image,
-        place: RunContext,
-        files: Vec<shoal_runtime::ContainerFile>,
-        group: ContainerEndpoints,
+        context: RunContext,
+        files: Vec<ContainerFile>,
+        endpoints: &ContainerEndpoints,
     ) -> Result<(), StepError> {
         let filled = self.tools.stand_ins.fill(blueprint);
         let blueprint = filled.as_ref().unwrap_or(blueprint);
         let with_images = self.with_images(blueprint).await?;
         let blueprint = with_images.as_ref().unwrap_or(blueprint);
         self.provide_volumes(&blueprint.mounts).await?;
-        let around = self.tools.surroundings(blueprint).await?;
+        let node = self.tools.surroundings(blueprint).await?;
         let defaults = ImageDefaults::of(image, self.tools.images.layers_dir().to_owned());
         let volumes = &self.tools.volumes;
-        let mut request = make::request(blueprint, &defaults, &around, volumes, place, files)?;
+        let request = make::request(blueprint, &defaults, &node, volumes, context, files);
+        let mut request = request.map_err(StepError::permanent)?;
         self.set_up_logging(blueprint.log.as_ref(), &mut request, image)?;
-        let early = !group.endpoints.is_empty() && can_attach_early(blueprint, &request);
+        self.create_sandbox(blueprint, request, endpoints).await
+    }
+
+    /// Sends `request` to the runtime. If possible, attaches the container concurrently, which shortens its start.
+    pub(crate) async fn create_sandbox(
+        &mut self,
+        blueprint: &Blueprint,
+        request: CreateRequest,
+        endpoints: &ContainerEndpoints,
+    ) -> Result<(), StepError> {
+        let early = !endpoints.endpoints.is_empty() && can_attach_early(blueprint, &request);
         let created = if early {
-            // Before it is tried: a start that is cut short here has something to give up.
+            // Cleared first, so that the addresses are released if this future is cancelled.
             self.detached = false;
             let create = self.tools.runtime.create(request);
-            let (created, attached) =
-                tokio::join!(create, attach_early(&self.tools, self.id, &group));
-            self.attached = attached.then(|| group.clone());
+            let (created, attached) = tokio::join!(create, self.join_networks(endpoints));
+            self.attached = attached.is_ok().then(|| endpoints.clone());
             created
         } else {
             self.tools.runtime.create(request).await
         };
-        match created {
-            Ok(_sandbox) => {
-                self.tell_created();
-                Ok(())
-            }
-            Err(error) => {
-                if early {
-                    self.detach(&group.endpoints).await;
-                }
-                Err(match error {
-                    CreateError::Invalid(_) | CreateError::Impossible(_) => {
-                        StepError::permanent(error)
-                    }
-                    error => StepError::transient(error),
-                })
-            }
+        let Err(error) = created else {
+            self.events.created();
+            return Ok(());
+        };
+        if early {
+            self.detach(&endpoints.endpoints).await;
         }
+        Err(match error {
+            CreateError::Invalid(_) | CreateError::Impossible(_) => StepError::permanent(error),
+            error => StepError::transient(error),
+        })
     }
 
     /// Sets the attributes of the container's log entries, and forwards its output if the driver names a server.
@@ -201,11 +197,11 @@ impl Container {
         let env = process.and_then(|process| process.env().as_deref());
         let source = LogSource {
             id: self.id.as_str(),
-            name: &self.subject.name,
-            image: &self.subject.image,
+            name: &self.events.subject.name,
+            image: &self.events.subject.image,
             image_id: &image.id.to_string(),
             command: command.unwrap_or_default(),
-            labels: &self.subject.labels,
+            labels: &self.events.subject.labels,
             env: env.unwrap_or_default(),
         };
         if driver
@@ -218,7 +214,7 @@ impl Container {
                 warn!(container.id = %self.id, error, "ignoring an invalid log option");
             }
             request.log.attributes = attributes;
-            // Its driver may be the node's, which was another one before.
+            // The node's default driver may have forwarded the previous run's output.
             self.tools.forwarding.dismiss(&self.id);
             return Ok(());
         }
@@ -232,7 +228,7 @@ impl Container {
         assigned.map_err(StepError::transient)
     }
 
-    /// The blueprint with the layers of the images that it mounts; `None`: it mounts none.
+    /// Returns the blueprint with the layers of its image mounts filled in, or `None` if it has no such mounts.
     async fn with_images(&self, blueprint: &Blueprint) -> Result<Option<Blueprint>, StepError> {
         if blueprint.images().next().is_none() {
             return Ok(None);
@@ -252,7 +248,7 @@ impl Container {
         Ok(Some(found))
     }
 
-    /// Sees to it that there is something to mount.
+    /// Creates the volumes and directories to mount, if needed.
     async fn provide_volumes(&self, mounts: &[MountPoint]) -> Result<(), StepError> {
         if mounts.is_empty() {
             return Ok(());
@@ -262,7 +258,7 @@ impl Container {
         let provide = move || {
             let provided = mounts
                 .iter()
-                .map(|mount| provide(&volumes, mount, container));
+                .map(|mount| sources::provide(&volumes, mount, container));
             provided.collect::<Result<Vec<_>, _>>()
         };
         let provided = tokio::task::spawn_blocking(provide).await;
@@ -271,7 +267,7 @@ impl Container {
         for volume in provided?.into_iter().flatten() {
             if volume.is_new {
                 let volume = volume.name.clone();
-                self.emit(EventKind::VolumeCreated { volume });
+                self.events.emit(EventKind::VolumeCreated { volume });
             }
             if !volume.options.is_empty() {
                 let mounted = self.tools.mounted.provide(volume).await;
@@ -281,88 +277,104 @@ impl Container {
         Ok(())
     }
 
+    /// Describes the container's network connections, with the name servers of `spec`.
+    pub fn endpoints(&self, endpoints: Vec<Endpoint>, spec: &ContainerSpec) -> ContainerEndpoints {
+        let servers = spec.dns.nameservers.iter();
+        let servers = servers.filter_map(|server| server.parse::<IpAddr>().ok());
+        let servers: Vec<_> = servers.map(|addr| (addr, 53).into()).collect();
+        ContainerEndpoints {
+            owner: self.id.to_string(),
+            endpoints,
+            group: "".into(),
+            search: Vec::new(),
+            names: BTreeMap::new(),
+            dns: (!servers.is_empty()).then_some(servers),
+        }
+    }
+
     pub fn is_attached(&self) -> bool {
         self.attached.is_some()
     }
 
-    /// Whether these are the names that it alone can look up.
-    pub fn has_names(&self, names: &BTreeMap<String, Vec<std::net::Ipv4Addr>>) -> bool {
+    /// Whether the container is attached with exactly these private DNS names.
+    pub(crate) fn has_names(&self, names: &BTreeMap<String, Vec<Ipv4Addr>>) -> bool {
         let attached = self.attached.as_ref();
-        attached.is_some_and(|group| group.names == *names)
+        attached.is_some_and(|attached| attached.names == *names)
     }
 
-    /// Gives the container its places in networks. One without any is in none, or in the host's.
-    pub async fn attach(&mut self, group: ContainerEndpoints) -> Result<(), StepError> {
-        if self.attached.as_ref() == Some(&group) {
+    /// Connects the container to the networks in `next`, and disconnects it from the others.
+    pub async fn attach(&mut self, next: ContainerEndpoints) -> Result<(), StepError> {
+        if self.attached.as_ref() == Some(&next) {
             return Ok(());
         }
-        if !group.endpoints.is_empty() {
-            let netns = self.tools.runtime.netns(self.id.as_str()).await;
-            let netns = netns.map_err(StepError::transient)?;
-            let attached = self.tools.datapath.attach(netns, group.clone()).await;
-            attached.map_err(|error| match error {
-                AttachError::InterfaceTaken { .. } => StepError::permanent(error),
-                error => StepError::transient(error),
-            })?;
+        if !next.endpoints.is_empty() {
+            self.join_networks(&next).await?;
         }
         let before = self.attached.iter().flat_map(|known| &known.endpoints);
-        for left in before.filter(|endpoint| !group.endpoints.contains(endpoint)) {
+        for left in before.filter(|endpoint| !next.endpoints.contains(endpoint)) {
             self.leave(&left.network, left.addr).await?;
         }
-        self.attached = Some(group);
+        self.attached = Some(next);
         self.detached = false;
         Ok(())
     }
 
-    /// Takes a network away from the container, whichever daemon connected it.
-    pub async fn leave(&self, network: &str, addr: std::net::Ipv4Addr) -> Result<(), StepError> {
+    async fn join_networks(&self, endpoints: &ContainerEndpoints) -> Result<(), StepError> {
+        let netns = self.tools.runtime.netns(self.id.as_str()).await;
+        let netns = netns.map_err(StepError::transient)?;
+        let attached = self.tools.datapath.attach(netns, endpoints.clone()).await;
+        attached.map_err(|error| match error {
+            AttachError::InterfaceTaken { .. } => StepError::permanent(error),
+            error => StepError::transient(error),
+        })
+    }
+
+    /// Disconnects the container from one network, even if a previous daemon connected it.
+    pub(crate) async fn leave(&self, network: &str, addr: Ipv4Addr) -> Result<(), StepError> {
         let (datapath, id) = (&self.tools.datapath, self.id.as_str());
         let disconnected = datapath.disconnect(network, addr, id).await;
         disconnected.map_err(StepError::transient)
     }
 
-    /// Gives the container's addresses and ports up, before anybody is told that it has ended. `endpoints` are those it
-    /// has, unless this process attached it.
-    pub async fn detach(&mut self, endpoints: &[shoal_network::Endpoint]) {
+    /// Releases the container's addresses and ports; call this before reporting its exit. `endpoints` is used only if a previous
+    /// daemon attached the container.
+    pub async fn detach(&mut self, endpoints: &[Endpoint]) {
         self.held = None;
         let attached = self.attached.take();
         if std::mem::replace(&mut self.detached, true) {
             return;
         }
-        let known = attached.as_ref().map(|group| &group.endpoints[..]);
-        for endpoint in known.unwrap_or(endpoints) {
-            self.give_up(endpoint).await;
+        let known = attached.as_ref().map(|attached| &attached.endpoints[..]);
+        for Endpoint { network, addr, .. } in known.unwrap_or(endpoints) {
+            let detached = self.tools.datapath.detach(network, *addr, self.id.as_str());
+            if let Err(error) = detached.await {
+                let error = error_chain(&error);
+                warn!(container.id = %self.id, error, %network, %addr, "failed to detach the container from a network");
+            }
         }
-        self.tell_unequipped();
+        self.events.disconnected();
     }
 
-    async fn give_up(&self, endpoint: &shoal_network::Endpoint) {
-        let (network, addr) = (&endpoint.network, endpoint.addr);
-        let detached = self.tools.datapath.detach(network, addr, self.id.as_str());
-        if let Err(error) = detached.await {
-            warn!(error = error_chain(&error), %network, %addr, "endpoint not detached");
-        }
-    }
-
+    /// Whether the host ports are reserved. A container of a fake runtime needs none.
     pub fn holds_ports(&self) -> bool {
-        self.held.is_some()
+        self.held.is_some() || self.tools.runtime.is_fake()
     }
 
-    /// Goes on without keeping the container's ports from others.
+    /// Continues without a reservation of the host ports.
     pub fn give_up_ports(&mut self) {
         self.held = Some(Arc::default());
     }
 
-    /// Takes the ports of the node that are to lead to the container; gives them with their numbers.
-    pub fn publish(&mut self, wanted: &[PortBinding]) -> Result<Vec<PortBinding>, PortError> {
-        let held = self.tools.ports.hold(&self.subject.name, wanted)?;
+    /// Reserves host ports for the container, and returns them with the numbers that were chosen.
+    pub fn publish(&mut self, ports: &[PortBinding]) -> Result<Vec<PortBinding>, PortError> {
+        let held = self.tools.ports.hold(&self.events.subject.name, ports)?;
         let ports = held.ports().to_vec();
         self.held = Some(held);
         Ok(ports)
     }
 
-    /// Why a port could not be taken, with who has it.
-    pub async fn port_trouble(&self, error: PortError) -> String {
+    /// Describes a failure of [`Self::publish`], including the container or process that uses the port.
+    pub async fn explain_port_error(&self, error: PortError) -> String {
         let mut text = error_chain(&error);
         if let PortError::Taken { binding, .. } = error {
             if let Some(trouble) = self.tools.ports.trouble(&binding) {
@@ -377,45 +389,48 @@ impl Container {
     pub async fn start(&mut self) -> Result<Started, StartError> {
         let started = self.tools.runtime.start(self.id.as_str()).await?;
         self.tools.forwarding.started(&self.id);
-        self.tell_started(started.started_at);
+        self.events.started(started.started_at);
         Ok(started)
     }
 
-    /// Stop signal, grace, SIGKILL; without a grace it is never killed. Should the daemon be restarted meanwhile, the
-    /// grace starts again.
-    pub async fn stop(
-        &mut self,
-        signal: Signal,
-        grace: Option<Duration>,
-    ) -> Result<ExitStatus, StepError> {
-        let (id, runtime) = (self.id, self.tools.runtime.clone());
-        let id = id.as_str();
-        info!(signal = signal.as_raw(), ?grace, "stopping the container");
-        let signalled = runtime.signal(id, signal).await;
-        signalled.map_err(StepError::transient)?;
-        self.emit(EventKind::Signalled {
-            signal: signal.as_raw(),
-        });
-        let ended = async {
-            match grace {
-                Some(grace) => time::timeout(grace, runtime.wait(id)).await.ok(),
-                None => Some(runtime.wait(id).await),
+    /// Signals the first process. Resumes a paused container, which could not react otherwise.
+    pub(crate) async fn signal(&self, signal: Signal, paused: bool) -> Result<(), StepError> {
+        let (runtime, id) = (&self.tools.runtime, self.id.as_str());
+        let sent = runtime.signal(id, signal).await;
+        sent.map_err(StepError::transient)?;
+        let signal = signal.as_raw();
+        self.events.emit(EventKind::Signalled { signal });
+        if paused {
+            match runtime.unpause(id).await {
+                // The signal may have ended the container already.
+                Ok(()) | Err(OperationError::State(_)) => {}
+                Err(error) => return Err(StepError::transient(error)),
             }
-        };
-        let exit = if let Some(exit) = ended.await {
-            exit
-        } else {
-            warn!(?grace, "the container did not stop in time and is killed");
-            runtime.kill(id).await.map_err(StepError::transient)?;
-            self.emit(EventKind::Signalled {
-                signal: Signal::KILL.as_raw(),
-            });
-            runtime.wait(id).await
-        };
-        exit.map_err(StepError::transient)
+        }
+        Ok(())
     }
 
-    /// Takes the container away, except for what is to be kept. Its endpoints are given up before.
+    /// Sends SIGKILL to all of the container's processes.
+    pub(crate) async fn kill(&self) -> Result<(), StepError> {
+        let killed = self.tools.runtime.kill(self.id.as_str()).await;
+        killed.map_err(StepError::transient)?;
+        let signal = Signal::KILL.as_raw();
+        self.events.emit(EventKind::Signalled { signal });
+        Ok(())
+    }
+
+    /// Resolves when the container has exited, at once if it already has.
+    pub(crate) fn exited(&self) -> impl Future<Output = Result<ExitStatus, StepError>> + use<> {
+        let (runtime, id) = (self.tools.runtime.clone(), self.id);
+        async move {
+            runtime
+                .wait(id.as_str())
+                .await
+                .map_err(StepError::transient)
+        }
+    }
+
+    /// Deletes the container, except for the parts in `keep`. Call [`Self::detach`] first.
     pub async fn delete(&mut self, keep: Keep) -> Result<(), StepError> {
         if !keep.log {
             self.tools.forwarding.removed(&self.id).await;
@@ -424,7 +439,7 @@ impl Container {
         deleted.await.map_err(StepError::transient)
     }
 
-    /// Removes the volumes that were made for this container alone, and tells that nothing is left of it.
+    /// Removes the container's anonymous volumes, then emits its `destroy` event.
     pub async fn remove_volumes(&mut self) -> Result<(), StepError> {
         let container = self.id;
         let unmounted = self
@@ -437,8 +452,11 @@ impl Container {
         let removed = tokio::task::spawn_blocking(remove).await;
         let (removed, errors) =
             removed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        self.tell_removed(removed, errors.is_empty());
+        for volume in removed {
+            self.events.emit(EventKind::VolumeRemoved { volume });
+        }
         if errors.is_empty() {
+            self.events.removed();
             return Ok(());
         }
         let errors: Vec<String> = errors.iter().map(error_chain).collect();
@@ -446,8 +464,8 @@ impl Container {
     }
 }
 
-/// Whether the container's network namespace is there, and as it is to be, before its mounts are. Another runtime makes one
-/// later, and what is set for all interfaces of a namespace counts only for those that come after.
+/// Whether the network namespace is ready before the container's mounts are. Another OCI runtime creates the namespace later, and
+/// network sysctls apply only to interfaces that are added after them.
 fn can_attach_early(blueprint: &Blueprint, request: &CreateRequest) -> bool {
     let mut settings = blueprint.spec.sysctls.keys();
     blueprint.network == NetworkMode::Own
@@ -455,16 +473,7 @@ fn can_attach_early(blueprint: &Blueprint, request: &CreateRequest) -> bool {
         && !settings.any(|name| name.starts_with("net"))
 }
 
-/// Gives a container that is being made its places in networks; `false`: that is to be done when it is made.
-async fn attach_early(tools: &Tools, id: ContainerId, group: &ContainerEndpoints) -> bool {
-    let Ok(netns) = tools.runtime.netns(id.as_str()).await else {
-        return false;
-    };
-    let attached = tools.datapath.attach(netns, group.clone()).await;
-    attached.is_ok()
-}
-
-/// The stop signal: the container's own, else the image's, else SIGTERM.
+/// Returns the stop signal: the container's own, then the image's, then SIGTERM.
 pub fn stop_signal(own: &str, image: Option<&Image>) -> Signal {
     let of_image = image.and_then(|i| i.config.oci().config().as_ref()?.stop_signal().clone());
     let named = Some(own.to_owned()).filter(|name| !name.is_empty());
@@ -473,79 +482,14 @@ pub fn stop_signal(own: &str, image: Option<&Image>) -> Signal {
     signal.unwrap_or(Signal::TERM)
 }
 
-/// Sees that there is something to mount; gives the volume if it is one.
-fn provide(
-    volumes: &Volumes,
-    mount: &MountPoint,
-    container: ContainerId,
-) -> Result<Option<Volume>, StepError> {
-    match &mount.source {
-        MountSource::Tmpfs(_) | MountSource::Image(_) => Ok(None),
-        MountSource::Bind(bind) => {
-            if bind.source.exists() {
-                return Ok(None);
-            }
-            let source = bind.source.display();
-            if bind.create_mountpoint {
-                let made = std::fs::create_dir_all(&bind.source);
-                return made.map(|()| None).map_err(|error| {
-                    let error = error_chain(&error);
-                    StepError::Permanent(format!(
-                        "error while creating mount source path '{source}': {error}"
-                    ))
-                });
-            }
-            Err(StepError::Permanent(no_source(&bind.source)))
-        }
-        MountSource::Volume(volume) => {
-            let owner = volume.anonymous.then_some(container);
-            match volumes.ensure(&volume.name, &volume.labels, &volume.options, owner) {
-                Ok(found) => {
-                    if !volume.options.is_empty() && found.options != volume.options {
-                        warn!(
-                            volume.name = found.name,
-                            "the volume was made with other options than asked for, and keeps them"
-                        );
-                    }
-                    if volume.no_copy && found.options.is_empty() {
-                        // Other mounts recover when the volume is populated for them.
-                        let recovered = shoal_runtime::recover_population(&found.mountpoint);
-                        recovered.map_err(StepError::transient)?;
-                    }
-                    Ok(Some(found))
-                }
-                Err(
-                    error @ (VolumeError::TooShort
-                    | VolumeError::TooLong { .. }
-                    | VolumeError::Name { .. }
-                    | VolumeError::Options(_)),
-                ) => {
-                    let error = error_chain(&error);
-                    Err(StepError::Permanent(format!(
-                        "create {}: {error}",
-                        volume.name
-                    )))
-                }
-                Err(error) => Err(StepError::transient(error)),
-            }
-        }
-    }
-}
-
-/// Docker's words.
-fn no_source(path: &std::path::Path) -> String {
-    let path = path.display();
-    format!("invalid mount config for type \"bind\": bind source path does not exist: {path}")
-}
-
 impl Tools {
-    /// Refuses a bind whose source is missing and is not to be made.
+    /// Rejects a bind mount whose source is missing and may not be created.
     pub(crate) fn check_binds(&self, blueprint: &Blueprint) -> Result<(), String> {
         let filled = self.stand_ins.fill(blueprint);
         let mut mounts = filled.as_ref().unwrap_or(blueprint).mounts.iter();
         mounts.try_for_each(|mount| match &mount.source {
             MountSource::Bind(bind) if !bind.create_mountpoint && !bind.source.exists() => {
-                Err(no_source(&bind.source))
+                Err(sources::no_source(&bind.source))
             }
             _ => Ok(()),
         })

@@ -146,7 +146,6 @@ pub struct Networks {
     applying: tokio::sync::Mutex<Option<Applied>>,
     of_swarm: of_swarm::OfSwarm,
     defaults: NetworkDefaults,
-    in_memory: bool,
 }
 
 /// A network of the node or of the swarm.
@@ -250,7 +249,6 @@ impl Networks {
         datapath: Datapath,
         dir: PathBuf,
         defaults: NetworkDefaults,
-        in_memory: bool,
     ) -> Result<Self, NetworkError> {
         fs::create_dir_all(&dir).map_err(records::failed("make", &dir))?;
         let mut own = BTreeMap::new();
@@ -280,7 +278,6 @@ impl Networks {
             applying: tokio::sync::Mutex::default(),
             of_swarm: of_swarm::OfSwarm::default(),
             defaults,
-            in_memory,
         })
     }
 
@@ -368,11 +365,7 @@ impl Networks {
     pub async fn create(&self, mut wanted: NewNetwork) -> Result<Arc<LocalNetwork>, NetworkError> {
         self.defaults.apply(&mut wanted);
         options::check(&wanted.options)?;
-        let taken = if self.in_memory {
-            Vec::new()
-        } else {
-            self.datapath.taken_subnets().await
-        };
+        let taken = self.datapath.taken_subnets().await;
         let network = {
             let mut inner = self.inner();
             if inner.own.values().any(|other| other.name == wanted.name) {
@@ -546,9 +539,6 @@ impl Networks {
 
     /// Has the datapath as it should be, if anything has changed.
     pub async fn apply(&self) -> Vec<ApplyError> {
-        if self.in_memory {
-            return Vec::new();
-        }
         let mut applied = self.applying.lock().await;
         let changes = self.inner().changes;
         if applied

@@ -1,4 +1,4 @@
-//! The task that runs one user's container: it carries out the steps that `decide` chooses and publishes the result.
+//! The [`Workload`] of a standalone container: performs the steps that [`decide`] chooses and publishes the result.
 
 mod connections;
 mod ending;
@@ -15,245 +15,226 @@ use tokio::{sync::watch, time};
 use tracing::warn;
 
 use super::{
-    Desired, End, GoalState, Observed, Run, Status,
-    decide::{self, Presence, Step, View},
+    Desired, GoalState, Observed, Run, Status,
+    decide::{self, Presence, View},
     entry::Entry,
 };
 use crate::{
-    Inner,
+    Engine, Inner,
     blueprint::{NetworkMode, Share},
     clock,
     container::{
         Container, StepError,
-        health::{Check, Health, HealthStatus, Monitor},
+        health::{Check, Health, HealthStatus},
         make::{self, Joins},
+        reporter::unknown_exit,
     },
+    driver::{Flow, Observation, Plan, Recovery, Step, Workload},
     error_chain,
     events::{EventKind, Subject, VolumeMounted},
     files::Priority,
 };
 
-/// Pause after a step failed for a reason of the node, for example while the supervisor restarts.
-const RETRY: Duration = Duration::from_millis(200);
-/// After this many failed steps, a start fails and other waiting commands return the error.
-const ATTEMPTS: u32 = 8;
 /// The interval at which a record or run that could not be saved is written again.
 const SAVE_RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Worker {
     engine: Arc<Inner>,
     entry: Arc<Entry>,
-    desired: watch::Receiver<Arc<Desired>>,
-    /// The record that `container.subject` was made from.
-    known: Arc<Desired>,
+    updates: watch::Receiver<Arc<Desired>>,
+    /// The record that the current pass works on.
+    desired: Arc<Desired>,
     container: Container,
     image: Option<Arc<Image>>,
     run: Run,
-    monitor: Option<Monitor>,
-    /// Failed steps since the goal changed or was last reached. Steps that only undo a failed one do not reset it.
-    failures: u32,
+    /// The run to return to if the creation in progress fails and is retried.
+    previous_run: Option<Run>,
     /// The run on disk is older than `run`.
     is_run_unsaved: bool,
-    /// The stop order that was carried out, and its deadline.
-    stopping: Option<(GoalState, Option<time::Instant>)>,
 }
 
-enum Then {
-    GoOn,
-    /// The container was removed.
-    End,
+/// The steps of [`decide::Step`] that the driver leaves to the worker.
+pub(crate) enum Action {
+    Create,
+    Start,
+    Clear,
+    Lose,
+    Remove,
+    Retire,
+    CancelRestart,
 }
 
-impl Worker {
-    pub(crate) fn new(engine: Arc<Inner>, entry: Arc<Entry>, is_new: bool) -> Self {
-        let desired = entry.desired();
-        let image = engine.tools.images.get(&desired.image_id).ok();
-        let run = entry.observed().run.clone();
-        let subject = subject(&engine, &desired, image.as_deref());
-        let container = Container::new(engine.tools.clone(), subject, run.end.is_some());
-        if is_new {
-            container.emit(EventKind::Created);
-        }
-        Self {
-            desired: entry.desired.subscribe(),
-            known: desired,
-            engine,
-            entry,
-            container,
-            image,
-            run,
-            monitor: None,
-            failures: 0,
-            is_run_unsaved: false,
-            stopping: None,
-        }
+impl Workload for Worker {
+    type Action = Action;
+
+    fn container(&mut self) -> &mut Container {
+        &mut self.container
     }
 
-    /// Runs until the container was removed or the engine shuts down.
-    pub(crate) async fn run(mut self) {
-        loop {
-            let desired = self.desired.borrow_and_update().clone();
-            if !Arc::ptr_eq(&desired, &self.known) {
-                if desired.goal != self.known.goal {
-                    self.failures = 0;
-                }
-                let subject = subject(&self.engine, &desired, self.image.as_deref());
-                self.container.subject = Arc::new(subject);
-                self.known = desired.clone();
-            }
-            match self.advance(&desired).await {
-                Ok(Then::GoOn) => {}
-                Ok(Then::End) => return,
-                Err(error) => self.failed(&desired, error).await,
-            }
+    fn refresh(&mut self) -> bool {
+        let desired = self.updates.borrow_and_update().clone();
+        if Arc::ptr_eq(&desired, &self.desired) {
+            return false;
         }
+        let subject = subject(&self.engine, &desired, self.image.as_deref());
+        self.container.events.subject = Arc::new(subject);
+        let is_new_goal = desired.goal != self.desired.goal;
+        self.desired = desired;
+        is_new_goal
     }
 
-    /// Retries a failed step after a pause; after too many failures the start counts as failed.
-    async fn failed(&mut self, desired: &Desired, error: StepError) {
-        self.failures += 1;
-        let is_final = matches!(error, StepError::Permanent(_)) || self.failures >= ATTEMPTS;
-        let error = error.into_text();
-        if self.failures <= ATTEMPTS || self.entry.observed().trouble != error {
-            warn!(container.id = %self.entry.id, error, failures = self.failures, "container step failed");
-        }
-        let is_waiting = self.run.start != desired.goal.starts && self.entry.observed().pid == 0;
-        if is_final && desired.goal.state == GoalState::Running && is_waiting {
-            // The start has failed before it had a run.
-            self.run = Run {
-                start: desired.goal.starts,
-                ..Run::default()
-            };
-        }
-        let is_starting = self.run.end.is_none() && self.run.started.is_none();
-        if is_final && desired.goal.state == GoalState::Running && is_starting {
-            self.failures = 0;
-            self.give_up(desired, &error, 128).await;
-            return;
-        }
-        self.show(|observed| observed.trouble.clone_from(&error));
-        if is_final {
-            self.entry.stuck.send_replace(error);
-        }
-        let pause = RETRY * self.failures.min(ATTEMPTS);
-        // Shutdown aborts this task.
-        let _ = time::timeout(pause, self.desired.changed()).await;
-    }
-
-    async fn advance(&mut self, desired: &Arc<Desired>) -> Result<Then, StepError> {
-        let state = self
-            .engine
-            .tools
-            .runtime
-            .state(self.entry.id.as_str())
-            .await;
-        let state = state.map_err(StepError::transient)?;
-        let (phase, paused) = state.map_or((None, false), |s| (Some(s.phase), s.paused));
-        let place = match &phase {
+    fn decide(&self, observed: &Observation) -> Plan<Action> {
+        let presence = match observed.phase {
             None => Presence::Absent,
             Some(Phase::Created { .. }) => Presence::Created,
             Some(Phase::Running(_)) => Presence::Running,
             Some(Phase::Exited(_)) => Presence::Exited,
         };
-        // `end` reports the end, after it was saved.
-        let _ = self.container.notice(phase.as_ref());
-        self.container.was_told_of();
-        if place != Presence::Running {
-            self.monitor = None;
-            self.stopping = None;
-        }
-        if let Some(Phase::Running(started)) = &phase {
-            self.keep_running(desired, started, paused).await;
-        }
+        let (goal, now) = (&self.desired.goal, clock::now());
         let view = View {
-            goal: &desired.goal,
-            auto_remove: desired.auto_remove && !self.entry.restarting.load(Ordering::Acquire),
-            presence: place,
+            goal,
+            auto_remove: self.desired.auto_remove && !self.entry.restarting.load(Ordering::Acquire),
+            presence,
             run: &self.run,
-            now: clock::now(),
+            now,
         };
-        match decide::decide(&view) {
-            Step::Create => self.make(desired).await?,
-            Step::Start => self.start(desired).await?,
-            Step::Stop { signal, grace } => self.stop(desired, signal, grace).await?,
-            Step::Clear => self.clear(desired, phase).await?,
-            Step::Lose => {
-                let end = End {
-                    at: clock::now(),
-                    code: 255,
-                    ..End::default()
-                };
-                self.end(desired, end, None).await;
+        let step = match decide::decide(&view) {
+            decide::Step::Create => Step::Act(Action::Create),
+            decide::Step::Start => Step::Act(Action::Start),
+            decide::Step::Clear => Step::Act(Action::Clear),
+            decide::Step::Lose => Step::Act(Action::Lose),
+            decide::Step::Remove => Step::Act(Action::Remove),
+            decide::Step::Retire => Step::Act(Action::Retire),
+            decide::Step::Stop { signal, grace } => Step::Stop(self.stop_request(signal, grace)),
+            decide::Step::Wait { until: None }
+                if presence == Presence::Absent && self.entry.observed().status.is_active() =>
+            {
+                Step::Act(Action::CancelRestart)
             }
-            Step::Remove => {
-                self.remove(desired).await?;
-                return Ok(Then::End);
-            }
-            Step::Retire => {
+            decide::Step::Wait { until } => Step::Wait {
+                timeout: until.map(|at| at.since(now)),
+            },
+        };
+        Plan {
+            probe: goal.state == GoalState::Running,
+            maintain: presence == Presence::Running,
+            step,
+        }
+    }
+
+    async fn act(&mut self, action: Action, observed: &Observation) -> Result<Flow, StepError> {
+        let desired = self.desired.clone();
+        match action {
+            Action::Create => self.create(&desired).await?,
+            Action::Start => self.start(&desired).await?,
+            Action::Clear => self.clear(&desired, observed.phase.as_ref()).await?,
+            Action::Lose => self.end(&desired, Some(&unknown_exit())).await,
+            Action::Remove => return self.remove(&desired).await.map(|()| Flow::Done),
+            Action::Retire => {
                 let gone = GoalState::Gone { volumes: true };
-                // The removal goes ahead in any case.
+                // The removal goes ahead even if the goal cannot be saved.
                 let _ = self.engine.set_goal(&self.entry, gone).await;
             }
-            Step::Wait { until } => {
-                self.failures = 0;
-                let is_over = place == Presence::Absent && until.is_none();
-                if is_over && self.entry.observed().status.is_active() {
-                    self.take_back_restart();
-                }
-                self.wait(place, until).await;
-            }
+            Action::CancelRestart => self.cancel_restart(),
         }
-        Ok(Then::GoOn)
+        Ok(Flow::Inspect)
     }
 
-    /// Cancels a pending restart.
-    fn take_back_restart(&mut self) {
-        if let Some(end) = &mut self.run.end {
-            end.again = None;
+    /// A final failure ends a start; other commands that wait for the container return the error.
+    async fn failed(&mut self, error: &str, is_final: bool) -> Recovery {
+        let desired = self.desired.clone();
+        if let Some(run) = self.previous_run.take().filter(|_| !is_final) {
+            self.release_networks(&desired).await;
+            self.run = run;
         }
-        self.save();
-        let run = self.run.clone();
-        self.show(|observed| {
-            (observed.status, observed.run, observed.pid) = (Status::Exited, run, 0)
-        });
+        if is_final && desired.goal.state == GoalState::Running {
+            if self.run.start != desired.goal.starts && self.entry.observed().pid == 0 {
+                // The start failed before it had a run.
+                self.run = Run {
+                    start: desired.goal.starts,
+                    ..Run::default()
+                };
+            }
+            if self.run.end.is_none() && self.run.started.is_none() {
+                self.fail_start(&desired, error, 128).await;
+                return Recovery::Reset;
+            }
+        }
+        self.show(|observed| error.clone_into(&mut observed.trouble));
+        if is_final {
+            self.entry.stuck.send_replace(error.to_owned());
+        }
+        Recovery::Retry
     }
 
-    /// Waits for the container's end, a changed record, a health result, or the time of the next restart.
-    async fn wait(&mut self, place: Presence, until: Option<Timestamp>) {
-        let (runtime, id) = (self.engine.tools.runtime.clone(), self.entry.id);
-        let has_networks = self.known.blueprint.network == NetworkMode::Own;
-        let is_loose = has_networks && !self.container.is_attached();
-        let ended = async {
-            if place == Presence::Running {
-                // Waiting for an ended container returns at once. An error shows in the next pass.
-                if runtime.wait(id.as_str()).await.is_err() {
-                    time::sleep(RETRY).await;
-                }
-            } else {
-                std::future::pending::<()>().await;
-            }
+    async fn maintain(&mut self, observed: &Observation) -> Result<(), StepError> {
+        let Some(process) = observed.running() else {
+            return Ok(());
         };
-        let pause = async {
-            match until {
-                Some(at) => time::sleep(at.since(clock::now())).await,
-                // After a restart of the daemon, networks of the swarm are there once a manager has told of them.
-                None if place == Presence::Running && is_loose => time::sleep(5 * RETRY).await,
-                None => std::future::pending().await,
-            }
+        let started_at = from_jiff(process.started_at);
+        self.run.started.get_or_insert(started_at);
+        let desired = self.desired.clone();
+        let connected = match desired.blueprint.network {
+            NetworkMode::Own => self.keep_connected(&desired).await,
+            _ => Ok(()),
         };
+        let trouble = connected.clone().err().map(StepError::into_text);
+        self.show_running(process.pid, observed.paused, trouble.unwrap_or_default());
+        connected
+    }
+
+    fn health_check(&self) -> Option<(Check, Health)> {
+        let own = self.desired.blueprint.spec.health.as_ref();
+        let check = Check::of(own, self.image.as_deref())?;
+        Some((check, Health::new(self.run.healthy)))
+    }
+
+    fn set_health(&mut self, health: &Health) {
+        self.show(|observed| observed.health = Some(health.clone()));
+        if health.status == HealthStatus::Healthy && !self.run.healthy {
+            self.run.healthy = true;
+            self.save();
+        }
+    }
+
+    async fn changed(&mut self) {
         let unsaved_run = self.is_run_unsaved.then(|| self.run.clone());
         tokio::select! {
-            () = ended => {}
             () = save_again(&self.engine, &self.entry, unsaved_run) => self.is_run_unsaved = false,
-            () = pause => {}
             () = self.entry.look.notified() => {}
-            () = health_change(self.monitor.as_mut()) => {}
-            _changed = self.desired.changed() => {}
+            _ = self.updates.changed() => {}
+        }
+    }
+}
+
+impl Worker {
+    pub(crate) fn new(inner: Arc<Inner>, entry: Arc<Entry>, is_new: bool) -> Self {
+        let desired = entry.desired();
+        let image = inner.tools.images.get(&desired.image_id).ok();
+        let run = entry.observed().run.clone();
+        let subject = subject(&inner, &desired, image.as_deref());
+        let engine = Engine { inner };
+        let mut container = Container::new(&engine, subject, run.end.is_some());
+        container.events.skip_created();
+        if is_new {
+            container.events.emit(EventKind::Created);
+        }
+        Self {
+            updates: entry.desired.subscribe(),
+            desired,
+            engine: engine.inner,
+            entry,
+            container,
+            image,
+            run,
+            previous_run: None,
+            is_run_unsaved: false,
         }
     }
 
-    async fn make(&mut self, desired: &Arc<Desired>) -> Result<(), StepError> {
-        let before = self.run.clone();
+    /// Begins a new run and creates its container.
+    async fn create(&mut self, desired: &Desired) -> Result<(), StepError> {
+        self.previous_run = Some(self.run.clone());
         let is_restart = self.run.start == desired.goal.starts;
         let last = self.run.end.take().filter(|_| is_restart);
         // Errors from here on belong to the new run.
@@ -263,38 +244,26 @@ impl Worker {
             pause_ms: last.map_or(0, |end| end.pause_ms),
             ..Run::default()
         };
-        let made = self.make_run(desired).await;
-        if matches!(made, Err(StepError::Transient(_))) && self.failures + 1 < ATTEMPTS {
-            // The next pass decides again from the state before.
-            self.give_up_places(desired).await;
-            self.run = before;
-        }
-        made
-    }
-
-    async fn make_run(&mut self, desired: &Arc<Desired>) -> Result<(), StepError> {
         let image = self.image(desired)?;
         let joins = self.joins(desired).await?;
-        let asked = self.ask_managers(desired).await;
-        asked.map_err(StepError::permanent)?;
-        self.take_addresses(desired).map_err(StepError::permanent)?;
-        let place = make::RunContext {
+        self.take_addresses(desired).await?;
+        let context = make::RunContext {
             variables: self.engine.link_variables(desired)?,
             ..self.engine.place(&self.run, joins)
         };
-        let group = self.group(desired).await;
+        let endpoints = self.endpoints(desired).await;
         let entry = self.entry.clone();
         let _files = entry.files.acquire(Priority::Lifecycle).await;
-        let blueprint = &desired.blueprint;
-        let made = self
-            .container
-            .make(blueprint, &image, place, Vec::new(), group);
-        made.await?;
+        self.container
+            .create(&desired.blueprint, &image, context, Vec::new(), &endpoints)
+            .await?;
         self.attach(desired).await?;
-        self.connect(desired).await
+        self.open_streams(desired).await?;
+        self.previous_run = None;
+        Ok(())
     }
 
-    /// The image, held for as long as the container exists.
+    /// Returns the image, which the worker keeps for as long as the container exists.
     fn image(&mut self, desired: &Desired) -> Result<Arc<Image>, StepError> {
         if let Some(image) = &self.image {
             return Ok(image.clone());
@@ -305,7 +274,7 @@ impl Worker {
         Ok(image)
     }
 
-    /// The processes whose namespaces the container joins; their containers must run.
+    /// Returns the processes whose namespaces the container joins. Their containers must be running.
     async fn joins(&self, desired: &Desired) -> Result<Joins, StepError> {
         let blueprint = &desired.blueprint;
         let host = &blueprint.host;
@@ -329,7 +298,7 @@ impl Worker {
     }
 
     /// Connects waiting clients to the streams before the program writes anything.
-    async fn connect(&mut self, desired: &Desired) -> Result<(), StepError> {
+    async fn open_streams(&mut self, desired: &Desired) -> Result<(), StepError> {
         let spec = &desired.blueprint.spec;
         let (runtime, id) = (&self.engine.tools.runtime, self.entry.id);
         if spec.open_stdin && desired.blueprint.host.stdin_once && !spec.tty {
@@ -360,14 +329,14 @@ impl Worker {
         Ok(())
     }
 
-    async fn start(&mut self, desired: &Arc<Desired>) -> Result<(), StepError> {
+    async fn start(&mut self, desired: &Desired) -> Result<(), StepError> {
         if self.run.start != desired.goal.starts || self.run.end.is_some() {
-            // Made for a start that was cancelled or has failed.
+            // The container was created for a start that was cancelled or has failed.
             return self.clear(desired, None).await;
         }
         self.attach(desired).await?;
         if let Err(error) = self.publish(desired).await {
-            self.give_up(desired, &error, 128).await;
+            self.fail_start(desired, &error.into_text(), 128).await;
             return Ok(());
         }
         self.save();
@@ -376,7 +345,7 @@ impl Worker {
                 self.run.started = Some(from_jiff(started.started_at));
                 self.save();
                 self.show_running(started.pid, false, String::new());
-                // Clients may have come during the start.
+                // Clients may have attached during the start.
                 let served = self.serve_waiting().await;
                 if served.is_err() {
                     self.entry.waiting().clear();
@@ -384,84 +353,14 @@ impl Worker {
                 served
             }
             Err(StartError::Exec { message, exit_code }) => {
-                self.give_up(desired, &message, exit_code).await;
+                self.fail_start(desired, &message, exit_code).await;
                 Ok(())
             }
             Err(error) => Err(StepError::transient(error)),
         }
     }
 
-    /// Keeps a running container connected, published and checked, also after a restart of the daemon.
-    async fn keep_running(
-        &mut self,
-        desired: &Arc<Desired>,
-        started: &shoal_runtime::Started,
-        paused: bool,
-    ) {
-        if self.run.started.is_none() {
-            self.run.started = Some(from_jiff(started.started_at));
-        }
-        let mut trouble = String::new();
-        if desired.blueprint.network == NetworkMode::Own
-            && let Err(error) = self.keep_connected(desired).await
-        {
-            // The container runs on with its old connections.
-            if self.entry.observed().trouble != error {
-                warn!(container.id = %self.entry.id, error, "failed to update the container's networks");
-            }
-            trouble = error;
-        }
-        if paused {
-            // Probes would freeze with the container.
-            self.monitor = None;
-        } else if desired.goal.state == GoalState::Running {
-            self.watch_health(desired, started);
-        }
-        self.show_running(started.pid, paused, trouble);
-    }
-
-    fn watch_health(&mut self, desired: &Desired, started: &shoal_runtime::Started) {
-        if self.monitor.is_none() {
-            let fields = self
-                .image
-                .as_ref()
-                .map(|image| image.config.docker().clone());
-            let check = Check::of(
-                desired.blueprint.spec.health.as_ref(),
-                &fields.unwrap_or_default(),
-            );
-            let Some(check) = check else {
-                return;
-            };
-            let age = jiff::Timestamp::now().duration_since(started.started_at);
-            let age = Duration::try_from(age).unwrap_or_default();
-            let health = Health::new(self.run.healthy);
-            let runtime = self.engine.tools.runtime.clone();
-            self.monitor = Some(Monitor::start(runtime, self.entry.id, check, age, health));
-        }
-        let Some(monitor) = &mut self.monitor else {
-            return;
-        };
-        let health = monitor.health.borrow_and_update().clone();
-        let before = self
-            .entry
-            .observed()
-            .health
-            .as_ref()
-            .map(|health| health.status);
-        let (status, was_healthy) = (health.status, self.run.healthy);
-        self.show(|observed| observed.health = Some(health));
-        if status == HealthStatus::Healthy && !was_healthy {
-            self.run.healthy = true;
-            self.save();
-        }
-        let is_known = before.is_none() && (status == HealthStatus::Starting || was_healthy);
-        if before != Some(status) && !is_known {
-            self.container.emit(EventKind::Health(status));
-        }
-    }
-
-    /// A failed write is retried while the worker waits.
+    /// Saves the run. A failed write is retried while the worker waits.
     fn save(&mut self) {
         let saved = self
             .engine
@@ -470,6 +369,7 @@ impl Worker {
         self.is_run_unsaved = saved.is_err();
         if let Err(error) = saved {
             warn!(
+                container.id = %self.entry.id,
                 error = error_chain(&error),
                 "failed to save the container's run"
             );
@@ -526,17 +426,6 @@ async fn save_again(engine: &Arc<Inner>, entry: &Arc<Entry>, run: Option<Run>) {
         if (!is_unsaved() || engine.change(entry, |_| {}).await.is_ok()) && is_run_saved {
             return;
         }
-    }
-}
-
-/// Resolves when the health monitor has a new result.
-async fn health_change(monitor: Option<&mut Monitor>) {
-    let ended = match monitor {
-        Some(monitor) => monitor.health.changed().await.is_err(),
-        None => true,
-    };
-    if ended {
-        std::future::pending::<()>().await;
     }
 }
 

@@ -6,8 +6,8 @@ use std::{
     sync::Arc,
 };
 
-use futures_util::future::Either;
 use parking_lot::Mutex;
+use shoal_engine::driver;
 use shoal_types::{NetworkId, TaskId, TaskState, spec::PortConfig, wire::Assignments};
 use tokio::{sync::watch, task::JoinSet};
 use tracing::{Instrument, info_span};
@@ -16,7 +16,6 @@ use super::{Entry, Inner};
 use crate::{
     network,
     task::{
-        memory::MemoryWorker,
         ports,
         requests::Requests,
         worker::{Assignment, Shown, Worker},
@@ -91,7 +90,8 @@ impl Inner {
             let shown = Arc::new(Mutex::new(shown));
             let (sender, receiver) = watch::channel(Assignment::Task(task.clone()));
             let requests = Arc::new(Requests::default());
-            let worker = self.worker(task.id, receiver, shown.clone(), requests.clone());
+            let (tools, changed) = (self.tools.clone(), self.changed.clone());
+            let mut worker = Worker::new(tools, receiver, shown.clone(), changed, requests.clone());
             let span = info_span!("task", task.id = %task.id, service.id = %task.service);
             let remaining = Remaining {
                 inner: self.clone(),
@@ -101,7 +101,7 @@ impl Inner {
                 async move {
                     // Goes with the future, whether the worker ends, panics or is dropped.
                     let _remaining = remaining;
-                    worker.await;
+                    driver::drive(&mut worker).await;
                 }
                 .instrument(span),
             );
@@ -114,30 +114,6 @@ impl Inner {
                 },
             );
         }
-    }
-
-    /// Works for one task until it is gone or the agent goes down.
-    pub(super) fn worker(
-        &self,
-        id: TaskId,
-        wanted: watch::Receiver<Assignment>,
-        shown: Arc<Mutex<Shown>>,
-        requests: Arc<Requests>,
-    ) -> impl Future<Output = ()> + Send + 'static {
-        let changed = self.changed.clone();
-        if self.in_memory {
-            let outbox = self.tools.outbox.clone();
-            let worker = MemoryWorker {
-                id,
-                wanted,
-                shown,
-                changed,
-                outbox,
-            };
-            return Either::Left(worker.run());
-        }
-        let worker = Worker::new(self.tools.clone(), id, wanted, shown, changed, requests);
-        Either::Right(worker.run())
     }
 }
 

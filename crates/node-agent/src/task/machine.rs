@@ -1,21 +1,19 @@
-//! What to do next for one task: a function of where it should go, how far it has come, and what the
-//! kernel shows of its container.
+//! Decides the next step for a task, as a pure function of its desired state, its observed state and its container.
 //!
 //! ```text
 //!  Assigned → Accepted → Preparing → Ready → Starting → Running → Complete | Failed
 //!      └──────────┴──────────┴─────────┴─────────┴─────────┴────→ Shutdown   (when no longer wanted)
 //! ```
 
+use shoal_engine::{container::health::HealthStatus, runtime::Phase};
 use shoal_types::{Desired, TaskState};
 
-use shoal_engine::container::health::HealthStatus;
-
-/// What the runtime shows of the task's container.
+/// The state of the task's container in the runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Container {
-    /// There is none, or it was lost (a reboot, a dead sandbox).
+    /// It was never created, or it was lost, for example in a reboot.
     Absent,
-    /// Everything is set up; the user's program has not been started.
+    /// It is set up, but its program has not been started.
     Created,
     Running,
     Exited {
@@ -24,31 +22,59 @@ pub enum Container {
     },
 }
 
-/// The one thing to do now. Each is safe to do again.
+impl From<Option<&Phase>> for Container {
+    fn from(phase: Option<&Phase>) -> Self {
+        match phase {
+            None => Self::Absent,
+            Some(Phase::Created { .. }) => Self::Created,
+            Some(Phase::Running(_)) => Self::Running,
+            Some(Phase::Exited(exit)) => Self::Exited {
+                code: exit.code,
+                oom_killed: exit.oom_killed,
+            },
+        }
+    }
+}
+
+/// The next step. Each is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Move the observed state up.
-    Enter {
-        state: TaskState,
-        message: &'static str,
-        err: String,
-    },
-    /// Get the image, make the sandbox, attach its networks. Then Ready.
+    /// Advance the observed state.
+    Enter(Transition),
+    /// Pull the image, create the container and attach it, then enter Ready.
     Prepare,
-    /// Let the sandbox run the user's program. Then Running.
     Start,
-    /// Nothing to do until the desired state changes.
+    /// Wait until the desired state changes.
     Wait,
-    /// Nothing to do until the container ends, or its health or the desired state changes.
+    /// Wait until the container exits, or its health or the desired state changes.
     AwaitExit,
-    /// Stop signal, grace, SIGKILL.
+    /// Send the stop signal, and SIGKILL after the grace period.
     Stop,
-    /// Take the container away.
     Delete,
 }
 
-/// Decides the next step of a task that is assigned to this node. `health` is what is known of its container; `None` when
-/// nobody asks for it.
+/// A new observed state, with the fields of its status.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transition {
+    pub state: TaskState,
+    pub message: &'static str,
+    pub err: String,
+    /// The task failed its health check, so the output of the last probe belongs after `err`.
+    pub unhealthy: bool,
+}
+
+impl Transition {
+    pub(crate) fn new(state: TaskState, message: &'static str, err: String) -> Self {
+        Self {
+            state,
+            message,
+            err,
+            unhealthy: false,
+        }
+    }
+}
+
+/// Decides the next step of a task that is assigned to this node. `health` is `None` if it has no health check.
 pub fn decide(
     desired: Desired,
     state: TaskState,
@@ -57,11 +83,11 @@ pub fn decide(
 ) -> Action {
     if state.is_terminal() {
         return match (desired, container) {
-            // It ended, as far as anybody was told, but something still runs.
+            // The task was reported as ended, but its container still runs.
             (_, Container::Running) => Action::Stop,
-            // A sandbox that never ran holds namespaces and no history.
+            // A container that never ran holds namespaces, and has no logs to keep.
             (_, Container::Created) => Action::Delete,
-            // What an ended container leaves (its logs) goes with the task's record.
+            // The logs of an exited container are kept until the task is removed.
             (_, Container::Absent | Container::Exited { .. }) => Action::Wait,
         };
     }
@@ -79,11 +105,9 @@ pub(crate) fn remove(desired: Desired, state: TaskState, container: Container) -
         _ if state.is_terminal() => Action::Delete,
         _ if !desired.wants_run() => stop(container),
         Container::Exited { code, oom_killed } => ended(code, oom_killed, false),
-        Container::Absent | Container::Created => Action::Enter {
-            state: TaskState::Failed,
-            message: "starting",
-            err: "the container was removed before it started".to_owned(),
-        },
+        Container::Absent | Container::Created => {
+            fail("starting", "the container was removed before it started")
+        }
     }
 }
 
@@ -139,41 +163,36 @@ fn stop(container: Container) -> Action {
 }
 
 fn enter(state: TaskState, message: &'static str) -> Action {
-    Action::Enter {
-        state,
-        message,
-        err: String::new(),
-    }
+    Action::Enter(Transition::new(state, message, String::new()))
+}
+
+fn fail(message: &'static str, err: &str) -> Action {
+    Action::Enter(Transition::new(TaskState::Failed, message, err.to_owned()))
 }
 
 fn lost() -> Action {
-    Action::Enter {
-        state: TaskState::Failed,
-        message: "started",
-        err: "the container is gone: the node was restarted, or its processes were removed \
-              from outside"
-            .to_owned(),
-    }
+    fail(
+        "started",
+        "the container is gone: the node was restarted, or its processes were removed from outside",
+    )
 }
 
-/// Behind the exit status of a task that was stopped for its health.
-pub(super) const UNHEALTHY: &str = ": dockerexec: unhealthy container";
-
-/// Docker's words for an exit, which tools match. One that was unhealthy has failed however it took being stopped for it.
+/// Reports an exit with Docker's messages, which tools match. An unhealthy task fails whatever its exit code.
 fn ended(code: i32, oom_killed: bool, unhealthy: bool) -> Action {
     if code == 0 && !unhealthy {
         return enter(TaskState::Complete, "finished");
     }
     let why = match (unhealthy, oom_killed) {
-        (true, _) => UNHEALTHY,
+        (true, _) => ": dockerexec: unhealthy container",
         (false, true) => ": out of memory",
         (false, false) => "",
     };
-    Action::Enter {
+    Action::Enter(Transition {
         state: TaskState::Failed,
         message: "started",
         err: format!("task: non-zero exit ({code}){why}"),
-    }
+        unhealthy,
+    })
 }
 
 #[cfg(test)]
@@ -195,10 +214,10 @@ mod tests {
         TaskState::Rejected,
     ];
 
-    /// Carries an action out on a model of the world in which every effect works.
+    /// Applies an action to a model in which every effect succeeds.
     fn perform(action: &Action, state: &mut TaskState, container: &mut Container) {
         match action {
-            Action::Enter { state: next, .. } => *state = *next,
+            Action::Enter(transition) => *state = transition.state,
             Action::Prepare => {
                 *container = Container::Created;
                 *state = (*state).max(TaskState::Ready);
@@ -261,7 +280,7 @@ mod tests {
             },
             None,
         );
-        let Action::Enter { state, err, .. } = action else {
+        let Action::Enter(Transition { state, err, .. }) = action else {
             panic!("{action:?}")
         };
         assert_eq!(
@@ -292,10 +311,10 @@ mod tests {
             assert!(
                 matches!(
                     action,
-                    Action::Enter {
+                    Action::Enter(Transition {
                         state: TaskState::Failed,
                         ..
-                    }
+                    })
                 ),
                 "{action:?}"
             );
@@ -342,11 +361,12 @@ mod tests {
             };
             let unhealthy = Some(HealthStatus::Unhealthy);
             let action = decide(Desired::Running, TaskState::Running, exited, unhealthy);
-            let expected = Action::Enter {
+            let expected = Action::Enter(Transition {
                 state: TaskState::Failed,
                 message: "started",
                 err: format!("task: non-zero exit ({code}): dockerexec: unhealthy container"),
-            };
+                unhealthy: true,
+            });
             assert_eq!(action, expected);
         }
     }

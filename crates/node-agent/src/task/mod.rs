@@ -1,12 +1,10 @@
-//! The tasks of this node: for each one a worker that takes one idempotent step at a time.
+//! Runs the tasks of this node on the engine's lifecycle driver.
 //!
-//! `machine` decides, `worker` has the engine do it, `memory` pretends to, and the others translate a task into what the engine
-//! takes.
+//! `machine` decides the next step and `worker` performs it. The other modules translate a task into the engine's types.
 
 pub(crate) mod blueprint;
 pub(crate) mod files;
 pub(crate) mod machine;
-pub(crate) mod memory;
 pub(crate) mod mounts;
 pub(crate) mod payload;
 pub(crate) mod ports;
@@ -17,8 +15,8 @@ pub(crate) mod worker;
 use sha2::{Digest, Sha256};
 use shoal_types::{ContainerId, TaskId};
 
-/// The container of a task. Derived, so that an agent that lost its memory finds the container again,
-/// and making it twice is not possible.
+/// Returns the id of a task's container. It is derived from the task's id, so that an agent without saved state finds the
+/// container again and cannot create a second one.
 pub fn container_id(task: &TaskId) -> ContainerId {
     let mut digest = Sha256::new();
     digest.update(b"shoal task ");

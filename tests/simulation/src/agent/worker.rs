@@ -75,12 +75,8 @@ impl World {
             return;
         };
         match decide(task.desired, worker.status.state, observed, None) {
-            Action::Enter {
-                state,
-                message,
-                err,
-            } => {
-                self.enter(host, id, state, message, err);
+            Action::Enter(next) => {
+                self.enter(host, id, next.state, next.message, next.err);
                 self.step_again(host, id);
             }
             Action::Prepare => {

@@ -1,4 +1,4 @@
-//! The container's places in networks, and its published ports.
+//! Connects a standalone container to its networks and publishes its ports.
 
 use shoal_network::{ApplyError, ContainerEndpoints, Refusal};
 use tracing::warn;
@@ -14,8 +14,14 @@ use crate::{
 };
 
 impl Worker {
-    /// Has the managers put the container into networks of the swarm.
-    pub(super) async fn ask_managers(&mut self, desired: &Desired) -> Result<(), NetworkError> {
+    /// Gets an address in each network in which the container has none yet.
+    pub(super) async fn take_addresses(&mut self, desired: &Desired) -> Result<(), StepError> {
+        let requested = self.request_swarm_addresses(desired).await;
+        let taken = requested.and_then(|()| self.take_local_addresses(desired));
+        taken.map_err(StepError::permanent)
+    }
+
+    async fn request_swarm_addresses(&mut self, desired: &Desired) -> Result<(), NetworkError> {
         let missing = places::missing(desired, &self.run).into_iter();
         let of_swarm = missing.filter(|membership| membership.is_of_swarm());
         let of_swarm: Vec<Membership> = of_swarm.cloned().collect();
@@ -46,8 +52,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Takes addresses in networks where the container has none yet.
-    pub(super) fn take_addresses(&mut self, desired: &Desired) -> Result<(), NetworkError> {
+    fn take_local_addresses(&mut self, desired: &Desired) -> Result<(), NetworkError> {
         for membership in places::missing(desired, &self.run) {
             let member = places::member(desired, &self.run, &membership.network);
             let networks = &self.engine.networks;
@@ -74,37 +79,34 @@ impl Worker {
         if desired.blueprint.network != NetworkMode::Own {
             return Ok(());
         }
-        let group = self.group(desired).await;
+        let endpoints = self.endpoints(desired).await;
         let directory = self.engine.tools.runtime.places(self.entry.id.as_str()).etc;
         if let Err(error) = etc::set_links(&directory, &self.engine.link_hosts(desired)) {
             warn!(container.id = %self.entry.id, %error, "failed to write links to the container's hosts file");
         }
-        self.container.attach(group).await?;
-        self.container.tell_equipped();
+        self.container.attach(endpoints).await?;
+        self.container.events.connected();
         Ok(())
     }
 
-    /// Its places in networks, which are there.
-    pub(super) async fn group(&self, desired: &Desired) -> ContainerEndpoints {
+    /// Creates the container's networks if needed, and returns its endpoints in them.
+    pub(super) async fn endpoints(&self, desired: &Desired) -> ContainerEndpoints {
         if let Some(error) = self.engine.networks.apply().await.first() {
-            // Other networks work, and perhaps this container's.
+            // The error may not concern this container's networks.
             warn!(
                 error = error_chain(error),
-                "some networks differ from their desired state"
+                "failed to configure some of the node's networks"
             );
         }
+        let endpoints = places::endpoints(desired, &self.run);
         ContainerEndpoints {
-            owner: self.entry.id.to_string(),
-            endpoints: places::endpoints(desired, &self.run),
-            group: "".into(),
-            search: Vec::new(),
             names: self.engine.links(desired),
-            dns: nameservers(desired),
+            ..self.container.endpoints(endpoints, &desired.blueprint.spec)
         }
     }
 
     /// Reserves the container's host ports and publishes them.
-    pub(super) async fn publish(&mut self, desired: &Desired) -> Result<(), String> {
+    pub(super) async fn publish(&mut self, desired: &Desired) -> Result<(), StepError> {
         let known = &self.run.ports;
         let ports = if known.is_empty() {
             &desired.ports
@@ -114,7 +116,7 @@ impl Worker {
         if ports.is_empty() || self.container.holds_ports() {
             return Ok(());
         }
-        // As in Docker, ports wait until the container is in a network that has a way in.
+        // As in Docker, ports are published only once the container is in a network that is not internal.
         let Some(way) = places::way_out(desired, &self.run) else {
             return Ok(());
         };
@@ -126,21 +128,24 @@ impl Worker {
         }
         let taken = match self.container.publish(&ports) {
             Ok(taken) => taken,
-            Err(error) => return Err(self.container.port_trouble(error).await),
+            Err(error) => {
+                let error = self.container.explain_port_error(error).await;
+                return Err(StepError::Permanent(error));
+            }
         };
         self.run.ports.clone_from(&taken);
-        self.introduce(desired);
+        self.update_members(desired);
         let errors = self.engine.networks.apply().await;
-        match errors.iter().find(|error| self.is_in_the_way(error)) {
-            Some(error) => Err(error_chain(error)),
+        match errors.iter().find(|error| self.affects_ports(error)) {
+            Some(error) => Err(StepError::permanent(error)),
             None => Ok(()),
         }
     }
 
     /// Whether an error of the datapath affects the published ports of this container.
-    fn is_in_the_way(&self, error: &ApplyError) -> bool {
+    fn affects_ports(&self, error: &ApplyError) -> bool {
         let network = match error {
-            // Only the host's way to containers' own addresses is missing.
+            // Only the host's route to the containers' addresses is missing.
             ApplyError::Refused {
                 reason: Refusal::SubnetInUse { .. } | Refusal::SubnetTaken { .. },
                 ..
@@ -157,8 +162,7 @@ impl Worker {
     }
 
     /// Connects and disconnects the container until its networks match the record.
-    pub(super) async fn keep_connected(&mut self, desired: &Desired) -> Result<(), String> {
-        let text = |error: NetworkError| error_chain(&error);
+    pub(super) async fn keep_connected(&mut self, desired: &Desired) -> Result<(), StepError> {
         let was_attached = self.container.is_attached();
         let (left, joined) = (
             places::surplus(desired, &self.run),
@@ -166,8 +170,8 @@ impl Worker {
         );
         if was_attached && left.is_empty() && joined.is_empty() {
             if !self.container.has_names(&self.engine.links(desired)) {
-                // A container that it is linked to has come, gone or moved.
-                self.attach(desired).await.map_err(StepError::into_text)?;
+                // A linked container has started, stopped or changed its address.
+                self.attach(desired).await?;
             }
             return Ok(());
         }
@@ -176,12 +180,11 @@ impl Worker {
             // An earlier daemon started the container: take its addresses over.
             for place in &self.run.places {
                 let taken = self.engine.keep_address(desired, &self.run, place);
-                taken.map_err(text)?;
+                taken.map_err(StepError::permanent)?;
             }
         }
         self.run.places.retain(|place| !left.contains(place));
-        self.ask_managers(desired).await.map_err(text)?;
-        self.take_addresses(desired).map_err(text)?;
+        self.take_addresses(desired).await?;
         let attached = self.attach(desired).await;
         if attached.is_err() {
             self.run
@@ -192,20 +195,19 @@ impl Worker {
         let here = &engine.networks;
         for place in &left {
             if !was_attached {
-                let left = self.container.leave(&place.network, place.addr).await;
-                left.map_err(StepError::into_text)?;
+                self.container.leave(&place.network, place.addr).await?;
             }
             here.release(self.entry.id, Some(&place.network));
-            self.tell_of_network(&place.network, false);
+            self.emit_network_event(&place.network, false);
         }
-        attached.map_err(StepError::into_text)?;
+        attached?;
         for network in joined.iter().filter(|_| was_attached) {
-            self.tell_of_network(network, true);
+            self.emit_network_event(network, true);
         }
         if !left.is_empty() || !joined.is_empty() {
             self.update_hosts(desired, &left);
         }
-        self.introduce(desired);
+        self.update_members(desired);
         self.save();
         self.publish(desired).await?;
         here.apply().await;
@@ -223,24 +225,24 @@ impl Worker {
     }
 
     /// Updates the container's names and ports in its networks.
-    fn introduce(&self, desired: &Desired) {
+    fn update_members(&self, desired: &Desired) {
         self.engine.networks.edit(self.entry.id, |network, member| {
             *member = places::member(desired, &self.run, network);
         });
     }
 
-    fn tell_of_network(&self, id: &str, joined: bool) {
+    fn emit_network_event(&self, id: &str, joined: bool) {
         let network = id.to_owned();
         let name = self.engine.networks.known(id);
         let name = name.map_or_else(|| network.clone(), |network| network.name);
-        self.container.emit(if joined {
+        self.container.events.emit(if joined {
             EventKind::Connected { network, name }
         } else {
             EventKind::Disconnected { network, name }
         });
     }
 
-    pub(super) async fn give_up_places(&mut self, desired: &Desired) {
+    pub(super) async fn release_networks(&mut self, desired: &Desired) {
         let endpoints = places::endpoints(desired, &self.run);
         self.container.detach(&endpoints).await;
         self.engine.networks.release(self.entry.id, None);
@@ -252,11 +254,4 @@ impl Worker {
             self.engine.networks.apply().await;
         }
     }
-}
-
-fn nameservers(desired: &Desired) -> Option<Vec<std::net::SocketAddr>> {
-    let servers = desired.blueprint.spec.dns.nameservers.iter();
-    let servers = servers.filter_map(|server| server.parse::<std::net::IpAddr>().ok());
-    let servers: Vec<_> = servers.map(|addr| (addr, 53).into()).collect();
-    (!servers.is_empty()).then_some(servers)
 }

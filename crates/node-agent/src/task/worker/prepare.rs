@@ -1,4 +1,4 @@
-//! Everything a task's container needs before it can be started.
+//! Pulls a task's image and creates its container.
 
 use std::{net::Ipv4Addr, pin::pin, sync::Arc};
 
@@ -9,70 +9,84 @@ use shoal_engine::{
     },
     error_chain,
     image::{Image, ProgressSink},
-    runtime::ContainerFile,
+    runtime::{ContainerFile, Phase},
 };
 use shoal_types::{TaskState, object::Task};
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::{Assignment, Observed, Worker, seen};
+use super::{Assignment, Worker};
 use crate::task::{
     blueprint,
     files::{self, FilesError},
 };
 
 impl Worker {
-    /// Image, sandbox, networks; then Ready. May be cut short at any point when the task is no longer
-    /// wanted: each part can be done again, and is taken away by what comes next.
+    /// Creates and attaches the container, then enters Ready. Cancelled if the task should no longer run.
     pub(super) async fn prepare(&mut self, task: &Task) -> Result<(), StepError> {
-        let wanted = self.wanted.clone();
-        let made = tokio::select! {
-            made = self.make(task) => made,
-            // What was half made, and does not show yet, goes too.
-            () = unwanted(wanted) => return self.delete().await,
+        let updates = self.updates.clone();
+        let created = tokio::select! {
+            created = self.create(task) => created,
+            // A partly created container may not be visible to the next inspection.
+            () = cancelled(updates) => return self.delete().await,
         };
-        match made {
-            Ok(image) => {
-                self.show(|shown| shown.image = Some(image));
+        match created {
+            Ok(()) => {
                 self.attach(task).await?;
-                self.container.tell_equipped();
-                if self.status().state < TaskState::Ready {
-                    self.enter(TaskState::Ready, "prepared", String::new())
+                self.container.events.connected();
+                if self.state() < TaskState::Ready {
+                    self.enter_now(TaskState::Ready, "prepared", String::new())
                         .await?;
                 }
                 Ok(())
             }
             Err(StepError::Permanent(err)) => {
                 self.delete().await?;
-                self.enter(TaskState::Rejected, "preparing", err).await
+                self.enter_now(TaskState::Rejected, "preparing", err).await
             }
-            Err(passing) => Err(passing),
+            Err(transient) => Err(transient),
         }
     }
 
-    async fn make(&mut self, task: &Task) -> Result<Arc<Image>, StepError> {
+    async fn create(&mut self, task: &Task) -> Result<(), StepError> {
+        if let Some(fake) = self.tools.containers.runtime().as_fake() {
+            // A fake container needs no image, mounts or secrets.
+            fake.create(self.container.id().as_str());
+            return Ok(());
+        }
         let image = self.image(task).await?;
-        let Some(files) = self.files(task).await? else {
-            return Ok(image);
-        };
+        if let Some(files) = self.files(task).await? {
+            self.create_from(task, &image, files).await?;
+        }
+        // The state change that follows wakes the watchers.
+        self.shown().image = Some(image);
+        Ok(())
+    }
+
+    async fn create_from(
+        &mut self,
+        task: &Task,
+        image: &Image,
+        files: Vec<ContainerFile>,
+    ) -> Result<(), StepError> {
         let node = self.tools.description.borrow().clone();
         let (set, _) = self.tools.newest();
-        self.container.subject = Arc::new(blueprint::subject(task, Some(&image), &set, &node));
-        let blueprint = blueprint::blueprint(task, &image, &node).map_err(StepError::permanent)?;
-        let place = RunContext {
+        self.container.events.subject =
+            Arc::new(blueprint::subject(task, Some(image), &set, &node));
+        let blueprint = blueprint::blueprint(task, image, &node).map_err(StepError::permanent)?;
+        let context = RunContext {
             addresses: task.attachments.iter().map(|a| a.addr.into()).collect(),
             gateway: self.host_address(task).await,
             joins: Joins::default(),
             variables: Vec::new(),
         };
-        let group = self.group(task);
+        let endpoints = self.endpoints(task);
         self.container
-            .make(&blueprint, &image, place, files, group)
-            .await?;
-        Ok(image)
+            .create(&blueprint, image, context, files, &endpoints)
+            .await
     }
 
-    /// The task's image. While its registry has it wait, the task's status says so.
+    /// Returns the task's image. If the registry delays the pull, the task's status reports why.
     async fn image(&self, task: &Task) -> Result<Arc<Image>, StepError> {
         let (reason, mut reasons) = watch::channel(String::new());
         let progress = ProgressSink::new(move |line| {
@@ -92,13 +106,13 @@ impl Worker {
                 image = &mut pull => return image,
                 Ok(()) = reasons.changed() => {
                     let reason = reasons.borrow_and_update().clone();
-                    self.complain(reason);
+                    self.set_start_error(reason);
                 }
             }
         }
     }
 
-    /// What `host-gateway` stands for in the task's hosts: the first of its networks that leads to the node.
+    /// Resolves `host-gateway` to the node's address in the first of the task's networks that has one.
     async fn host_address(&self, task: &Task) -> Option<Ipv4Addr> {
         let mut lines = task.spec.container.hosts.iter();
         if !lines.any(|line| line.starts_with("host-gateway ")) {
@@ -106,7 +120,7 @@ impl Worker {
         }
         for attachment in &task.attachments {
             let network = attachment.network.to_string();
-            let found = self.tools.engine.datapath.host_address(&network);
+            let found = self.tools.containers.datapath().host_address(&network);
             if let Some(address) = found.await {
                 return Some(address);
             }
@@ -114,50 +128,49 @@ impl Worker {
         None
     }
 
-    /// The task's secrets and configs as files. Waits while they are not at hand because no manager has
-    /// been heard since this agent started; `None` when there is a sandbox already, which has them.
+    /// Returns the task's secrets and configs as files, or `None` if the container already exists. Secrets are not saved, so after
+    /// a restart of the agent this waits until a manager sends them.
     async fn files(&self, task: &Task) -> Result<Option<Vec<ContainerFile>>, StepError> {
         let mut assignments = self.tools.assignments.clone();
-        let message = self.status().message;
+        let message = self.shown().status.message.clone();
         loop {
             assignments.mark_unchanged();
             let (set, from_manager) = self.tools.newest();
-            // A set that does not want the task run any more has nothing for it: no reason to reject it.
+            // Assignments omit the secrets of a task that should no longer run, which is no reason to reject it.
             let wants = |other: &Arc<Task>| other.id == task.id && other.desired.wants_run();
-            let is_told = from_manager && set.tasks.iter().any(wants);
+            let is_complete = from_manager && set.tasks.iter().any(wants);
             let node = self.tools.description.borrow().clone();
             match files::files(task, &set, &node) {
                 Ok(files) => {
-                    if self.status().message != message {
+                    if self.shown().status.message != message {
                         self.show(|shown| shown.status.message = message);
                     }
                     return Ok(Some(files));
                 }
-                Err(FilesError::Missing { kind, name, .. }) if !is_told => {
-                    if seen(self.container.phase().await?).0 == Observed::Created {
+                Err(FilesError::Missing { kind, name, .. }) if !is_complete => {
+                    if let (Some(Phase::Created { .. }), _) = self.container.inspect().await? {
                         return Ok(None);
                     }
-                    if self.status().message == message {
+                    if self.shown().status.message == message {
                         let reason = format!(
                             "waiting for a manager to send {kind} {name}: it is kept in memory \
                              only, and this node's daemon was restarted"
                         );
-                        warn!(reason, "the task is not started yet");
+                        warn!(reason, "delaying the start of the task");
                         self.show(|shown| shown.status.message = reason.into());
                     }
                 }
                 Err(error) => return Err(StepError::Permanent(error_chain(&error))),
             }
             if assignments.changed().await.is_err() {
-                let reason = "the agent goes down".to_owned();
+                let reason = "the agent is shutting down".to_owned();
                 return Err(StepError::Transient(reason));
             }
         }
     }
 }
 
-/// Ends when the task is no longer to run, or the agent goes down.
-async fn unwanted(mut wanted: watch::Receiver<Assignment>) {
-    // An error says that the agent is going down: preparing ends, too.
-    let _ = wanted.wait_for(|wanted| !wanted.wants_run()).await;
+/// Resolves when the task should no longer run, or the agent shuts down.
+async fn cancelled(mut updates: watch::Receiver<Assignment>) {
+    let _ = updates.wait_for(|assignment| !assignment.wants_run()).await;
 }

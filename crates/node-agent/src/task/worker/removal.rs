@@ -1,44 +1,41 @@
-//! Stopping and deleting a task's container.
+//! Cleans up after a task's container has exited.
 
 use shoal_engine::{
-    container::{StepError, stop_signal},
+    container::StepError,
     events::EventKind,
-    runtime::{Keep, OperationError},
+    runtime::{ExitStatus, Keep, Phase},
 };
 
 use super::Worker;
 use crate::task::mounts;
 
 impl Worker {
-    pub(super) async fn stop(&mut self, paused: bool) -> Result<(), StepError> {
-        let image = self.known_image();
-        let (signal, grace) = {
-            let shown = self.shown();
-            let spec = &shown.task.spec.container;
-            let signal = stop_signal(&spec.stop_signal, image.as_deref());
-            (signal, spec.stop_grace)
-        };
-        if paused {
-            // Frozen processes cannot handle the stop signal.
-            let id = self.container.id();
-            match self.tools.engine.runtime.unpause(id.as_str()).await {
-                Ok(()) | Err(OperationError::State(_)) => {}
-                Err(error) => return Err(StepError::transient(error)),
-            }
-        }
-        let exit = self.container.stop(signal, Some(grace)).await?;
+    pub(super) async fn report_exit(&mut self, exit: &ExitStatus, was_stopped: bool) {
+        // Waits for the `kill` event of a signal that a user is sending.
         drop(self.requests.signalling().await);
         self.detach().await;
-        self.container.tell_end(&exit);
-        self.container.emit(EventKind::Stopped);
+        self.container.events.exited(exit);
+        if was_stopped {
+            self.container.events.emit(EventKind::Stopped);
+        }
+    }
+
+    pub(super) async fn forget(&mut self, phase: Option<&Phase>) -> Result<(), StepError> {
+        if let Some(phase) = phase {
+            // Clients may be waiting for the exit code.
+            self.shown().status.container = Some(self.container_status(phase));
+        }
+        self.delete().await?;
+        self.tools.saved.forget_task(&self.id);
+        self.tools.outbox.forget(&self.id);
         Ok(())
     }
 
     /// Deletes the container with its anonymous volumes, except those that a user still needs.
     pub(super) async fn delete(&mut self) -> Result<(), StepError> {
-        let (id, volumes) = (self.container.id(), &self.tools.engine.volumes);
+        let (id, volumes) = (self.container.id(), self.tools.containers.volumes());
         if self.requests.removal().is_some_and(|rm| !rm.volumes) {
-            for mounted in &self.container.subject.volumes {
+            for mounted in &self.container.events.subject.volumes {
                 let found = volumes.get(&mounted.name);
                 if found.is_ok_and(|volume| volume.owner == Some(id)) {
                     volumes
@@ -52,14 +49,13 @@ impl Worker {
         let kept = mounts::keep_borrowed(&self.tools.containers, |owner| *owner == id);
         kept.map_err(StepError::transient)?;
         self.container.remove_volumes().await?;
-        if self.status().state.is_terminal() {
-            self.mark_removed();
-        }
+        self.mark_removed();
         Ok(())
     }
 
+    /// Publishes that the container is gone, if the task has ended.
     pub(super) fn mark_removed(&self) {
-        if !self.shown().is_removed {
+        if self.state().is_terminal() && !self.shown().is_removed {
             self.show(|shown| shown.is_removed = true);
         }
     }

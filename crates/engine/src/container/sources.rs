@@ -1,0 +1,76 @@
+//! Creates the volumes and directories that a container mounts.
+
+use shoal_types::ContainerId;
+use tracing::warn;
+
+use super::error::StepError;
+use crate::{
+    blueprint::{MountPoint, MountSource},
+    error_chain,
+    volumes::{Volume, VolumeError, Volumes},
+};
+
+/// Creates the source of a mount if needed. Returns the volume if the source is one.
+pub(super) fn provide(
+    volumes: &Volumes,
+    mount: &MountPoint,
+    container: ContainerId,
+) -> Result<Option<Volume>, StepError> {
+    match &mount.source {
+        MountSource::Tmpfs(_) | MountSource::Image(_) => Ok(None),
+        MountSource::Bind(bind) => {
+            if bind.source.exists() {
+                return Ok(None);
+            }
+            let source = bind.source.display();
+            if bind.create_mountpoint {
+                let created = std::fs::create_dir_all(&bind.source);
+                return created.map(|()| None).map_err(|error| {
+                    let error = error_chain(&error);
+                    StepError::Permanent(format!(
+                        "error while creating mount source path '{source}': {error}"
+                    ))
+                });
+            }
+            Err(StepError::Permanent(no_source(&bind.source)))
+        }
+        MountSource::Volume(volume) => {
+            let owner = volume.anonymous.then_some(container);
+            match volumes.ensure(&volume.name, &volume.labels, &volume.options, owner) {
+                Ok(found) => {
+                    if !volume.options.is_empty() && found.options != volume.options {
+                        warn!(
+                            volume.name = found.name,
+                            "ignoring the requested options because the volume already exists with different ones"
+                        );
+                    }
+                    if volume.no_copy && found.options.is_empty() {
+                        // Other mounts recover when the volume is populated for them.
+                        let recovered = shoal_runtime::recover_population(&found.mountpoint);
+                        recovered.map_err(StepError::transient)?;
+                    }
+                    Ok(Some(found))
+                }
+                Err(
+                    error @ (VolumeError::TooShort
+                    | VolumeError::TooLong { .. }
+                    | VolumeError::Name { .. }
+                    | VolumeError::Options(_)),
+                ) => {
+                    let error = error_chain(&error);
+                    Err(StepError::Permanent(format!(
+                        "create {}: {error}",
+                        volume.name
+                    )))
+                }
+                Err(error) => Err(StepError::transient(error)),
+            }
+        }
+    }
+}
+
+/// Docker's error message for a missing bind source.
+pub(super) fn no_source(path: &std::path::Path) -> String {
+    let path = path.display();
+    format!("invalid mount config for type \"bind\": bind source path does not exist: {path}")
+}

@@ -1,0 +1,95 @@
+//! Reports a task's status to the manager.
+
+use shoal_engine::{clock, container::StepError, error_chain, runtime::Phase};
+use shoal_types::{ContainerStatus, TaskState, TaskStatus};
+use tracing::{info, warn};
+
+use super::Worker;
+use crate::task::machine::Transition;
+
+impl Worker {
+    /// Advances the task's state. `phase` is the current phase of its container.
+    pub(super) async fn enter(&mut self, mut transition: Transition, phase: Option<&Phase>) {
+        if transition.unhealthy {
+            transition.err += &self.shown().check_output();
+        }
+        if transition.state.is_terminal() {
+            self.detach().await;
+        }
+        self.report(transition, phase);
+    }
+
+    /// Like [`Self::enter`], after an action that changed the container.
+    pub(super) async fn enter_now(
+        &mut self,
+        state: TaskState,
+        message: &'static str,
+        err: String,
+    ) -> Result<(), StepError> {
+        let (phase, _) = self.container.inspect().await?;
+        let transition = Transition::new(state, message, err);
+        self.enter(transition, phase.as_ref()).await;
+        Ok(())
+    }
+
+    /// Ends a task that cannot run on this node. The manager decides whether to replace it.
+    pub(super) fn give_up(&self, error: String) {
+        let state = match self.state() {
+            state if state.is_terminal() => return,
+            state if state >= TaskState::Starting => TaskState::Failed,
+            _ => TaskState::Rejected,
+        };
+        self.report(Transition::new(state, "preparing", error), None);
+    }
+
+    /// Reports why the task is not running yet. An empty string clears the error.
+    pub(super) fn set_start_error(&self, error: String) {
+        if self.state() < TaskState::Running {
+            self.set_error(error);
+        }
+    }
+
+    pub(super) fn set_error(&self, error: String) {
+        let mut status = self.shown().status.clone();
+        if !status.state.is_terminal() && status.err != error {
+            status.err = error;
+            self.set_status(status);
+        }
+    }
+
+    pub(super) fn container_status(&self, phase: &Phase) -> ContainerStatus {
+        let (pid, exit_code) = match phase {
+            Phase::Created { pid } => (*pid, 0),
+            Phase::Running(started) => (started.pid, 0),
+            Phase::Exited(exit) => (0, exit.code),
+        };
+        let id = self.container.id();
+        ContainerStatus { id, pid, exit_code }
+    }
+
+    fn report(&self, transition: Transition, phase: Option<&Phase>) {
+        let (from, state, err) = (self.state(), transition.state, transition.err);
+        info!(state.from = %from, state.to = %state, err, "task state changed");
+        let mut status = TaskStatus {
+            state,
+            at: clock::now(),
+            message: transition.message.into(),
+            err,
+            container: phase.map(|phase| self.container_status(phase)),
+            ports: Vec::new(),
+        };
+        if !state.is_terminal() {
+            status.ports.clone_from(&self.shown().status.ports);
+        } else if let Err(error) = self.tools.saved.store_end(&self.id, &status) {
+            // Saved before it is reported, so that a restarted agent does not run a task that was already replaced.
+            let error = error_chain(&error);
+            warn!(error, "failed to save that the task has ended");
+        }
+        self.set_status(status);
+    }
+
+    fn set_status(&self, status: TaskStatus) {
+        self.show(|shown| shown.status = status.clone());
+        self.tools.outbox.put(self.id, status);
+    }
+}

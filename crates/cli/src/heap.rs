@@ -20,10 +20,13 @@ mod jemalloc {
     static MALLOC_CONF: &[u8; 53] = OPTIONS;
 }
 
-/// Starts the thread that returns unused memory to the kernel while the process is idle.
-pub(crate) fn purge_in_background() {
+/// Starts the thread that returns unused memory to the kernel while the process is idle. Returns a warning if that fails.
+pub(crate) fn purge_in_background() -> Option<String> {
     #[cfg(feature = "jemalloc")]
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
-        tracing::warn!(%error, "failed to start jemalloc's background thread");
+        return Some(format!(
+            "failed to start jemalloc's background thread: {error}"
+        ));
     }
+    None
 }

@@ -1,23 +1,63 @@
-//! `shoal`: the command line of the cluster, and the daemon of a node, in one binary.
+//! The `shoal` binary: the API client, the daemon, the supervisor and an OCI runtime behind one command line.
 
+mod daemon;
 mod heap;
+mod oci;
+#[cfg(test)]
+mod tests;
 
-use std::{ffi::OsString, process::ExitCode};
+use std::{ffi::OsString, io, process::ExitCode};
 
-use shoal_commands::Node;
+use shoal_commands::error::{CliError, Result};
 
-/// First word of the process that holds a node's containers; the runtime starts it, never a user.
+/// The first argument of the supervisor process. The runtime starts it; users never do.
 const SUPERVISOR: &str = "supervisor";
 
+// The commands that do not call the API. A doc comment here would replace the program's description in the help.
+#[derive(Debug, clap::Subcommand)]
+enum LocalCommand {
+    /// Run the engine of a node
+    Daemon(daemon::DaemonFlags),
+    /// Run containers for callers of an OCI runtime, without a daemon
+    #[command(version = oci::VERSION)]
+    Oci(Box<oci::OciArgs>),
+    /// Remove all that a daemon made, without asking: containers, images, volumes, networks and state
+    #[command(override_usage = "shoal purge [OPTIONS]")]
+    Purge(daemon::PurgeArgs),
+}
+
 fn main() -> ExitCode {
-    let words: Vec<OsString> = std::env::args_os().collect();
-    // Before anything else: this process must stay small and without threads.
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    // Checked first, because the supervisor must stay small and single-threaded.
     if words.get(1).is_some_and(|word| word == SUPERVISOR) {
         return shoal_runtime::supervisor_main(words.into_iter().skip(2));
     }
-    let node = Node {
-        run: |flags| shoal_daemon::start(flags, heap::purge_in_background),
-        purge: shoal_daemon::start_purge,
+    oci::expand_program_name(&mut words);
+    if words.get(1).is_some_and(|word| word == oci::COMMAND)
+        && let Some(code) = oci::run_directly(&words[1..])
+    {
+        return code;
+    }
+    shoal_commands::run_command_line(&words, run)
+}
+
+fn run(command: LocalCommand) -> Result {
+    match command {
+        LocalCommand::Daemon(flags) => daemon::run(flags).map_err(with_root_hint),
+        LocalCommand::Oci(args) => oci::run(*args),
+        LocalCommand::Purge(args) => daemon::purge(&args).map_err(with_root_hint),
+    }
+}
+
+fn with_root_hint(error: anyhow::Error) -> CliError {
+    let is_denied = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
+    let hint = if is_denied && !rustix::process::geteuid().is_root() {
+        "\nThis command needs root"
+    } else {
+        ""
     };
-    shoal_commands::answer(words, node)
+    CliError::message(format!("{error:#}{hint}"))
 }

@@ -7,3 +7,4 @@ mod docker_bodies;
 mod docker_containers;
 mod files;
 mod recorder;
+mod reference;

@@ -15,7 +15,6 @@ use clap_complete::Shell;
 use crate::{
     build::cache::BuilderCommand,
     container::{self, ContainerCommand, SharedCommand},
-    daemon_args::{DaemonFlags, PurgeArgs},
     image::{self, ImageCommand},
     login::LoginArgs,
     manifest::ManifestCommand,
@@ -33,8 +32,9 @@ use crate::{
 pub(crate) use self::{
     parse::parse,
     refusal::{Refusal, nearest},
-    shape::{below, command, ends_flags, takes_a_word},
+    shape::{Extension, below, ends_flags, takes_a_word},
 };
+pub use shape::{command, shape};
 
 /// Services across machines, in one binary
 #[derive(Debug, Parser)]
@@ -120,9 +120,6 @@ pub(crate) enum TopCommand {
     /// Manage Swarm nodes
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Run containers for callers of an OCI runtime, without a daemon
-    #[command(version = crate::oci::VERSION)]
-    Oci(Box<crate::oci::OciArgs>),
     /// Manage Swarm secrets
     #[command(subcommand)]
     Secret(SecretCommand),
@@ -150,8 +147,6 @@ pub(crate) enum TopCommand {
         #[arg(hide = true, value_name = "SHELL")]
         shell: Shell,
     },
-    /// Run the engine of a node
-    Daemon(DaemonFlags),
     /// Compare the node's kernel with what the cluster wants of it
     #[command(override_usage = "shoal doctor [OPTIONS]")]
     Doctor(FormatArgs),
@@ -213,9 +208,6 @@ pub(crate) enum TopCommand {
     /// Upload an image to a registry
     #[command(override_usage = "shoal push [OPTIONS] NAME[:TAG]")]
     Push(image::PushArgs),
-    /// Remove all that a daemon made, without asking: containers, images, volumes, networks and state
-    #[command(override_usage = "shoal purge [OPTIONS]")]
-    Purge(PurgeArgs),
     /// Remove one or more containers
     #[command(override_usage = "shoal rm [OPTIONS] CONTAINER [CONTAINER...]")]
     Rm(container::RemoveArgs),

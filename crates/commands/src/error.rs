@@ -9,10 +9,10 @@ use crate::{
     template::TemplateError,
 };
 
-pub(crate) type Result<T = (), E = CliError> = std::result::Result<T, E>;
+pub type Result<T = (), E = CliError> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CliError {
+pub enum CliError {
     /// The daemon's own words.
     #[error("Error response from daemon: {message}")]
     Refused { status: u16, message: String },
@@ -91,11 +91,11 @@ impl CliError {
         message: String::new(),
     };
 
-    pub(crate) fn message(text: impl Into<String>) -> Self {
+    pub fn message(text: impl Into<String>) -> Self {
         Self::Message(text.into())
     }
 
-    pub(crate) fn file(path: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+    pub fn file(path: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { path, source }
     }
@@ -110,11 +110,11 @@ impl CliError {
     }
 
     /// Whether there is nothing to say that has not been said.
-    pub(crate) fn is_silent(&self) -> bool {
+    pub fn is_silent(&self) -> bool {
         self.is_broken_pipe() || matches!(self, Self::Ended { message, .. } if message.is_empty())
     }
 
-    pub(crate) fn exit_code(&self) -> ExitCode {
+    pub fn exit_code(&self) -> ExitCode {
         match self {
             Self::Ended { code, .. } => ExitCode::from(*code),
             Self::Usage(_) => ExitCode::from(USAGE),

@@ -16,8 +16,7 @@ mod complete;
 mod config;
 mod container;
 mod credentials;
-pub mod daemon_args;
-mod error;
+pub mod error;
 mod error_hints;
 mod image;
 mod input_files;
@@ -30,9 +29,8 @@ mod manual;
 mod network;
 mod node;
 mod object;
-mod oci;
-mod opts;
-mod output;
+pub mod opts;
+pub mod output;
 mod service;
 mod session;
 mod stack;
@@ -42,40 +40,36 @@ mod system;
 mod template;
 mod volume;
 
-use std::{ffi::OsString, io, process::ExitCode};
+use std::{ffi::OsString, process::ExitCode};
 
-use cli::{Cli, Global, Refusal, TopCommand};
-use daemon_args::{DaemonFlags, PurgeArgs};
+use clap::{ArgMatches, FromArgMatches, Subcommand};
+use cli::{Cli, Extension, Global, Refusal, TopCommand};
 use error::{CliError, Result};
 use futures_util::FutureExt;
 use session::Session;
 
-pub use output::note;
+pub use self::{
+    cli::{command, shape},
+    container::terminal::RawMode,
+};
 
 /// The commit that this program was built from; empty for a development build.
 pub const COMMIT: &str = env!("SHOAL_BUILD_COMMIT");
 
-/// The commands that are no client's: each ends with the daemon, or when everything is taken away.
-#[derive(Clone, Copy, Debug)]
-pub struct Node {
-    pub run: fn(DaemonFlags) -> anyhow::Result<()>,
-    pub purge: fn(&PurgeArgs) -> anyhow::Result<()>,
-}
-
-/// Does what the words of a command line ask for, the first of which is the program's name.
-pub fn answer(mut words: Vec<OsString>, node: Node) -> ExitCode {
+/// Runs the command line `words`, which starts with the program's name.
+///
+/// The commands of `S` appear beside the client's commands in help, completion and the manual; `run_local` executes them.
+pub fn run_command_line<S: Subcommand>(words: &[OsString], run_local: fn(S) -> Result) -> ExitCode {
+    let extension = S::augment_subcommands;
     if words.get(1).is_some_and(|word| word == complete::COMMAND) {
-        return complete::answer(&words[2..]);
+        return complete::answer(&words[2..], extension);
     }
-    oci::by_name(&mut words);
-    if words.get(1).is_some_and(|word| word == oci::COMMAND)
-        && let Some(code) = oci::answer(&words[1..])
-    {
-        return code;
-    }
-    let result = match cli::parse(&words) {
-        Ok(cli) => dispatch(cli, node),
-        Err(Refusal::Shown(text)) => match system::docker_version_line(&words) {
+    let result = match cli::parse(words, extension) {
+        Ok(matches) if matches.subcommand_name().is_some_and(S::has_subcommand) => {
+            typed(&matches).and_then(run_local)
+        }
+        Ok(matches) => dispatch(&matches, extension),
+        Err(Refusal::Shown(text)) => match system::docker_version_line(words) {
             Some(line) => output::line(line),
             None => output::write(text),
         },
@@ -85,32 +79,22 @@ pub fn answer(mut words: Vec<OsString>, node: Node) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if !error.is_silent() {
-                output::note(error_hints::amended(&error.to_string(), &words));
+                output::note(error_hints::amended(&error.to_string(), words));
             }
             error.exit_code()
         }
     }
 }
 
-fn dispatch(cli: Cli, node: Node) -> Result {
-    let said = |error: anyhow::Error| {
-        let is_denied = error
-            .chain()
-            .filter_map(|cause| cause.downcast_ref::<io::Error>())
-            .any(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
-        let way_out = if is_denied && !rustix::process::geteuid().is_root() {
-            "\nThis command needs root"
-        } else {
-            ""
-        };
-        CliError::message(format!("{error:#}{way_out}"))
-    };
+fn typed<T: FromArgMatches>(matches: &ArgMatches) -> Result<T> {
+    T::from_arg_matches(matches).map_err(|error| CliError::Usage(error.to_string()))
+}
+
+fn dispatch(matches: &ArgMatches, extension: Extension) -> Result {
+    let cli: Cli = typed(matches)?;
     match cli.command {
-        TopCommand::Daemon(args) => (node.run)(args).map_err(said),
-        TopCommand::Purge(args) => (node.purge)(&args).map_err(said),
-        TopCommand::Completion { shell } => output::write(complete::script(shell)),
-        TopCommand::Manual(args) => manual::run(&args),
-        TopCommand::Oci(args) => oci::run(*args),
+        TopCommand::Completion { shell } => output::write(complete::script(shell, extension)),
+        TopCommand::Manual(args) => manual::run(&args, extension),
         command => client(&cli.global, command),
     }
 }
@@ -179,11 +163,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Single(command) => container::run_shared(session, command).await,
         TopCommand::Rm(args) => container::run(session, ContainerCommand::Rm(args)).await,
         TopCommand::Ps(args) => container::run(session, ContainerCommand::Ls(args)).await,
-        TopCommand::Completion { .. }
-        | TopCommand::Daemon(_)
-        | TopCommand::Manual(_)
-        | TopCommand::Oci(_)
-        | TopCommand::Purge(_) => {
+        TopCommand::Completion { .. } | TopCommand::Manual(_) => {
             unreachable!("these were handled before a daemon was looked for")
         }
     }

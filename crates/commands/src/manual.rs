@@ -17,8 +17,8 @@ pub(crate) struct ManualArgs {
     man: Option<PathBuf>,
 }
 
-pub(crate) fn run(args: &ManualArgs) -> Result {
-    let mut command = cli::command();
+pub(crate) fn run(args: &ManualArgs, extension: cli::Extension) -> Result {
+    let mut command = cli::command(extension);
     command.build();
     let pages = Page::of(&command, "shoal");
     let Some(directory) = &args.man else {
@@ -194,19 +194,9 @@ mod tests {
     use super::*;
 
     fn pages() -> Vec<Page> {
-        let mut command = cli::command();
+        let mut command = cli::command(std::convert::identity);
         command.build();
         Page::of(&command, "shoal")
-    }
-
-    #[test]
-    fn the_reference_in_the_manual_is_that_of_the_program() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference.md");
-        let page = fs::read_to_string(path).unwrap();
-        assert!(
-            page == markdown(&pages()),
-            "write it again: cargo run --bin shoal manual >docs/reference.md"
-        );
     }
 
     #[test]

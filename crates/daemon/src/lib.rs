@@ -9,6 +9,7 @@
 //! takes them over. [`purge`] is the only thing that takes them away.
 
 mod address;
+mod config;
 mod disk;
 mod engine;
 mod events;
@@ -16,7 +17,6 @@ mod home;
 mod idle_memory;
 mod joining;
 mod listen;
-mod log_opts;
 mod logging;
 mod machine;
 mod member;
@@ -24,13 +24,10 @@ mod membership;
 mod node;
 mod pidfile;
 mod place;
-mod proxies;
 mod purge;
 mod reload;
 mod resolver;
 mod roots;
-mod runtimes;
-mod settings;
 mod standalone;
 mod swarm;
 mod translate;
@@ -39,16 +36,12 @@ mod uplinks;
 use std::{
     io,
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock},
 };
 
 use anyhow::{Context, Result, bail};
 use futures_util::FutureExt;
-use shoal_commands::{
-    daemon_args::{DaemonFlags, PurgeArgs},
-    note,
-};
 use shoal_engine::{
     EngineConfig,
     datapath::{Datapath, Ipv4Net, NetworkConfig},
@@ -67,18 +60,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+pub use self::{
+    config::{Config, Reload},
+    listen::{Address, DEFAULT_SOCKET},
+    logging::LogConfig,
+};
 use self::{
-    engine::Engine,
-    home::Home,
-    listen::{Address, Bound},
-    logging::Logging,
-    machine::Machine,
-    member::ServeApi,
-    node::Node,
-    pidfile::Pidfile,
-    place::Place,
-    reload::Reloader,
-    settings::Settings,
+    engine::Engine, home::Home, listen::Bound, logging::Logging, machine::Machine,
+    member::ServeApi, node::Node, pidfile::Pidfile, place::Place, reload::Reloader,
 };
 
 /// How long the parts of a daemon have to end; after that it ends as a killed one does, which loses nothing either.
@@ -86,25 +75,12 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(5);
 /// How long work that cannot be cancelled may take after that, such as the removal of files.
 const LAST_WORK: Duration = Duration::from_millis(200);
 
-/// Runs a daemon on the calling thread until it is told to stop.
-///
-/// `tune_allocator` runs once logging is set up and the environment is final, so it may start threads.
-pub fn start(flags: DaemonFlags, tune_allocator: fn()) -> Result<()> {
-    let settings = Settings::new(flags.load()?)?;
-    let warnings = &settings.config.warnings;
-    if settings.args().validate {
-        for warning in warnings {
-            note(format!("WARNING: {warning}"));
-        }
-        note("configuration OK");
-        return Ok(());
-    }
-    proxies::export(settings.args());
-    let logging = Logging::start(settings.args())?;
-    for warning in warnings {
+/// Runs a daemon on the calling thread until SIGTERM or SIGINT. `reload` is called after each SIGHUP.
+pub fn run(config: Config, reload: Reload) -> Result<()> {
+    let logging = Logging::start(&config.logging)?;
+    for warning in &config.warnings {
         warn!("{warning}");
     }
-    tune_allocator();
     // Every TLS client of the process uses this provider.
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     if provider.install_default().is_err() {
@@ -115,42 +91,43 @@ pub fn start(flags: DaemonFlags, tune_allocator: fn()) -> Result<()> {
         .build();
     let runtime = runtime.context("start the async runtime")?;
     // Boxed, here and below: the compiler would make all of it once for each kind of runtime.
-    let result = runtime.block_on(run(flags, settings, logging).boxed_local());
+    let result = runtime.block_on(serve(config, reload, logging).boxed_local());
     // A name server or a file system that does not answer holds up a thread for as long as it likes. The process does not
     // wait for it, and what is on disk is whole at any moment.
     runtime.shutdown_timeout(LAST_WORK);
     result
 }
 
-/// Takes away everything the daemon of `args` made.
-pub fn start_purge(args: &PurgeArgs) -> Result<()> {
+/// Removes everything that the daemon of these directories created. Returns the directories that remain, with the names of
+/// the foreign files in them.
+pub fn purge(data_root: &Path, exec_root: &Path) -> Result<Vec<(PathBuf, Vec<String>)>> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
     let runtime = runtime.context("start the async runtime")?;
-    runtime.block_on(purge::purge(&args.data_root, &args.exec_root).boxed_local())
+    runtime.block_on(purge::purge(data_root, exec_root).boxed_local())
 }
 
 /// Runs a daemon until SIGTERM or SIGINT.
-async fn run(flags: DaemonFlags, settings: Settings, logging: Logging) -> Result<()> {
+async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     // First, so that a SIGHUP during the start does not end the process.
     let hangups = signal(SignalKind::hangup()).context("watch for SIGHUP")?;
-    let (args, addresses) = (settings.args(), &settings.addresses);
-    if !args.null_runtime && !shoal_runtime::kernel_is_new_enough() {
+    let addresses = &config.addresses;
+    if !config.null_runtime && !shoal_engine::runtime::kernel_is_new_enough() {
         bail!("containers need Linux 5.12 or later; Debian 11 has a newer kernel in its backports");
     }
-    let home = Home::open(&args.data_root, &args.exec_root)?;
+    let home = Home::open(&config.data_root, &config.exec_root)?;
     let stop = CancellationToken::new();
     let mut listeners = Vec::new();
     for address in addresses {
-        listeners.push(address.bind(&args.group).await?);
+        listeners.push(address.bind(&config.socket_group).await?);
     }
-    let _pidfile = Pidfile::write(&args.pidfile)?;
+    let _pidfile = Pidfile::write(&config.pidfile)?;
     let mut public: Vec<PathBuf> = addresses.iter().filter_map(Address::socket).collect();
-    public.push(args.pidfile.clone());
+    public.push(config.pidfile.clone());
     roots::restrict(&home.data, &home.exec, &public)?;
 
-    if args.null_runtime {
+    if config.null_runtime {
         home.check_null_runtime()?;
     }
     // Complete before the agent looks at the networks it finds: without the node's address it would
@@ -159,14 +136,14 @@ async fn run(flags: DaemonFlags, settings: Settings, logging: Logging) -> Result
     let cluster = membership.filter(|membership| membership.listen.is_some());
     let description = NodeDescription {
         data_addr: cluster.and_then(|membership| membership.data_addr().ok()),
-        ..describe(settings.labels.clone(), settings.generic.clone())
+        ..describe(config.labels.clone(), config.generic_resources.clone())
     };
     let socket = addresses.iter().find_map(Address::socket);
-    let agent = start_agent(&home, &settings, description.clone(), socket).await?;
+    let agent = start_agent(&home, &config, description.clone(), socket).await?;
     // A supervisor of an earlier release creates its files with wider modes.
     roots::restrict(&home.data, &home.exec, &public)?;
     let open = listeners.iter().filter_map(Bound::warning).collect();
-    let machine = Machine::read(&home, &settings, &description, open);
+    let machine = Machine::read(&home, &config, &description, open);
     // The API needs the node, and the node's cluster port serves the API.
     let for_managers: Arc<OnceLock<api::Api>> = Arc::default();
     let serving = for_managers.clone();
@@ -177,7 +154,7 @@ async fn run(flags: DaemonFlags, settings: Settings, logging: Logging) -> Result
         }
     });
     let node = Node::open(home, agent, serve_api).await?;
-    if args.local && node.member().is_none() && !node.is_locked() {
+    if config.local && node.member().is_none() && !node.is_locked() {
         let place = Place {
             listen: None,
             advertise: String::new(),
@@ -202,8 +179,7 @@ async fn run(flags: DaemonFlags, settings: Settings, logging: Logging) -> Result
     tokio::spawn(async move { containers.renew_socket().await });
 
     let reloader = Reloader {
-        flags,
-        settings,
+        load,
         logging,
         agent: node.agent().clone(),
         machine,
@@ -249,28 +225,32 @@ async fn run(flags: DaemonFlags, settings: Settings, logging: Logging) -> Result
 
 async fn start_agent(
     home: &Home,
-    settings: &Settings,
+    config: &Config,
     mut description: NodeDescription,
     socket: Option<PathBuf>,
 ) -> Result<Agent> {
     // First, because it tells a new data root from an old one by the directories in it.
-    let uplink_pool = uplinks::select(home, settings)?;
+    let uplink_pool = uplinks::select(home, config)?;
     let images = ImageStore::open(ImageConfig {
-        registry: settings.registries.clone(),
+        registry: config.registries.clone(),
         ..ImageConfig::new(home.directory("image")?)
     })
     .await
     .context("open the image store")?;
-    let args = settings.args();
-    let config = runtime_config(home)?;
-    let runtime = if args.null_runtime {
-        Runtime::fake(config)
+    let runtime = runtime_config(home)?;
+    let runtime = if config.null_runtime {
+        Runtime::fake(runtime)
     } else {
-        Runtime::open(config).await
+        Runtime::open(runtime).await
     };
     let runtime = runtime.context("reach the supervisor")?;
     let resolver = resolver::read().unwrap_or_default();
-    let configured = args.dns.iter().filter_map(|ip| ip.parse().ok());
+    let configured = config
+        .containers
+        .dns
+        .nameservers
+        .iter()
+        .filter_map(|ip| ip.parse().ok());
     let configured: Vec<SocketAddr> = configured.map(|ip| SocketAddr::new(ip, 53)).collect();
     let (servers, name_servers): (_, fn() -> io::Result<Vec<SocketAddr>>) = if configured.is_empty()
     {
@@ -293,9 +273,9 @@ async fn start_agent(
         datapath,
         hostname: description.hostname.clone(),
         search: resolver.search,
-        log: settings.log.clone(),
-        defaults: settings.containers.clone(),
-        networks: settings.networks.clone(),
+        log: config.log_driver.clone(),
+        defaults: config.containers.clone(),
+        networks: config.networks.clone(),
         socket,
     });
     Ok(Agent::start(AgentConfig {

@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-pub(crate) const DEFAULT_SOCKET: &str = "/run/shoal/shoal.sock";
+pub const DEFAULT_SOCKET: &str = "/run/shoal/shoal.sock";
 
 /// Only root and its group may command containers.
 const SOCKET_MODE: u32 = 0o660;
@@ -32,7 +32,7 @@ const DEFAULT_TCP_PORT: u16 = 2375;
 
 /// A `--host` word.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Address {
+pub enum Address {
     Unix(PathBuf),
     /// `host:port`
     Tcp(String),
@@ -45,7 +45,7 @@ pub(crate) enum Bound {
 
 impl Address {
     /// Takes what dockerd takes: without a scheme it is an address of TCP, and what is missing there has a default.
-    pub(crate) fn parse(text: &str) -> Result<Self> {
+    pub fn parse(text: &str) -> Result<Self> {
         let trimmed = text.trim();
         if let Some(path) = trimmed.strip_prefix("unix://") {
             if path.is_empty() {

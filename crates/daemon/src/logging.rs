@@ -3,37 +3,45 @@
 use std::io::IsTerminal;
 
 use anyhow::{Context, Result};
-use shoal_commands::daemon_args::DaemonArgs;
 use tracing_subscriber::{EnvFilter, Registry, fmt, prelude::*, reload};
 
 /// Replaces `--log-level` when it is set, in the syntax of tracing's `EnvFilter`.
 const LOG_VARIABLE: &str = "SHOAL_LOG";
 
+/// The level and format of the daemon's log.
+pub struct LogConfig {
+    pub level: String,
+    /// Overrides `level`.
+    pub debug: bool,
+    pub json: bool,
+}
+
 /// Changes the log level of the running daemon.
 pub(crate) struct Logging(reload::Handle<EnvFilter, Registry>);
 
 impl Logging {
-    pub(crate) fn start(args: &DaemonArgs) -> Result<Self> {
-        let (filter, handle) = reload::Layer::new(filter(args)?);
+    pub(crate) fn start(config: &LogConfig) -> Result<Self> {
+        let (filter, handle) = reload::Layer::new(filter(config)?);
         let registry = tracing_subscriber::registry().with(filter);
         let output = fmt::layer()
             .with_ansi(std::io::stderr().is_terminal())
             .with_writer(std::io::stderr);
-        match args.log_format.as_str() {
-            "json" => registry.with(output.json()).init(),
-            _ => registry.with(output).init(),
+        if config.json {
+            registry.with(output.json()).init();
+        } else {
+            registry.with(output).init();
         }
         Ok(Self(handle))
     }
 
-    pub(crate) fn set_level(&self, args: &DaemonArgs) -> Result<()> {
-        Ok(self.0.reload(filter(args)?)?)
+    pub(crate) fn set_level(&self, config: &LogConfig) -> Result<()> {
+        Ok(self.0.reload(filter(config)?)?)
     }
 }
 
-fn filter(args: &DaemonArgs) -> Result<EnvFilter> {
-    let level = match args.log_level.as_str() {
-        _ if args.debug => "debug",
+fn filter(config: &LogConfig) -> Result<EnvFilter> {
+    let level = match config.level.as_str() {
+        _ if config.debug => "debug",
         "fatal" => "error",
         level => level,
     };

@@ -10,7 +10,7 @@ use shoal_engine_api::engine::{Limits, LocalEvent, NodeInfo};
 use shoal_types::object::NodeDescription;
 use tokio::sync::broadcast;
 
-use super::{home::Home, proxies, settings::Settings};
+use super::{config::Config, home::Home};
 
 /// Facts about the machine and the daemon's current settings. Clones share them.
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ impl Machine {
     /// `open` are the warnings about addresses that the API listens on.
     pub(crate) fn read(
         home: &Home,
-        settings: &Settings,
+        config: &Config,
         description: &NodeDescription,
         open: Vec<String>,
     ) -> Self {
@@ -36,7 +36,7 @@ impl Machine {
                 (text(name.release()), text(name.machine()))
             },
         );
-        let shown = settings.registries.proxies.masked();
+        let shown = config.registries.proxies.masked();
         let limits = LimitSupport::of_kernel();
         let info = NodeInfo {
             id: home.instance.clone(),
@@ -55,15 +55,15 @@ impl Machine {
             cgroup_driver: "cgroupfs".to_owned(),
             data_root: home.data.to_string_lossy().into_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            commit: shoal_commands::COMMIT.to_owned(),
+            commit: config.commit.to_owned(),
             build_time: String::new(),
             rustc_version: String::new(),
-            log_driver: settings.log.name.clone(),
+            log_driver: config.log_driver.name.clone(),
             proxies: [shown.http, shown.https, shown.no_proxy],
-            address_pools: settings.networks.pools.clone(),
-            seccomp_profile: settings.args().seccomp_profile.clone(),
-            no_new_privileges: settings.containers.no_new_privileges,
-            cdi_dirs: settings.containers.cdi_dirs.clone(),
+            address_pools: config.networks.pools.clone(),
+            seccomp_profile: config.seccomp_profile.clone(),
+            no_new_privileges: config.containers.no_new_privileges,
+            cdi_dirs: config.containers.cdi_dirs.clone(),
             generic_resources: description.resources.generic.clone(),
             limits: Limits {
                 memory: limits.memory,
@@ -80,7 +80,7 @@ impl Machine {
             info: Arc::new(Mutex::new(info)),
             reloads: broadcast::Sender::new(16),
         };
-        machine.show(settings);
+        machine.show(config);
         machine
     }
 
@@ -93,8 +93,8 @@ impl Machine {
     }
 
     /// Shows reloaded settings in `info`, and emits the daemon's `reload` event.
-    pub(crate) fn reloaded(&self, settings: &Settings) {
-        self.show(settings);
+    pub(crate) fn reloaded(&self, config: &Config) {
+        self.show(config);
         let info = self.info();
         let labels = info
             .labels
@@ -133,21 +133,21 @@ impl Machine {
     }
 
     /// Copies the settings that a reload can change.
-    fn show(&self, settings: &Settings) {
+    fn show(&self, config: &Config) {
         let mut info = self.lock();
-        let runtimes = &settings.containers.runtimes;
+        let runtimes = &config.containers.runtimes;
         let programs = runtimes.others.iter();
         info.runtimes = programs
             .map(|(name, path)| (name.clone(), path.display().to_string()))
             .collect();
         info.default_runtime.clone_from(&runtimes.default);
-        info.labels.clone_from(&settings.labels);
-        info.debug = settings.args().debug;
+        info.labels.clone_from(&config.labels);
+        info.debug = config.logging.debug;
         info.insecure_registries
-            .clone_from(&settings.registries.insecure);
-        let mirrors = settings.registries.mirrors.iter();
-        info.registry_mirrors = mirrors.map(|url| proxies::masked(url)).collect();
-        info.host_cgroupns = settings.containers.host_cgroupns;
+            .clone_from(&config.registries.insecure);
+        let mirrors = config.registries.mirrors.iter();
+        info.registry_mirrors = mirrors.map(|url| masked(url)).collect();
+        info.host_cgroupns = config.containers.host_cgroupns;
     }
 
     fn lock(&self) -> MutexGuard<'_, NodeInfo> {
@@ -174,6 +174,15 @@ fn warnings(limits: LimitSupport) -> Vec<String> {
         .collect()
 }
 
+/// Hides the credentials in a URL.
+fn masked(url: &str) -> String {
+    let Some((before, host)) = url.rsplit_once('@') else {
+        return url.to_owned();
+    };
+    let scheme = before.find("://").map_or("", |at| &before[..at + 3]);
+    format!("{scheme}xxxxx:xxxxx@{host}")
+}
+
 fn forwarding() -> bool {
     fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|text| text.trim() == "1")
 }
@@ -194,6 +203,16 @@ fn os_release(text: &str) -> BTreeMap<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credentials_are_masked() {
+        assert_eq!(
+            masked("http://me:p@ss@proxy:3128"),
+            "http://xxxxx:xxxxx@proxy:3128"
+        );
+        assert_eq!(masked("me:pass@proxy"), "xxxxx:xxxxx@proxy");
+        assert_eq!(masked("http://proxy"), "http://proxy");
+    }
 
     #[test]
     fn os_release_values_lose_their_quotes() {

@@ -1,19 +1,21 @@
 //! Takes away every trace of a daemon: containers, networks, cgroups and directories.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::{Context, Result, anyhow, bail};
 use shoal_engine::{datapath::Datapath, runtime::Runtime};
 
 use super::{home::Home, network_config, roots, runtime_config, uplinks};
-use shoal_commands::note;
 
 /// A supervisor that has not listed its containers by then does not answer at all.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Removes everything the daemon of these directories made, and nothing that others put there. It must not run; nothing is
 /// wrong with directories that do not exist. Goes on after an error, and reports all of them.
-pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<()> {
+pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<String>)>> {
     let Some(home) = Home::open_existing(data, exec)? else {
         for directory in [data, exec] {
             if directory.exists() {
@@ -23,7 +25,7 @@ pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<()> {
                 );
             }
         }
-        return Ok(());
+        return Ok(Vec::new());
     };
     let mut errors = Vec::new();
     if let Err(error) = remove_containers(&home).await {
@@ -45,14 +47,7 @@ pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<()> {
     if !errors.is_empty() {
         bail!("not everything was removed:\n  {}", errors.join("\n  "));
     }
-    for (directory, names) in roots::remove(&home.data, &home.exec)? {
-        let (directory, names) = (directory.display(), names.join(", "));
-        note(format!(
-            "{directory} stays, since no daemon made what is in it: {names}"
-        ));
-    }
-    drop(home);
-    Ok(())
+    Ok(roots::remove(&home.data, &home.exec)?)
 }
 
 async fn remove_containers(home: &Home) -> Result<()> {

@@ -1,16 +1,14 @@
 //! Applies the configuration file to a running daemon, on SIGHUP.
 
 use anyhow::Result;
-use shoal_commands::daemon_args::DaemonFlags;
 use shoal_node_agent::Agent;
 use tokio::signal::unix::Signal;
 use tracing::{error, info, warn};
 
-use super::{logging::Logging, machine::Machine, settings::Settings};
+use super::{config::Reload, logging::Logging, machine::Machine};
 
 pub(crate) struct Reloader {
-    pub(crate) flags: DaemonFlags,
-    pub(crate) settings: Settings,
+    pub(crate) load: Reload,
     pub(crate) logging: Logging,
     pub(crate) agent: Agent,
     pub(crate) machine: Machine,
@@ -18,7 +16,7 @@ pub(crate) struct Reloader {
 
 impl Reloader {
     /// Reloads after each signal. A failed reload changes nothing.
-    pub(crate) async fn run(mut self, mut hangups: Signal) {
+    pub(crate) async fn run(self, mut hangups: Signal) {
         while hangups.recv().await.is_some() {
             match tokio::task::block_in_place(|| self.reload()) {
                 Ok(()) => info!("reloaded the configuration"),
@@ -30,18 +28,17 @@ impl Reloader {
         }
     }
 
-    fn reload(&mut self) -> Result<()> {
-        let new = Settings::new(self.settings.config.reloaded(self.flags.load()?)?)?;
+    fn reload(&self) -> Result<()> {
+        let new = (self.load)()?;
         let engine = self.agent.engine();
         engine.images().set_registries(new.registries.clone())?;
-        self.logging.set_level(new.args())?;
+        self.logging.set_level(&new.logging)?;
         engine.set_defaults(new.containers.clone());
         self.agent.set_labels(new.labels.clone());
-        for warning in &new.config.warnings {
+        for warning in &new.warnings {
             warn!("{warning}");
         }
         self.machine.reloaded(&new);
-        self.settings = new;
         Ok(())
     }
 }

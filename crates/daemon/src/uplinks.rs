@@ -17,8 +17,8 @@ use shoal_engine::datapath::{Ipv4Net, blocked_ranges};
 use tracing::{debug, warn};
 
 use super::{
+    config::Config,
     home::{Home, INSTANCE_LEN},
-    settings::Settings,
 };
 
 /// The third octets of the /20 pools in 169.254.0.0/16 (RFC 3927). Cloud metadata services and node-local resolvers use the
@@ -40,14 +40,14 @@ struct Host {
 
 /// Returns the configured pool, or else the automatic pool, which is stored so that it survives a reboot. Must be called before the
 /// daemon creates its directories.
-pub(crate) fn select(home: &Home, settings: &Settings) -> Result<Ipv4Net> {
+pub(crate) fn select(home: &Home, config: &Config) -> Result<Ipv4Net> {
     let is_new = !home.data.join("agent").exists();
     let path = home.directory("engine")?.join("uplink-pool");
-    if let Some(pool) = settings.args().uplink_pool {
+    if let Some(pool) = config.uplink_pool {
         return Ok(pool);
     }
     let mut host = look(&home.instance);
-    let networks = &settings.networks;
+    let networks = &config.networks;
     host.blocked
         .extend(networks.pools.iter().map(|pool| pool.base));
     host.blocked

@@ -1,59 +1,53 @@
 //! The flags of `shoal daemon`: dockerd's where they mean the same, and a few of our own.
 
-mod config;
-mod file;
-mod keys;
-mod values;
-
 use std::{
     net::{IpAddr, Ipv4Addr},
     path::PathBuf,
 };
 
-use anyhow::Context as _;
 use clap::Args;
-use shoal_types::spec::{GenericResource, Ipv4Net, Ulimit};
+use shoal_commands::opts::list;
+use shoal_types::spec::{Ipv4Net, Ulimit};
 
-pub use self::{
-    config::{DaemonConfig, DaemonFlags},
-    values::Pool,
-};
-use crate::opts::{generic, list};
+use super::values::{self, Pool};
+
+/// Not dockerd's path: a host may run both daemons, with different data roots and sockets.
+pub(super) const DEFAULT_FILE: &str = "/etc/shoal/daemon.json";
 
 /// Run the engine of a node
 #[derive(Debug, Args)]
 #[command(override_usage = "shoal daemon [OPTIONS]")]
-pub struct DaemonArgs {
+pub(super) struct DaemonArgs {
     /// Make another OCI runtime known, as NAME=PROGRAM
     #[arg(long, value_name = "runtime")]
-    pub add_runtime: Vec<String>,
+    pub(super) add_runtime: Vec<String>,
     /// Gateway address and subnet of the default bridge network, such as 10.200.0.1/24
     #[arg(long, value_name = "string", value_parser = values::bip)]
-    pub bip: Option<(Ipv4Addr, Ipv4Net)>,
+    pub(super) bip: Option<(Ipv4Addr, Ipv4Net)>,
     /// Directory with CDI specifications (default /etc/cdi and /var/run/cdi)
     #[arg(long, value_name = "list")]
-    pub cdi_spec_dir: Vec<String>,
+    pub(super) cdi_spec_dir: Vec<String>,
     /// Daemon configuration file, with the keys of dockerd's daemon.json
-    #[arg(long, value_name = "string", default_value = config::DEFAULT_FILE)]
-    pub config_file: PathBuf,
+    #[arg(long, value_name = "string", default_value = DEFAULT_FILE)]
+    pub(super) config_file: PathBuf,
     /// Root directory of persistent state
     #[arg(long, value_name = "string", default_value = "/var/lib/shoal")]
-    pub data_root: PathBuf,
+    pub(super) data_root: PathBuf,
     /// Enable debug mode
     #[arg(short = 'D', long)]
-    pub debug: bool,
+    pub(super) debug: bool,
     /// Address pool for local networks, as base=10.10.0.0/16,size=24
     #[arg(long, value_name = "pool", value_parser = values::pool)]
-    pub default_address_pool: Vec<Pool>,
+    pub(super) default_address_pool: Vec<Pool>,
     /// Default cgroup namespace of containers ("host"|"private")
     #[arg(long, value_name = "string", default_value = "private", value_parser = ["host", "private"], hide_possible_values = true)]
-    pub default_cgroupns_mode: String,
+    pub(super) default_cgroupns_mode: String,
     /// Default IPC mode of containers ("private"|"shareable")
     #[arg(long, value_name = "string", default_value = "private", value_parser = ["private", "shareable"], hide_possible_values = true)]
-    pub default_ipc_mode: String,
+    pub(super) default_ipc_mode: String,
     /// Default option for new networks, as DRIVER=KEY=VALUE
     #[arg(long, value_name = "list", value_parser = values::network_option)]
-    pub default_network_opt: Vec<[String; 3]>,
+    pub(super) default_network_opt: Vec<[String; 3]>,
     /// Default OCI runtime for containers (default is Shoal itself)
     #[arg(
         long,
@@ -61,120 +55,113 @@ pub struct DaemonArgs {
         default_value = "",
         hide_default_value = true
     )]
-    pub default_runtime: String,
+    pub(super) default_runtime: String,
     /// Default size of /dev/shm in containers (default 64MiB)
     #[arg(long, value_name = "bytes", value_parser = values::size)]
-    pub default_shm_size: Option<u64>,
+    pub(super) default_shm_size: Option<u64>,
     /// Default ulimit for containers, as NAME=SOFT:HARD
     #[arg(long, value_name = "ulimit", value_parser = values::ulimit)]
-    pub default_ulimit: Vec<Ulimit>,
+    pub(super) default_ulimit: Vec<Ulimit>,
     /// DNS server for containers, instead of the host's
     #[arg(long, value_name = "list", value_parser = list::ip)]
-    pub dns: Vec<String>,
+    pub(super) dns: Vec<String>,
     /// DNS option for containers
     #[arg(long, value_name = "list")]
-    pub dns_opt: Vec<String>,
+    pub(super) dns_opt: Vec<String>,
     /// DNS search domain for containers, instead of the host's
     #[arg(long, value_name = "list", value_parser = list::domain)]
-    pub dns_search: Vec<String>,
+    pub(super) dns_search: Vec<String>,
     /// Root directory for execution state files
     #[arg(long, value_name = "string", default_value = "/run/shoal")]
-    pub exec_root: PathBuf,
+    pub(super) exec_root: PathBuf,
     /// Range of the default bridge network from which containers get addresses
     #[arg(long, value_name = "string", value_parser = values::subnet)]
-    pub fixed_cidr: Option<Ipv4Net>,
+    pub(super) fixed_cidr: Option<Ipv4Net>,
     /// Group for the unix socket
     #[arg(short = 'G', long, value_name = "string", default_value = "docker")]
-    pub group: String,
+    pub(super) group: String,
     /// Daemon socket(s) to listen on (default unix:///run/shoal/shoal.sock)
     #[arg(short = 'H', long, value_name = "list")]
-    pub host: Vec<String>,
+    pub(super) host: Vec<String>,
     /// Address that "host-gateway" in --add-host resolves to (default: the network's gateway)
     #[arg(long, value_name = "list")]
-    pub host_gateway_ip: Vec<IpAddr>,
+    pub(super) host_gateway_ip: Vec<IpAddr>,
     /// Proxy for the daemon's HTTP requests, instead of $HTTP_PROXY
     #[arg(long, value_name = "string", value_parser = values::variable)]
-    pub http_proxy: Option<String>,
+    pub(super) http_proxy: Option<String>,
     /// Proxy for the daemon's HTTPS requests, instead of $HTTPS_PROXY
     #[arg(long, value_name = "string", value_parser = values::variable)]
-    pub https_proxy: Option<String>,
+    pub(super) https_proxy: Option<String>,
     /// Allow traffic between containers on the default bridge network (default true)
     #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
-    pub icc: Option<bool>,
+    pub(super) icc: Option<bool>,
     /// Run an init process in containers by default, to forward signals and reap processes
     #[arg(long)]
-    pub init: bool,
+    pub(super) init: bool,
     /// Enable insecure registry communication
     #[arg(long, value_name = "list")]
-    pub insecure_registry: Vec<String>,
+    pub(super) insecure_registry: Vec<String>,
     /// Default host address for ports published from the default bridge network
     #[arg(long, value_name = "ip")]
-    pub ip: Option<IpAddr>,
+    pub(super) ip: Option<IpAddr>,
     /// Set key=value labels to the daemon
     #[arg(long, value_name = "list", value_parser = list::whole_label)]
-    pub label: Vec<String>,
+    pub(super) label: Vec<String>,
     /// Start a cluster of this one node that listens on nothing but its socket
     #[arg(long)]
-    pub local: bool,
+    pub(super) local: bool,
     /// Default driver for container logs ("fluentd"|"gelf"|"journald"|"json-file"|"local"|"none"|"syslog")
     #[arg(long, value_name = "string", default_value = "json-file")]
-    pub log_driver: String,
+    pub(super) log_driver: String,
     /// Default log driver options for containers: max-size=10m, max-file=3
     #[arg(long, value_name = "list")]
-    pub log_opt: Vec<String>,
+    pub(super) log_opt: Vec<String>,
     /// Set the logging format ("text"|"json")
     #[arg(long, value_name = "string", default_value = "text", value_parser = ["text", "json"], hide_possible_values = true)]
-    pub log_format: String,
+    pub(super) log_format: String,
     /// Set the logging level ("debug"|"info"|"warn"|"error"|"fatal")
     #[arg(short, long, value_name = "string", default_value = "info", value_parser = ["trace", "debug", "info", "warn", "error", "fatal"], hide_possible_values = true)]
-    pub log_level: String,
+    pub(super) log_level: String,
     /// MTU of the default bridge network (default: that of the host's default route)
     #[arg(long, value_name = "int", value_parser = values::mtu)]
-    pub mtu: Option<u16>,
+    pub(super) mtu: Option<u16>,
     /// Set no-new-privileges for containers by default
     #[arg(long)]
-    pub no_new_privileges: bool,
+    pub(super) no_new_privileges: bool,
     /// Comma-separated hosts that are reached without the proxy, instead of $NO_PROXY
     #[arg(long, value_name = "string", value_parser = values::variable)]
-    pub no_proxy: Option<String>,
+    pub(super) no_proxy: Option<String>,
     /// Advertise user-defined resource
     #[arg(long, value_name = "list")]
-    pub node_generic_resource: Vec<String>,
+    pub(super) node_generic_resource: Vec<String>,
     /// Run tasks in memory only: no image, container or network is made. Many such workers on one machine are a load
     /// generator for managers
     #[arg(long, hide = true, conflicts_with = "local")]
-    pub null_runtime: bool,
+    pub(super) null_runtime: bool,
     /// Path to use for daemon PID file
     #[arg(short, long, value_name = "string", default_value = "/run/shoal.pid")]
-    pub pidfile: PathBuf,
+    pub(super) pidfile: PathBuf,
     /// Preferred registry mirror
     #[arg(long, value_name = "list")]
-    pub registry_mirror: Vec<String>,
+    pub(super) registry_mirror: Vec<String>,
     /// Default seccomp profile of containers: a file, "builtin" or "unconfined"
     #[arg(long, value_name = "string", default_value = "builtin")]
-    pub seccomp_profile: String,
+    pub(super) seccomp_profile: String,
     /// Unused address range for the links between the host and its networks (default: a /20 in 169.254.0.0/16)
     #[arg(long, value_name = "string", value_parser = values::uplink_pool)]
-    pub uplink_pool: Option<Ipv4Net>,
+    pub(super) uplink_pool: Option<Ipv4Net>,
     /// Validate the flags and the configuration file, and exit
     #[arg(long)]
-    pub validate: bool,
-}
-
-impl DaemonArgs {
-    /// What `--node-generic-resource` says that the node has.
-    pub fn generic_resources(&self) -> anyhow::Result<Vec<GenericResource>> {
-        generic::of_node(&self.node_generic_resource).context("--node-generic-resource")
-    }
+    pub(super) validate: bool,
 }
 
 /// Take away everything that a daemon made
 #[derive(Debug, Args)]
-pub struct PurgeArgs {
+pub(crate) struct PurgeArgs {
     /// The daemon's root directory of persistent state
     #[arg(long, value_name = "string", default_value = "/var/lib/shoal")]
-    pub data_root: PathBuf,
+    pub(super) data_root: PathBuf,
     /// The daemon's root directory for execution state files
     #[arg(long, value_name = "string", default_value = "/run/shoal")]
-    pub exec_root: PathBuf,
+    pub(super) exec_root: PathBuf,
 }

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use shoal_types::spec::{LogDriver, LogKeeping};
 
 /// Reads `max-size=SIZE` and `max-file=NUMBER` as dockerd does: `10m` are ten million bytes.
-pub(crate) fn parse(driver: &str, options: &[String]) -> Result<LogDriver> {
+pub(super) fn parse(driver: &str, options: &[String]) -> Result<LogDriver> {
     let words = options
         .iter()
         .map(|option| option.split_once('=').unwrap_or((option, "")));

@@ -15,26 +15,24 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, parser::Va
 use serde_json::Value;
 
 use super::{
-    DaemonArgs, file,
+    args::{DEFAULT_FILE, DaemonArgs},
+    file,
     keys::{RELOADABLE, SUPPORTED, UNSUPPORTED, Unsupported},
 };
-
-/// Not dockerd's path: a host may run both daemons, with different data roots and sockets.
-pub(super) const DEFAULT_FILE: &str = "/etc/shoal/daemon.json";
 
 /// Values by the long name of their flag.
 type Values = BTreeMap<String, Vec<OsString>>;
 
 /// The flags that the command line of `shoal daemon` sets.
 #[derive(Debug, Clone)]
-pub struct DaemonFlags(Values);
+pub(crate) struct DaemonFlags(Values);
 
 /// The settings from both sources.
 #[derive(Debug)]
-pub struct DaemonConfig {
-    pub args: DaemonArgs,
+pub(super) struct Merged {
+    pub(super) args: DaemonArgs,
     /// Settings that were accepted but have no effect.
-    pub warnings: Vec<String>,
+    pub(super) warnings: Vec<String>,
     values: Values,
 }
 
@@ -80,7 +78,7 @@ impl FromArgMatches for DaemonFlags {
 
 impl DaemonFlags {
     /// Reads the configuration file. Only the default file may be missing.
-    pub fn load(&self) -> Result<DaemonConfig> {
+    pub(super) fn load(&self) -> Result<Merged> {
         let named = self.0.get("config-file").and_then(|values| values.last());
         let path = named.map_or_else(|| PathBuf::from(DEFAULT_FILE), PathBuf::from);
         let text = match fs::read_to_string(&path) {
@@ -92,23 +90,23 @@ impl DaemonFlags {
         self.merge(&text, &path)
     }
 
-    fn merge(&self, text: &str, path: &Path) -> Result<DaemonConfig> {
+    fn merge(&self, text: &str, path: &Path) -> Result<Merged> {
         let mut warnings = Vec::new();
         let mut values = self.0.clone();
         for setting in UNSUPPORTED {
             for value in values.remove(setting.flag).into_iter().flatten() {
                 let value = value.to_string_lossy();
-                let value = match (setting.neutral, crate::opts::boolean(&value)) {
+                let value = match (setting.neutral, shoal_commands::opts::boolean(&value)) {
                     ("true" | "false", Ok(on)) => Value::Bool(on),
                     _ => Value::from(value),
                 };
                 warnings.extend(judge(setting, &format!("--{}", setting.flag), &value)?);
             }
         }
-        let parser = parser()?;
+        let parser = parser();
         let from_file = self.read_keys(&parser, text, &mut warnings);
         values.extend(from_file.with_context(|| failed(path))?);
-        Ok(DaemonConfig {
+        Ok(Merged {
             args: parse(&parser, &values)?,
             warnings,
             values,
@@ -165,10 +163,10 @@ impl DaemonFlags {
     }
 }
 
-impl DaemonConfig {
+impl Merged {
     /// Returns the settings of a running daemon after it has read `new`: a key that needs a restart keeps its value and is
     /// named in a warning.
-    pub fn reloaded(&self, new: Self) -> Result<Self> {
+    pub(super) fn reloaded(&self, new: Self) -> Result<Self> {
         let Self {
             mut warnings,
             mut values,
@@ -191,7 +189,7 @@ impl DaemonConfig {
             };
         }
         Ok(Self {
-            args: parse(&parser()?, &values)?,
+            args: parse(&parser(), &values)?,
             warnings,
             values,
         })
@@ -219,9 +217,9 @@ fn judge(setting: &Unsupported, name: &str, value: &Value) -> Result<Option<Stri
     }
 }
 
-fn parser() -> Result<Command> {
-    let daemon = crate::cli::command().find_subcommand("daemon").cloned();
-    Ok(daemon.context("no daemon command")?.no_binary_name(true))
+fn parser() -> Command {
+    let command = DaemonFlags::augment_args(Command::new("daemon"));
+    shoal_commands::shape(command, "shoal daemon").no_binary_name(true)
 }
 
 fn parse(parser: &Command, values: &Values) -> Result<DaemonArgs> {
@@ -251,18 +249,10 @@ fn parse(parser: &Command, values: &Values) -> Result<DaemonArgs> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::{self, TopCommand};
 
-    fn config(flags: &str, file: &str) -> Result<DaemonConfig, String> {
-        let line = format!("shoal daemon {flags}");
-        let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        let Ok(cli::Cli {
-            command: TopCommand::Daemon(flags),
-            ..
-        }) = cli::parse(&words)
-        else {
-            panic!("{line} was refused");
-        };
+    fn config(flags: &str, file: &str) -> Result<Merged, String> {
+        let matches = parser().try_get_matches_from(flags.split_whitespace());
+        let flags = DaemonFlags::from_arg_matches(&matches.expect(flags)).unwrap();
         let merged = flags.merge(file, Path::new("daemon.json"));
         merged.map_err(|error| format!("{error:#}"))
     }
@@ -294,7 +284,7 @@ mod tests {
 
     #[test]
     fn every_supported_key_has_a_flag() {
-        let parser = parser().unwrap();
+        let parser = parser();
         let has = |flag| {
             parser
                 .get_arguments()
@@ -410,7 +400,7 @@ mod tests {
         )
         .unwrap();
         let new = config("--init", r#"{"labels": ["a=2"], "dns": ["10.0.0.1"]}"#).unwrap();
-        let DaemonConfig { args, warnings, .. } = old.reloaded(new).unwrap();
+        let Merged { args, warnings, .. } = old.reloaded(new).unwrap();
         assert_eq!(args.label, ["a=2"]);
         assert!(args.init && !args.debug && args.dns.is_empty());
         assert_eq!(args.mtu, Some(1400));

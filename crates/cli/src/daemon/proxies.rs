@@ -2,8 +2,9 @@
 
 use std::env;
 
-use shoal_commands::daemon_args::DaemonArgs;
 use shoal_engine::image::Proxies;
+
+use super::args::DaemonArgs;
 
 const VARIABLES: [&str; 3] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
 
@@ -12,7 +13,7 @@ const VARIABLES: [&str; 3] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
     unsafe_code,
     reason = "setting a variable is unsafe while other threads run"
 )]
-pub(crate) fn export(args: &DaemonArgs) {
+pub(super) fn export(args: &DaemonArgs) {
     let values = [&args.http_proxy, &args.https_proxy, &args.no_proxy];
     for (name, value) in VARIABLES.into_iter().zip(values) {
         let Some(value) = value else { continue };
@@ -24,35 +25,11 @@ pub(crate) fn export(args: &DaemonArgs) {
 }
 
 /// Returns the proxies for registries: the configured ones, or else those of the environment.
-pub(crate) fn configured(args: &DaemonArgs) -> Proxies {
+pub(super) fn configured(args: &DaemonArgs) -> Proxies {
     let inherited = Proxies::from_env();
     Proxies {
         http: args.http_proxy.clone().unwrap_or(inherited.http),
         https: args.https_proxy.clone().unwrap_or(inherited.https),
         no_proxy: args.no_proxy.clone().unwrap_or(inherited.no_proxy),
-    }
-}
-
-/// Hides the credentials in a URL.
-pub(crate) fn masked(url: &str) -> String {
-    let Some((before, host)) = url.rsplit_once('@') else {
-        return url.to_owned();
-    };
-    let scheme = before.find("://").map_or("", |at| &before[..at + 3]);
-    format!("{scheme}xxxxx:xxxxx@{host}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::masked;
-
-    #[test]
-    fn credentials_are_masked() {
-        assert_eq!(
-            masked("http://me:p@ss@proxy:3128"),
-            "http://xxxxx:xxxxx@proxy:3128"
-        );
-        assert_eq!(masked("me:pass@proxy"), "xxxxx:xxxxx@proxy");
-        assert_eq!(masked("http://proxy"), "http://proxy");
     }
 }

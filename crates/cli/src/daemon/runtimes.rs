@@ -11,7 +11,7 @@ use anyhow::{Result, bail, ensure};
 use shoal_engine::container::runtimes::{OWN, Runtimes};
 
 /// The last program of a name counts.
-pub(crate) fn parse(words: &[String], default: &str) -> Result<Runtimes> {
+pub(super) fn parse(words: &[String], default: &str) -> Result<Runtimes> {
     let mut others = BTreeMap::new();
     for word in words {
         let Some((name, program)) = word.split_once('=') else {

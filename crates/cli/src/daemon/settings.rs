@@ -1,59 +1,55 @@
-//! Validates the daemon's settings and converts them for the parts that use them. Nothing here changes the host, so
+//! Validates the daemon's settings and converts them into its [`Config`]. Nothing here changes the host, so
 //! `--validate` and a reload run the same checks as a start.
 
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use shoal_commands::daemon_args::{DaemonArgs, DaemonConfig, Pool};
+use shoal_commands::opts::generic;
+use shoal_daemon::{Address, Config, DEFAULT_SOCKET, LogConfig};
 use shoal_engine::{
     container::cdi,
     defaults::Defaults,
     image::RegistryConfig,
     network::{NetworkDefaults, NewNetwork},
 };
-use shoal_types::spec::{DnsConfig, GenericResource, LogDriver, SeccompMode, Ulimit};
+use shoal_types::spec::{DnsConfig, SeccompMode, Ulimit};
 
-use super::{
-    listen::{Address, DEFAULT_SOCKET},
-    log_opts, proxies, runtimes,
-};
+use super::{args::DaemonArgs, log_opts, merge::Merged, proxies, runtimes, values::Pool};
 
-pub(crate) struct Settings {
-    pub(crate) config: DaemonConfig,
-    pub(crate) addresses: Vec<Address>,
-    pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) generic: Vec<GenericResource>,
-    pub(crate) log: LogDriver,
-    pub(crate) registries: RegistryConfig,
-    pub(crate) containers: Defaults,
-    pub(crate) networks: NetworkDefaults,
-}
-
-impl Settings {
-    pub(crate) fn new(mut config: DaemonConfig) -> Result<Self> {
-        let args = &config.args;
-        let registries = RegistryConfig {
-            insecure: args.insecure_registry.clone(),
-            mirrors: args.registry_mirror.clone(),
-            proxies: proxies::configured(args),
-            ..RegistryConfig::default()
-        };
-        registries.validate()?;
-        Ok(Self {
-            addresses: addresses(&args.host)?,
-            labels: labels(&args.label),
-            generic: args.generic_resources()?,
-            log: log_opts::parse(&args.log_driver, &args.log_opt)?,
-            registries,
-            containers: containers(args)?,
-            networks: networks(args, &mut config.warnings)?,
-            config,
-        })
-    }
-
-    pub(crate) fn args(&self) -> &DaemonArgs {
-        &self.config.args
-    }
+pub(super) fn resolve(merged: &Merged) -> Result<Config> {
+    let (args, mut warnings) = (&merged.args, merged.warnings.clone());
+    let registries = RegistryConfig {
+        insecure: args.insecure_registry.clone(),
+        mirrors: args.registry_mirror.clone(),
+        proxies: proxies::configured(args),
+        ..RegistryConfig::default()
+    };
+    registries.validate()?;
+    Ok(Config {
+        data_root: args.data_root.clone(),
+        exec_root: args.exec_root.clone(),
+        pidfile: args.pidfile.clone(),
+        addresses: addresses(&args.host)?,
+        socket_group: args.group.clone(),
+        local: args.local,
+        null_runtime: args.null_runtime,
+        labels: labels(&args.label),
+        generic_resources: generic::of_node(&args.node_generic_resource)
+            .context("--node-generic-resource")?,
+        log_driver: log_opts::parse(&args.log_driver, &args.log_opt)?,
+        registries,
+        containers: containers(args)?,
+        seccomp_profile: args.seccomp_profile.clone(),
+        networks: networks(args, &mut warnings)?,
+        uplink_pool: args.uplink_pool,
+        logging: LogConfig {
+            level: args.log_level.clone(),
+            debug: args.debug,
+            json: args.log_format == "json",
+        },
+        commit: shoal_commands::COMMIT,
+        warnings,
+    })
 }
 
 /// Parses the `--host` values and drops duplicates.

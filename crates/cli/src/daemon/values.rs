@@ -2,10 +2,9 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use shoal_commands::opts::{self, BadValue};
 use shoal_engine::network::AddressPool;
 use shoal_types::spec::{Ipv4Net, Ulimit};
-
-use crate::opts::{self, BadValue};
 
 /// The longest prefix that leaves room for a gateway and a container.
 const LONGEST_PREFIX: u8 = 30;
@@ -14,7 +13,7 @@ const SHORTEST_PREFIX: u8 = 8;
 
 /// A value of `--default-address-pool`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Pool {
+pub(super) enum Pool {
     V4(AddressPool),
     /// Accepted for compatibility; it has no effect.
     V6(String),

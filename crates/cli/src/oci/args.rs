@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgAction, Args, Subcommand, ValueEnum};
-
-use crate::opts::Bytes;
+use shoal_commands::opts::Bytes;
 
 #[derive(Debug, Args)]
 pub(crate) struct OciArgs {
@@ -65,7 +64,7 @@ pub(crate) enum OciCommand {
     Events {
         /// Seconds between two prints
         #[arg(long, value_name = "duration", default_value = "5s")]
-        interval: crate::opts::GoDuration,
+        interval: shoal_commands::opts::GoDuration,
         /// Print once
         #[arg(long)]
         stats: bool,

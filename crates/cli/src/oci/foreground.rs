@@ -14,12 +14,11 @@ use rustix::{
     process::{WaitId, WaitIdOptions, pidfd_send_signal, waitid},
     termios::{tcgetwinsize, tcsetwinsize},
 };
-use shoal_runtime::oci::Made;
-
-use crate::{
-    container::terminal::RawMode,
+use shoal_commands::{
+    RawMode,
     error::{CliError, Result},
 };
+use shoal_runtime::oci::Made;
 
 /// Keeps signals for the container's process. To be called before that one starts: a signal may come as soon as it runs.
 pub(super) fn listen() -> Result<SignalFd> {

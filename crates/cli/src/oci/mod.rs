@@ -4,6 +4,7 @@
 //! runtime's crate.
 
 mod args;
+mod common;
 mod foreground;
 mod log;
 mod process;
@@ -14,7 +15,6 @@ mod stats;
 use std::{
     borrow::Cow,
     ffi::OsString,
-    io::Read,
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -22,15 +22,15 @@ use std::{
 use clap::{FromArgMatches, error::ErrorKind};
 use nix::sys::signalfd::SignalFd;
 use serde_json::json;
+use shoal_commands::{
+    error::{CliError, Result},
+    output,
+};
 use shoal_runtime::oci::{BundleError, Console, Containers, CreateOptions, Made};
 
 pub(crate) use args::OciArgs;
 use args::{CreateArgs, ExecArgs, Global, OciCommand, RunArgs, UpdateArgs};
-
-use crate::{
-    error::{CliError, Result},
-    output,
-};
+use common::{console, plain, read_file};
 
 /// The command that this is, and names of this program that stand for it.
 pub(crate) const COMMAND: &str = "oci";
@@ -43,7 +43,7 @@ pub(crate) const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "\nspec: 1.2
 const NOT_EXECUTED: u8 = 255;
 
 /// The words as `shoal oci …` if this program was called by a name of other runtimes.
-pub(crate) fn by_name(words: &mut Vec<OsString>) {
+pub(crate) fn expand_program_name(words: &mut Vec<OsString>) {
     let name = words.first().and_then(|word| Path::new(word).file_name());
     if name.is_some_and(|name| NAMES.iter().any(|known| name == *known)) {
         words.insert(1, COMMAND.into());
@@ -53,7 +53,7 @@ pub(crate) fn by_name(words: &mut Vec<OsString>) {
 /// Does what the words after `shoal oci` say. `None`: they ask for help.
 ///
 /// All other commands of the program are left out: to look through them takes longer than a container.
-pub(crate) fn answer(words: &[OsString]) -> Option<ExitCode> {
+pub(crate) fn run_directly(words: &[OsString]) -> Option<ExitCode> {
     // Before the words are parsed, which would be done twice. A failure is told when the command asks for the same.
     if words
         .iter()
@@ -195,10 +195,6 @@ fn warn(global: &Global, warnings: &[String]) {
     }
 }
 
-fn plain(error: BundleError) -> CliError {
-    CliError::message(error.to_string())
-}
-
 /// With runc's word for what failed.
 fn failed(what: &str) -> impl Fn(BundleError) -> CliError {
     move |error| CliError::message(format!("{what}: {error}"))
@@ -213,15 +209,6 @@ fn options(args: &CreateArgs, console: Console) -> CreateOptions {
         no_pivot: args.no_pivot,
         no_new_keyring: args.no_new_keyring,
         preserve_fds: args.preserve_fds,
-    }
-}
-
-/// Who takes a terminal: the socket that was named, or this process if it stays.
-fn console(socket: Option<PathBuf>, detach: bool) -> Console {
-    match socket {
-        Some(path) => Console::Socket(path),
-        None if detach => Console::None,
-        None => Console::Caller,
     }
 }
 
@@ -307,18 +294,6 @@ fn update(containers: &Containers, args: &UpdateArgs) -> Result {
     containers.update(&args.id, &resources).map_err(plain)
 }
 
-/// Reads a file; "-" is standard input.
-fn read_file(file: &Path) -> Result<Vec<u8>> {
-    let text = if file == Path::new("-") {
-        let mut text = Vec::new();
-        let read = std::io::stdin().read_to_end(&mut text);
-        read.map(|_| text)
-    } else {
-        std::fs::read(file)
-    };
-    text.map_err(CliError::file(file.display().to_string()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -337,7 +312,7 @@ mod tests {
             ("shoal state a", "shoal state a"),
         ] {
             let mut own = words(line);
-            by_name(&mut own);
+            expand_program_name(&mut own);
             assert_eq!(own, words(expected));
         }
     }

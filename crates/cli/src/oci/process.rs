@@ -2,15 +2,18 @@
 
 use nix::sys::signal::Signal as Name;
 use serde_json::{Value, json};
+use shoal_commands::{
+    error::{CliError, Result},
+    opts,
+};
 use shoal_runtime::{
     Signal,
     oci::{Containers, ExecOptions},
 };
 
-use super::{args::ExecArgs, console, plain, read_file};
-use crate::{
-    error::{CliError, Result},
-    opts,
+use super::{
+    args::ExecArgs,
+    common::{console, plain, read_file},
 };
 
 /// The process of the file that was named, or one like the container's first with what the flags say. Returns it with warnings.

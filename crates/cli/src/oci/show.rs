@@ -3,13 +3,13 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
-use shoal_runtime::oci::BundleState;
-
-use super::args::ListFormat;
-use crate::{
+use shoal_commands::{
     error::{CliError, Result},
     output::{self, tabs},
 };
+use shoal_runtime::oci::BundleState;
+
+use super::args::ListFormat;
 
 pub(super) fn state(state: &BundleState) -> Result {
     pretty(state)
@@ -35,9 +35,8 @@ pub(super) fn list(containers: &[BundleState], format: ListFormat, quiet: bool) 
         let (pid, status) = (container.pid, container.status);
         let (bundle, created) = (container.bundle.display(), &container.created);
         let (id, owner) = (&container.id, &container.owner);
-        table.push_str(&format!(
-            "{id}\t{pid}\t{status}\t{bundle}\t{created}\t{owner}\n"
-        ));
+        let row = format!("{id}\t{pid}\t{status}\t{bundle}\t{created}\t{owner}\n");
+        table.push_str(&row);
     }
     output::write(tabs::align(&table))
 }

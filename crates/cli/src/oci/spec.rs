@@ -3,8 +3,7 @@
 use std::{fs::OpenOptions, io::Write, path::Path};
 
 use serde_json::{Value, json};
-
-use crate::error::{CliError, Result};
+use shoal_commands::error::{CliError, Result};
 
 /// Writes it into the directory of a bundle that has none.
 pub(super) fn write(bundle: &Path) -> Result {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use shoal_commands::{error::Result, opts::GoDuration, output};
 use shoal_runtime::{BlockStatistic, Statistics, oci::Containers};
 
-use super::plain;
-use crate::{error::Result, opts::GoDuration, output};
+use super::common::plain;
 
 /// Prints it once, or at an interval until the container has ended.
 pub(super) fn print(containers: &Containers, id: &str, interval: Option<GoDuration>) -> Result {

@@ -302,7 +302,10 @@ mod tests {
 
     fn refusal(line: &str) -> String {
         let words = ["shoal"].into_iter().chain(line.split(' '));
-        match parse(&words.map(Into::into).collect::<Vec<_>>()) {
+        match parse(
+            &words.map(Into::into).collect::<Vec<_>>(),
+            std::convert::identity,
+        ) {
             Err(Refusal::Error(error)) => error.to_string(),
             _ => String::new(),
         }

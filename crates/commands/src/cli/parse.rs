@@ -2,20 +2,18 @@
 
 use std::ffi::OsString;
 
-use clap::{Arg, Command};
+use clap::{Arg, ArgMatches, Command};
 
-use super::{Cli, Refusal, command, ends_flags, takes_a_word};
+use super::{Extension, Refusal, command, ends_flags, takes_a_word};
 
 /// Parses the words of a process; an error is ready to be printed.
-pub(crate) fn parse(words: &[OsString]) -> Result<Cli, Refusal> {
-    let command = command();
+pub(crate) fn parse(words: &[OsString], extension: Extension) -> Result<ArgMatches, Refusal> {
+    let command = command(extension);
     let words = &asked_for_help(&command, words);
     let fenced = fence(&command, words);
-    let matches = command
+    command
         .try_get_matches_from(fenced)
-        .map_err(|error| Refusal::new(&error, words))?;
-    <Cli as clap::FromArgMatches>::from_arg_matches(&matches)
-        .map_err(|error| Refusal::new(&error, words))
+        .map_err(|error| Refusal::new(&error, words, extension))
 }
 
 /// `help run` as `run --help`, in groups too.
@@ -72,8 +70,8 @@ fn fence(root: &Command, words: &[OsString]) -> Vec<OsString> {
 }
 
 /// The command that `words` lead to, its path, and its usage line.
-pub(super) fn leaf(words: &[OsString]) -> (Command, String, String) {
-    let mut root = command();
+pub(super) fn leaf(words: &[OsString], extension: Extension) -> (Command, String, String) {
+    let mut root = command(extension);
     root.build();
     let (command, path, _) = descend(&root, words);
     let usage = command.clone().render_usage().to_string();

@@ -7,7 +7,7 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-use super::{hints, parse::leaf};
+use super::{Extension, hints, parse::leaf};
 use crate::error::CliError;
 
 /// Why words were not taken.
@@ -19,8 +19,8 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    pub(super) fn new(error: &clap::Error, words: &[OsString]) -> Self {
-        let (command, path, usage) = leaf(words);
+    pub(super) fn new(error: &clap::Error, words: &[OsString], extension: Extension) -> Self {
+        let (command, path, usage) = leaf(words, extension);
         let see = format!("\n\nUsage:  {usage}\n\nRun '{path} --help' for more information");
         let context = |kind| match error.get(kind) {
             Some(ContextValue::String(text)) => text.clone(),

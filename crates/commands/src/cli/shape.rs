@@ -7,13 +7,17 @@ use crate::{opts, service};
 
 const LEAF_HELP: &str = "Usage:  {usage}\n\n{about}\n\n{all-args}{after-help}\n";
 
-/// The whole command line, with the habits of Docker's: a flag may be repeated and its last value counts, `--flag`
-/// may be written `--flag=true`.
-pub(crate) fn command() -> Command {
-    shape(Cli::command(), "shoal").term_width(80)
+/// Adds the commands that the program provides beside the client's.
+pub(crate) type Extension = fn(Command) -> Command;
+
+/// Returns the complete command line.
+pub fn command(extension: Extension) -> Command {
+    shape(extension(Cli::command()), "shoal").term_width(80)
 }
 
-fn shape(command: Command, path: &str) -> Command {
+/// Applies Docker's conventions to the command at `path`: the last value of a repeated flag wins, and `--flag` may be
+/// written `--flag=true`.
+pub fn shape(command: Command, path: &str) -> Command {
     let is_group = command.has_subcommands();
     let names: Vec<String> = command
         .get_subcommands()

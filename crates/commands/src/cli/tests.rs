@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use super::{Refusal, TopCommand, command, parse};
+use super::{Cli, Refusal, TopCommand};
 use crate::{error::CliError, service::ServiceCommand};
 
 fn words(line: &str) -> Vec<OsString> {
@@ -12,16 +12,16 @@ fn words(line: &str) -> Vec<OsString> {
         .collect()
 }
 
+fn parse(words: &[OsString]) -> Result<Cli, Refusal> {
+    let matches = super::parse(words, std::convert::identity)?;
+    Ok(crate::typed(&matches).expect("the matches fit their own grammar"))
+}
+
 fn refusal(line: &str) -> (String, bool) {
     match parse(&words(line)) {
         Err(Refusal::Error(error)) => (error.to_string(), matches!(error, CliError::Usage(_))),
         other => panic!("{line}: {other:?}"),
     }
-}
-
-#[test]
-fn the_command_line_is_consistent() {
-    command().debug_assert();
 }
 
 #[test]
@@ -126,36 +126,6 @@ fn help_says_what_is_meant() {
     assert!(!help("service update --help").contains("(default 1)"));
     assert!(help("secret --help").contains("List secrets"));
     assert!(help("config rm --help").contains("Remove one or more configs"));
-}
-
-/// The help of `command` and of all below it.
-fn pages(command: &mut clap::Command) -> Vec<String> {
-    let own = command.render_help().to_string();
-    let below = command.get_subcommands_mut().flat_map(pages);
-    below.chain([own]).collect()
-}
-
-#[test]
-fn all_help_has_one_alphabet_one_way_to_write_defaults_and_no_future() {
-    let mut root = command();
-    root.build();
-    for page in pages(&mut root) {
-        for part in page
-            .split("\n\n")
-            .filter(|part| part.starts_with("Options:"))
-        {
-            let flags = part
-                .lines()
-                .filter_map(|line| line.get(6..)?.strip_prefix("--"));
-            let flags: Vec<_> = flags
-                .filter_map(|flag| flag.split([' ', '[']).next())
-                .collect();
-            assert!(flags.is_sorted(), "{page}");
-        }
-        for words in ["[default:", "eprecated", "future", "will be removed in"] {
-            assert!(!page.contains(words), "{words}: {page}");
-        }
-    }
 }
 
 #[test]

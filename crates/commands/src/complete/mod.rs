@@ -26,7 +26,7 @@ const FILES: &str = ":files";
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The script that a user's shell sources.
-pub(crate) fn script(shell: Shell) -> Vec<u8> {
+pub(crate) fn script(shell: Shell, extension: cli::Extension) -> Vec<u8> {
     let text = match shell {
         Shell::Bash => include_str!("shoal.bash"),
         Shell::Zsh => include_str!("shoal.zsh"),
@@ -34,7 +34,7 @@ pub(crate) fn script(shell: Shell) -> Vec<u8> {
         // The others know commands and flags alone.
         _ => {
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut cli::command(), "shoal", &mut script);
+            clap_complete::generate(shell, &mut cli::command(extension), "shoal", &mut script);
             return script;
         }
     };
@@ -42,7 +42,7 @@ pub(crate) fn script(shell: Shell) -> Vec<u8> {
 }
 
 /// Answers a shell. Nothing is said of errors: the text would land in the middle of the user's line.
-pub(crate) fn answer(words: &[OsString]) -> ExitCode {
+pub(crate) fn answer(words: &[OsString], extension: cli::Extension) -> ExitCode {
     let words: Vec<String> = words
         .iter()
         .map(|word| word.to_string_lossy().into_owned())
@@ -50,7 +50,7 @@ pub(crate) fn answer(words: &[OsString]) -> ExitCode {
     let Some((current, before)) = words.split_last() else {
         return ExitCode::FAILURE;
     };
-    let command = cli::command();
+    let command = cli::command(extension);
     let place = words::place(&command, before, current);
     let mut candidates = place.candidates;
     if let Some(kind) = place.names {

@@ -259,7 +259,7 @@ mod tests {
     fn at(line: &str) -> Place {
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let current = words.pop().unwrap_or_default();
-        place(&cli::command(), &words, &current)
+        place(&cli::command(std::convert::identity), &words, &current)
     }
 
     fn offers(line: &str, word: &str) -> bool {

@@ -7,12 +7,12 @@ use rustix::termios::{self, OptionalActions, Termios};
 use crate::error::{CliError, Result};
 
 /// Every key goes to the container as it is typed, until this is dropped: also when the process ends by a panic.
-pub(crate) struct RawMode {
+pub struct RawMode {
     before: Termios,
 }
 
 impl RawMode {
-    pub(crate) fn begin() -> Result<Self> {
+    pub fn begin() -> Result<Self> {
         let begin = || {
             let before = termios::tcgetattr(io::stdin())?;
             let mut raw = before.clone();

@@ -6,7 +6,7 @@ use super::BadValue;
 
 /// Nanoseconds, as Docker's API carries them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct GoDuration(pub(crate) i64);
+pub struct GoDuration(pub i64);
 
 /// A duration that is not below zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -53,7 +53,7 @@ pub(crate) fn resources(entries: &[String]) -> Result<Vec<(String, Value)>, BadV
 }
 
 /// What a node has, as `--node-generic-resource` says it: `KIND=COUNT` once, or `KIND=NAME` for each of a kind.
-pub(crate) fn of_node(entries: &[String]) -> Result<Vec<GenericResource>, BadValue> {
+pub fn of_node(entries: &[String]) -> Result<Vec<GenericResource>, BadValue> {
     let invalid =
         |why: String| BadValue::new(format!("invalid generic resource specification: {why}"));
     let mut kinds: BTreeMap<&str, Vec<&str>> = BTreeMap::new();

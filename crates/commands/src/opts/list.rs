@@ -27,7 +27,7 @@ pub(crate) fn label(text: &str) -> Result<String, BadValue> {
 }
 
 /// Checks `KEY=VALUE` of a label that needs both.
-pub(crate) fn whole_label(text: &str) -> Result<String, BadValue> {
+pub fn whole_label(text: &str) -> Result<String, BadValue> {
     if text.contains('=') {
         label(text)
     } else {
@@ -86,7 +86,7 @@ pub(crate) fn hosts_line(entry: &str) -> Option<String> {
 }
 
 /// Checks a nameserver's address.
-pub(crate) fn ip(text: &str) -> Result<String, BadValue> {
+pub fn ip(text: &str) -> Result<String, BadValue> {
     text.trim()
         .parse::<std::net::IpAddr>()
         .map(|ip| ip.to_string())
@@ -94,7 +94,7 @@ pub(crate) fn ip(text: &str) -> Result<String, BadValue> {
 }
 
 /// Checks a search domain; `.` stands for none.
-pub(crate) fn domain(text: &str) -> Result<String, BadValue> {
+pub fn domain(text: &str) -> Result<String, BadValue> {
     let text = text.trim_matches(' ');
     let valid = |text: &str| {
         text.len() < 255
@@ -246,7 +246,7 @@ pub(crate) fn lower_os(error: &std::io::Error) -> String {
 }
 
 /// All variables of a command line, files first, each name once with its last value.
-pub(crate) fn merge_env(variables: impl IntoIterator<Item = String>) -> Vec<String> {
+pub fn merge_env(variables: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut merged: Vec<String> = Vec::new();
     for variable in variables {
         let prefix = format!("{}=", variable.split('=').next().unwrap_or(""));
@@ -257,7 +257,7 @@ pub(crate) fn merge_env(variables: impl IntoIterator<Item = String>) -> Vec<Stri
 }
 
 /// `ALL` or `CAP_NAME`, however it was written.
-pub(crate) fn capability(text: &str) -> String {
+pub fn capability(text: &str) -> String {
     let upper = text.trim().to_uppercase();
     if upper == "ALL" || upper == "RESET" || upper.starts_with("CAP_") {
         upper

@@ -7,9 +7,9 @@ pub(crate) mod duration;
 pub(crate) mod file_reference;
 pub(crate) mod filter;
 pub(crate) mod format;
-pub(crate) mod generic;
+pub mod generic;
 pub(crate) mod isolation;
-pub(crate) mod list;
+pub mod list;
 pub(crate) mod mount;
 pub(crate) mod network;
 pub(crate) mod port;
@@ -21,7 +21,8 @@ pub(crate) mod ulimit;
 pub(crate) mod volume;
 
 pub(crate) use device::Device;
-pub(crate) use duration::{GoDuration, PositiveDuration};
+pub use duration::GoDuration;
+pub(crate) use duration::PositiveDuration;
 pub(crate) use file_reference::FileReference;
 pub(crate) use filter::{Filter, Filters};
 pub(crate) use format::{ListArgs, ObjectFormat, TableFormat};
@@ -29,17 +30,18 @@ pub(crate) use mount::Mount;
 pub(crate) use network::NetworkAttachment;
 pub(crate) use port::Ports;
 pub(crate) use shell_words::ShellWords;
-pub(crate) use size::{Bytes, NanoCpus};
-pub(crate) use ulimit::Ulimit;
+pub use size::Bytes;
+pub(crate) use size::NanoCpus;
+pub use ulimit::Ulimit;
 pub(crate) use volume::Volume;
 
 /// A flag's value that cannot be used, in Docker's words.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct BadValue(String);
+pub struct BadValue(String);
 
 impl BadValue {
-    pub(crate) fn new(message: impl Into<String>) -> Self {
+    pub fn new(message: impl Into<String>) -> Self {
         Self(message.into())
     }
 }
@@ -88,7 +90,7 @@ pub(crate) fn float32(text: &str) -> Result<f32, BadValue> {
 }
 
 /// A boolean in Go's notation (`strconv.ParseBool`).
-pub(crate) fn boolean(text: &str) -> Result<bool, BadValue> {
+pub fn boolean(text: &str) -> Result<bool, BadValue> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use super::BadValue;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ulimit {
-    pub(crate) name: String,
+pub struct Ulimit {
+    pub name: String,
     /// -1: no limit.
-    pub(crate) soft: i64,
-    pub(crate) hard: i64,
+    pub soft: i64,
+    pub hard: i64,
 }
 
 const NAMES: [&str; 16] = [

@@ -7,7 +7,7 @@ pub(crate) mod printable;
 pub(crate) mod progress;
 pub(crate) mod secret;
 pub(crate) mod table;
-pub(crate) mod tabs;
+pub mod tabs;
 
 use std::io::{self, IsTerminal, Write};
 
@@ -16,7 +16,7 @@ use crate::error::{CliError, Result};
 pub(crate) use table::{Columns, Row};
 
 /// Writes to standard output.
-pub(crate) fn write(bytes: impl AsRef<[u8]>) -> Result {
+pub fn write(bytes: impl AsRef<[u8]>) -> Result {
     let mut out = io::stdout().lock();
     out.write_all(bytes.as_ref())
         .and_then(|()| out.flush())
@@ -34,7 +34,7 @@ pub(crate) fn line(text: impl AsRef<str>) -> Result {
 }
 
 /// Writes to standard error; nobody can be told when that fails.
-pub(crate) fn write_error(bytes: impl AsRef<[u8]>) {
+pub fn write_error(bytes: impl AsRef<[u8]>) {
     let _ = io::stderr().lock().write_all(bytes.as_ref());
 }
 

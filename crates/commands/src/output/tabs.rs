@@ -4,7 +4,7 @@ const MIN_WIDTH: usize = 10;
 const PADDING: usize = 3;
 
 /// Aligns the cells of `text`, which end at tabs; the last cell of a line belongs to no column.
-pub(crate) fn align(text: &str) -> String {
+pub fn align(text: &str) -> String {
     align_with(text, MIN_WIDTH, PADDING)
 }
 

@@ -46,7 +46,7 @@ pub(crate) enum Missing {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum TemplateError {
+pub enum TemplateError {
     #[error("template: :{line}: {message}")]
     Parse { line: usize, message: String },
     #[error("template: :1: executing \"\" at <{at}>: {message}")]

@@ -1,0 +1,42 @@
+//! The daemon's validated configuration.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use shoal_engine::{defaults::Defaults, image::RegistryConfig, network::NetworkDefaults};
+use shoal_types::spec::{GenericResource, Ipv4Net, LogDriver};
+
+use crate::{listen::Address, logging::LogConfig};
+
+/// The settings of a daemon, from its flags and `daemon.json`.
+pub struct Config {
+    pub data_root: PathBuf,
+    pub exec_root: PathBuf,
+    pub pidfile: PathBuf,
+    /// Where the API listens.
+    pub addresses: Vec<Address>,
+    /// The group that owns the API's Unix sockets, if it exists.
+    pub socket_group: String,
+    /// Create a single-node swarm without a cluster port, unless the node is already in a swarm.
+    pub local: bool,
+    /// Run tasks in memory only, to generate load for managers.
+    pub null_runtime: bool,
+    pub labels: BTreeMap<String, String>,
+    pub generic_resources: Vec<GenericResource>,
+    /// The default log driver of containers.
+    pub log_driver: LogDriver,
+    pub registries: RegistryConfig,
+    pub containers: Defaults,
+    /// The name of the default seccomp profile, for `info`.
+    pub seccomp_profile: String,
+    pub networks: NetworkDefaults,
+    /// `None` selects a pool automatically.
+    pub uplink_pool: Option<Ipv4Net>,
+    pub logging: LogConfig,
+    /// The commit that the program was built from, for `version`.
+    pub commit: &'static str,
+    /// Logged when the configuration is applied, such as for settings that have no effect.
+    pub warnings: Vec<String>,
+}
+
+/// Reads the configuration again. Settings that need a restart must keep their values.
+pub type Reload = Box<dyn Fn() -> anyhow::Result<Config> + Send>;

@@ -1,4 +1,4 @@
-//! The flags of `shoal daemon`: dockerd's where they mean the same, and a few of our own.
+//! The flags of `shoal daemon` and `shoal purge`. They match dockerd's wherever the meaning is the same.
 
 use std::{
     net::{IpAddr, Ipv4Addr},

@@ -1,9 +1,9 @@
-//! `--log-driver` and `--log-opt`: where the output of containers goes whose service does not say otherwise.
+//! `--log-driver` and `--log-opt`: the default log driver of containers.
 
 use anyhow::{Result, ensure};
 use shoal_types::spec::{LogDriver, LogKeeping};
 
-/// Reads `max-size=SIZE` and `max-file=NUMBER` as dockerd does: `10m` are ten million bytes.
+/// Parses the options as dockerd does: `max-size=10m` is ten million bytes.
 pub(super) fn parse(driver: &str, options: &[String]) -> Result<LogDriver> {
     let words = options
         .iter()

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Result, bail, ensure};
 use shoal_engine::container::runtimes::{OWN, Runtimes};
 
-/// The last program of a name counts.
+/// Parses `NAME=PROGRAM` values. The last value of a name wins.
 pub(super) fn parse(words: &[String], default: &str) -> Result<Runtimes> {
     let mut others = BTreeMap::new();
     for word in words {
@@ -38,7 +38,7 @@ pub(super) fn parse(words: &[String], default: &str) -> Result<Runtimes> {
     Ok(runtimes)
 }
 
-/// The whole path of a program, which may be one that a shell would find.
+/// Returns the absolute path of an executable, searching `PATH` for a bare name.
 fn find(program: &str, word: &str) -> Result<PathBuf> {
     let can_run = |path: &Path| {
         let metadata = path.metadata();

@@ -1,4 +1,4 @@
-//! The words of an OCI runtime, as runc takes them from containerd, podman and people.
+//! The arguments of `shoal oci`, as containerd, podman and users pass them to runc.
 
 use std::path::PathBuf;
 

@@ -12,7 +12,7 @@ pub(super) fn plain(error: BundleError) -> CliError {
     CliError::message(error.to_string())
 }
 
-/// Who takes a terminal: the socket that was named, or this process if it stays.
+/// Selects the receiver of the terminal: the `--console-socket`, or this process unless it detaches.
 pub(super) fn console(socket: Option<PathBuf>, detach: bool) -> Console {
     match socket {
         Some(path) => Console::Socket(path),

@@ -1,4 +1,4 @@
-//! This process in front of one of a container's: what is typed goes there, what it shows comes here, and so do signals.
+//! Runs a container's process in the foreground: relays input, output and signals.
 
 use std::{
     io::{self, IsTerminal, Read, Write},
@@ -20,8 +20,8 @@ use shoal_commands::{
 };
 use shoal_runtime::oci::Made;
 
-/// Keeps signals for the container's process. To be called before that one starts: a signal may come as soon as it runs.
-pub(super) fn listen() -> Result<SignalFd> {
+/// Blocks all signals, so that they can be forwarded. Call it before the container's process starts.
+pub(super) fn block_signals() -> Result<SignalFd> {
     let all = SigSet::all();
     let listening = all
         .thread_block()
@@ -29,45 +29,52 @@ pub(super) fn listen() -> Result<SignalFd> {
     listening.map_err(|error| CliError::file("wait for signals")(error.into()))
 }
 
-/// Waits until a process has ended: its exit code, or 128 and the number of the signal that ended it.
-pub(super) fn attend(process: &Made, signals: &SignalFd) -> Result<u8> {
+/// Waits for a process. Returns its exit code, or 128 plus the number of the signal that killed it.
+pub(super) fn wait(process: &Made, signals: &SignalFd) -> Result<u8> {
     let _raw = match process.terminal {
         Some(_) if io::stdin().is_terminal() => Some(RawMode::begin()?),
         _ => None,
     };
-    relay(process, signals).map_err(CliError::file("attend to the container"))
+    relay(process, signals).map_err(CliError::file("wait for the container"))
 }
 
 fn relay(process: &Made, signals: &SignalFd) -> io::Result<u8> {
     let terminal = process.terminal.as_ref().map(AsFd::as_fd);
     terminal.into_iter().for_each(copy_size);
-    let (mut typed, mut shown) = (terminal, terminal);
+    let (mut input_open, mut output_open) = (terminal, terminal);
     loop {
         if let Some(code) = ended(process)? {
-            // What it wrote last is still to be read.
-            while shown.is_some_and(|terminal| copy(terminal, &mut io::stdout(), true)) {}
+            // Drain the remaining output.
+            while output_open.is_some_and(|terminal| copy(terminal, &mut io::stdout(), true)) {}
             return Ok(code);
         }
         let stdin = io::stdin();
         let mut ready = vec![PollFd::new(signals, PollFlags::IN)];
-        ready.extend(shown.iter().map(|fd| PollFd::new(fd, PollFlags::IN)));
-        ready.extend(typed.iter().map(|_| PollFd::new(&stdin, PollFlags::IN)));
+        ready.extend(output_open.iter().map(|fd| PollFd::new(fd, PollFlags::IN)));
+        ready.extend(
+            input_open
+                .iter()
+                .map(|_| PollFd::new(&stdin, PollFlags::IN)),
+        );
         match poll(&mut ready, None) {
             Err(rustix::io::Errno::INTR) => continue,
             other => other?,
         };
         let is_ready = |number: usize| ready.get(number).is_some_and(|fd| !fd.revents().is_empty());
-        let (output, input) = (is_ready(1), is_ready(2) || (shown.is_none() && is_ready(1)));
+        let (output, input) = (
+            is_ready(1),
+            is_ready(2) || (output_open.is_none() && is_ready(1)),
+        );
         while let Some(signal) = signals.read_signal()? {
             let number = i32::try_from(signal.ssi_signo).unwrap_or_default();
             forward(process, number, terminal);
         }
-        if output && let Some(fd) = shown {
+        if output && let Some(fd) = output_open {
             // The last process that had the terminal open has closed it.
-            shown = shown.filter(|_| copy(fd, &mut io::stdout(), false));
+            output_open = output_open.filter(|_| copy(fd, &mut io::stdout(), false));
         }
-        if input && let Some(fd) = typed {
-            typed = typed.filter(|_| copy(stdin.as_fd(), &mut Terminal(fd), false));
+        if input && let Some(fd) = input_open {
+            input_open = input_open.filter(|_| copy(stdin.as_fd(), &mut Terminal(fd), false));
         }
     }
 }
@@ -87,7 +94,7 @@ fn forward(process: &Made, number: i32, terminal: Option<BorrowedFd<'_>>) {
         nix::libc::SIGCHLD => {}
         nix::libc::SIGWINCH if terminal.is_some() => terminal.into_iter().for_each(copy_size),
         _ => {
-            // It may just have ended.
+            // The process may have just exited.
             let signal = shoal_runtime::signal(number);
             let _ = signal.map(|signal| pidfd_send_signal(&process.pidfd, signal));
         }
@@ -100,9 +107,9 @@ fn copy_size(terminal: BorrowedFd<'_>) {
     }
 }
 
-/// Copies what is there; `false`: there is nothing more to come. With `at_once`, no more than is there.
-fn copy(from: BorrowedFd<'_>, to: &mut impl Write, at_once: bool) -> bool {
-    if at_once {
+/// Copies one chunk, and returns `false` at the end of the stream. With `nonblocking`, it does not wait for data.
+fn copy(from: BorrowedFd<'_>, to: &mut impl Write, nonblocking: bool) -> bool {
+    if nonblocking {
         let mut ready = [PollFd::new(&from, PollFlags::IN)];
         let now = rustix::event::Timespec::default();
         if !poll(&mut ready, Some(&now)).is_ok_and(|count| count > 0) {
@@ -120,7 +127,7 @@ fn copy(from: BorrowedFd<'_>, to: &mut impl Write, at_once: bool) -> bool {
     }
 }
 
-/// A descriptor that is read and written as it is.
+/// Unbuffered access to a descriptor.
 struct Terminal<'a>(BorrowedFd<'a>);
 
 impl Read for Terminal<'_> {

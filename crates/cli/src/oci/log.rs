@@ -1,4 +1,4 @@
-//! Errors and warnings where callers of an OCI runtime look for them: in the log file, in the words and the forms of runc.
+//! Writes errors and warnings to the `--log` file in runc's formats.
 
 use std::{
     fs::OpenOptions,
@@ -20,7 +20,7 @@ pub(super) fn write(file: &Path, format: LogFormat, level: &str, message: &str) 
         now.round(Unit::Second).unwrap_or(now),
     );
     let mut file = OpenOptions::new().create(true).append(true).open(file)?;
-    // At once: others may write there, too.
+    // A single write, because other processes append to the same file.
     file.write_all(line.as_bytes())
 }
 

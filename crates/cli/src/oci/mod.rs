@@ -1,7 +1,7 @@
 //! `shoal oci`: a container runtime in place of runc or crun, without a daemon.
 //!
-//! Words, output, log and exit codes are those of runc, since containerd and podman depend on them. What is done is in the
-//! runtime's crate.
+//! Arguments, output, logs and exit codes match runc's, because containerd and podman depend on them. The container
+//! operations are in `shoal_runtime::oci`.
 
 mod args;
 mod common;
@@ -32,17 +32,17 @@ pub(crate) use args::OciArgs;
 use args::{CreateArgs, ExecArgs, Global, OciCommand, RunArgs, UpdateArgs};
 use common::{console, plain, read_file};
 
-/// The command that this is, and names of this program that stand for it.
+/// The subcommand, and the program names that imply it.
 pub(crate) const COMMAND: &str = "oci";
 const NAMES: [&str; 2] = ["runc", "crun"];
 
-/// What `--version` says: callers show it, and some look for the version of the specification.
+/// The output of `--version`. Some callers parse the specification's version from it.
 pub(crate) const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "\nspec: 1.2.0");
 
-/// How an `exec` ends that has not run its program.
+/// The exit code of an `exec` that failed to start its program.
 const NOT_EXECUTED: u8 = 255;
 
-/// The words as `shoal oci …` if this program was called by a name of other runtimes.
+/// Inserts `oci` if the program was called as `runc` or `crun`.
 pub(crate) fn expand_program_name(words: &mut Vec<OsString>) {
     let name = words.first().and_then(|word| Path::new(word).file_name());
     if name.is_some_and(|name| NAMES.iter().any(|known| name == *known)) {
@@ -50,11 +50,11 @@ pub(crate) fn expand_program_name(words: &mut Vec<OsString>) {
     }
 }
 
-/// Does what the words after `shoal oci` say. `None`: they ask for help.
+/// Runs `shoal oci` with `words`. Returns `None` if they ask for help.
 ///
-/// All other commands of the program are left out: to look through them takes longer than a container.
+/// This bypasses the complete command line, which takes longer to build than a container takes to start.
 pub(crate) fn run_directly(words: &[OsString]) -> Option<ExitCode> {
-    // Before the words are parsed, which would be done twice. A failure is told when the command asks for the same.
+    // This may re-execute the program, so it comes before parsing. `dispatch` repeats the call and reports a failure.
     if words
         .iter()
         .any(|word| ["create", "run", "exec"].iter().any(|known| word == known))
@@ -95,7 +95,7 @@ fn asks_for_help(kind: ErrorKind) -> bool {
     kind == ErrorKind::DisplayHelp || kind == on_nothing
 }
 
-/// Where an error goes that is about the words themselves.
+/// Finds the log file and its format in arguments that failed to parse.
 fn log_of(words: &[OsString]) -> Option<(PathBuf, args::LogFormat)> {
     let value = |flag: &str| {
         let mut words = words.iter().map(|word| word.to_string_lossy());
@@ -127,7 +127,7 @@ fn end(result: Result) -> ExitCode {
     }
 }
 
-/// Does a command. Its error is in the log file, if there is one.
+/// Runs a command, and also writes its error to the `--log` file.
 pub(crate) fn run(args: OciArgs) -> Result {
     let OciArgs { global, command } = args;
     let result = dispatch(&global, command);
@@ -153,8 +153,8 @@ fn dispatch(global: &Global, command: OciCommand) -> Result {
         OciCommand::Create(args) => {
             let console = args.console_socket.clone();
             let console = console.map_or(Console::None, Console::Socket);
-            let made = containers.create(&args.id, &options(&args, console));
-            warn(global, &made.map_err(failed("create failed"))?.warnings);
+            let created = containers.create(&args.id, &options(&args, console));
+            warn(global, &created.map_err(failed("create failed"))?.warnings);
             Ok(())
         }
         OciCommand::Delete { force, id } => containers.delete(&id, force).map_err(plain),
@@ -195,9 +195,9 @@ fn warn(global: &Global, warnings: &[String]) {
     }
 }
 
-/// With runc's word for what failed.
-fn failed(what: &str) -> impl Fn(BundleError) -> CliError {
-    move |error| CliError::message(format!("{what}: {error}"))
+/// Adds runc's prefix for the failed operation.
+fn failed(prefix: &str) -> impl Fn(BundleError) -> CliError {
+    move |error| CliError::message(format!("{prefix}: {error}"))
 }
 
 fn options(args: &CreateArgs, console: Console) -> CreateOptions {
@@ -215,9 +215,9 @@ fn options(args: &CreateArgs, console: Console) -> CreateOptions {
 fn run_container(global: &Global, containers: &Containers, args: &RunArgs) -> Result {
     let id = &args.create.id;
     let console = console(args.create.console_socket.clone(), args.detach);
-    let made = containers.create(id, &options(&args.create, console));
-    let made = made.map_err(failed("run failed"))?;
-    warn(global, &made.warnings);
+    let created = containers.create(id, &options(&args.create, console));
+    let created = created.map_err(failed("run failed"))?;
+    warn(global, &created.warnings);
     let start = || containers.start(id).map_err(failed("run failed"));
     let ended = if args.detach {
         match start() {
@@ -225,23 +225,23 @@ fn run_container(global: &Global, containers: &Containers, args: &RunArgs) -> Re
             error => error,
         }
     } else {
-        foreground::listen().and_then(|signals| {
+        foreground::block_signals().and_then(|signals| {
             start()?;
-            attended(&made, &signals)
+            wait_for_exit(&created, &signals)
         })
     };
     if !args.keep {
         let removed = containers.delete(id, true);
-        // The container's own end is of more interest.
+        // The container's result takes precedence over a failed removal.
         ended?;
         return removed.map_err(plain);
     }
     ended
 }
 
-/// Ends with what the process ends with.
-fn attended(process: &Made, signals: &SignalFd) -> Result {
-    match foreground::attend(process, signals)? {
+/// Waits for the process, and returns its exit code as the command's result.
+fn wait_for_exit(process: &Made, signals: &SignalFd) -> Result {
+    match foreground::wait(process, signals)? {
         0 => Ok(()),
         code => Err(CliError::Ended {
             code,
@@ -259,12 +259,12 @@ fn exec(global: &Global, containers: &Containers, args: ExecArgs) -> Result {
     let id = args.id.clone();
     let (options, warnings) = process::options(containers, args).map_err(not_executed)?;
     warn(global, &warnings);
-    let made = containers.exec(&id, &options);
-    let made = made.map_err(|error| not_executed(plain(error)))?;
+    let created = containers.exec(&id, &options);
+    let created = created.map_err(|error| not_executed(plain(error)))?;
     if detach {
         return Ok(());
     }
-    attended(&made, &foreground::listen()?)
+    wait_for_exit(&created, &foreground::block_signals()?)
 }
 
 fn update(containers: &Containers, args: &UpdateArgs) -> Result {

@@ -1,4 +1,4 @@
-//! The process that an `exec` asks for, and the signals that a `kill` names.
+//! Builds the process for `exec`, and parses the signal for `kill`.
 
 use nix::sys::signal::Signal as Name;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use super::{
     common::{console, plain, read_file},
 };
 
-/// The process of the file that was named, or one like the container's first with what the flags say. Returns it with warnings.
+/// Reads the `--process` file, or applies the flags to a copy of the container's main process. Also returns warnings.
 pub(super) fn options(
     containers: &Containers,
     args: ExecArgs,
@@ -26,7 +26,7 @@ pub(super) fn options(
     } else {
         let first = containers.process(&args.id).map_err(plain)?;
         let first = serde_json::to_value(first).expect("a process is plain data");
-        changed(first, &args)?.to_string().into_bytes()
+        apply_flags(first, &args)?.to_string().into_bytes()
     };
     let (process, warnings) = shoal_runtime::oci::read_process(&process)
         .map_err(|error| CliError::message(format!("process: {error}")))?;
@@ -40,7 +40,7 @@ pub(super) fn options(
     Ok((options, warnings))
 }
 
-fn changed(mut process: Value, args: &ExecArgs) -> Result<Value> {
+fn apply_flags(mut process: Value, args: &ExecArgs) -> Result<Value> {
     if args.args.is_empty() {
         let text = "no command: give its words after the container, or --process";
         return Err(CliError::message(text));
@@ -85,7 +85,7 @@ fn changed(mut process: Value, args: &ExecArgs) -> Result<Value> {
     Ok(process)
 }
 
-/// A signal by its name or number.
+/// Parses a signal name or number.
 pub(super) fn signal(text: &str) -> Result<Signal> {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
@@ -126,9 +126,9 @@ mod tests {
                 "permitted": ["CAP_KILL", "CAP_CHOWN"],
             },
         });
-        assert_eq!(changed(first.clone(), &args(line)).unwrap(), expected);
+        assert_eq!(apply_flags(first.clone(), &args(line)).unwrap(), expected);
         for wrong in ["exec box", "exec -u www box ls"] {
-            assert!(changed(first.clone(), &args(wrong)).is_err(), "{wrong}");
+            assert!(apply_flags(first.clone(), &args(wrong)).is_err(), "{wrong}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! What is told of containers, in the forms of runc.
+//! Prints the state of containers in runc's formats.
 
 use std::process::Command;
 
@@ -41,24 +41,24 @@ pub(super) fn list(containers: &[BundleState], format: ListFormat, quiet: bool) 
     output::write(tabs::align(&table))
 }
 
-/// The processes of a container: their numbers, or what ps(1) has to say of them.
+/// Prints a container's pids, or their lines in the output of ps(1).
 pub(super) fn processes(pids: &[u32], format: ListFormat, args: &[String]) -> Result {
     if format == ListFormat::Json {
         return output::write(json!(pids).to_string() + "\n");
     }
     let usual = ["-ef".to_owned()];
     let args = if args.is_empty() { &usual } else { args };
-    let told = Command::new("ps").args(args).output();
-    let told = told.map_err(CliError::file("ps"))?;
-    if !told.status.success() {
-        let text = String::from_utf8_lossy(&told.stderr);
+    let ps = Command::new("ps").args(args).output();
+    let ps = ps.map_err(CliError::file("ps"))?;
+    if !ps.status.success() {
+        let text = String::from_utf8_lossy(&ps.stderr);
         return Err(CliError::message(format!("ps: {}", text.trim_end())));
     }
-    output::write(of(pids, &String::from_utf8_lossy(&told.stdout))?)
+    output::write(filter_ps(pids, &String::from_utf8_lossy(&ps.stdout))?)
 }
 
-/// The lines of a table that are about these processes.
-fn of(pids: &[u32], table: &str) -> Result<String> {
+/// Keeps the header and the lines of `pids` in the output of ps(1).
+fn filter_ps(pids: &[u32], table: &str) -> Result<String> {
     let mut lines = table.lines();
     let head = lines.next().unwrap_or_default();
     let column = head.split_whitespace().position(|name| name == "PID");
@@ -72,7 +72,7 @@ fn of(pids: &[u32], table: &str) -> Result<String> {
     Ok(lines.flat_map(|line| [line, "\n"]).collect())
 }
 
-/// What this runtime can do (OCI runtime spec, "Features").
+/// Prints the features document of the OCI runtime specification.
 pub(super) fn features() -> Result {
     pretty(&known())
 }
@@ -120,7 +120,7 @@ mod tests {
     fn lines_of_other_processes_are_left_out() {
         let table = "UID   PID  CMD\nroot    1  init\nroot   12  sh 1\nroot  112  ls\n";
         let expected = "UID   PID  CMD\nroot   12  sh 1\n";
-        assert_eq!(of(&[12, 13], table).unwrap(), expected);
-        assert!(of(&[12], "CMD\nsh\n").is_err());
+        assert_eq!(filter_ps(&[12, 13], table).unwrap(), expected);
+        assert!(filter_ps(&[12], "CMD\nsh\n").is_err());
     }
 }

@@ -1,11 +1,11 @@
-//! A `config.json` to begin with: a shell in a terminal, with few powers.
+//! `shoal oci spec`: a default `config.json` that runs a shell with few capabilities.
 
 use std::{fs::OpenOptions, io::Write, path::Path};
 
 use serde_json::{Value, json};
 use shoal_commands::error::{CliError, Result};
 
-/// Writes it into the directory of a bundle that has none.
+/// Writes the default `config.json`, unless the bundle already has one.
 pub(super) fn write(bundle: &Path) -> Result {
     let path = bundle.join("config.json");
     let shown = path.display().to_string();
@@ -16,12 +16,12 @@ pub(super) fn write(bundle: &Path) -> Result {
         }
         _ => CliError::file(shown.clone())(error),
     })?;
-    let text = serde_json::to_string_pretty(&usual()).expect("plain data");
+    let text = serde_json::to_string_pretty(&default_spec()).expect("plain data");
     file.write_all((text + "\n").as_bytes())
         .map_err(CliError::file(shown))
 }
 
-fn usual() -> Value {
+fn default_spec() -> Value {
     let capabilities = ["CAP_AUDIT_WRITE", "CAP_KILL", "CAP_NET_BIND_SERVICE"];
     let mount = |target: &str, kind: &str, source: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": source, "options": options});
     let namespaces = ["pid", "network", "ipc", "uts", "mount", "cgroup"];

@@ -1,4 +1,4 @@
-//! What a container uses, as runc's `events` print it.
+//! Resource statistics in the format of `runc events`.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use shoal_runtime::{BlockStatistic, Statistics, oci::Containers};
 
 use super::common::plain;
 
-/// Prints it once, or at an interval until the container has ended.
+/// Prints the statistics once, or periodically until the container exits.
 pub(super) fn print(containers: &Containers, id: &str, interval: Option<GoDuration>) -> Result {
     let first = containers.statistics(id).map_err(plain)?;
     output::write(line(id, &first))?;
@@ -20,7 +20,7 @@ pub(super) fn print(containers: &Containers, id: &str, interval: Option<GoDurati
         std::thread::sleep(pause);
         match containers.statistics(id) {
             Ok(statistics) => output::write(line(id, &statistics))?,
-            // It has ended, which is no error.
+            // The container has exited.
             Err(_) => return Ok(()),
         }
     }

@@ -22,6 +22,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         "shoal-manager",
         &["shoal-raft-store", "shoal-transport", "shoal-types"],
     ),
+    ("shoal-membership", &["shoal-types"]),
     ("shoal-runtime", &[]),
     ("shoal-image", &[]),
     ("shoal-network", &["shoal-types"]),
@@ -66,6 +67,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-engine",
             "shoal-engine-api",
             "shoal-manager",
+            "shoal-membership",
             "shoal-node-agent",
             "shoal-transport",
             "shoal-types",
@@ -87,6 +89,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         "simulation",
         &[
             "shoal-manager",
+            "shoal-membership",
             "shoal-node-agent",
             "shoal-raft-store",
             "shoal-transport",

@@ -1,18 +1,23 @@
-//! Which addresses this node has, and which of them others are told.
+//! Parses address flags, and finds the addresses of this machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags, sys::socket::SockaddrStorage};
 
-/// Docker's.
-pub(crate) const CLUSTER_PORT: u16 = 2377;
+use crate::directories::layout::INSTANCE_LEN;
 
-/// Addresses on the way to everywhere (RFC 5737 and 3849): asked of the routing table, never sent to.
-const ELSEWHERE: [&str; 2] = ["192.0.2.1:9", "[2001:db8::1]:9"];
+/// The default cluster port, as in Docker.
+pub(crate) const CLUSTER_PORT: u16 = 2377;
+/// The default of `--listen-addr`.
+pub(crate) const DEFAULT_LISTEN: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), CLUSTER_PORT);
+
+/// Documentation addresses (RFC 5737 and 3849) for looking up the default route. Nothing is sent to them.
+const REMOTE_HOSTS: [&str; 2] = ["192.0.2.1:9", "[2001:db8::1]:9"];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AddressError {
-    /// Docker's words; its command line adds the flag to name one with.
+    /// Docker's message, to which its client adds a hint.
     #[error("could not find the system's IP address")]
     None,
     #[error(
@@ -21,7 +26,7 @@ pub(crate) enum AddressError {
     Several { list: String },
     #[error("{text:?} is neither an IP address nor an interface of this system with one ({flag})")]
     Unknown { flag: &'static str, text: String },
-    /// Docker's words.
+    /// Docker's message.
     #[error("interface {interface} has more than one IPv{version} address ({first} and {second})")]
     Ambiguous {
         interface: String,
@@ -32,21 +37,20 @@ pub(crate) enum AddressError {
     #[error("{text:?}: the port is not a number from 1 to 65535 ({flag})")]
     Port { flag: &'static str, text: String },
     #[error(
-        "this machine has no address {ip} ({flag}); it has {list}. If others reach it at {ip} through NAT, name one of its \
-         own for the traffic between containers, too (--data-path-addr)"
+        "this machine has no address {ip} ({flag}); it has {list}. If other nodes reach it at {ip} through NAT, also \
+         set --data-path-addr to a local address"
     )]
-    NotOwn {
+    NotLocal {
         flag: &'static str,
         ip: IpAddr,
         list: String,
     },
-    #[error("{text:?}: others cannot reach an address that stands for all of them ({flag})")]
+    #[error("{text:?}: other nodes cannot connect to an unspecified address ({flag})")]
     Unspecified { flag: &'static str, text: String },
 }
 
-/// What `--advertise-addr` and its like say: an address or an interface, perhaps with a port. Empty is
-/// whatever address the system reaches others from: those `toward` (`host:port`), if there are any.
-/// `flag` names it in errors.
+/// Resolves the value of `flag`: an address or an interface, with an optional port. An empty value selects the source
+/// address of the route to one of `toward`, or of the default route.
 pub(crate) fn resolve<'a>(
     flag: &'static str,
     text: &str,
@@ -55,9 +59,9 @@ pub(crate) fn resolve<'a>(
 ) -> Result<SocketAddr, AddressError> {
     let (host, port) = split(flag, text, default_port)?;
     let ip = if host.is_empty() {
-        chosen(toward)?
+        default_address(toward)?
     } else {
-        located(flag, host, text)?
+        resolve_host(flag, host, text)?
     };
     if ip.is_unspecified() {
         return Err(AddressError::Unspecified {
@@ -68,14 +72,14 @@ pub(crate) fn resolve<'a>(
     Ok(SocketAddr::new(ip, port))
 }
 
-/// What `--listen-addr` says: an address, that for all of them included, or an interface.
+/// Resolves `--listen-addr`, which may also be an unspecified address.
 pub(crate) fn listening(text: &str) -> Result<SocketAddr, AddressError> {
     const FLAG: &str = "--listen-addr";
     let (host, port) = split(FLAG, text, CLUSTER_PORT)?;
-    Ok(SocketAddr::new(located(FLAG, host, text)?, port))
+    Ok(SocketAddr::new(resolve_host(FLAG, host, text)?, port))
 }
 
-fn located(flag: &'static str, host: &str, text: &str) -> Result<IpAddr, AddressError> {
+fn resolve_host(flag: &'static str, host: &str, text: &str) -> Result<IpAddr, AddressError> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(ip);
     }
@@ -89,7 +93,7 @@ fn located(flag: &'static str, host: &str, text: &str) -> Result<IpAddr, Address
     })
 }
 
-/// As Docker: an interface's one address of version 4, or else its one of version 6.
+/// Returns an interface's only IPv4 address, or else its only IPv6 address, as Docker does.
 fn only_address(
     interface: &str,
     addresses: impl Iterator<Item = IpAddr>,
@@ -108,7 +112,7 @@ fn only_address(
     }
 }
 
-/// One that leads further than a link.
+/// Returns the IP address, unless it is a link-local IPv6 address.
 fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
     let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
     let v6 = address
@@ -122,7 +126,7 @@ fn split<'a>(
     text: &'a str,
     default_port: u16,
 ) -> Result<(&'a str, u16), AddressError> {
-    // An address of version 6 has a port only behind brackets.
+    // An IPv6 address with a port needs brackets.
     let bare = text.parse::<IpAddr>().is_ok() || !text.contains(':');
     if bare {
         return Ok((text, default_port));
@@ -144,8 +148,8 @@ fn split<'a>(
     }
 }
 
-/// The address that this system reaches others from, or its only one.
-fn chosen<'a>(toward: impl IntoIterator<Item = &'a str>) -> Result<IpAddr, AddressError> {
+/// Returns the source address toward other hosts, or else the machine's only address.
+fn default_address<'a>(toward: impl IntoIterator<Item = &'a str>) -> Result<IpAddr, AddressError> {
     let source = |target: &str| {
         let target: SocketAddr = target.parse().ok()?;
         let any: IpAddr = match target {
@@ -157,7 +161,7 @@ fn chosen<'a>(toward: impl IntoIterator<Item = &'a str>) -> Result<IpAddr, Addre
         let ip = socket.local_addr().ok()?.ip();
         (!ip.is_unspecified() && !ip.is_loopback()).then_some(ip)
     };
-    let mut targets = toward.into_iter().chain(ELSEWHERE);
+    let mut targets = toward.into_iter().chain(REMOTE_HOSTS);
     if let Some(ip) = targets.find_map(source) {
         return Ok(ip);
     }
@@ -173,8 +177,7 @@ fn chosen<'a>(toward: impl IntoIterator<Item = &'a str>) -> Result<IpAddr, Addre
     }
 }
 
-/// Whether an address is of the range that ways from networks to the host are numbered from (RFC 6598),
-/// or one of IPv6 that follows from such an address (`shoal_network`).
+/// Whether `ip` is in the uplink range of RFC 6598, or is an IPv6 address that `shoal_network` derives from that range.
 fn is_uplink(ip: IpAddr) -> bool {
     let v4 = match ip {
         IpAddr::V4(ip) => ip,
@@ -188,8 +191,7 @@ fn is_uplink(ip: IpAddr) -> bool {
     v4.octets()[0] == 100 && v4.octets()[1] & 0xc0 == 64
 }
 
-/// Interfaces that are up, with their addresses, those of version 4 first; none of containers, none
-/// that only this machine has.
+/// Lists the addresses of interfaces that are up, IPv4 first, except loopback and container interfaces.
 pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
     let Ok(all) = getifaddrs() else {
         return Vec::new();
@@ -207,9 +209,17 @@ pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
     usable
 }
 
+/// Whether this is the name of an uplink of any daemon.
+fn is_uplink_interface(name: &str) -> bool {
+    let slot = name
+        .get(1 + INSTANCE_LEN..)
+        .and_then(|rest| rest.strip_prefix('u'));
+    name.starts_with('s') && slot.is_some_and(|slot| u32::from_str_radix(slot, 16).is_ok())
+}
+
 /// Removes all addresses of uplinks, which include the gateways of local networks.
 fn without_uplinks(mut all: Vec<(String, IpAddr)>) -> Vec<(String, IpAddr)> {
-    all.retain(|(name, ip)| !is_uplink(*ip) && !super::uplinks::is_interface(name));
+    all.retain(|(name, ip)| !is_uplink(*ip) && !is_uplink_interface(name));
     all
 }
 
@@ -246,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn ways_to_networks_are_no_addresses_of_the_node() {
+    fn uplinks_are_not_addresses_of_the_node() {
         let is = |text: &str| is_uplink(text.parse().unwrap());
         assert!(is("100.64.3.2") && is("100.127.0.1") && is("fd12:3456:789a:bcde::100.64.3.2"));
         assert!(!is("100.128.0.1") && !is("10.64.0.1") && !is("fd12:3456:789a:bcde::10.64.3.2"));
@@ -271,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_reached_is_told() {
+    fn errors_name_the_flag() {
         for bad in [
             "nosuchif0",
             "10.0.0.1:0",

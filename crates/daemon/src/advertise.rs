@@ -1,8 +1,8 @@
-//! Where a node is reached, checked against the addresses that the machine has.
+//! Resolves the addresses that a node advertises, and checks that the machine has them.
 //!
-//! Managers may be reached through NAT. Traffic between containers may not: nodes know each other's tunnels by the addresses
-//! that they send from. So an address that the machine lacks is taken only where it is NAT's for certain, or somebody names
-//! one of the machine's own beside it; any other is a slip that would end in a `Ready` node whose tasks nobody reaches.
+//! The cluster port may be behind NAT, but overlay traffic may not: nodes identify each other's tunnels by source address.
+//! So a non-local address is accepted only if it is public, or if `--data-path-addr` names a local one. Any other is
+//! probably a typo, which would produce a `Ready` node whose tasks are unreachable.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
@@ -10,19 +10,19 @@ use super::address::{self, AddressError, CLUSTER_PORT};
 
 const DATA_PATH: &str = "--data-path-addr";
 
-/// Where a node is reached.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Place {
-    /// Where its cluster port listens when it is a manager; `None` in local mode.
+/// The address flags of `swarm init` and `swarm join`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Addresses {
+    /// `--listen-addr`. `None` with `--local`.
     pub(crate) listen: Option<SocketAddr>,
-    /// Address or interface, as `--advertise-addr` gives it.
+    /// `--advertise-addr`: an address, an interface, or empty.
     pub(crate) advertise: String,
-    /// As `--data-path-addr` gives it.
+    /// `--data-path-addr`: an address, an interface, or empty.
     pub(crate) data_path: String,
 }
 
-impl Place {
-    /// The address for others, and the one for traffic between containers. `toward` are others that this machine reaches.
+impl Addresses {
+    /// Returns the advertised address and the data path address. The routes to `toward` select the defaults.
     pub(crate) fn resolve<'a>(
         &self,
         toward: impl IntoIterator<Item = &'a str> + Clone,
@@ -32,51 +32,49 @@ impl Place {
         let advertised = address::resolve(ADVERTISE, &self.advertise, port, toward.clone())?;
         if !self.data_path.is_empty() {
             let ip = address::resolve(DATA_PATH, &self.data_path, CLUSTER_PORT, [])?.ip();
-            return if is_own(ip) {
+            return if is_local(ip) {
                 Ok((advertised, ip))
             } else {
-                Err(not_own(DATA_PATH, ip))
+                Err(not_local(DATA_PATH, ip))
             };
         }
         let data = data_addr(advertised.ip(), toward);
-        if is_own(data) {
+        if is_local(data) {
             Ok((advertised, data))
         } else {
-            Err(not_own(ADVERTISE, data))
+            Err(not_local(ADVERTISE, data))
         }
     }
 }
 
-/// The address for traffic between containers of a node that is reached at `advertised` and names no other: that one, or,
-/// where a cloud's NAT has given the machine a public address that it does not know of, its own.
+/// The default data path address: `advertised`, or a local address if `advertised` is a public address behind NAT.
 pub(crate) fn data_addr<'a>(
     advertised: IpAddr,
     toward: impl IntoIterator<Item = &'a str>,
 ) -> IpAddr {
-    if !is_public(advertised) || is_own(advertised) {
+    if !is_public(advertised) || is_local(advertised) {
         return advertised;
     }
     let own = address::resolve(DATA_PATH, "", CLUSTER_PORT, toward);
     own.map_or(advertised, |own| own.ip())
 }
 
-/// Whether packets can be sent from `ip`, which the kernel allows for the machine's own addresses, and for those that may
-/// become its own (`ip_nonlocal_bind`).
-pub(crate) fn is_own(ip: IpAddr) -> bool {
+/// Whether the kernel allows binding to `ip`: it is a local address, or `ip_nonlocal_bind` is set.
+pub(crate) fn is_local(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }
 
-fn not_own(flag: &'static str, ip: IpAddr) -> AddressError {
+fn not_local(flag: &'static str, ip: IpAddr) -> AddressError {
     let all = address::interfaces().into_iter();
     let list: Vec<String> = all.map(|(name, ip)| format!("{ip} on {name}")).collect();
-    AddressError::NotOwn {
+    AddressError::NotLocal {
         flag,
         ip,
         list: list.join(", "),
     }
 }
 
-/// Whether `ip` is one that the whole internet knows: not of the ranges for private networks, links, tests and examples.
+/// Whether `ip` is globally routable.
 fn is_public(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => {
@@ -104,12 +102,12 @@ mod tests {
     use super::*;
 
     fn resolve(advertise: &str, data_path: &str) -> Result<(SocketAddr, IpAddr), String> {
-        let place = Place {
+        let addresses = Addresses {
             listen: None,
             advertise: advertise.to_owned(),
             data_path: data_path.to_owned(),
         };
-        place.resolve([]).map_err(|error| error.to_string())
+        addresses.resolve([]).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -128,7 +126,7 @@ mod tests {
             said.contains("no address 192.0.2.77 (--data-path-addr)"),
             "{said}"
         );
-        // NAT, by the word of whoever names both.
+        // With both flags, the advertised address may be behind NAT.
         let (addr, data) = resolve("192.0.2.77", "127.0.0.1").unwrap();
         assert_eq!(addr.to_string(), "192.0.2.77:2377");
         assert_eq!(data.to_string(), "127.0.0.1");

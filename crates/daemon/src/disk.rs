@@ -1,30 +1,30 @@
-//! Whether the disk of the data root has room.
+//! Warns when the data root's file system is almost full.
 
 use nix::sys::statvfs::statvfs;
 
 const GIB: u64 = 1 << 30;
-/// With less than this part left, and less than so many bytes, an image or a log soon finds no room.
-const LITTLE: (u64, u64) = (20, 10 * GIB);
+/// Space is low if less than 1/20 of the disk and less than 10 GiB are free.
+const LOW_SPACE: (u64, u64) = (20, 10 * GIB);
 
-/// Says so when there is little room left for images, volumes and logs.
+/// Returns a warning if little space is left for images, volumes and logs.
 pub(crate) fn warning(data_root: &str) -> Option<String> {
-    // A directory that cannot be asked about has other problems than this.
+    // An unreadable data root causes clearer errors elsewhere.
     let disk = statvfs(data_root).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-    judge(
+    low_space_warning(
         data_root,
         bytes(disk.blocks_available()),
         bytes(disk.blocks()),
     )
 }
 
-fn judge(data_root: &str, free: u64, size: u64) -> Option<String> {
-    let (part, least) = LITTLE;
+fn low_space_warning(data_root: &str, free: u64, size: u64) -> Option<String> {
+    let (fraction, minimum) = LOW_SPACE;
     let gib = |bytes: u64| format!("{}.{} GiB", bytes / GIB, bytes % GIB * 10 / GIB);
-    (free < size / part && free < least).then(|| {
+    (free < size / fraction && free < minimum).then(|| {
         format!(
-            "WARNING: the disk of {data_root} has {} of {} left. \"shoal system df\" shows what images and volumes take, and \
-             \"shoal system prune\" removes what is not in use",
+            "WARNING: the disk of {data_root} has {} of {} left. \"shoal system df\" shows the space that images and volumes use, and \
+             \"shoal system prune\" removes unused data",
             gib(free),
             gib(size)
         )
@@ -37,9 +37,9 @@ mod tests {
 
     #[test]
     fn little_room_is_a_small_part_that_is_also_a_small_number_of_bytes() {
-        assert_eq!(judge("/d", 6 * GIB, 100 * GIB), None);
-        assert_eq!(judge("/d", 40 * GIB, 1000 * GIB), None);
-        let said = judge("/d", GIB + GIB / 2, 100 * GIB).unwrap();
+        assert_eq!(low_space_warning("/d", 6 * GIB, 100 * GIB), None);
+        assert_eq!(low_space_warning("/d", 40 * GIB, 1000 * GIB), None);
+        let said = low_space_warning("/d", GIB + GIB / 2, 100 * GIB).unwrap();
         assert!(said.contains("/d has 1.5 GiB of 100.0 GiB left"), "{said}");
         assert_eq!(warning("/no/such/directory"), None);
     }

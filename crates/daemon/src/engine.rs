@@ -36,7 +36,7 @@ use super::{
 
 /// Answers the API from a node.
 pub(crate) struct Engine {
-    pub(crate) node: Node,
+    pub(crate) node: Arc<Node>,
     pub(crate) machine: Machine,
 }
 

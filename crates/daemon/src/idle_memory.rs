@@ -1,5 +1,5 @@
-//! Gives the program's own pages back when a busy time is over, the start among them: what an idle daemon
-//! occupies is what it uses. Free pages of the heaps are the allocator's part.
+//! Releases the pages of the program's code after each busy period, including the start, so that an idle daemon keeps only
+//! the pages it uses. The allocator releases free heap pages itself.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -7,25 +7,25 @@ use nix::time::{ClockId, clock_gettime};
 use shoal_engine::runtime::memory;
 use tokio::time::{self, Instant};
 
-/// Between looks, as long as there is something to do; the start is over after about this.
+/// The sampling interval while the process is busy.
 const BUSY: Duration = Duration::from_secs(1);
-/// Between looks when there was nothing to do.
+/// The sampling interval while the process is idle.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// A process that takes more of one processor than one in so many is busy.
+/// The process is busy if it uses more than 1/50 of one CPU.
 const IDLE_SHARE: u32 = 50;
 
-/// Gives back at the end of each busy time, until it is dropped.
-pub(crate) async fn keep() -> Infallible {
-    let mut thrift = Thrift::default();
+/// Runs until it is dropped.
+pub(crate) async fn run() -> Infallible {
+    let mut activity = Activity::default();
     let mut last = Instant::now();
     loop {
-        time::sleep(if thrift.was_busy { BUSY } else { IDLE }).await;
+        time::sleep(if activity.was_busy { BUSY } else { IDLE }).await;
         let now = Instant::now();
-        // A clock that cannot be read says that all is idle.
+        // An unreadable clock counts as idle.
         let spent = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID);
         let spent = spent.map_or(Duration::ZERO, Duration::from);
-        if thrift.look(spent, now - last) {
+        if activity.sample(spent, now - last) {
             memory::forget_program();
         }
         last = now;
@@ -33,13 +33,13 @@ pub(crate) async fn keep() -> Infallible {
 }
 
 #[derive(Debug)]
-struct Thrift {
-    /// The processor's time that was spent up to the last look.
+struct Activity {
+    /// The CPU time at the last sample.
     spent: Duration,
     was_busy: bool,
 }
 
-impl Default for Thrift {
+impl Default for Activity {
     fn default() -> Self {
         Self {
             spent: Duration::ZERO,
@@ -48,10 +48,9 @@ impl Default for Thrift {
     }
 }
 
-impl Thrift {
-    /// Whether a busy time has ended in the last `passed`, when the process has spent so much since its
-    /// start.
-    fn look(&mut self, spent: Duration, passed: Duration) -> bool {
+impl Activity {
+    /// Records the total CPU time `spent` after an interval of `passed`. Returns whether a busy period just ended.
+    fn sample(&mut self, spent: Duration, passed: Duration) -> bool {
         let is_busy = spent.saturating_sub(self.spent) > passed / IDLE_SHARE;
         self.spent = spent;
         std::mem::replace(&mut self.was_busy, is_busy) && !is_busy
@@ -64,10 +63,10 @@ mod tests {
 
     #[test]
     fn each_busy_time_ends_once() {
-        let mut thrift = Thrift::default();
+        let mut activity = Activity::default();
         let millis = Duration::from_millis;
         let spent = [800, 820, 825, 2000, 3000, 3050, 3051].map(millis);
-        let due = spent.map(|spent| thrift.look(spent, IDLE));
+        let due = spent.map(|spent| activity.sample(spent, IDLE));
         assert_eq!(due, [false, true, false, false, false, true, false]);
     }
 }

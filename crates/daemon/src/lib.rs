@@ -1,7 +1,7 @@
 //! The daemon: one node, wired together, until it is told to stop.
 //!
 //! ```text
-//! home ─► images, runtime, datapath ─► engine ─► agent ─┬─► node ─► API ─► sockets
+//! dirs ─► images, runtime, datapath ─► engine ─► agent ─┬─► node ─► API ─► sockets
 //!                                               manager ┘
 //! ```
 //!
@@ -9,13 +9,13 @@
 //! takes them over. [`purge`] is the only thing that takes them away.
 
 mod address;
+mod advertise;
 mod config;
+mod directories;
 mod disk;
 mod engine;
 mod events;
-mod home;
 mod idle_memory;
-mod joining;
 mod listen;
 mod logging;
 mod machine;
@@ -23,11 +23,10 @@ mod member;
 mod membership;
 mod node;
 mod pidfile;
-mod place;
 mod purge;
+mod record;
 mod reload;
 mod resolver;
-mod roots;
 mod standalone;
 mod swarm;
 mod translate;
@@ -50,7 +49,7 @@ use shoal_engine::{
     volumes::Volumes,
 };
 use shoal_engine_api as api;
-use shoal_node_agent::{Agent, AgentConfig, describe};
+use shoal_node_agent::{Agent, AgentConfig, Serve, describe};
 use shoal_types::object::NodeDescription;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -60,14 +59,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use self::{
+    advertise::Addresses, directories::Directories, engine::Engine, listen::Bound,
+    logging::Logging, machine::Machine, node::Node, pidfile::Pidfile, reload::Reloader,
+};
 pub use self::{
     config::{Config, Reload},
     listen::{Address, DEFAULT_SOCKET},
     logging::LogConfig,
-};
-use self::{
-    engine::Engine, home::Home, listen::Bound, logging::Logging, machine::Machine,
-    member::ServeApi, node::Node, pidfile::Pidfile, place::Place, reload::Reloader,
 };
 
 /// How long the parts of a daemon have to end; after that it ends as a killed one does, which loses nothing either.
@@ -116,7 +115,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     if !config.null_runtime && !shoal_engine::runtime::kernel_is_new_enough() {
         bail!("containers need Linux 5.12 or later; Debian 11 has a newer kernel in its backports");
     }
-    let home = Home::open(&config.data_root, &config.exec_root)?;
+    let dirs = Directories::open(&config.data_root, &config.exec_root)?;
     let stop = CancellationToken::new();
     let mut listeners = Vec::new();
     for address in addresses {
@@ -125,42 +124,37 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     let _pidfile = Pidfile::write(&config.pidfile)?;
     let mut public: Vec<PathBuf> = addresses.iter().filter_map(Address::socket).collect();
     public.push(config.pidfile.clone());
-    roots::restrict(&home.data, &home.exec, &public)?;
+    directories::restrict(&dirs.data, &dirs.exec, &public)?;
 
     if config.null_runtime {
-        home.check_null_runtime()?;
+        dirs.check_null_runtime()?;
     }
     // Complete before the agent looks at the networks it finds: without the node's address it would
     // take their ways to other nodes away.
-    let membership = home.membership()?;
+    let membership = dirs.record()?;
     let cluster = membership.filter(|membership| membership.listen.is_some());
     let description = NodeDescription {
         data_addr: cluster.and_then(|membership| membership.data_addr().ok()),
         ..describe(config.labels.clone(), config.generic_resources.clone())
     };
     let socket = addresses.iter().find_map(Address::socket);
-    let agent = start_agent(&home, &config, description.clone(), socket).await?;
+    let agent = start_agent(&dirs, &config, description.clone(), socket).await?;
     // A supervisor of an earlier release creates its files with wider modes.
-    roots::restrict(&home.data, &home.exec, &public)?;
+    directories::restrict(&dirs.data, &dirs.exec, &public)?;
     let open = listeners.iter().filter_map(Bound::warning).collect();
-    let machine = Machine::read(&home, &config, &description, open);
+    let machine = Machine::read(&dirs, &config, &description, open);
     // The API needs the node, and the node's cluster port serves the API.
     let for_managers: Arc<OnceLock<api::Api>> = Arc::default();
     let serving = for_managers.clone();
-    let serve_api: ServeApi = Arc::new(move |stream| {
+    let serve_api: Serve = Arc::new(move |stream| {
         // A caller that is too early asks again.
         if let Some(api) = serving.get() {
             tokio::spawn(api::serve_stream(api.clone(), stream));
         }
     });
-    let node = Node::open(home, agent, serve_api).await?;
+    let node = Node::open(dirs, agent, serve_api).await?;
     if config.local && node.member().is_none() && !node.is_locked() {
-        let place = Place {
-            listen: None,
-            advertise: String::new(),
-            data_path: String::new(),
-        };
-        node.init(place, |_options| {}).await?;
+        node.init(Addresses::default(), |_options| {}).await?;
     }
 
     let engine = api::Engine::new(Engine {
@@ -194,8 +188,8 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         _ = terminate.recv() => info!("stopping: SIGTERM"),
         _ = interrupt.recv() => info!("stopping: SIGINT"),
         Some(_) = serving.join_next() => warn!("stopping: a listener ended"),
-        reason = node.failed() => failure = Some(reason),
-        never = idle_memory::keep() => match never {},
+        reason = node.storage_failure() => failure = Some(reason),
+        never = idle_memory::run() => match never {},
     }
     stop.cancel();
     let endings = node.agent().endings();
@@ -210,7 +204,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
             "stopped without waiting any longer for all parts to end; containers and networks go on"
         ),
     }
-    if node::is_going_down().await {
+    if node::is_host_shutting_down().await {
         let engine = node.agent().engine();
         engine.shutdown().await;
         engine.end(endings).await;
@@ -224,20 +218,20 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
 }
 
 async fn start_agent(
-    home: &Home,
+    dirs: &Directories,
     config: &Config,
     mut description: NodeDescription,
     socket: Option<PathBuf>,
 ) -> Result<Agent> {
     // First, because it tells a new data root from an old one by the directories in it.
-    let uplink_pool = uplinks::select(home, config)?;
+    let uplink_pool = uplinks::select(dirs, config)?;
     let images = ImageStore::open(ImageConfig {
         registry: config.registries.clone(),
-        ..ImageConfig::new(home.directory("image")?)
+        ..ImageConfig::new(dirs.directory("image")?)
     })
     .await
     .context("open the image store")?;
-    let runtime = runtime_config(home)?;
+    let runtime = runtime_config(dirs)?;
     let runtime = if config.null_runtime {
         Runtime::fake(runtime)
     } else {
@@ -259,14 +253,14 @@ async fn start_agent(
         // Configured servers do not follow resolv.conf: the agent keeps them when reading fails.
         (configured, || Err(io::ErrorKind::Unsupported.into()))
     };
-    let datapath = Datapath::open(network_config(home, uplink_pool, servers))
+    let datapath = Datapath::open(network_config(dirs, uplink_pool, servers))
         .await
         .context("open the datapath")?;
     description.set_tunnel_key(datapath.tunnel_key().await);
     let engine = shoal_engine::Engine::open(EngineConfig {
-        dir: home.directory("engine")?,
-        volatile: home.exec.join("engine"),
-        volumes: Volumes::open(home.directory("volumes")?).context("open the volumes")?,
+        dir: dirs.directory("engine")?,
+        volatile: dirs.exec.join("engine"),
+        volumes: Volumes::open(dirs.directory("volumes")?).context("open the volumes")?,
         images,
         runtime,
         host_subnets: datapath.taken_subnets().await,
@@ -279,31 +273,31 @@ async fn start_agent(
         socket,
     });
     Ok(Agent::start(AgentConfig {
-        dir: home.directory("agent")?,
-        volatile: home.exec.clone(),
+        dir: dirs.directory("agent")?,
+        volatile: dirs.exec.clone(),
         engine: engine.context("open the containers")?,
         description,
         name_servers,
     }))
 }
 
-fn runtime_config(home: &Home) -> Result<RuntimeConfig> {
+fn runtime_config(dirs: &Directories) -> Result<RuntimeConfig> {
     Ok(RuntimeConfig {
-        exec_root: home.exec.clone(),
-        state_root: home.directory("containers")?,
+        exec_root: dirs.exec.clone(),
+        state_root: dirs.directory("containers")?,
         supervisor_exe: std::env::current_exe().context("find the own executable")?,
-        cgroup_parent: home.cgroup_parent(),
+        cgroup_parent: dirs.cgroup_parent(),
     })
 }
 
 fn network_config(
-    home: &Home,
+    dirs: &Directories,
     uplink_pool: Ipv4Net,
     dns_upstreams: Vec<SocketAddr>,
 ) -> NetworkConfig {
     NetworkConfig {
-        exec_root: home.exec.clone(),
-        instance: home.instance.clone(),
+        exec_root: dirs.exec.clone(),
+        instance: dirs.instance.clone(),
         uplink_pool,
         dns_upstreams,
     }

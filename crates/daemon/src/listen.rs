@@ -1,4 +1,4 @@
-//! Where the API listens.
+//! The sockets that the API listens on.
 
 use std::{
     fmt, fs,
@@ -23,14 +23,14 @@ use tracing::warn;
 
 pub const DEFAULT_SOCKET: &str = "/run/shoal/shoal.sock";
 
-/// Only root and its group may command containers.
+/// Only root and the socket's group may use the API.
 const SOCKET_MODE: u32 = 0o660;
 
-/// dockerd's, for what a word leaves out.
+/// The defaults of dockerd for an incomplete TCP address.
 const DEFAULT_TCP_HOST: &str = "localhost";
 const DEFAULT_TCP_PORT: u16 = 2375;
 
-/// A `--host` word.
+/// A value of `--host`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Address {
     Unix(PathBuf),
@@ -44,7 +44,7 @@ pub(crate) enum Bound {
 }
 
 impl Address {
-    /// Takes what dockerd takes: without a scheme it is an address of TCP, and what is missing there has a default.
+    /// Parses an address as dockerd does: the scheme defaults to TCP, and the host and port have defaults.
     pub fn parse(text: &str) -> Result<Self> {
         let trimmed = text.trim();
         if let Some(path) = trimmed.strip_prefix("unix://") {
@@ -55,20 +55,20 @@ impl Address {
         }
         let address = trimmed.strip_prefix("tcp://").unwrap_or(trimmed);
         if trimmed.starts_with('/') {
-            bail!("invalid --host {text:?}: a socket of this machine is written unix://{trimmed}");
+            bail!("invalid --host {text:?}: write a Unix socket as unix://{trimmed}");
         }
         if trimmed.is_empty() || address.contains('/') {
             bail!("invalid --host {text:?}: expected unix://PATH or tcp://HOST:PORT");
         }
         let Some((host, port)) = split(address) else {
             bail!(
-                "invalid --host {text:?}: expected HOST:PORT after tcp://, an address of IPv6 in brackets"
+                "invalid --host {text:?}: expected HOST:PORT after tcp://, with an IPv6 address in brackets"
             );
         };
         Ok(Self::Tcp(format!("{host}:{port}")))
     }
 
-    /// The path of a socket of this machine, as it is without links.
+    /// The canonical path of a Unix socket.
     pub(crate) fn socket(&self) -> Option<PathBuf> {
         match self {
             Self::Unix(path) => path.canonicalize().ok(),
@@ -76,34 +76,35 @@ impl Address {
         }
     }
 
-    /// Listens; a unix socket is then for root and `group`, when there is such a group.
+    /// Binds the address. A Unix socket is assigned to `group`, if that group exists.
     pub(crate) async fn bind(&self, group: &str) -> Result<Bound> {
         match self {
             Self::Unix(path) => {
-                take_dead_socket_away(path)?;
+                remove_stale_socket(path)?;
                 if let Some(parent) = path.parent() {
-                    fs::create_dir_all(parent)
-                        .with_context(|| format!("make directory {}", parent.display()))?;
+                    fs::create_dir_all(parent).with_context(|| {
+                        format!("failed to create the directory {}", parent.display())
+                    })?;
                 }
                 let listener = UnixListener::bind(path)
-                    .with_context(|| format!("listen on {}", path.display()))?;
+                    .with_context(|| format!("failed to listen on {}", path.display()))?;
                 let file = SocketFile::new(path)?;
                 fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))
-                    .with_context(|| format!("set the mode of {}", path.display()))?;
-                give_to(path, group)?;
+                    .with_context(|| format!("failed to set the mode of {}", path.display()))?;
+                set_group(path, group)?;
                 Ok(Bound::Unix(listener, file))
             }
             Self::Tcp(address) => {
                 warn!(
                     address,
-                    "the API is open without TLS: everybody who reaches this address commands this machine as root, and so \
-                     may scripts in a browser on this machine"
+                    "the API is open without TLS: anyone who can reach this address has root access to this machine, \
+                     including scripts in a local browser"
                 );
                 let listener = TcpListener::bind(address)
                     .await
-                    .with_context(|| format!("listen on {address}"))?;
+                    .with_context(|| format!("failed to listen on {address}"))?;
                 let address = match listener.local_addr() {
-                    // Any free port was asked for.
+                    // Report the port that the kernel chose.
                     Ok(bound) if address.ends_with(":0") => bound.to_string(),
                     _ => address.clone(),
                 };
@@ -113,7 +114,7 @@ impl Address {
     }
 }
 
-/// Host and port of an address; `None` when it is none.
+/// Splits an address into host and port. Returns `None` if it is malformed.
 fn split(address: &str) -> Option<(&str, u16)> {
     if let Some((host, port)) = address.rsplit_once(':')
         && host.parse::<Ipv6Addr>().is_ok()
@@ -137,37 +138,40 @@ fn split(address: &str) -> Option<(&str, u16)> {
     }
 }
 
-/// As dockerd does: a group that does not exist leaves the socket to root.
-fn give_to(path: &Path, group: &str) -> Result<()> {
-    match Group::from_name(group).with_context(|| format!("look for group {group}"))? {
-        Some(group) => chown(path, None, Some(group.gid))
-            .with_context(|| format!("give {} to group {}", path.display(), group.name)),
+/// Assigns the socket to `group`. As in dockerd, a missing group is not an error.
+fn set_group(path: &Path, group: &str) -> Result<()> {
+    match Group::from_name(group).with_context(|| format!("failed to look up the group {group}"))? {
+        Some(group) => chown(path, None, Some(group.gid)).with_context(|| {
+            format!(
+                "failed to assign {} to the group {}",
+                path.display(),
+                group.name
+            )
+        }),
         None => Ok(()),
     }
 }
 
-/// The file of a socket that nobody listens on was left by a daemon that was killed. Any other file is not ours.
-fn take_dead_socket_away(path: &Path) -> Result<()> {
+/// Removes the socket that a killed daemon left behind. Fails if the path is in use or is not a socket.
+fn remove_stale_socket(path: &Path) -> Result<()> {
     let Ok(data) = fs::symlink_metadata(path) else {
         return Ok(());
     };
     let shown = path.display();
-    // The installer's link at Docker's path gives way to a real socket.
+    // The installer's link at Docker's socket path may be replaced.
     if fs::read_link(path).is_ok_and(|target| target == Path::new(DEFAULT_SOCKET)) {
-        return fs::remove_file(path).with_context(|| format!("remove the link {shown}"));
+        return fs::remove_file(path).with_context(|| format!("failed to remove the link {shown}"));
     }
     if !data.file_type().is_socket() {
-        bail!(
-            "--host unix://{shown} is a file that is no socket, and stays as it is: name another path"
-        );
+        bail!("--host unix://{shown} exists and is not a socket: use another path");
     }
     if !is_dead_socket(path) {
         bail!("{shown} is in use by another daemon");
     }
-    fs::remove_file(path).with_context(|| format!("take the stale socket {shown} away"))
+    fs::remove_file(path).with_context(|| format!("failed to remove the stale socket {shown}"))
 }
 
-/// Whether a file is a socket that nobody listens on. Does not wait for a process that accepts nothing.
+/// Whether the path is a socket without a listener. Never blocks.
 pub(crate) fn is_dead_socket(path: &Path) -> bool {
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let is_socket = fs::symlink_metadata(path).is_ok_and(|data| data.file_type().is_socket());
@@ -178,7 +182,7 @@ pub(crate) fn is_dead_socket(path: &Path) -> bool {
     is_socket && socket::connect(socket.as_raw_fd(), &address) == Err(Errno::ECONNREFUSED)
 }
 
-/// The file of a socket that we listen on. Goes with this, unless it is another one by then.
+/// Removes a socket file when dropped, unless the file has been replaced.
 pub(crate) struct SocketFile {
     path: PathBuf,
     identity: (u64, u64),
@@ -187,7 +191,7 @@ pub(crate) struct SocketFile {
 impl SocketFile {
     fn new(path: &Path) -> Result<Self> {
         let data = fs::symlink_metadata(path);
-        let data = data.with_context(|| format!("look at {}", path.display()))?;
+        let data = data.with_context(|| format!("failed to stat {}", path.display()))?;
         Ok(Self {
             path: path.to_owned(),
             identity: (data.dev(), data.ino()),
@@ -199,7 +203,7 @@ impl Drop for SocketFile {
     fn drop(&mut self) {
         let data = fs::symlink_metadata(&self.path);
         if data.is_ok_and(|data| (data.dev(), data.ino()) == self.identity) {
-            // Gone already is as good.
+            // The file may already be gone.
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -213,7 +217,7 @@ impl Bound {
         }
     }
 
-    /// What `info` warns of: Docker's words.
+    /// Docker's warning for `info` about an unencrypted TCP socket.
     pub(crate) fn warning(&self) -> Option<String> {
         let Self::Tcp(_, address) = self else {
             return None;
@@ -300,11 +304,11 @@ mod tests {
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let second = address.bind("no-such-group").await.unwrap();
 
-        // Somebody else's by now.
+        // Another program replaces the file.
         fs::remove_file(&path).unwrap();
         fs::write(&path, "precious").unwrap();
         drop(second);
-        assert!(refusal().await.unwrap().contains("no socket"));
+        assert!(refusal().await.unwrap().contains("not a socket"));
         assert_eq!(fs::read_to_string(&path).unwrap(), "precious");
     }
 

@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use anyhow::{Context, Result};
 use tracing_subscriber::{EnvFilter, Registry, fmt, prelude::*, reload};
 
-/// Replaces `--log-level` when it is set, in the syntax of tracing's `EnvFilter`.
+/// This variable overrides `--log-level`, in the syntax of tracing's `EnvFilter`.
 const LOG_VARIABLE: &str = "SHOAL_LOG";
 
 /// The level and format of the daemon's log.

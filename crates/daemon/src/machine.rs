@@ -10,7 +10,7 @@ use shoal_engine_api::engine::{Limits, LocalEvent, NodeInfo};
 use shoal_types::object::NodeDescription;
 use tokio::sync::broadcast;
 
-use super::{config::Config, home::Home};
+use super::{config::Config, directories::Directories};
 
 /// Facts about the machine and the daemon's current settings. Clones share them.
 #[derive(Debug, Clone)]
@@ -22,7 +22,7 @@ pub(crate) struct Machine {
 impl Machine {
     /// `open` are the warnings about addresses that the API listens on.
     pub(crate) fn read(
-        home: &Home,
+        dirs: &Directories,
         config: &Config,
         description: &NodeDescription,
         open: Vec<String>,
@@ -39,7 +39,7 @@ impl Machine {
         let shown = config.registries.proxies.masked();
         let limits = LimitSupport::of_kernel();
         let info = NodeInfo {
-            id: home.instance.clone(),
+            id: dirs.instance.clone(),
             hostname: description.hostname.clone(),
             kernel_version: kernel,
             operating_system: field("PRETTY_NAME"),
@@ -53,7 +53,7 @@ impl Machine {
                 1
             },
             cgroup_driver: "cgroupfs".to_owned(),
-            data_root: home.data.to_string_lossy().into_owned(),
+            data_root: dirs.data.to_string_lossy().into_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             commit: config.commit.to_owned(),
             build_time: String::new(),

@@ -1,4 +1,4 @@
-//! The node's place in a swarm, as the API asks for it and changes it.
+//! The node's addresses in a swarm, as the API asks for it and changes it.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -11,11 +11,10 @@ use shoal_types::{NodeId, object::UnlockKey};
 
 use super::{
     address,
+    advertise::Addresses,
     engine::{Engine, failed},
-    joining::Joining,
-    member::{ANY, MemberError},
-    node::{Attempt, InitError, JoinError, LeaveError},
-    place::Place,
+    member::MemberError,
+    node::{InitError, JoinError, JoinParams, LeaveError, PendingJoin},
     swarm,
 };
 
@@ -25,20 +24,21 @@ impl Engine {
             return SwarmState::Locked;
         }
         let Some(member) = self.node.member() else {
-            return match self.node.attempt() {
+            return match self.node.pending_join() {
                 None => SwarmState::Inactive,
-                Some(Attempt::Waits(why)) => SwarmState::Pending(why),
-                Some(Attempt::Refused(why)) => SwarmState::Error(why),
+                Some(PendingJoin::Retrying(why)) => SwarmState::Pending(why),
+                Some(PendingJoin::Failed(why)) => SwarmState::Error(why),
             };
         };
         let node = member.node();
-        let links = member.links.as_ref();
+        let connector = member.connector.as_ref();
         let Some(manager) = member.manager() else {
             let managers = self.node.agent().assignments().managers.clone();
             let addr = self.node.agent().description().data_addr;
             return SwarmState::Active(Box::new(ActiveSwarm {
                 node,
                 node_addr: member
+                    .record()
                     .advertised()
                     .map(|addr| addr.ip())
                     .ok()
@@ -47,8 +47,8 @@ impl Engine {
                 control: None,
                 leader: None,
                 managers: managers.into_iter().map(|m| (m.node, m.addr)).collect(),
-                trust_root: links.map_or_else(String::new, |links| {
-                    swarm::pem(links.credentials().root_certificate())
+                trust_root: connector.map_or_else(String::new, |connector| {
+                    swarm::pem(connector.credentials().root_certificate())
                 }),
                 tokens: Tokens::default(),
                 reachability: BTreeMap::new(),
@@ -69,7 +69,7 @@ impl Engine {
             .collect();
         let trouble = member.no_quorum();
         let trust = state.cluster().map(|cluster| &cluster.trust);
-        let (trust_root, tokens) = match (trust, links) {
+        let (trust_root, tokens) = match (trust, connector) {
             (Some(trust), Some(_)) => (swarm::pem(&trust.root_certificate), swarm::tokens(trust)),
             _ => (String::new(), Tokens::default()),
         };
@@ -93,14 +93,14 @@ impl Engine {
     }
 
     pub(crate) async fn init_swarm(&self, request: InitRequest) -> Result<NodeId> {
-        let place = Place {
+        let addresses = Addresses {
             listen: Some(listening(request.listen.as_deref())?),
             advertise: request.advertise,
             data_path: request.data_path,
         };
         if request.force_new_cluster {
             let node = self.node.clone();
-            let forced = tokio::spawn(async move { node.force_new(place).await });
+            let forced = tokio::spawn(async move { node.force_new_cluster(addresses).await });
             let forced = forced.await.map_err(failed("force a new cluster"))?;
             return forced.map_err(|error| match error {
                 InitError::Member(MemberError::Address(error)) => {
@@ -130,7 +130,7 @@ impl Engine {
         };
         let node = self.node.clone();
         // In a task of its own: a client that hangs up must not leave half a swarm.
-        let initialised = tokio::spawn(async move { node.init(place, edit).await });
+        let initialised = tokio::spawn(async move { node.init(addresses, edit).await });
         let initialised = initialised.await.map_err(failed("initialise the swarm"))?;
         initialised.map_err(|error| match error {
             InitError::AlreadyMember => EngineError::Unavailable(error.to_string()),
@@ -147,8 +147,8 @@ impl Engine {
 
     pub(crate) async fn join_swarm(&self, request: JoinRequest) -> Result<()> {
         let token = request.token.parse::<JoinToken>();
-        let joining = Joining {
-            place: Place {
+        let params = JoinParams {
+            addresses: Addresses {
                 listen: Some(listening(request.listen.as_deref())?),
                 advertise: request.advertise,
                 data_path: request.data_path,
@@ -159,13 +159,13 @@ impl Engine {
         };
         let node = self.node.clone();
         // In a task of its own: a client that hangs up must not leave half a member.
-        let joined = tokio::spawn(async move { node.join(joining).await });
+        let joined = tokio::spawn(async move { node.join(params).await });
         let joined = joined.await.map_err(failed("join the swarm"))?;
-        joined.map(drop).map_err(|error| match error {
+        joined.map_err(|error| match error {
             JoinError::AlreadyMember
             | JoinError::Failed(_)
             | JoinError::Unreachable(_)
-            | JoinError::Later(_) => EngineError::Unavailable(error.to_string()),
+            | JoinError::Pending(_) => EngineError::Unavailable(error.to_string()),
             JoinError::Address(_) | JoinError::Refused(_) => {
                 EngineError::Invalid(error.to_string())
             }
@@ -199,12 +199,12 @@ impl Engine {
             LeaveError::NotMember | LeaveError::Manager { .. } => {
                 EngineError::Unavailable(error.to_string())
             }
-            LeaveError::Home(_) => failed("leave the swarm")(error),
+            LeaveError::Directory(_) => failed("leave the swarm")(error),
         })
     }
 }
 
 fn listening(text: Option<&str>) -> Result<SocketAddr> {
-    let found = text.map_or(Ok(ANY), address::listening);
+    let found = text.map_or(Ok(address::DEFAULT_LISTEN), address::listening);
     found.map_err(|error| EngineError::Invalid(error.to_string()))
 }

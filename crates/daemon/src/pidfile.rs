@@ -1,4 +1,4 @@
-//! The file with the daemon's pid.
+//! The daemon's pid file.
 
 use std::{
     fs, io,
@@ -8,24 +8,24 @@ use std::{
 use anyhow::{Context, Result, bail};
 use tracing::warn;
 
-/// A file with the daemon's pid, there for as long as the daemon runs.
+/// Removes the pid file when dropped.
 pub(crate) struct Pidfile(PathBuf);
 
 impl Pidfile {
-    /// Writes the file, unless another daemon that runs has written it: whoever ends a daemon by its pidfile shall not end
-    /// another one. Then there is none. A file that holds anything but a pid is no pidfile, and stays.
+    /// Writes the pid file. Returns `None` if it belongs to another running daemon, so that scripts do not kill the wrong
+    /// one. Fails if the file holds anything other than a pid.
     pub(crate) fn write(path: &Path) -> Result<Option<Self>> {
         match fs::read(path) {
-            Ok(bytes) => match holder(&bytes) {
+            Ok(bytes) => match parse_pid(&bytes) {
                 None => bail!(
-                    "--pidfile {} holds something else than a pid, and stays as it is: name another file",
+                    "--pidfile {} exists and does not hold a pid: use another file",
                     path.display()
                 ),
                 Some(pid) if is_other_daemon(pid) => {
                     warn!(
                         path = %path.display(),
                         pid,
-                        "the pidfile is that of another daemon, which runs: this one has none; give it another --pidfile"
+                        "the pid file belongs to another running daemon, so this daemon writes none; set another --pidfile"
                     );
                     return Ok(None);
                 }
@@ -33,27 +33,28 @@ impl Pidfile {
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                return Err(error).with_context(|| format!("read the pidfile {}", path.display()));
+                return Err(error)
+                    .with_context(|| format!("failed to read the pid file {}", path.display()));
             }
         }
         fs::write(path, format!("{}\n", std::process::id()))
-            .with_context(|| format!("write the pidfile {}", path.display()))?;
+            .with_context(|| format!("failed to write the pid file {}", path.display()))?;
         Ok(Some(Self(path.to_owned())))
     }
 }
 
 impl Drop for Pidfile {
     fn drop(&mut self) {
-        let is_ours = |bytes: Vec<u8>| holder(&bytes) == Some(std::process::id());
+        let is_ours = |bytes: Vec<u8>| parse_pid(&bytes) == Some(std::process::id());
         if fs::read(&self.0).is_ok_and(is_ours) {
-            // Somebody may have taken it away; there is nothing more to do about it.
+            // The file may already be gone.
             let _ = fs::remove_file(&self.0);
         }
     }
 }
 
-/// The pid in a pidfile, 0 when it is empty; `None` when it is none.
-fn holder(bytes: &[u8]) -> Option<u32> {
+/// Parses a pid file. An empty file yields 0.
+fn parse_pid(bytes: &[u8]) -> Option<u32> {
     let text = std::str::from_utf8(bytes).ok()?.trim();
     if text.is_empty() {
         Some(0)
@@ -62,7 +63,7 @@ fn holder(bytes: &[u8]) -> Option<u32> {
     }
 }
 
-/// Whether a process runs that is a daemon, and not this one. The pid may have been given to another program since.
+/// Whether `pid` is another daemon. The pid may have been reused by another program.
 fn is_other_daemon(pid: u32) -> bool {
     let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     pid != std::process::id() && words.split(|byte| *byte == 0).nth(1) == Some(b"daemon")
@@ -101,7 +102,7 @@ mod tests {
             .unwrap();
         let of_other = format!("{}\n", other.id());
         fs::write(&path, &of_other).unwrap();
-        // The kernel tells of its words a moment after its start.
+        // The command line appears in /proc shortly after the process starts.
         while !is_other_daemon(other.id()) && other.try_wait().unwrap().is_none() {
             std::thread::yield_now();
         }

@@ -1,4 +1,4 @@
-//! Takes away every trace of a daemon: containers, networks, cgroups and directories.
+//! Removes a daemon's containers, networks, cgroups and directories.
 
 use std::{
     path::{Path, PathBuf},
@@ -6,21 +6,25 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail};
+use shoal_engine::error_chain;
 use shoal_engine::{datapath::Datapath, runtime::Runtime};
 
-use super::{home::Home, network_config, roots, runtime_config, uplinks};
+use super::{
+    directories::{self, Directories},
+    network_config, runtime_config, uplinks,
+};
 
-/// A supervisor that has not listed its containers by then does not answer at all.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long the supervisor may take to list its containers.
+const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Removes everything the daemon of these directories made, and nothing that others put there. It must not run; nothing is
-/// wrong with directories that do not exist. Goes on after an error, and reports all of them.
+/// Removes everything that a stopped daemon created, and nothing else. Missing directories are not an error. Continues after
+/// errors, and reports all of them.
 pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<String>)>> {
-    let Some(home) = Home::open_existing(data, exec)? else {
+    let Some(dirs) = Directories::open_existing(data, exec)? else {
         for directory in [data, exec] {
             if directory.exists() {
                 bail!(
-                    "{} was not made by a daemon: nothing is removed",
+                    "{} was not created by a daemon: nothing was removed",
                     directory.display()
                 );
             }
@@ -28,41 +32,44 @@ pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<
         return Ok(Vec::new());
     };
     let mut errors = Vec::new();
-    if let Err(error) = remove_containers(&home).await {
+    if let Err(error) = remove_containers(&dirs).await {
         errors.push(format!("{error:#}"));
     }
-    let config = network_config(&home, uplinks::legacy(&home.instance), Vec::new());
+    let config = network_config(&dirs, uplinks::legacy(&dirs.instance), Vec::new());
     // Removal finds everything by name, whatever the pool is.
     for error in Datapath::remove_all(config).await {
-        errors.push(super::translate::chain(&error));
+        errors.push(error_chain(&error));
     }
-    // They may be there for this process alone.
-    match roots::mounts_in_the_way(&home.data, &home.exec) {
+    // These mounts may exist only in this process's mount namespace.
+    match directories::foreign_mounts(&dirs.data, &dirs.exec) {
         Ok(mounted) => errors.extend(mounted.iter().map(|target| {
             let target = target.display();
-            format!("something is mounted on {target}, and would be emptied: unmount it first")
+            format!("the file system mounted on {target} would be emptied: unmount it first")
         })),
-        Err(error) => errors.push(format!("list what is mounted: {error}")),
+        Err(error) => errors.push(format!("failed to list mounts: {error}")),
     }
     if !errors.is_empty() {
         bail!("not everything was removed:\n  {}", errors.join("\n  "));
     }
-    Ok(roots::remove(&home.data, &home.exec)?)
+    Ok(directories::remove(&dirs.data, &dirs.exec)?)
 }
 
-async fn remove_containers(home: &Home) -> Result<()> {
-    let config = runtime_config(home)?;
+async fn remove_containers(dirs: &Directories) -> Result<()> {
+    let config = runtime_config(dirs)?;
     let answer = async {
         let runtime = Runtime::open(config).await;
-        let runtime = runtime.context("reach the supervisor")?;
-        let containers = runtime.list().await.context("list the containers")?;
+        let runtime = runtime.context("failed to connect to the supervisor")?;
+        let containers = runtime
+            .list()
+            .await
+            .context("failed to list the containers")?;
         anyhow::Ok((runtime, containers))
     };
-    let answer = tokio::time::timeout(PATIENCE, answer).await;
+    let answer = tokio::time::timeout(SUPERVISOR_TIMEOUT, answer).await;
     let (runtime, containers) = answer.map_err(|_elapsed| {
         anyhow!(
-            "the process that keeps the containers (shoal supervisor --exec-root {}) does not answer: end it, and try again",
-            home.exec.display()
+            "the supervisor (shoal supervisor --exec-root {}) does not answer: kill it and try again",
+            dirs.exec.display()
         )
     })??;
     let mut deleting = tokio::task::JoinSet::new();
@@ -70,7 +77,7 @@ async fn remove_containers(home: &Home) -> Result<()> {
         let runtime = runtime.clone();
         deleting.spawn(async move {
             let deleted = runtime.delete(&container.id).await;
-            deleted.with_context(|| format!("remove container {}", container.id))
+            deleted.with_context(|| format!("failed to remove container {}", container.id))
         });
     }
     let mut failed = Vec::new();
@@ -82,13 +89,13 @@ async fn remove_containers(home: &Home) -> Result<()> {
     if !failed.is_empty() {
         bail!("{}", failed.join("; "));
     }
-    // What they hold is not ours: it must be out of reach when directories are removed.
-    for target in runtime.mounts_below(&home.data.join("volumes")).await? {
+    // Mounted volumes hold foreign data, so they are unmounted before any directory is removed.
+    for target in runtime.mounts_below(&dirs.data.join("volumes")).await? {
         let unmounted = runtime.unmount(target.clone()).await;
-        unmounted.with_context(|| format!("unmount {}", target.display()))?;
+        unmounted.with_context(|| format!("failed to unmount {}", target.display()))?;
     }
     runtime
         .shutdown_supervisor()
         .await
-        .context("end the supervisor")
+        .context("failed to stop the supervisor")
 }

@@ -1,25 +1,24 @@
-//! The node's own name servers and search domains: resolv.conf(5).
+//! Reads the host's name servers and search domains from resolv.conf(5).
 
 use std::{
     fs, io,
     net::{IpAddr, SocketAddr},
 };
 
-/// What containers inherit.
+/// The DNS settings that containers inherit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Resolver {
-    /// In order of preference; asked for every name the cluster does not know.
+    /// The upstream servers for names outside the cluster, in order of preference.
     pub(crate) servers: Vec<SocketAddr>,
     pub(crate) search: Vec<String>,
 }
 
-/// The node's own, as they are now.
+/// Reads the host's current settings.
 pub(crate) fn read() -> io::Result<Resolver> {
     fs::read_to_string("/etc/resolv.conf").map(|text| parse(&text))
 }
 
-/// Reads the text of a resolv.conf. Lines it does not know, and servers that are not addresses (with a
-/// scope, say), are passed over, as the C library does.
+/// Parses a resolv.conf. Like the C library, it skips unknown lines and servers that are not plain addresses.
 pub(crate) fn parse(text: &str) -> Resolver {
     let mut resolver = Resolver::default();
     for line in text.lines() {

@@ -16,10 +16,7 @@ use nix::ifaddrs::getifaddrs;
 use shoal_engine::datapath::{Ipv4Net, blocked_ranges};
 use tracing::{debug, warn};
 
-use super::{
-    config::Config,
-    home::{Home, INSTANCE_LEN},
-};
+use super::{config::Config, directories::Directories};
 
 /// The third octets of the /20 pools in 169.254.0.0/16 (RFC 3927). Cloud metadata services and node-local resolvers use the
 /// blocks that are left out.
@@ -28,7 +25,7 @@ const LINK_LOCAL: [u8; 10] = [64, 80, 96, 112, 128, 144, 176, 192, 208, 224];
 /// The number of /16 pools in 100.64.0.0/10 (RFC 6598), which releases up to 0.2.0 use.
 const SHARED: u8 = 64;
 
-/// What the host uses now.
+/// The addresses that are in use on the host.
 #[derive(Default)]
 struct Host {
     /// The addresses of this daemon's uplinks.
@@ -40,13 +37,13 @@ struct Host {
 
 /// Returns the configured pool, or else the automatic pool, which is stored so that it survives a reboot. Must be called before the
 /// daemon creates its directories.
-pub(crate) fn select(home: &Home, config: &Config) -> Result<Ipv4Net> {
-    let is_new = !home.data.join("agent").exists();
-    let path = home.directory("engine")?.join("uplink-pool");
+pub(crate) fn select(dirs: &Directories, config: &Config) -> Result<Ipv4Net> {
+    let is_new = !dirs.data.join("agent").exists();
+    let path = dirs.directory("engine")?.join("uplink-pool");
     if let Some(pool) = config.uplink_pool {
         return Ok(pool);
     }
-    let mut host = look(&home.instance);
+    let mut host = observe(&dirs.instance);
     let networks = &config.networks;
     host.blocked
         .extend(networks.pools.iter().map(|pool| pool.base));
@@ -56,8 +53,8 @@ pub(crate) fn select(home: &Home, config: &Config) -> Result<Ipv4Net> {
         .ok()
         .and_then(|text| text.parse().ok());
     // Firewall rules of an upgraded host may name the old range.
-    let previous = stored.or_else(|| (!is_new).then(|| legacy(&home.instance)));
-    let pool = choose(&home.instance, previous, &host, claim);
+    let previous = stored.or_else(|| (!is_new).then(|| legacy(&dirs.instance)));
+    let pool = choose(&dirs.instance, previous, &host, claim);
     if let Some(previous) =
         previous.filter(|previous| host.is_blocked(*previous) && *previous != pool)
     {
@@ -67,7 +64,7 @@ pub(crate) fn select(home: &Home, config: &Config) -> Result<Ipv4Net> {
         match store(&path, pool) {
             // An existing node must start on a full disk, because its API is needed to free space.
             Err(error) if !is_new => warn!(%error, "failed to save the uplink pool"),
-            result => result.with_context(|| format!("write {}", path.display()))?,
+            result => result.with_context(|| format!("failed to write {}", path.display()))?,
         }
     }
     Ok(pool)
@@ -85,15 +82,7 @@ pub(crate) fn legacy(instance: &str) -> Ipv4Net {
     net([100, 64 + hash(instance) % SHARED, 0, 0], 16)
 }
 
-/// Whether this is the name of an uplink of any daemon.
-pub(crate) fn is_interface(name: &str) -> bool {
-    let slot = name
-        .get(1 + INSTANCE_LEN..)
-        .and_then(|rest| rest.strip_prefix('u'));
-    name.starts_with('s') && slot.is_some_and(|slot| u32::from_str_radix(slot, 16).is_ok())
-}
-
-fn look(instance: &str) -> Host {
+fn observe(instance: &str) -> Host {
     let mut host = Host::default();
     let prefix = format!("s{instance}u");
     for entry in getifaddrs().into_iter().flatten() {

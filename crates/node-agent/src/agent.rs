@@ -190,7 +190,7 @@ impl Agent {
     }
 
     /// Says in [`Self::doctor`] why this agent asks for no session; until [`Self::join`].
-    pub fn stand_aside(&self, why: String) {
+    pub fn suspend(&self, why: String) {
         self.inner.stands_aside.store(true, Ordering::Relaxed);
         *self.inner.trouble.lock() = Some(why);
     }

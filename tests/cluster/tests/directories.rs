@@ -71,7 +71,7 @@ fn no_command_with_a_mistyped_directory_ends_the_containers_of_a_daemon() {
         refused(&host, &shoal, &purge, taken);
     }
     for (roots, words) in [
-        ("--data-root other --exec-root run/sub", "lies in"),
+        ("--data-root other --exec-root run/sub", "is inside"),
         ("--data-root other --exec-root /", "--exec-root"),
         ("--data-root other --exec-root data", "--exec-root"),
         ("--data-root data --exec-root run", "in use"),

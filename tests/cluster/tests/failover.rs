@@ -535,7 +535,7 @@ fn a_new_cluster_that_fails_costs_nothing_of_the_old_one() {
     assert!(refusal.contains("Address already in use"), "{refusal}");
     let tries = || {
         let log = cluster.host(0).log();
-        log.matches("this node is not yet as the swarm wants it")
+        log.matches("failed to update this node's role or certificate")
             .count()
     };
     let before_it = tries();

@@ -35,7 +35,7 @@ pub(crate) fn purge(args: &PurgeArgs) -> Result<()> {
     for (directory, names) in shoal_daemon::purge(&args.data_root, &args.exec_root)? {
         let (directory, names) = (directory.display(), names.join(", "));
         note(format!(
-            "{directory} stays, since no daemon made what is in it: {names}"
+            "kept {directory}, because it holds files that the daemon did not create: {names}"
         ));
     }
     Ok(())

@@ -10,22 +10,22 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{HomeError, IN_DATA_ROOT, IN_EXEC_ROOT};
+use super::{
+    error::DirectoryError,
+    layout::{IN_DATA_ROOT, IN_EXEC_ROOT},
+};
 
 const PRIVATE: u32 = 0o700;
 /// Lets everybody reach an entry by name, but not list the directory.
 const SEARCHABLE: u32 = 0o711;
 
 /// Corrects the modes of both roots and their entries. `public` are the files that other users must reach, if they lie in a root.
-pub(crate) fn restrict(data: &Path, exec: &Path, public: &[PathBuf]) -> Result<(), HomeError> {
+pub(crate) fn restrict(data: &Path, exec: &Path, public: &[PathBuf]) -> Result<(), DirectoryError> {
     let public: Vec<PathBuf> = public.iter().map(|path| resolved(path)).collect();
     let roots = [resolved(data), resolved(exec)];
     for (root, own) in roots.iter().zip([&IN_DATA_ROOT[..], &IN_EXEC_ROOT[..]]) {
-        restrict_root(root, own, &public, &roots).map_err(|source| HomeError::Io {
-            action: "restrict access to",
-            path: root.clone(),
-            source,
-        })?;
+        restrict_root(root, own, &public, &roots)
+            .map_err(DirectoryError::io("restrict access to", root))?;
     }
     Ok(())
 }

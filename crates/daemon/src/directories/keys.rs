@@ -1,9 +1,9 @@
-//! The keys of a manager, which are locked while its swarm is.
+//! The node's certificate and the manager's keys, which autolock encrypts on disk.
 //!
-//! The swarm's unlock key closes the key of the replicated state, and that one the key of the node's certificate. So one file
-//! decides, and changes at once: after a crash in the middle either the old unlock key opens everything or the new one.
+//! The unlock key encrypts the Raft key, which encrypts the node's private key. Changing the unlock key therefore replaces a
+//! single file, and after a crash either the old or the new key opens everything.
 
-use std::{fs, io, path::PathBuf};
+use std::path::PathBuf;
 
 use shoal_manager::{DataKey, KeyError};
 use shoal_transport::{
@@ -12,17 +12,21 @@ use shoal_transport::{
 };
 use shoal_types::object::UnlockKey;
 
-use super::{Home, HomeError, RAFT_KEY};
+use super::{
+    error::DirectoryError,
+    files::{remove_file, remove_tree},
+    open::Directories,
+};
 
-/// What the key of the certificate is closed with is derived for this.
-const OF_CERTIFICATE: &[u8] = b"shoal node key";
+/// The context for deriving the key that encrypts the node's private key.
+const NODE_KEY_CONTEXT: &[u8] = b"shoal node key";
 
-impl Home {
-    /// Whether the manager's keys are locked, and the unlock key was not given yet.
-    pub(crate) fn is_locked(&self) -> Result<bool, HomeError> {
-        match self.known_raft_key() {
+impl Directories {
+    /// Whether the manager's keys are encrypted and the unlock key has not been given yet.
+    pub(crate) fn is_locked(&self) -> Result<bool, DirectoryError> {
+        match self.load_raft_key() {
             Ok(_) => Ok(false),
-            Err(HomeError::Key {
+            Err(DirectoryError::Key {
                 source: KeyError::Locked { .. },
                 ..
             }) => Ok(true),
@@ -30,8 +34,8 @@ impl Home {
         }
     }
 
-    /// Reads the manager's keys with `key` from now on; `false` if it is not theirs.
-    pub(crate) fn unlock(&self, key: UnlockKey) -> Result<bool, HomeError> {
+    /// Uses `key` to decrypt the manager's keys from now on. Returns `false` if it is wrong.
+    pub(crate) fn unlock(&self, key: UnlockKey) -> Result<bool, DirectoryError> {
         self.set_unlock_key(Some(key));
         let is_locked = self.is_locked();
         if !matches!(is_locked, Ok(false)) {
@@ -40,16 +44,16 @@ impl Home {
         is_locked.map(|is_locked| !is_locked)
     }
 
-    /// Has the manager's keys on the disk under `wanted`, or under nothing. Does nothing if they are.
-    pub(crate) fn lock_with(
+    /// Encrypts the manager's keys on disk with `unlock_key`, or decrypts them if it is `None`.
+    pub(crate) fn set_autolock(
         &self,
-        wanted: Option<UnlockKey>,
+        unlock_key: Option<UnlockKey>,
         credentials: Option<&Credentials>,
-    ) -> Result<(), HomeError> {
-        if wanted == self.unlock_key() {
+    ) -> Result<(), DirectoryError> {
+        if unlock_key == self.unlock_key() {
             return Ok(());
         }
-        let Some(key) = self.known_raft_key()? else {
+        let Some(key) = self.load_raft_key()? else {
             return Ok(());
         };
         let save_credentials = |seal: Option<&Seal>| {
@@ -57,20 +61,20 @@ impl Home {
                 self.write_credentials(credentials, seal)
             })
         };
-        // What is closed with a key is written before that key is closed itself, and after it is open.
-        if wanted.is_some() {
-            save_credentials(Some(&key.seal(OF_CERTIFICATE)))?;
+        // The private key is encrypted before the Raft key is, and decrypted after it.
+        if unlock_key.is_some() {
+            save_credentials(Some(&key.seal(NODE_KEY_CONTEXT)))?;
         }
         let path = self.raft_key_path();
-        let seal = wanted.map(|key| Seal::new(key.0));
+        let seal = unlock_key.map(|key| Seal::new(key.0));
         let saved = key.save(&path, seal.as_ref());
-        // What failed may be no more than the flush after it.
+        // The file may have been replaced even if its flush failed.
         let is_open = DataKey::load(&path).is_ok();
-        if is_open == wanted.is_none() && DataKey::load_sealed(&path, seal.as_ref()).is_ok() {
-            self.set_unlock_key(wanted);
+        if is_open == unlock_key.is_none() && DataKey::load_sealed(&path, seal.as_ref()).is_ok() {
+            self.set_unlock_key(unlock_key);
         }
-        saved.map_err(|source| HomeError::Key { path, source })?;
-        if wanted.is_none() {
+        saved.map_err(|source| DirectoryError::Key { path, source })?;
+        if unlock_key.is_none() {
             save_credentials(None)?;
         }
         Ok(())
@@ -85,21 +89,25 @@ impl Home {
     }
 
     fn raft_key_path(&self) -> PathBuf {
-        self.data.join("swarm").join(RAFT_KEY)
+        self.data.join("swarm/raft.key")
     }
 
-    /// The key of the replicated state, if there is one.
-    fn known_raft_key(&self) -> Result<Option<DataKey>, HomeError> {
+    pub(super) fn certificates(&self) -> PathBuf {
+        self.data.join("swarm/certificates")
+    }
+
+    /// Loads the Raft key, if it exists.
+    fn load_raft_key(&self) -> Result<Option<DataKey>, DirectoryError> {
         let path = self.raft_key_path();
         let seal = self.unlock_key().map(|key| Seal::new(key.0));
         let key = DataKey::load_sealed(&path, seal.as_ref());
-        key.map_err(|source| HomeError::Key { path, source })
+        key.map_err(|source| DirectoryError::Key { path, source })
     }
 
-    /// What the replicated state on this node is sealed under. It is made unless there is a state already.
-    pub(crate) fn raft_key(&self, has_state: bool) -> Result<DataKey, HomeError> {
+    /// Returns the key that encrypts the Raft state. A new key is created only if there is no state yet.
+    pub(crate) fn raft_key(&self, has_state: bool) -> Result<DataKey, DirectoryError> {
         self.directory("swarm")?;
-        if let Some(key) = self.known_raft_key()? {
+        if let Some(key) = self.load_raft_key()? {
             return Ok(key);
         }
         let path = self.raft_key_path();
@@ -108,16 +116,16 @@ impl Home {
         } else {
             DataKey::load_or_create(&path)
         };
-        key.map_err(|source| HomeError::Key { path, source })
+        key.map_err(|source| DirectoryError::Key { path, source })
     }
 
-    /// The certificate and key of a node in a swarm, which are saved before its membership.
-    pub(crate) fn credentials(&self) -> Result<Credentials, HomeError> {
+    /// Loads the node's certificate and private key. They are saved before the membership record.
+    pub(crate) fn credentials(&self) -> Result<Credentials, DirectoryError> {
         let path = self.certificates();
         let loaded = match Credentials::load(&path) {
             Err(CredentialsError::Locked { .. }) => {
-                let key = self.known_raft_key()?;
-                let seal = key.map(|key| key.seal(OF_CERTIFICATE));
+                let key = self.load_raft_key()?;
+                let seal = key.map(|key| key.seal(NODE_KEY_CONTEXT));
                 seal.map_or_else(
                     || Credentials::load(&path),
                     |seal| Credentials::load_sealed(&path, &seal),
@@ -127,18 +135,18 @@ impl Home {
         };
         match loaded {
             Ok(Some(credentials)) => Ok(credentials),
-            Ok(None) => Err(HomeError::Missing { path }),
-            Err(source) => Err(HomeError::Credentials { path, source }),
+            Ok(None) => Err(DirectoryError::Missing { path }),
+            Err(source) => Err(DirectoryError::Credentials { path, source }),
         }
     }
 
-    /// On the disk when this returns, and locked if the manager's keys are.
-    pub(crate) fn save_credentials(&self, credentials: &Credentials) -> Result<(), HomeError> {
+    /// Saves the credentials durably, encrypted if the manager's keys are.
+    pub(crate) fn save_credentials(&self, credentials: &Credentials) -> Result<(), DirectoryError> {
         let key = self
             .unlock_key()
-            .map(|_| self.known_raft_key())
+            .map(|_| self.load_raft_key())
             .transpose()?;
-        let seal = key.flatten().map(|key| key.seal(OF_CERTIFICATE));
+        let seal = key.flatten().map(|key| key.seal(NODE_KEY_CONTEXT));
         self.write_credentials(credentials, seal.as_ref())
     }
 
@@ -146,41 +154,27 @@ impl Home {
         &self,
         credentials: &Credentials,
         seal: Option<&Seal>,
-    ) -> Result<(), HomeError> {
+    ) -> Result<(), DirectoryError> {
         self.directory("swarm")?;
         let path = self.certificates();
         let saved = match seal {
             Some(seal) => credentials.save_sealed(&path, seal),
             None => credentials.save(&path),
         };
-        saved.map_err(|source| HomeError::Io {
-            action: "write the node's certificate to",
-            path,
-            source,
-        })
+        saved.map_err(DirectoryError::io("write the node's certificate to", &path))
     }
 
-    /// Forgets the manager half: the replicated state on this node goes, and the key to it. What a worker needs can be read
-    /// without that key.
-    pub(crate) fn forget_raft(&self) -> Result<(), HomeError> {
+    /// Deletes the Raft state and its key. The node's private key is decrypted first, so that a worker can read it.
+    pub(crate) fn erase_raft(&self) -> Result<(), DirectoryError> {
         let is_locked = Credentials::load(&self.certificates());
         if matches!(is_locked, Err(CredentialsError::Locked { .. })) {
             let credentials = self.credentials()?;
             self.write_credentials(&credentials, None)?;
         }
-        super::remove_tree(&self.data.join("swarm").join("raft"))?;
-        let path = self.raft_key_path();
-        match fs::remove_file(&path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(HomeError::Io {
-                action: "remove",
-                path,
-                source,
-            }),
-            _ => {
-                self.set_unlock_key(None);
-                Ok(())
-            }
-        }
+        remove_tree(&self.data.join("swarm/raft"))?;
+        remove_file(&self.raft_key_path())?;
+        self.set_unlock_key(None);
+        Ok(())
     }
 }
 
@@ -203,40 +197,40 @@ mod tests {
     #[test]
     fn a_locked_manager_is_opened_by_the_newest_key_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || Home::open(&dir.path().join("d"), &dir.path().join("e")).unwrap();
-        let home = open();
+        let open = || Directories::open(&dir.path().join("d"), &dir.path().join("e")).unwrap();
+        let dirs = open();
         let credentials = credentials();
-        home.save_credentials(&credentials).unwrap();
-        let state = home.raft_key(false).unwrap();
+        dirs.save_credentials(&credentials).unwrap();
+        let state = dirs.raft_key(false).unwrap();
         let (old, new) = (UnlockKey([1; 32]), UnlockKey([2; 32]));
         for key in [old, new] {
-            home.lock_with(Some(key), Some(&credentials)).unwrap();
+            dirs.set_autolock(Some(key), Some(&credentials)).unwrap();
         }
-        assert_eq!(home.raft_key(true).unwrap(), state);
-        // As a renewed certificate is.
-        home.save_credentials(&credentials).unwrap();
-        home.credentials().unwrap();
-        drop(home);
+        assert_eq!(dirs.raft_key(true).unwrap(), state);
+        // A renewal saves the credentials again.
+        dirs.save_credentials(&credentials).unwrap();
+        dirs.credentials().unwrap();
+        drop(dirs);
 
-        let home = open();
-        assert!(home.is_locked().unwrap());
-        home.raft_key(true).expect_err("it is locked");
-        home.credentials().expect_err("it is locked");
-        assert!(!home.unlock(old).unwrap());
-        assert!(home.is_locked().unwrap());
-        assert!(home.unlock(new).unwrap());
-        assert_eq!(home.raft_key(true).unwrap(), state);
-        home.credentials().unwrap();
-        home.lock_with(None, Some(&credentials)).unwrap();
-        drop(home);
+        let dirs = open();
+        assert!(dirs.is_locked().unwrap());
+        dirs.raft_key(true).expect_err("it is locked");
+        dirs.credentials().expect_err("it is locked");
+        assert!(!dirs.unlock(old).unwrap());
+        assert!(dirs.is_locked().unwrap());
+        assert!(dirs.unlock(new).unwrap());
+        assert_eq!(dirs.raft_key(true).unwrap(), state);
+        dirs.credentials().unwrap();
+        dirs.set_autolock(None, Some(&credentials)).unwrap();
+        drop(dirs);
 
-        let home = open();
-        assert!(!home.is_locked().unwrap());
-        home.credentials().unwrap();
+        let dirs = open();
+        assert!(!dirs.is_locked().unwrap());
+        dirs.credentials().unwrap();
         // A worker is not locked, and has no key to read its certificate with.
-        home.lock_with(Some(new), Some(&credentials)).unwrap();
-        home.forget_raft().unwrap();
-        drop(home);
+        dirs.set_autolock(Some(new), Some(&credentials)).unwrap();
+        dirs.erase_raft().unwrap();
+        drop(dirs);
         open().credentials().unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! Removing what a daemon made in its directories.
+//! Removes a daemon's files from its two roots.
 
 use std::{
     fs, io,
@@ -8,11 +8,14 @@ use std::{
 
 use shoal_engine::runtime::own_mounts_below;
 
-use super::{IN_DATA_ROOT, IN_EXEC_ROOT, places::real};
-use crate::home::HomeError;
+use super::{
+    error::DirectoryError,
+    files::removed,
+    layout::{IN_DATA_ROOT, IN_EXEC_ROOT, real},
+};
 
-/// What purging would remove though it is not the daemon's: whatever is mounted below its things.
-pub(crate) fn mounts_in_the_way(data: &Path, exec: &Path) -> io::Result<Vec<PathBuf>> {
+/// Lists the mounts below the daemon's entries, whose contents a purge would delete.
+pub(crate) fn foreign_mounts(data: &Path, exec: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for (root, names) in [(data, &IN_DATA_ROOT[..]), (exec, &IN_EXEC_ROOT[..])] {
         for name in names {
@@ -22,10 +25,12 @@ pub(crate) fn mounts_in_the_way(data: &Path, exec: &Path) -> io::Result<Vec<Path
     Ok(found)
 }
 
-/// Removes what a daemon made in its directories, and the directories themselves when nothing else is in them. Returns
-/// those that stay, with the names of what others put there.
-pub(crate) fn remove(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<String>)>, HomeError> {
-    // Whose the directories are is known to the end.
+/// Removes the daemon's entries, and each root that is then empty. Returns the remaining roots with their foreign entries.
+pub(crate) fn remove(
+    data: &Path,
+    exec: &Path,
+) -> Result<Vec<(PathBuf, Vec<String>)>, DirectoryError> {
+    // In reverse order, so that the files that identify the owner go last.
     for name in IN_EXEC_ROOT.iter().rev() {
         remove_entry(&exec.join(name))?;
     }
@@ -37,7 +42,7 @@ pub(crate) fn remove(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<Strin
     }
     let mut left = Vec::new();
     let mut roots = [data, exec];
-    // One may lie in the other.
+    // One root may be inside the other.
     roots.sort_by_key(|root| std::cmp::Reverse(real(root).components().count()));
     for root in roots {
         let entries = fs::read_dir(root).into_iter().flatten().flatten();
@@ -48,48 +53,31 @@ pub(crate) fn remove(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<Strin
         if !names.is_empty() {
             left.push((root.to_owned(), names));
         } else if !root.is_symlink() {
-            match fs::remove_dir(root) {
-                Ok(()) => {}
-                // It is a mount point, and its owner's.
-                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(source) => {
-                    return Err(HomeError::Io {
-                        action: "remove",
-                        path: root.to_owned(),
-                        source,
-                    });
-                }
-            }
+            removed_or_mounted(root, fs::remove_dir(root))?;
         }
     }
     Ok(left)
 }
 
-fn remove_entry(path: &Path) -> Result<(), HomeError> {
+fn remove_entry(path: &Path) -> Result<(), DirectoryError> {
     let is_directory = fs::symlink_metadata(path).is_ok_and(|data| data.is_dir());
-    let removed = if is_directory {
+    let result = if is_directory {
         fs::remove_dir_all(path)
     } else {
         fs::remove_file(path)
     };
-    match removed {
-        // The last is a disk mounted there, which is empty by now.
-        Err(source)
-            if source.kind() != io::ErrorKind::NotFound
-                && source.kind() != io::ErrorKind::ResourceBusy =>
-        {
-            Err(HomeError::Io {
-                action: "remove",
-                path: path.to_owned(),
-                source,
-            })
-        }
-        _ => Ok(()),
+    removed_or_mounted(path, result)
+}
+
+/// An empty directory that is a mount point stays, because the operator mounted it.
+fn removed_or_mounted(path: &Path, result: io::Result<()>) -> Result<(), DirectoryError> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
+        result => removed(path, result),
     }
 }
 
-/// Sockets directly below a directory without a listener: a daemon that was killed left them.
+/// Lists the sockets without a listener, which a killed daemon leaves behind.
 fn dead_sockets(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let sockets = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_socket()));

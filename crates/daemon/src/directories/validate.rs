@@ -1,58 +1,48 @@
-//! Which directories can be a daemon's: not those that other programs, or other daemons, keep their files in.
+//! Rejects roots that overlap, or that hold the files of other programs or other daemons.
 
 use std::{
     fs, io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
-use super::{IN_DATA_ROOT, IN_EXEC_ROOT, MARK, RootError, read_mark};
+use super::{
+    error::DirectoryError,
+    layout::{IN_DATA_ROOT, IN_EXEC_ROOT, MARK, is_same, read_mark, real},
+};
 
-/// Names in Docker's data root that are in no other.
-const OF_DOCKER: [&str; 4] = ["engine-id", "overlay2", "buildkit", "runtimes"];
+/// Entries that identify Docker's data root.
+const DOCKER_ENTRIES: [&str; 4] = ["engine-id", "overlay2", "buildkit", "runtimes"];
 
-/// The path from the root directory, since the supervisor and the containers have another working directory.
-pub(super) fn absolute(flag: &'static str, path: &Path) -> Result<PathBuf, RootError> {
-    let refuse = |reason| {
-        Err(RootError::Unusable {
-            flag,
-            path: path.to_owned(),
-            reason,
-        })
-    };
-    let Ok(whole) = std::path::absolute(path) else {
+/// Returns the absolute path, because the supervisor and the containers have other working directories.
+pub(super) fn absolute(flag: &'static str, path: &Path) -> Result<PathBuf, DirectoryError> {
+    let refuse = |reason| Err(DirectoryError::unusable(flag, path, reason));
+    let Ok(absolute) = std::path::absolute(path) else {
         return refuse("expected the path of a directory");
     };
-    // Without a slash at the end, and with one form for each path.
-    let whole: PathBuf = whole.components().collect();
-    if is_same(&whole, Path::new("/")) {
-        return refuse("the root directory cannot be a daemon's own: name a directory below it");
+    // Normalise the path.
+    let absolute: PathBuf = absolute.components().collect();
+    if is_same(&absolute, Path::new("/")) {
+        return refuse("the root directory cannot be used: choose a subdirectory");
     }
-    match fs::metadata(&whole) {
+    match fs::metadata(&absolute) {
         Ok(data) if !data.is_dir() => refuse("it is a file, not a directory"),
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             refuse("a part of this path is a file, not a directory")
         }
-        _ => Ok(whole),
+        _ => Ok(absolute),
     }
 }
 
-/// One of the roots may lie in the other, but not where the daemon has other things.
-pub(super) fn check_apart(data: &Path, exec: &Path) -> Result<(), RootError> {
-    let refuse = |reason| {
-        Err(RootError::Unusable {
-            flag: "--exec-root",
-            path: exec.to_owned(),
-            reason,
-        })
-    };
+/// One root may be inside the other, but not inside one of the daemon's own entries.
+pub(super) fn check_apart(data: &Path, exec: &Path) -> Result<(), DirectoryError> {
+    let refuse = |reason| Err(DirectoryError::unusable("--exec-root", exec, reason));
     if is_same(data, exec) {
-        return refuse("it is the --data-root as well: name two directories");
+        return refuse("it is also the --data-root: use two different directories");
     }
     if entry_of(exec, data).is_some_and(|entry| IN_DATA_ROOT.contains(&entry.as_str()))
         || entry_of(data, exec).is_some_and(|entry| IN_EXEC_ROOT.contains(&entry.as_str()))
     {
-        return refuse("it and the --data-root would get into each other's way: name another one");
+        return refuse("it overlaps with the files of the --data-root: use another directory");
     }
     Ok(())
 }
@@ -65,57 +55,49 @@ pub(super) fn is_exec_root(path: &Path) -> bool {
     read_mark(path).is_some() || path.join("supervisor.lock").is_file()
 }
 
-/// A data root that is new may hold what others have there, but nothing under the names of a daemon's own things: those
-/// would be mixed with the others', and go when it is purged. Parts of a daemon's data that were restored are its own.
-pub(super) fn check_new_data_root(data: &Path) -> Result<(), RootError> {
+/// A new data root may hold foreign files, but not under the daemon's own names, where `purge` would delete them. A partly
+/// restored data root is accepted.
+pub(super) fn check_new_data_root(data: &Path) -> Result<(), DirectoryError> {
     let reason = if is_exec_root(data) {
         "it is the --exec-root of a daemon"
     } else if data.join("lock").exists() {
-        // A copy whose name was taken away.
+        // A copy whose `instance` file was deleted.
         return Ok(());
-    } else if OF_DOCKER.iter().any(|name| data.join(name).exists()) {
-        "Docker keeps its images, containers and volumes there: name another directory"
-    } else if has_other(data, "containers", |entry| {
+    } else if DOCKER_ENTRIES.iter().any(|name| data.join(name).exists()) {
+        "Docker keeps its images, containers and volumes there: use another directory"
+    } else if has_foreign(data, "containers", |entry| {
         ["base", "containers", "removing", "supervisor.log"].contains(&entry)
-    }) || has_other(data, "image", |_| data.join("image/index.redb").is_file())
-        || has_other(data, "volumes", |entry| {
+    }) || has_foreign(data, "image", |_| data.join("image/index.redb").is_file())
+        || has_foreign(data, "volumes", |entry| {
             entry.starts_with('.') || data.join("volumes").join(entry).join("_data").is_dir()
         })
     {
-        OF_OTHERS
+        FOREIGN_FILES
     } else {
         return Ok(());
     };
-    Err(RootError::Unusable {
-        flag: "--data-root",
-        path: data.to_owned(),
-        reason,
-    })
+    Err(DirectoryError::unusable("--data-root", data, reason))
 }
 
-/// The same for an exec root, which may have been emptied under its supervisor.
-pub(super) fn check_new_exec_root(exec: &Path) -> Result<(), RootError> {
+/// Like [`check_new_data_root`], for an exec root without a mark.
+pub(super) fn check_new_exec_root(exec: &Path) -> Result<(), DirectoryError> {
     let reason = if is_data_root(exec) {
         "it is the --data-root of a daemon"
     } else if ["journal", "spool"]
         .iter()
         .any(|name| exec.join(name).is_dir())
         || fs::metadata(exec.join(MARK)).is_ok_and(|data| data.len() > 0)
-        || has_other(exec, "containers", is_object_id)
-        // `ip netns` keeps those of the whole machine in `/run/netns`.
-        || has_other(exec, "netns", is_object_id)
-        || has_other(exec, "warm", |entry| entry.starts_with("warm-"))
-        || OF_DOCKER.iter().any(|name| exec.join(name).exists())
+        || has_foreign(exec, "containers", is_object_id)
+        // `ip netns` keeps the host's namespaces in `/run/netns`.
+        || has_foreign(exec, "netns", is_object_id)
+        || has_foreign(exec, "warm", |entry| entry.starts_with("warm-"))
+        || DOCKER_ENTRIES.iter().any(|name| exec.join(name).exists())
     {
-        OF_OTHERS
+        FOREIGN_FILES
     } else {
         return Ok(());
     };
-    Err(RootError::Unusable {
-        flag: "--exec-root",
-        path: exec.to_owned(),
-        reason,
-    })
+    Err(DirectoryError::unusable("--exec-root", exec, reason))
 }
 
 /// Whether a name is an id of a network or of a container.
@@ -124,11 +106,11 @@ fn is_object_id(name: &str) -> bool {
     [25, 64].contains(&name.len()) && name.bytes().all(is_digit)
 }
 
-const OF_OTHERS: &str =
-    "other programs keep files there under names that a daemon uses: name another directory";
+const FOREIGN_FILES: &str =
+    "it holds other programs' files under names that the daemon needs: use another directory";
 
-/// Whether a directory below `root` has an entry that is not `own`.
-fn has_other(root: &Path, name: &str, own: impl Fn(&str) -> bool) -> bool {
+/// Whether the directory `name` in `root` has an entry that `own` does not accept.
+fn has_foreign(root: &Path, name: &str, own: impl Fn(&str) -> bool) -> bool {
     let entries = fs::read_dir(root.join(name))
         .into_iter()
         .flatten()
@@ -138,13 +120,13 @@ fn has_other(root: &Path, name: &str, own: impl Fn(&str) -> bool) -> bool {
         .any(|entry| !entry.file_name().to_str().is_some_and(&own))
 }
 
-/// Refuses a directory that lies among the things of another daemon, or `anywhere` in another daemon's directory.
+/// Rejects a path inside one of another daemon's entries or, with `anywhere`, inside any part of its roots.
 pub(super) fn check_outside(
     flag: &'static str,
     path: &Path,
     data: &Path,
     anywhere: bool,
-) -> Result<(), RootError> {
+) -> Result<(), DirectoryError> {
     let real = real(path);
     for root in real.ancestors().skip(1) {
         let names: &[&str] = if is_data_root(root) {
@@ -158,7 +140,7 @@ pub(super) fn check_outside(
             is_same(root, data) || read_mark(root).is_some_and(|m| is_same(&m.data_root, data));
         let entry = entry_of(&real, root);
         if !own && (anywhere || entry.is_some_and(|entry| names.contains(&entry.as_str()))) {
-            return Err(RootError::Inside {
+            return Err(DirectoryError::Inside {
                 flag,
                 path: path.to_owned(),
                 root: root.to_owned(),
@@ -168,30 +150,10 @@ pub(super) fn check_outside(
     Ok(())
 }
 
-/// The name directly below `root` through which `path` leads, if it does.
+/// Returns the entry of `root` that contains `path`.
 fn entry_of(path: &Path, root: &Path) -> Option<String> {
     let (path, root) = (real(path), real(root));
     let below = path.strip_prefix(root).ok()?;
     let first = below.components().next()?;
     Some(first.as_os_str().to_string_lossy().into_owned())
-}
-
-/// The path without symbolic links, as far as it exists.
-pub(super) fn real(path: &Path) -> PathBuf {
-    for known in path.ancestors() {
-        if let Ok(real) = fs::canonicalize(known) {
-            let rest = path.strip_prefix(known).unwrap_or_else(|_| Path::new(""));
-            return real.join(rest).components().collect();
-        }
-    }
-    path.to_owned()
-}
-
-/// Whether two paths lead to one directory. Where neither is there, the paths tell.
-pub(super) fn is_same(one: &Path, other: &Path) -> bool {
-    let identity = |path: &Path| fs::metadata(path).map(|data| (data.dev(), data.ino())).ok();
-    match (identity(one), identity(other)) {
-        (None, None) => real(one) == real(other),
-        (one, other) => one == other,
-    }
 }

@@ -1,34 +1,53 @@
-//! Connections to other nodes, and questions to the leader.
+//! Connections to the managers, and requests to their leader.
 
 use std::{sync::Arc, time::Duration};
 
+use shoal_engine::error_chain;
+use shoal_manager::Manager;
+use shoal_membership::role::Outcome;
 use shoal_transport::{
+    backoff::Backoff,
     cluster::{self, ClusterTls},
     dial::{self, Dialer, Managers},
-    identity::Credentials,
+    identity::{Credentials, NodeKey},
 };
-use shoal_types::wire::{ManagerPeer, MemberAnswer, MemberRequest, Purpose};
+use shoal_types::wire::{
+    Accepted, Farewell, JoinAnswer, ManagerPeer, MemberAnswer, MemberRequest, Purpose, RenewRequest,
+};
 use tokio::{
     sync::watch,
     time::{self, Instant},
 };
+use tracing::warn;
 
-use super::{ASK_TIMEOUT, error::MemberError};
+use super::error::MemberError;
 
-/// How long a question that only the leader answers may look for it.
-const ELECTION_PATIENCE: Duration = Duration::from_secs(15);
-const ELECTION_PAUSE: Duration = Duration::from_millis(200);
+/// The timeout for one request to a manager.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for a request that only checks whether a manager is there.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request waits for a leader to be elected.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
+const ELECTION_POLL: Duration = Duration::from_millis(200);
+/// A farewell must not delay the daemon's exit. A leader that misses it notices the missing heartbeats.
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+const FAREWELL_REDIRECTS: usize = 3;
+/// The withdrawal of a failed join is retried for this long, with this backoff.
+const WITHDRAW_TIMEOUT: Duration = Duration::from_hours(1);
+const WITHDRAW_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+/// A leader refuses a withdrawal during another membership change, but also when it has forgotten the node already.
+const WITHDRAW_REFUSALS: u32 = 5;
 
-/// What makes connections to other nodes.
+/// Opens connections with the node's current certificate.
 #[derive(Clone)]
-pub(crate) struct Links {
-    pub(crate) tls: ClusterTls,
-    pub(crate) managers: Managers,
+pub(crate) struct Connector {
+    pub(super) tls: ClusterTls,
+    pub(super) managers: Managers,
     pub(super) dialer: Dialer,
     pub(super) credentials: Arc<watch::Sender<Credentials>>,
 }
 
-impl Links {
+impl Connector {
     pub(super) fn new(credentials: Credentials) -> Self {
         let (credentials, current) = watch::channel(credentials);
         let tls = ClusterTls::new(current);
@@ -45,53 +64,118 @@ impl Links {
         self.credentials.borrow().clone()
     }
 
-    /// Asks the leader, wherever it is, one question.
-    pub(super) async fn ask<Q, A>(
+    /// Requests a certificate for a new key. The certificate carries the role that the leader currently assigns.
+    pub(super) async fn request_certificate(&self) -> Result<(NodeKey, Accepted), MemberError> {
+        let key = NodeKey::generate();
+        let request = RenewRequest {
+            signing_request: key.signing_request(),
+        };
+        let accepted = self.ask_leader(Purpose::Renew, &request, |answer| match answer {
+            JoinAnswer::Accepted(accepted) => Ok(Ok(*accepted)),
+            JoinAnswer::Refused { reason } => Ok(Err(MemberError::Refused(reason))),
+            JoinAnswer::Elsewhere { leader } => Err(leader),
+        });
+        Ok((key, accepted.await?))
+    }
+
+    /// Asks the leader to change the Raft group.
+    pub(super) async fn change_group(&self, request: &MemberRequest) -> Result<(), MemberError> {
+        self.ask_leader(Purpose::Member, request, member_reply)
+            .await
+    }
+
+    /// Sends a request, following redirects until it reaches the leader.
+    async fn ask_leader<Q, A, T>(
         &self,
         purpose: Purpose,
-        question: &Q,
-        elsewhere: impl Fn(&A) -> Option<Option<ManagerPeer>>,
-    ) -> Result<A, MemberError>
+        request: &Q,
+        read: fn(A) -> Reply<T>,
+    ) -> Result<T, MemberError>
     where
         Q: serde::Serialize + Sync,
         A: serde::de::DeserializeOwned,
     {
-        // Each hop names a better-informed manager. Where there is none, one is being elected.
-        let patience = Instant::now() + ELECTION_PATIENCE;
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
         loop {
-            let asked = async {
-                let stream = self.dialer.dial_for(purpose).await?;
-                let answer = cluster::ask(stream, question, ASK_TIMEOUT).await?;
-                Ok::<A, MemberError>(answer)
-            };
-            let error = match asked.await {
-                Ok(answer) => match elsewhere(&answer) {
-                    None => return Ok(answer),
-                    Some(leader) => {
+            let error = match self.dialer.dial_for(purpose).await {
+                Ok(stream) => match read(cluster::ask(stream, request, REQUEST_TIMEOUT).await?) {
+                    Ok(result) => return result,
+                    Err(leader) => {
                         self.managers.prefer(leader);
                         MemberError::NoLeader
                     }
                 },
-                // The question was not put, so it may be put again.
-                Err(error @ MemberError::Dial(_)) => error,
-                Err(error) => return Err(error),
+                // The request was not sent, so it is safe to repeat.
+                Err(error) => error.into(),
             };
-            if Instant::now() >= patience {
+            if Instant::now() >= deadline {
                 return Err(error);
             }
-            time::sleep(ELECTION_PAUSE).await;
+            time::sleep(ELECTION_POLL).await;
         }
     }
 
-    pub(super) async fn ask_member(&self, request: MemberRequest) -> Result<(), MemberError> {
-        let elsewhere = |answer: &MemberAnswer| match answer {
-            MemberAnswer::Elsewhere { leader } => Some(leader.clone()),
-            _ => None,
+    /// Notifies the leader that this node is about to stop its heartbeats. `local` is the node's own manager.
+    pub(super) async fn send_farewell(
+        &self,
+        local: Option<Manager>,
+        farewell: Farewell,
+    ) -> Result<(), MemberError> {
+        let send = async {
+            let mut reply = match local {
+                Some(manager) => member_reply(manager.answer_farewell(farewell).await),
+                None => Err(None),
+            };
+            for _ in 0..FAREWELL_REDIRECTS {
+                let Err(leader) = &mut reply else { break };
+                if leader.is_some() {
+                    self.managers.prefer(leader.take());
+                }
+                let stream = self.dialer.dial_for(Purpose::Farewell).await?;
+                reply = member_reply(cluster::ask(stream, &farewell, FAREWELL_TIMEOUT).await?);
+            }
+            reply.unwrap_or(Err(MemberError::NoLeader))
         };
-        match self.ask(Purpose::Member, &request, elsewhere).await? {
-            MemberAnswer::Done => Ok(()),
-            MemberAnswer::Refused { reason } => Err(MemberError::Refused(reason)),
-            MemberAnswer::Elsewhere { .. } => Err(MemberError::NoLeader),
-        }
+        let sent = time::timeout(FAREWELL_TIMEOUT, send).await;
+        sent.unwrap_or(Err(MemberError::NoLeader))
+    }
+
+    /// Asks the leader to forget a node whose join failed. If that fails too, it is retried in the background.
+    pub(super) async fn withdraw(&self) {
+        let Err(mut error) = self.change_group(&MemberRequest::Leave).await else {
+            return;
+        };
+        let (connector, node) = (self.clone(), self.credentials().identity().node);
+        tokio::spawn(async move {
+            let mut backoff = Backoff::new(WITHDRAW_BACKOFF.0, WITHDRAW_BACKOFF.1);
+            let deadline = Instant::now() + WITHDRAW_TIMEOUT;
+            let mut refusals = 0;
+            loop {
+                refusals += u32::from(error.outcome() == Outcome::Refused);
+                let reason = error_chain(&error);
+                if refusals >= WITHDRAW_REFUSALS || Instant::now() >= deadline {
+                    warn!(node.id = %node, error = reason, "failed to withdraw the join; if the swarm lists this node, remove it with \"node rm\"");
+                    return;
+                }
+                warn!(node.id = %node, error = reason, "failed to withdraw the join; retrying");
+                let pause = backoff.next(&mut rand::rng());
+                time::sleep(pause).await;
+                match connector.change_group(&MemberRequest::Leave).await {
+                    Ok(()) => return,
+                    Err(next) => error = next,
+                }
+            }
+        });
+    }
+}
+
+/// The leader's result, or a redirect from a manager that does not lead, with the leader if it knows one.
+type Reply<T> = Result<Result<T, MemberError>, Option<ManagerPeer>>;
+
+pub(super) fn member_reply(answer: MemberAnswer) -> Reply<()> {
+    match answer {
+        MemberAnswer::Done => Ok(Ok(())),
+        MemberAnswer::Refused { reason } => Ok(Err(MemberError::Refused(reason))),
+        MemberAnswer::Elsewhere { leader } => Err(leader),
     }
 }

@@ -1,25 +1,26 @@
-//! Why a node cannot take part.
+//! The errors of a swarm member.
 
-use std::net::SocketAddr;
+use std::{error::Error, io, net::SocketAddr};
 
+use shoal_membership::role::Outcome;
 use shoal_transport::dial;
 use shoal_types::NodeId;
 
-use crate::{address::AddressError, home::HomeError};
+use crate::{address::AddressError, directories::DirectoryError};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MemberError {
     #[error(transparent)]
-    Home(#[from] HomeError),
+    Directory(#[from] DirectoryError),
     #[error(transparent)]
     Address(#[from] AddressError),
-    #[error("open the manager")]
+    #[error("failed to open the manager")]
     Open(#[from] shoal_manager::OpenError),
-    #[error("listen on {addr} for the swarm")]
+    #[error("failed to listen on {addr} for the swarm")]
     Listen {
         addr: SocketAddr,
         #[source]
-        source: std::io::Error,
+        source: io::Error,
     },
     #[error(transparent)]
     Credentials(#[from] shoal_transport::identity::CredentialsError),
@@ -29,37 +30,44 @@ pub(crate) enum MemberError {
     Dial(#[from] dial::DialError),
     #[error(transparent)]
     Ask(#[from] shoal_transport::cluster::AskError),
-    /// In the words of the managers.
+    /// The leader's reason.
     #[error("{0}")]
     Refused(String),
     #[error("the swarm has no leader that this node can reach")]
     NoLeader,
-    #[error("this node is not a manager; a new cluster can be forced on a manager only")]
+    #[error("this node is not a manager; only a manager can force a new cluster")]
     NoManager,
     #[error(
         "this node runs its tasks in memory only (--null-runtime), so it cannot be a manager; it can join as a worker"
     )]
     InMemory,
-    #[error("this swarm is local to its one node, there is nothing to force")]
+    #[error("a swarm that was created with --local cannot be forced into a new cluster")]
     Local,
     #[error(transparent)]
     TakeOver(#[from] shoal_manager::TakeOverError),
     #[error(
-        "manager {node} is another machine, which answers at {addr}; this one's data root is a copy of that \
-         one's, so it takes no part. Leave the swarm here with --force and join it again"
+        "manager {node} is another machine, which answers at {addr}; this data root is a copy of that machine's, so this \
+         node stays out of the swarm. Leave the swarm here with --force and join it again"
     )]
-    Twin { node: NodeId, addr: String },
+    Duplicate { node: NodeId, addr: String },
 }
 
 impl MemberError {
-    /// Whether no leader has answered, so that the same request may succeed later.
-    pub(crate) fn is_unanswered(&self) -> bool {
-        matches!(self, Self::NoLeader | Self::Dial(_) | Self::Ask(_))
+    /// Classifies the error for [`shoal_membership::role::decide`].
+    pub(super) fn outcome(&self) -> Outcome {
+        match self {
+            Self::Refused(_) => Outcome::Refused,
+            Self::Ask(_) => Outcome::ResponseLost,
+            Self::NoLeader | Self::Dial(_) => Outcome::NoLeader,
+            _ => Outcome::Failed,
+        }
     }
-}
 
-pub(super) fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
-    std::iter::successors(Some(error), |error| error.source())
-        .filter_map(|error| error.downcast_ref::<std::io::Error>())
-        .any(|error| error.kind() == std::io::ErrorKind::StorageFull)
+    /// Whether the operator needs the API to fix the error: to set another address, leave the swarm, or free disk space.
+    pub(super) fn needs_api(&self) -> bool {
+        let is_disk_full = std::iter::successors(self.source(), |&error| error.source())
+            .filter_map(|error| error.downcast_ref::<io::Error>())
+            .any(|error| error.kind() == io::ErrorKind::StorageFull);
+        is_disk_full || matches!(self, Self::Duplicate { .. } | Self::Listen { .. })
+    }
 }

@@ -1,159 +1,89 @@
-//! The manager half of a node, while it has one.
+//! The manager that runs in this process, with the tasks that serve it.
 
 use std::sync::Arc;
 
-use shoal_manager::{Manager, ManagerConfig};
-use shoal_transport::{cluster::Incoming, dial};
-use shoal_types::{
-    RaftId,
-    wire::{Purpose, RaftLane},
+use shoal_engine::error_chain;
+use shoal_manager::Manager;
+use shoal_node_agent::Serve;
+use shoal_transport::{
+    cluster::{ClusterListener, Incoming},
+    dial::{self, Dialer},
 };
-use tokio::{task::JoinHandle, time};
+use shoal_types::wire::Purpose;
+use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
 
-use super::{KNOCK_TIMEOUT, Member, error::MemberError};
-use crate::translate;
-
-/// The manager half, while it runs.
-pub(super) struct Half {
+pub(super) struct LocalManager {
     pub(super) manager: Manager,
+    /// `false` while the manager's request to join the Raft group is unanswered.
+    pub(super) is_confirmed: bool,
     stop: CancellationToken,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Half {
+impl LocalManager {
+    /// Serves the cluster port, if there is one. A storage failure of the manager is reported to `failure`.
+    pub(super) fn new(
+        manager: Manager,
+        port: Option<ClusterListener>,
+        serve_api: Serve,
+        failure: watch::Sender<Option<String>>,
+    ) -> Self {
+        let stop = CancellationToken::new();
+        let watched = manager.clone();
+        let mut tasks = vec![tokio::spawn(async move {
+            let error = watched.failed().await;
+            failure.send_replace(Some(error_chain(&error)));
+        })];
+        if let Some(port) = port {
+            let serving = port.run(handler(manager.clone(), serve_api), stop.clone());
+            tasks.push(tokio::spawn(serving.instrument(info_span!("cluster_port"))));
+        }
+        Self {
+            manager,
+            is_confirmed: true,
+            stop,
+            tasks,
+        }
+    }
+
+    /// Returns a dialer that reaches this manager without the network.
+    pub(super) fn serve_in_process(&mut self) -> Dialer {
+        let (dialer, mut listener) = dial::local();
+        let manager = self.manager.clone();
+        let accept = async move {
+            while let Some((purpose, stream)) = listener.accept().await {
+                let manager = manager.clone();
+                let serving = async move { manager.serve_local(purpose, stream).await };
+                tokio::spawn(serving.in_current_span());
+            }
+        };
+        let accept = accept.instrument(info_span!("dispatcher"));
+        self.tasks.push(tokio::spawn(accept));
+        dialer
+    }
+
     pub(super) async fn shutdown(self) {
         self.stop.cancel();
         self.manager.shutdown().await;
         for task in self.tasks {
             task.abort();
-            // An abort is the expected end.
+            // The only error is the abort.
             let _ = task.await;
         }
     }
 }
 
-impl Member {
-    /// Opens the half of a node that was a manager before, unless another machine is that manager now: two
-    /// with one vote could choose two leaders.
-    pub(super) async fn resume(&self, raft: RaftId) -> Result<(), MemberError> {
-        if let Some(addr) = self.find_twin(raft).await {
-            let node = self.node();
-            return Err(MemberError::Twin { node, addr });
-        }
-        let half = self.open_half(raft, false).await?;
-        self.take_half(half);
-        Ok(())
-    }
-
-    /// The address at which this node seems to answer. While its own port is closed, that is another machine.
-    pub(super) async fn find_twin(&self, raft: RaftId) -> Option<String> {
-        let links = self.links.as_ref()?;
-        let membership = self.membership();
-        let purpose = Purpose::Raft {
-            to: raft,
-            lane: RaftLane::Heartbeat,
-        };
-        let known = membership.managers.iter();
-        let known = known.filter(|manager| manager.node == membership.node);
-        let mut addrs: Vec<String> = known.map(|manager| manager.addr.clone()).collect();
-        addrs.extend(self.advertised().ok().map(|addr| addr.to_string()));
-        addrs.sort();
-        addrs.dedup();
-        for addr in addrs {
-            let knock = links.tls.connect(&addr, Some(membership.node), purpose);
-            if let Ok(Ok(_stream)) = time::timeout(KNOCK_TIMEOUT, knock).await {
-                return Some(addr);
-            }
-        }
-        None
-    }
-
-    /// Opens the store, and listens. The other managers are not told.
-    pub(super) async fn open_half(&self, raft: RaftId, alone: bool) -> Result<Half, MemberError> {
-        let membership = self.membership();
-        let home = &self.parts.home;
-        // The manager half is remembered once its state is on the disk.
-        let has_state = home
-            .membership()?
-            .is_some_and(|known| known.raft() == Some(raft));
-        let config = ManagerConfig {
-            dir: home.directory("swarm/raft")?,
-            node: membership.node,
-            raft,
-            has_state,
-            tuning: shoal_manager::Tuning::default(),
-            key: home.raft_key(has_state)?,
-            cluster: self.links.as_ref().map(|links| links.tls.clone()),
-            alone,
-        };
-        let listener = match (&self.links, membership.listening()) {
-            (Some(links), Some(addr)) => {
-                let listener = links.tls.bind(addr).await;
-                Some(listener.map_err(|source| MemberError::Listen { addr, source })?)
-            }
-            _ => None,
-        };
-        let manager = Manager::open(config).await?;
-        let stop = CancellationToken::new();
-        let (watched, failed) = (manager.clone(), self.parts.failed.clone());
-        let mut tasks = vec![tokio::spawn(async move {
-            let error = watched.failed().await;
-            failed.send_replace(Some(translate::chain(&error)));
-        })];
-        if let Some(listener) = listener {
-            let handler = self.handler(manager.clone());
-            let span = info_span!("cluster_port");
-            tasks.push(tokio::spawn(
-                listener.run(handler, stop.clone()).instrument(span),
-            ));
-        }
-        Ok(Half {
-            manager,
-            stop,
-            tasks,
-        })
-    }
-
-    pub(super) fn handler(&self, manager: Manager) -> Arc<dyn Fn(Incoming) + Send + Sync> {
-        let serve_api = self.parts.serve_api.clone();
-        Arc::new(move |incoming: Incoming| {
-            if incoming.purpose == Purpose::Api {
-                if manager.may_use_api(&incoming) {
-                    serve_api(incoming.stream);
-                } else {
-                    warn!(remote = %incoming.remote, "a node that is no manager asked for the managers' API");
-                }
-                return;
-            }
+fn handler(manager: Manager, serve_api: Serve) -> Arc<dyn Fn(Incoming) + Send + Sync> {
+    Arc::new(move |incoming: Incoming| {
+        if incoming.purpose != Purpose::Api {
             let manager = manager.clone();
             tokio::spawn(async move { manager.serve(incoming).await }.in_current_span());
-        })
-    }
-
-    pub(super) fn take_half(&self, mut half: Half) {
-        let (dialer, mut listener) = dial::local();
-        let manager = half.manager.clone();
-        half.tasks.push(tokio::spawn(
-            async move {
-                while let Some((purpose, stream)) = listener.accept().await {
-                    let manager = manager.clone();
-                    let serving = async move { manager.serve_local(purpose, stream).await };
-                    tokio::spawn(serving.in_current_span());
-                }
-            }
-            .instrument(info_span!("dispatcher")),
-        ));
-        *self.half.write() = Some(half);
-        self.connect_agent(Some(dialer));
-    }
-
-    pub(super) async fn close_half(&self) {
-        let half = self.half.write().take();
-        self.connect_agent(None);
-        if let Some(half) = half {
-            half.shutdown().await;
+        } else if manager.may_use_api(&incoming) {
+            serve_api(incoming.stream);
+        } else {
+            warn!(remote = %incoming.remote, "refused a forwarded API request from a node that is not a manager");
         }
-    }
+    })
 }

@@ -1,17 +1,11 @@
-//! Asking the managers of an existing swarm to take this node, for as long as none of them answers.
+//! Requests this node's admission from the managers of an existing swarm.
 //!
-//! What was asked for is remembered on the disk until it is done or taken back, so that a machine may start before
-//! the managers that it is to join.
+//! A join that no manager answers is saved until it completes or is cancelled, so a machine may boot before its managers.
 
-use std::{
-    fs::File,
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
-    path::PathBuf,
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
+use shoal_engine::error_chain;
 use shoal_transport::{
     cluster::{self, ConnectError},
     identity::NodeKey,
@@ -26,25 +20,26 @@ use shoal_types::{
 use tokio::time::{self, Instant};
 use tracing::warn;
 
-use super::{
-    home::{Home, HomeError},
-    node::JoinError,
-    place::Place,
-    translate,
+use super::error::JoinError;
+use crate::{
+    advertise::Addresses,
+    directories::{self, Directories, DirectoryError},
 };
 
-/// One question to a manager of the swarm to be joined, with its answer.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// A swarm that has no leader is asked again for this long.
-const ELECTION_PATIENCE: Duration = Duration::from_secs(15);
-/// Managers of which none answers are asked again for this long, while somebody waits for it.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(300);
+/// The timeout for one request to a manager.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long requests are repeated while the swarm has no leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long requests are repeated while no manager answers.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_millis(300);
+const MAX_REDIRECTS: u32 = 8;
 
-/// What `swarm join` is given.
+/// The arguments of `swarm join`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Joining {
-    pub(crate) place: Place,
+pub(crate) struct JoinParams {
+    #[serde(rename = "place")]
+    pub(crate) addresses: Addresses,
     pub(crate) remotes: Vec<String>,
     #[serde(with = "token")]
     pub(crate) token: JoinToken,
@@ -70,69 +65,43 @@ mod token {
     }
 }
 
-/// A node that the managers have taken.
-pub(crate) struct Admission {
-    pub(crate) node: NodeId,
-    pub(crate) key: NodeKey,
-    pub(crate) accepted: Accepted,
+/// The leader's acceptance of this node.
+pub(super) struct Admission {
+    pub(super) node: NodeId,
+    pub(super) key: NodeKey,
+    pub(super) accepted: Accepted,
 }
 
-impl Joining {
-    /// On the disk when this returns, for root alone: the token lets anybody in.
-    pub(crate) fn remember(&self, home: &Home) -> Result<(), HomeError> {
-        let path = path(home);
-        let temporary = path.with_extension("new");
-        let bytes = serde_json::to_vec_pretty(self).expect("its keys are text");
-        let written = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)
-            .and_then(|mut file| {
-                file.write_all(&bytes)?;
-                file.sync_all()?;
-                std::fs::rename(&temporary, &path)?;
-                File::open(&home.data)?.sync_all()
-            });
-        written.map_err(|source| HomeError::Io {
-            action: "write",
-            path,
-            source,
-        })
+impl JoinParams {
+    /// Saves the parameters durably. The file is private, because it holds the join token.
+    pub(super) fn save(&self, dirs: &Directories) -> Result<(), DirectoryError> {
+        directories::write_atomically(&path(dirs), self)
     }
 
-    pub(crate) fn remembered(home: &Home) -> Option<Self> {
-        let path = path(home);
-        let bytes = std::fs::read(&path).ok()?;
-        let joining = serde_json::from_slice(&bytes);
-        joining
-            .inspect_err(|error| {
-                warn!(path = %path.display(), %error, "the swarm to join is not known any more; join it again");
-            })
-            .ok()
-    }
-
-    pub(crate) fn forget(home: &Home) -> Result<(), HomeError> {
-        let path = path(home);
-        match std::fs::remove_file(&path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(HomeError::Io {
-                action: "remove",
-                path,
-                source,
-            }),
-            _ => Ok(()),
+    pub(super) fn load(dirs: &Directories) -> Option<Self> {
+        let path = path(dirs);
+        let params = serde_json::from_slice(&std::fs::read(&path).ok()?);
+        if let Err(error) = &params {
+            warn!(path = %path.display(), %error, "failed to read the pending join; run \"swarm join\" again");
         }
+        params.ok()
     }
 
-    /// Asks the managers in turn, and whomever they name, until one accepts or refuses, or none has answered for a while.
-    /// Nothing of this node changes by it, and it may be dropped at any await.
-    pub(crate) async fn ask(&self, description: NodeDescription) -> Result<Admission, JoinError> {
+    pub(super) fn erase(dirs: &Directories) -> Result<(), DirectoryError> {
+        directories::remove_file(&path(dirs))
+    }
+
+    /// Asks each manager in turn, following redirects, until the leader answers or a timeout expires. Changes nothing on
+    /// this node, and is cancel-safe.
+    pub(super) async fn request_admission(
+        &self,
+        description: NodeDescription,
+    ) -> Result<Admission, JoinError> {
         let remotes = self.remotes.iter().map(String::as_str);
-        let (_advertised, data_addr) = self.place.resolve(remotes)?;
+        let (_advertised, data_addr) = self.addresses.resolve(remotes)?;
         let started = Instant::now();
         loop {
-            // Another name each time: a leader that died before it could answer may have taken the node by the last one.
+            // A new id each time, because a leader may have accepted the previous one and died before it answered.
             let node = NodeId::from_random(rand::random());
             let key = NodeKey::generate();
             let request = JoinRequest {
@@ -144,9 +113,9 @@ impl Joining {
                     data_addr: Some(data_addr),
                     ..description.clone()
                 },
-                now: translate::from_jiff(jiff::Timestamp::now()),
+                now: shoal_engine::clock::now(),
             };
-            let (failures, patience) = match self.ask_each(&request).await {
+            let (failures, timeout) = match self.ask_each(&request).await {
                 Ok(accepted) => {
                     return Ok(Admission {
                         node,
@@ -156,43 +125,45 @@ impl Joining {
                 }
                 Err(AskEachError::Refused(reason)) => return Err(JoinError::Refused(reason)),
                 Err(AskEachError::Failed(failures)) => return Err(JoinError::Failed(failures)),
-                // Managers that are electing a leader have one soon, or never.
-                Err(AskEachError::Leaderless(failures)) => (failures, ELECTION_PATIENCE),
-                Err(AskEachError::Unreachable(failures)) => (failures, PATIENCE),
+                // An election normally ends within seconds.
+                Err(AskEachError::Leaderless(failures)) => (failures, ELECTION_TIMEOUT),
+                Err(AskEachError::Unreachable(failures)) => (failures, UNREACHABLE_TIMEOUT),
             };
-            if started.elapsed() >= patience {
+            if started.elapsed() >= timeout {
                 return Err(JoinError::Unreachable(failures));
             }
-            time::sleep(PAUSE).await;
+            time::sleep(RETRY).await;
         }
     }
 
     async fn ask_each(&self, request: &JoinRequest) -> Result<Accepted, AskEachError> {
         let mut failures = Vec::new();
         let mut queue: Vec<String> = self.remotes.iter().rev().cloned().collect();
-        let mut hops = 0;
+        let mut redirects = 0;
         let (mut leaderless, mut answered) = (false, false);
         while let Some(addr) = queue.pop() {
             match ask_one(&addr, &self.token, request).await {
                 Ok(JoinAnswer::Accepted(accepted)) => return Ok(*accepted),
                 Ok(JoinAnswer::Refused { reason }) => return Err(AskEachError::Refused(reason)),
                 Ok(JoinAnswer::Elsewhere { leader }) => {
-                    hops += 1;
+                    redirects += 1;
                     match leader {
-                        Some(ManagerPeer { addr: leader, .. }) if hops < 8 => queue.push(leader),
+                        Some(ManagerPeer { addr: leader, .. }) if redirects < MAX_REDIRECTS => {
+                            queue.push(leader)
+                        }
                         _ => {
                             leaderless = true;
                             failures.push(format!("{addr}: the swarm has no leader at the moment"));
                         }
                     }
                 }
-                // What is wrong with the token is wrong with every manager.
+                // A token for another swarm fails with every manager.
                 Err(error) if error.is_final() => {
-                    return Err(AskEachError::Refused(translate::chain(&error)));
+                    return Err(AskEachError::Refused(error_chain(&error)));
                 }
                 Err(error) => {
-                    answered |= !error.is_silence();
-                    failures.push(translate::chain(&error));
+                    answered |= !error.is_transient();
+                    failures.push(error_chain(&error));
                 }
             }
         }
@@ -207,13 +178,13 @@ impl Joining {
     }
 }
 
-fn path(home: &Home) -> PathBuf {
-    home.data.join("joining.json")
+fn path(dirs: &Directories) -> PathBuf {
+    dirs.data.join("joining.json")
 }
 
 enum AskEachError {
     Refused(String),
-    /// Somebody is there, and no time will make it a manager that takes this node: clocks differ, or it is something else.
+    /// A server answered, but a retry would not help: the clocks differ, or it is not a manager.
     Failed(String),
     Leaderless(String),
     Unreachable(String),
@@ -236,8 +207,8 @@ impl AskOneError {
         matches!(self, Self::Connect(ConnectError::Fingerprint { .. }))
     }
 
-    /// Nobody is there, or not for long: a manager may be starting, or its machine.
-    fn is_silence(&self) -> bool {
+    /// Whether the manager or its machine may still be starting.
+    fn is_transient(&self) -> bool {
         use ConnectError::{Closed, Timeout, Unreachable};
         matches!(
             self,
@@ -252,7 +223,7 @@ async fn ask_one(
     request: &JoinRequest,
 ) -> Result<JoinAnswer, AskOneError> {
     let (stream, _root) = cluster::connect_to_join(addr, token.digest).await?;
-    let answer = cluster::ask(stream, request, JOIN_TIMEOUT).await;
+    let answer = cluster::ask(stream, request, REQUEST_TIMEOUT).await;
     answer.map_err(|source| AskOneError::Ask {
         addr: addr.to_owned(),
         source,
@@ -266,12 +237,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_to_be_joined_is_remembered_for_root_alone_until_it_is_forgotten() {
+    fn a_pending_join_is_saved_privately_until_it_is_erased() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::open(&dir.path().join("d"), &dir.path().join("e")).unwrap();
-        assert!(Joining::remembered(&home).is_none());
-        let joining = Joining {
-            place: Place {
+        let dirs = Directories::open(&dir.path().join("d"), &dir.path().join("e")).unwrap();
+        assert!(JoinParams::load(&dirs).is_none());
+        let joining = JoinParams {
+            addresses: Addresses {
                 listen: None,
                 advertise: "eth0".to_owned(),
                 data_path: String::new(),
@@ -283,17 +254,17 @@ mod tests {
             },
             availability: Availability::Pause,
         };
-        joining.remember(&home).unwrap();
-        let mode = std::fs::metadata(path(&home)).unwrap().permissions().mode();
+        joining.save(&dirs).unwrap();
+        let mode = std::fs::metadata(path(&dirs)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        let known = Joining::remembered(&home).unwrap();
+        let known = JoinParams::load(&dirs).unwrap();
         assert_eq!(known.token, joining.token);
         assert_eq!(
-            (known.place, known.remotes, known.availability),
-            (joining.place, joining.remotes, joining.availability)
+            (known.addresses, known.remotes, known.availability),
+            (joining.addresses, joining.remotes, joining.availability)
         );
-        Joining::forget(&home).unwrap();
-        Joining::forget(&home).unwrap();
-        assert!(Joining::remembered(&home).is_none());
+        JoinParams::erase(&dirs).unwrap();
+        JoinParams::erase(&dirs).unwrap();
+        assert!(JoinParams::load(&dirs).is_none());
     }
 }

@@ -1,0 +1,254 @@
+//! Executes the steps of [`shoal_membership::role`]: joining, promotion, demotion and certificate renewal.
+
+use std::{sync::Arc, time::Duration};
+
+use shoal_engine::clock;
+use shoal_engine::error_chain;
+use shoal_membership::role::{Assignment, Outcome, Step, View, decide};
+use shoal_types::{RaftId, Timestamp, wire::MemberRequest};
+use tokio::time::{self, Instant};
+use tracing::{Instrument, info, info_span, warn};
+
+use super::{
+    connector::{Connector, PROBE_TIMEOUT, member_reply},
+    error::MemberError,
+    local_manager::LocalManager,
+    state::Member,
+};
+
+/// The pause between rounds. Agents must learn a leader's new address before it counts them as lost.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+impl Member {
+    /// Keeps the certificate, the manager and the node's address up to date, until [`Member::shutdown`].
+    pub(crate) fn spawn_reconciler(self: &Arc<Self>) {
+        let member = self.clone();
+        let run = async move {
+            match &member.connector {
+                Some(connector) => Reconciler::new(&member, connector).run().await,
+                None => member.follow_autolock().await,
+            }
+        };
+        let span = info_span!("member", node.id = %self.node());
+        *self.reconciler.lock() = Some(tokio::spawn(run.instrument(span)));
+    }
+
+    /// Takes up the role that the node was admitted with.
+    pub(crate) async fn complete_join(&self) -> Result<(), MemberError> {
+        let connector = self.connector.as_ref().ok_or(MemberError::Local)?;
+        Reconciler::new(self, connector).round(true).await
+    }
+
+    /// With `--local`, the autolock setting is all that can change.
+    async fn follow_autolock(&self) {
+        loop {
+            if let Err(error) = self.sync_autolock().await {
+                let error = error_chain(&error);
+                warn!(error, "failed to apply the autolock setting; retrying");
+                time::sleep(INTERVAL).await;
+            }
+            self.autolock_changed().await;
+        }
+    }
+}
+
+struct Reconciler<'a> {
+    member: &'a Member,
+    connector: &'a Connector,
+    started: Instant,
+    assignment: Assignment,
+    renew_at: Timestamp,
+    /// A manager that was created but not started yet, and its request to join the Raft group.
+    created: Option<(LocalManager, MemberRequest)>,
+}
+
+impl<'a> Reconciler<'a> {
+    fn new(member: &'a Member, connector: &'a Connector) -> Self {
+        Self {
+            member,
+            connector,
+            started: Instant::now(),
+            assignment: Assignment::default(),
+            renew_at: connector.credentials().renew_at(&mut rand::rng()),
+            created: None,
+        }
+    }
+
+    async fn run(mut self) {
+        let member = self.member;
+        let mut sets = member.parts.agent.watch_assignments();
+        // The current set may have been loaded from disk.
+        sets.mark_unchanged();
+        loop {
+            if let Ok(addr) = member.record().data_addr() {
+                member.parts.agent.set_data_addr(Some(addr));
+            }
+            if let Err(error) = self.round(false).await {
+                let error = error_chain(&error);
+                warn!(
+                    error,
+                    "failed to update this node's role or certificate; retrying"
+                );
+            }
+            // Cancel-safe: all arms only wait.
+            tokio::select! {
+                changed = sets.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    let Some(set) = sets.borrow_and_update().clone() else { continue };
+                    member.save_managers(&set.managers);
+                    let is_listed = set.managers.iter().any(|peer| peer.node == member.node());
+                    self.assignment.observe(set.role, is_listed, member.manager_state(), self.started.elapsed());
+                }
+                () = member.autolock_changed() => {}
+                () = time::sleep(INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn round(&mut self, is_joining: bool) -> Result<(), MemberError> {
+        let member = self.member;
+        let (mut previous, mut failure, mut transition) = (None, Ok(()), None);
+        loop {
+            if transition.is_none() {
+                transition = Some(member.transition.lock().await);
+            }
+            let step = decide(&View {
+                is_joining,
+                certificate_role: self.connector.credentials().identity().role,
+                is_renewal_due: clock::now() >= self.renew_at,
+                has_raft_id: member.record().raft.is_some(),
+                manager: member.manager_state(),
+                assignment: self.assignment,
+                now: self.started.elapsed(),
+                previous,
+            });
+            self.assignment.record(step);
+            match step {
+                Step::Finish => return Ok(()),
+                Step::Fail => return failure,
+                // These may wait long for a leader, and must not block `--force-new-cluster` meanwhile.
+                Step::ProbeRemoval
+                | Step::RenewCertificate
+                | Step::SyncAutolock
+                | Step::ConfirmGroup
+                | Step::UpdateAddress => transition = None,
+                _ => {}
+            }
+            let result = self.execute(step).await;
+            let outcome = result.as_ref().err().map(MemberError::outcome);
+            previous = Some((step, outcome.unwrap_or(Outcome::Done)));
+            failure = result.and(failure);
+        }
+    }
+
+    async fn execute(&mut self, step: Step) -> Result<(), MemberError> {
+        let (member, connector) = (self.member, self.connector);
+        let dirs = &member.parts.dirs;
+        match step {
+            Step::ProbeRemoval => {
+                let probe = time::timeout(PROBE_TIMEOUT, connector.request_certificate()).await;
+                probe.map_err(|_elapsed| MemberError::NoLeader)??;
+            }
+            Step::ResetManager => {
+                warn!(
+                    "this manager is no longer in the Raft group; it will rejoin as a new member"
+                );
+                member.stop_manager().await;
+                member.update(|record| record.raft = None)?;
+            }
+            Step::RenewCertificate => {
+                member.install_certificate(connector, connector.request_certificate().await?)?;
+                self.renew_at = connector.credentials().renew_at(&mut rand::rng());
+            }
+            Step::SyncAutolock => member.sync_autolock().await?,
+            Step::ResumeManager => drop(member.resume_manager().await?),
+            Step::CreateManager => self.created = Some(create_manager(member).await?),
+            Step::JoinGroup { .. } => {
+                let (_, request) = self.created.as_ref().ok_or(MemberError::NoManager)?;
+                connector.change_group(request).await?;
+            }
+            Step::StartManager { is_confirmed } => {
+                let (mut local, _) = self.created.take().ok_or(MemberError::NoManager)?;
+                local.is_confirmed = is_confirmed;
+                member.start_manager(local);
+                if is_confirmed {
+                    info!("this node is a manager");
+                } else {
+                    warn!("failed to join the Raft group, because no leader answered; retrying");
+                }
+            }
+            Step::ConfirmGroup => {
+                let record = member.record();
+                let raft = record.raft().ok_or(MemberError::NoManager)?;
+                let addr = record.advertised()?.to_string();
+                connector
+                    .change_group(&MemberRequest::Add { raft, addr })
+                    .await?;
+                info!("this node is a manager");
+                if let Some(local) = &mut *member.local.write() {
+                    local.is_confirmed = true;
+                }
+            }
+            Step::Withdraw => connector.withdraw().await,
+            Step::DiscardManager => {
+                if let Some((local, _)) = self.created.take() {
+                    local.shutdown().await;
+                    member.update(|record| record.raft = None)?;
+                    dirs.erase_raft()?;
+                }
+            }
+            Step::Demote => {
+                member.stop_manager().await;
+                // First, because a worker must never need the unlock key to start.
+                dirs.set_autolock(None, Some(&connector.credentials()))?;
+                member.update(|record| record.raft = None)?;
+                dirs.erase_raft()?;
+                info!("this node is a worker");
+            }
+            Step::UpdateAddress => update_address(member, connector).await?,
+            Step::Finish | Step::Fail => {}
+        }
+        Ok(())
+    }
+}
+
+async fn create_manager(member: &Member) -> Result<(LocalManager, MemberRequest), MemberError> {
+    if member.parts.agent.is_in_memory() {
+        return Err(MemberError::InMemory);
+    }
+    let addr = member.record().advertised()?.to_string();
+    // Any state from an earlier time as a manager belongs to another Raft id.
+    member.parts.dirs.erase_raft()?;
+    let raft = RaftId(rand::random_range(2..=u64::MAX >> 1));
+    let local = member.open_manager(raft, false).await?;
+    // Once the id is saved, a missing store counts as lost data.
+    if let Err(error) = member.update(|record| record.raft = Some(raft.0)) {
+        local.shutdown().await;
+        return Err(error);
+    }
+    Ok((local, MemberRequest::Add { raft, addr }))
+}
+
+/// Notifies the leader if the swarm has another address for this manager than the one it advertises now.
+async fn update_address(member: &Member, connector: &Connector) -> Result<(), MemberError> {
+    let (Some(manager), Ok(addr)) = (member.manager(), member.record().advertised()) else {
+        return Ok(());
+    };
+    let (state, addr) = (manager.control().local_state(), addr.to_string());
+    let known = state
+        .node(&member.node())
+        .and_then(|node| node.manager.as_ref());
+    let Some(raft) = known
+        .filter(|known| known.addr != addr)
+        .map(|known| known.raft)
+    else {
+        return Ok(());
+    };
+    let request = MemberRequest::Move { raft, addr };
+    match member_reply(manager.answer_member(request.clone()).await) {
+        Ok(result) => result,
+        Err(_leader) => connector.change_group(&request).await,
+    }
+}

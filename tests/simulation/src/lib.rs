@@ -20,6 +20,7 @@ mod invariants;
 mod kernel;
 mod log;
 mod manager;
+pub mod membership;
 mod mutants;
 mod network;
 pub mod scale;

@@ -17,4 +17,4 @@ mod server;
 
 use shoal_api_types::{buildkit, wire};
 
-pub use server::{Api, Engine, Listener, serve, serve_stream};
+pub use server::{Api, Engine, Listener, Permission, serve, serve_stream};

@@ -7,3 +7,4 @@ mod common;
 mod docker_cli;
 mod managers;
 mod membership;
+mod routes;

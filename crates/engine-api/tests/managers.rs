@@ -33,8 +33,7 @@ use tokio::{
 
 const JSON: &str = "application/json";
 const WEB: &str = r#"{"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"x"}}}"#;
-const UNKNOWN: &str =
-    "the leader was lost before it answered; the outcome is unknown: look before you repeat it";
+const UNKNOWN: &str = "lost the connection to the leader before it responded; the request may have taken effect, so check before you retry it";
 
 fn message(body: &str) -> String {
     let error: wire::ErrorBody = serde_json::from_str(body).unwrap();
@@ -574,7 +573,7 @@ async fn an_upgraded_connection_is_passed_on_both_ways() {
         })],
     );
     let mut stream = UnixStream::connect(follower.socket()).await.unwrap();
-    let request = "POST /tasks/x/exec HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\
+    let request = "POST /services/x/update HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\
                    Content-Type: application/json\r\nContent-Length: 2\r\n\r\n{}";
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();

@@ -1,5 +1,9 @@
-//! The server: routes, listeners, and what all answers have in common.
+//! The HTTP server.
+//!
+//! A request passes `listen`, `version` and `router`, which looks it up in `routes::table`, authorizes it, and either calls the
+//! handler or forwards the request through `leader_proxy` or `node_proxy`.
 
+mod auth;
 mod body;
 mod connection_limit;
 mod drain;
@@ -8,14 +12,17 @@ mod events;
 mod filters;
 mod find;
 mod first_line;
-mod forward;
 mod hijack;
 mod journal;
+mod leader_proxy;
 mod listen;
 mod logs;
 mod names;
 mod node_proxy;
+mod proxy;
 mod query;
+mod route;
+mod router;
 mod routes;
 mod stream;
 mod taken;
@@ -23,15 +30,18 @@ mod version;
 
 use std::sync::Arc;
 
-use axum::{body::Body, response::Response};
-use http::Request;
+use axum::{extract::Request, response::Response};
 
 pub(crate) use self::error::with_causes;
-pub use self::listen::{Listener, serve, serve_stream};
+pub use self::{
+    auth::Permission,
+    listen::{Listener, serve, serve_stream},
+};
 use self::{
+    auth::{Caller, Origin},
     error::ApiError,
-    forward::{Caller, Gate},
     journal::Journal,
+    router::Router,
 };
 use crate::engine::{ActiveSwarm, Control, LocalEngine, SwarmState};
 
@@ -94,34 +104,42 @@ pub(crate) struct Manager {
     pub(crate) control: Arc<dyn Control>,
 }
 
-/// Every route of the API, with and without a version before it. Cheap to clone.
+/// The API as served to one kind of caller. Cheap to clone.
 #[derive(Clone)]
-pub struct Api(Arc<Gate>);
+pub struct Api {
+    router: Router,
+    caller: Caller,
+}
 
 impl Api {
-    /// For clients: requests about the cluster are passed on to the manager that leads.
+    /// The API for clients. Requests about the cluster are forwarded to the leader.
     pub fn new(engine: Engine) -> Self {
-        Self::behind(engine, Caller::Client)
+        Self::for_origin(&engine, Origin::Client)
     }
 
-    /// For requests that other managers have passed on: they are answered here or not at all. One that
-    /// needs the manager that leads, and this is not it, has had no effect and is answered with 503 and
-    /// the header `X-Shoal-Not-Leader: 1`.
+    /// The API for requests that other managers forward. If a request needs the leader and this node is not the leader, it has
+    /// no effect and fails with 503 and the header `X-Shoal-Not-Leader: 1`.
     pub fn for_managers(engine: Engine) -> Self {
-        Self::behind(engine, Caller::Manager)
+        Self::for_origin(&engine, Origin::Manager)
     }
 
-    fn behind(engine: Engine, caller: Caller) -> Self {
-        let routes = routes::all().with_state(engine.clone());
-        Self(Arc::new(Gate {
-            engine,
-            routes,
-            caller,
-        }))
+    /// Rejects, with 403, the requests that need more than `granted`.
+    #[must_use]
+    pub fn restricted_to(mut self, granted: Permission) -> Self {
+        self.caller.granted = granted;
+        self
     }
 
-    async fn answer(&self, request: Request<Body>) -> Response {
-        version::answer(&self.0, request).await
+    fn for_origin(engine: &Engine, origin: Origin) -> Self {
+        let granted = Permission::Admin;
+        Self {
+            router: Router::new(engine, routes::table::routes()),
+            caller: Caller { origin, granted },
+        }
+    }
+
+    async fn answer(&self, request: Request) -> Response {
+        version::negotiate(request, |request| self.router.call(self.caller, request)).await
     }
 }
 

@@ -1,15 +1,10 @@
-//! Requests about containers of tasks, passed on to the node that has them.
+//! Forwards requests about a task's container to the node that runs it.
 //!
-//! Every manager knows where a task runs, but only the one that leads has connections to the agents. So the request goes from
-//! the manager that was asked to the leader, which names no container itself, and from there to the node: [`ON_NODE`] says
-//! which. Both ways stream, so that a terminal, a log that is followed and a copied file work as on the node itself.
+//! Every manager knows where a task runs, but only the leader is connected to the agents. A request therefore goes from the
+//! receiving manager to the leader, with the target node in [`ON_NODE`], and from the leader to that node.
 
-use axum::{
-    body::Body,
-    response::{IntoResponse, Response},
-};
-use http::{HeaderName, HeaderValue, Request, StatusCode, Uri, header, uri::PathAndQuery};
-use hyper::upgrade::OnUpgrade;
+use axum::{extract::Request, response::Response};
+use http::{HeaderMap, StatusCode};
 use shoal_manager::State;
 use shoal_types::{
     ContainerId, NodeId, TaskState,
@@ -18,194 +13,102 @@ use shoal_types::{
 
 use super::{
     Engine,
-    error::ApiError,
-    forward::{exchange, strip, switched},
+    error::{ApiError, ApiResult},
+    proxy::{self, ON_NODE},
 };
-use crate::engine::{BoxDuplex, ContainerInfo, EngineError, Forward, SwarmState};
+use crate::engine::{BoxDuplex, ContainerInfo, Forward, SwarmState};
 
-/// From a manager to the leader: the request is to be answered by that node.
-pub(super) const ON_NODE: HeaderName = HeaderName::from_static("x-shoal-node");
+/// An exec ID starts with this many characters of its container's ID.
+const EXEC_ID_PREFIX: usize = 32;
 
-/// The id of a process in a container begins with as much of the container's id.
-const CONTAINER_OF_EXEC: usize = 32;
-
-/// Where a container is.
+/// A task's container and its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
-    node: NodeId,
-    container: ContainerId,
+pub(super) struct Location {
+    pub(super) node: NodeId,
+    pub(super) container: ContainerId,
 }
 
-/// Where the container is that a client's request is about, if this node does not have it and a task does.
-pub(super) async fn place(engine: &Engine, path: &str) -> Option<Place> {
-    let reference = reference(path)?;
+/// Finds a task's container on another node. Returns `None` if this node should serve the request.
+pub(super) async fn locate(engine: &Engine, reference: &str) -> Option<Location> {
     let own = engine.local.own();
     if own.is_some_and(|own| own.find(reference).is_ok()) {
         return None;
     }
     let control = engine.local.control()?;
-    let place = choose(&control.local_state(), reference)?;
+    let location = find_task(&control.local_state(), reference)?;
     let is_exact = |c: ContainerInfo| c.name == reference || c.id.as_str() == reference;
-    let is_here = engine.any(place.container.as_str()).await.is_ok()
+    let is_here = engine.any(location.container.as_str()).await.is_ok()
         || engine.any(reference).await.is_ok_and(is_exact)
         // A user has removed the container, and the task still names it.
-        || matches!(engine.local.swarm(), SwarmState::Active(swarm) if swarm.node == place.node);
-    (!is_here).then_some(place)
+        || matches!(engine.local.swarm(), SwarmState::Active(swarm) if swarm.node == location.node);
+    (!is_here).then_some(location)
 }
 
-/// What a path calls the container that it is about.
-fn reference(path: &str) -> Option<&str> {
-    let mut segments = path.split('/').filter(|segment| !segment.is_empty());
-    match (segments.next()?, segments.next()?, segments.next()) {
-        ("containers", "json" | "create" | "prune", None) => None,
-        ("containers", reference, _) => Some(reference),
-        ("exec", id, Some(_)) => id.get(..CONTAINER_OF_EXEC),
-        _ => None,
-    }
+/// Like [`locate`], for the container of an exec process.
+pub(super) async fn locate_exec(engine: &Engine, id: &str) -> Option<Location> {
+    locate(engine, id.get(..EXEC_ID_PREFIX)?).await
 }
 
-/// The container that a name, `SERVICE.SLOT`, an id or the beginning of one means: of several tasks of a slot the one that
-/// runs, or else the latest.
-fn choose(state: &State, reference: &str) -> Option<Place> {
+/// Finds a task's container by name, `SERVICE.SLOT`, ID or ID prefix. Prefers the running task of a slot, then the newest.
+fn find_task(state: &State, reference: &str) -> Option<Location> {
     let found = state.tasks().filter_map(|task| {
         let container = task.status.container.as_ref()?.id;
-        let is_it = container.as_str().starts_with(reference) || is_named(task, reference);
-        is_it.then_some((task, container))
+        let matches = container.as_str().starts_with(reference) || is_named(task, reference);
+        matches.then_some((task, container))
     });
-    let best = found.max_by_key(|(task, _)| {
-        let runs = task.status.state == TaskState::Running;
-        (runs, task.meta.created_at, task.id)
-    });
-    let (task, container) = best?;
+    let (task, container) = found.max_by_key(|(task, _)| {
+        let is_running = task.status.state == TaskState::Running;
+        (is_running, task.meta.created_at, task.id)
+    })?;
     let node = task.node?;
-    Some(Place { node, container })
+    Some(Location { node, container })
 }
 
-/// `SERVICE.SLOT`, or the whole `SERVICE.SLOT.TASK`.
+/// Whether `reference` is the task's `SERVICE.SLOT` or `SERVICE.SLOT.TASK`.
 fn is_named(task: &Task, reference: &str) -> bool {
     let rest = reference.strip_prefix(task.service_name.as_str());
-    let Some((place, id)) = rest.and_then(|rest| {
-        let rest = rest.strip_prefix('.')?;
-        Some(
-            rest.split_once('.')
-                .map_or((rest, None), |(p, id)| (p, Some(id))),
-        )
-    }) else {
+    let Some(rest) = rest.and_then(|rest| rest.strip_prefix('.')) else {
         return false;
     };
-    let is_place = match &task.place {
-        TaskPlace::Slot(slot) => place.parse() == Ok(slot.0),
-        TaskPlace::Node(node) => place == node.as_str(),
+    let (slot, id) = rest.split_once('.').unwrap_or((rest, task.id.as_str()));
+    let is_slot = match &task.place {
+        TaskPlace::Slot(number) => slot.parse() == Ok(number.0),
+        TaskPlace::Node(node) => slot == node.as_str(),
     };
-    is_place && id.is_none_or(|id| id == task.id.as_str())
+    is_slot && id == task.id.as_str()
 }
 
-/// Has the request answered where the container is.
-pub(super) async fn ask(
-    engine: &Engine,
-    place: Place,
-    mut request: Request<Body>,
-    original: &Uri,
-) -> Response {
-    let original = with_container(original, &place.container);
-    let to = match engine.local.forward().await {
-        Ok(Forward::Here) => return of_node(engine, place.node, request, &original).await,
-        Ok(Forward::To(leader)) => leader,
-        Ok(Forward::Nobody(why)) => return ApiError::unavailable(why).into_response(),
-        Err(error) => return ApiError::from(error).into_response(),
-    };
-    if let Ok(node) = HeaderValue::from_str(place.node.as_str()) {
-        request.headers_mut().insert(ON_NODE, node);
-    }
-    pass_on(to, request, &original).await
-}
-
-/// The leader's part.
-pub(super) async fn of_node(
+/// Forwards a client's request to `node`, through the leader.
+pub(super) async fn forward(
     engine: &Engine,
     node: NodeId,
-    mut request: Request<Body>,
-    original: &Uri,
-) -> Response {
-    request.headers_mut().remove(ON_NODE);
-    match engine.local.containers_of(node).await {
-        Ok(stream) => pass_on(stream, request, original).await,
-        Err(error @ EngineError::Unavailable(_)) => {
-            ApiError::unavailable(error.to_string()).into_response()
-        }
-        Err(error) => ApiError::from(error).into_response(),
+    request: Request,
+) -> ApiResult<Response> {
+    match engine.local.forward().await? {
+        Forward::Here => send_to_node(engine, node, request).await,
+        Forward::To(leader) => send(leader, request, Some(node)).await,
+        Forward::Nobody(reason) => Err(ApiError::unavailable(reason)),
     }
 }
 
-/// The same request for the container's id: a slot means another container once its task is replaced.
-fn with_container(original: &Uri, container: &ContainerId) -> Uri {
-    let mut after = false;
-    let segments = original.path().split('/').map(|segment| {
-        let is_it = std::mem::replace(&mut after, segment == "containers");
-        if is_it { container.as_str() } else { segment }
-    });
-    let mut path = segments.collect::<Vec<_>>().join("/");
-    if let Some(query) = original.query() {
-        path.push('?');
-        path.push_str(query);
-    }
-    PathAndQuery::try_from(path).map_or_else(|_invalid| original.clone(), Uri::from)
+/// Returns the node to which a manager asks the leader to forward a request.
+pub(super) fn target(headers: &HeaderMap) -> Option<NodeId> {
+    headers.get(ON_NODE)?.to_str().ok()?.parse().ok()
 }
 
-async fn pass_on(stream: BoxDuplex, request: Request<Body>, original: &Uri) -> Response {
-    let (mut parts, body) = request.into_parts();
-    let upgrade = parts.extensions.remove::<OnUpgrade>();
-    let mut outgoing = Request::new(body);
-    *outgoing.method_mut() = parts.method;
-    *outgoing.uri_mut() = original.clone();
-    *outgoing.headers_mut() = parts.headers;
-    strip(outgoing.headers_mut(), upgrade.is_some());
-    let host = HeaderValue::from_static("api.shoal.localhost");
-    outgoing.headers_mut().insert(header::HOST, host);
-    match exchange(stream, outgoing).await {
-        Ok(response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
-            switched(response, upgrade.as_ref())
-        }
-        Ok(mut response) => {
-            strip(response.headers_mut(), false);
-            response.map(Body::new)
-        }
-        Err(error) => {
-            let text = format!("the container's node was lost before it answered: {error}");
-            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
-        }
-    }
+/// Forwards a request from the leader to `node`.
+pub(super) async fn send_to_node(
+    engine: &Engine,
+    node: NodeId,
+    request: Request,
+) -> ApiResult<Response> {
+    send(engine.local.containers_of(node).await?, request, None).await
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_path_names_its_container() {
-        let container = "ab".repeat(32);
-        let exec = format!("/exec/{container}/start");
-        for (path, expected) in [
-            ("/containers/web.1/json", Some("web.1")),
-            ("/containers/web.1", Some("web.1")),
-            ("/containers/json", None),
-            ("/containers/json/json", Some("json")),
-            ("/containers/create", None),
-            (&exec, Some(&container[..32])),
-            ("/exec/short/start", None),
-            ("/images/json", None),
-        ] {
-            assert_eq!(reference(path), expected, "{path}");
-        }
-    }
-
-    #[test]
-    fn the_container_takes_the_place_of_its_name() {
-        let container = ContainerId::from_random([7; 32]);
-        let asked = Uri::from_static("/v1.47/containers/web.1/logs?stdout=1&tail=5");
-        let expected = format!("/v1.47/containers/{container}/logs?stdout=1&tail=5");
-        assert_eq!(with_container(&asked, &container).to_string(), expected);
-        let exec = Uri::from_static("/exec/abc/start");
-        assert_eq!(with_container(&exec, &container), exec);
-    }
+async fn send(stream: BoxDuplex, request: Request, on_node: Option<NodeId>) -> ApiResult<Response> {
+    let response = proxy::send(stream, request, on_node).await;
+    response.map_err(|error| {
+        let message = format!("lost the connection to the container's node: {error}");
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    })
 }

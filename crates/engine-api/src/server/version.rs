@@ -1,4 +1,4 @@
-//! Versions of the API: the prefix of a path, and the headers of every answer.
+//! API versions: the path prefix of a request, and the version headers of every response.
 
 use axum::{
     body::Body,
@@ -6,9 +6,9 @@ use axum::{
 };
 use http::{HeaderName, HeaderValue, Request, Uri, header, uri::PathAndQuery};
 
-use super::{drain::Drained, error::ApiError, forward::Gate, query::unescape};
+use super::{drain::Drained, error::ApiError, query::unescape};
 
-/// Newest and oldest version that is understood.
+/// The newest and the oldest supported version.
 pub(crate) const MAX: ApiVersion = ApiVersion {
     major: 1,
     minor: 51,
@@ -31,14 +31,16 @@ impl std::fmt::Display for ApiVersion {
     }
 }
 
-/// Answers a request of any version. This is outside of the routes, since it changes the path that routing goes by.
-pub(super) async fn answer(gate: &Gate, request: Request<Body>) -> Response {
+/// Calls `serve` with the version prefix removed from the path, and adds the version headers to the response.
+pub(super) async fn negotiate<F: Future<Output = Response>>(
+    request: Request<Body>,
+    serve: impl FnOnce(Request<Body>) -> F,
+) -> Response {
     static SERVER: std::sync::LazyLock<String> =
         std::sync::LazyLock::new(|| format!("Docker/{} (linux)", shoal_api_types::DOCKER_VERSION));
-    let original = relative(request.uri());
     let mut response = match unversioned(request.map(Drained::around)) {
         Ok(request) if request.method() == http::Method::OPTIONS => Body::empty().into_response(),
-        Ok(request) => gate.answer(request, original).await,
+        Ok(request) => serve(request).await,
         Err(error) => error.into_response(),
     };
     let headers = response.headers_mut();
@@ -58,17 +60,16 @@ pub(super) async fn answer(gate: &Gate, request: Request<Body>) -> Response {
     response
 }
 
-/// Takes the version off the path. All that are understood are answered alike, but for what few handlers see to.
+/// Moves the version from the path into the extensions, for the few handlers that depend on it.
 fn unversioned(mut request: Request<Body>) -> Result<Request<Body>, ApiError> {
     let path = request.uri().path();
     if unescape(path).contains(char::REPLACEMENT_CHARACTER) {
-        let text = format!("invalid path {path}: names are text in UTF-8");
+        let text = format!("invalid path {path}: names must be valid UTF-8");
         return Err(ApiError::bad_request(text));
     }
-    let Some((version, rest)) = split(path) else {
+    let Some((text, rest)) = split(path) else {
         return Ok(request);
     };
-    let text = version;
     let version =
         parse(text).ok_or_else(|| ApiError::bad_request(format!("invalid API version: {text}")))?;
     if version < MIN {
@@ -96,15 +97,7 @@ fn unversioned(mut request: Request<Body>) -> Result<Request<Body>, ApiError> {
     Ok(request)
 }
 
-/// Path and query alone: the rest of an absolute address is of the connection it came by.
-fn relative(uri: &Uri) -> Uri {
-    uri.path_and_query()
-        .cloned()
-        .map(Uri::from)
-        .unwrap_or_default()
-}
-
-/// `/v1.43/info` into `1.43` and `/info`.
+/// Splits `/v1.43/info` into `1.43` and `/info`.
 fn split(path: &str) -> Option<(&str, &str)> {
     let rest = path.strip_prefix("/v")?;
     let end = rest.find('/')?;
@@ -126,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_that_is_no_text_is_an_error_of_the_api() {
+    fn a_path_with_invalid_utf8_is_rejected() {
         let ask = |path| unversioned(Request::get(path).body(Body::empty()).unwrap());
         let error = ask("/v1.43/services/%ff").unwrap_err();
         assert!(error.message.contains("UTF-8"), "{error:?}");
@@ -134,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_prefix_is_told_from_a_path_that_begins_alike() {
+    fn only_a_numeric_prefix_is_a_version() {
         assert_eq!(split("/v1.43/info"), Some(("1.43", "/info")));
         assert_eq!(split("/volumes/x"), None);
         assert_eq!(split("/version"), None);

@@ -23,7 +23,7 @@ use crate::{
     wire,
 };
 
-pub(super) async fn inspect(
+pub(crate) async fn inspect(
     State(engine): State<Engine>,
     Path(id): Path<String>,
     version: Option<Extension<ApiVersion>>,
@@ -50,7 +50,7 @@ pub(super) async fn inspect(
 }
 
 /// Inspects a linked container by the name `CONTAINER/ALIAS`.
-pub(super) async fn inspect_link(
+pub(crate) async fn inspect_link(
     State(engine): State<Engine>,
     Path((owner, alias)): Path<(String, String)>,
     version: Option<Extension<ApiVersion>>,

@@ -23,7 +23,7 @@ use crate::{
         body::{Document, Json},
         error::{ApiError, ApiResult},
         query::Query,
-        routes::{networks::own::locate, now},
+        routes::{networks::connect::locate, now},
         stream::response,
         version::ApiVersion,
     },

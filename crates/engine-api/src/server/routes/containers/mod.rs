@@ -1,27 +1,23 @@
 //! Containers of this node: those of services, and those of its users.
 
 mod endpoints;
-mod exec;
+pub(super) mod exec;
 mod exec_drain;
-mod files;
-mod inspect;
-mod life;
+pub(super) mod files;
+pub(super) mod inspect;
+pub(super) mod life;
 mod links;
 mod mounts;
 mod own;
 mod request;
-mod stats;
+pub(super) mod stats;
 mod status;
-mod streams;
-mod websocket;
+pub(super) mod streams;
+pub(super) mod websocket;
 
 use std::ops::RangeInclusive;
 
-use axum::{
-    Router,
-    extract::State,
-    routing::{delete, get, post},
-};
+use axum::extract::State;
 use shoal_types::{Timestamp, spec::Protocol};
 
 pub(crate) use self::endpoints::endpoint_id;
@@ -56,42 +52,6 @@ const FILTERS: &[&str] = &[
     "status",
     "volume",
 ];
-
-pub(super) fn routes() -> Router<Engine> {
-    Router::new()
-        .route("/containers/json", get(list))
-        .route("/containers/create", post(life::create))
-        .route("/containers/prune", post(life::prune))
-        .route("/containers/{id}", delete(life::remove))
-        .route("/containers/{id}/{link}", delete(life::unlink))
-        .route("/containers/{id}/json", get(inspect::inspect))
-        .route("/containers/{id}/{link}/json", get(inspect::inspect_link))
-        .route("/containers/{id}/start", post(life::start))
-        .route("/containers/{id}/stop", post(life::stop))
-        .route("/containers/{id}/restart", post(life::restart))
-        .route("/containers/{id}/kill", post(life::kill))
-        .route("/containers/{id}/pause", post(life::pause))
-        .route("/containers/{id}/unpause", post(life::unpause))
-        .route("/containers/{id}/rename", post(life::rename))
-        .route("/containers/{id}/update", post(life::update))
-        .route("/containers/{id}/wait", post(life::wait))
-        .route("/containers/{id}/top", get(life::top))
-        .route("/containers/{id}/attach", post(streams::attach))
-        .route("/containers/{id}/attach/ws", get(websocket::attach))
-        .route("/containers/{id}/resize", post(streams::resize))
-        .route("/containers/{id}/exec", post(exec::create_exec))
-        .route("/containers/{id}/stats", get(stats::stats))
-        .route("/containers/{id}/changes", get(files::changes))
-        .route("/containers/{id}/export", get(files::export))
-        .route(
-            "/containers/{id}/archive",
-            get(files::copy_out).head(files::stat).put(files::copy_in),
-        )
-        .route("/commit", post(files::commit))
-        .route("/exec/{id}/start", post(streams::start_exec))
-        .route("/exec/{id}/resize", post(streams::resize_exec))
-        .route("/exec/{id}/json", get(exec::inspect_exec))
-}
 
 pub(crate) async fn list(
     State(engine): State<Engine>,

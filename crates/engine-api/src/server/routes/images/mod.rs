@@ -1,24 +1,20 @@
 //! Images of this node.
 
 mod search;
-mod transfer;
+pub(super) mod transfer;
 
 use std::collections::BTreeMap;
 
 use axum::{
     Extension,
     extract::{Path, State},
-    response::{IntoResponse, Response},
 };
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use shoal_engine::image::{HELLO_LABEL, HELLO_REFERENCE, ParseReferenceError, Reference};
 use shoal_types::Timestamp;
 
-use self::transfer::{push, save, with_tag};
-pub(crate) use self::{
-    search::search,
-    transfer::{create, distribution, load, save_many},
-};
+pub(crate) use self::search::search;
+use self::transfer::with_tag;
 use crate::{
     convert,
     engine::{EngineError, ImageDetails, ImageInfo, Removed},
@@ -201,34 +197,27 @@ pub(crate) fn usage(mut images: Vec<ImageInfo>) -> (Vec<wire::ImageSummary>, i64
     (shown, sum(&mut layers.values().map(|(size, _)| *size)))
 }
 
-/// What a path below `/images` asks for: the name has slashes of its own.
-fn split<'a>(path: &'a str, actions: &[&'static str]) -> ApiResult<(&'a str, &'static str)> {
-    let found = actions.iter().find_map(|action| {
-        let name = path.strip_suffix(action)?.strip_suffix('/')?;
-        (!name.is_empty()).then_some((name, *action))
-    });
-    found.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "page not found"))
-}
-
-pub(crate) async fn get(
+pub(crate) async fn inspect(
     State(engine): State<Engine>,
     version: Option<Extension<ApiVersion>>,
-    Path(path): Path<String>,
+    Path(name): Path<String>,
     query: Query,
-) -> ApiResult<Response> {
-    let (name, action) = split(&path, &["json", "history", "get"])?;
-    check_platform(&engine, name, &query).await?;
-    match action {
-        "json" => {
-            let mut image = inspect(engine.local.image(name).await?);
-            if has_virtual_size(version) {
-                image.virtual_size = image.size;
-            }
-            Ok(Json(image).into_response())
-        }
-        "history" => Ok(Json(history(engine.local.image(name).await?)).into_response()),
-        _ => save(&engine, &[name.to_owned()]).await,
+) -> ApiResult<Json<wire::ImageInspect>> {
+    check_platform(&engine, &name, &query).await?;
+    let mut image = details(engine.local.image(&name).await?);
+    if has_virtual_size(version) {
+        image.virtual_size = image.size;
     }
+    Ok(Json(image))
+}
+
+pub(crate) async fn history(
+    State(engine): State<Engine>,
+    Path(name): Path<String>,
+    query: Query,
+) -> ApiResult<Json<Vec<wire::History>>> {
+    check_platform(&engine, &name, &query).await?;
+    Ok(Json(steps(engine.local.image(&name).await?)))
 }
 
 /// Refuses a request for another platform than the image is for.
@@ -249,7 +238,7 @@ async fn check_platform(engine: &Engine, name: &str, query: &Query) -> ApiResult
     Err(ApiError::new(StatusCode::NOT_FOUND, message))
 }
 
-fn inspect(image: ImageDetails) -> wire::ImageInspect {
+fn details(image: ImageDetails) -> wire::ImageInspect {
     let ImageDetails { info, settings, .. } = image;
     let some = |list: Vec<String>| Some(list).filter(|l| !l.is_empty());
     wire::ImageInspect {
@@ -295,7 +284,7 @@ fn inspect(image: ImageDetails) -> wire::ImageInspect {
 }
 
 /// Newest first; only the newest step has an id, since the others are no images of their own.
-fn history(image: ImageDetails) -> Vec<wire::History> {
+fn steps(image: ImageDetails) -> Vec<wire::History> {
     let tags = image.info.repo_tags;
     let newest = wire::History {
         id: image.info.id,
@@ -318,16 +307,11 @@ fn history(image: ImageDetails) -> Vec<wire::History> {
     steps.collect()
 }
 
-pub(crate) async fn post(
+pub(crate) async fn tag(
     State(engine): State<Engine>,
-    Path(path): Path<String>,
+    Path(name): Path<String>,
     query: Query,
-    headers: HeaderMap,
-) -> ApiResult<Response> {
-    let (name, action) = split(&path, &["tag", "push"])?;
-    if action == "push" {
-        return push(engine, name, &query, &headers).await;
-    }
+) -> ApiResult<StatusCode> {
     let (repository, tag) = (query.text("repo"), query.text("tag"));
     let target = with_tag(repository, tag);
     if repository.is_empty() || target.contains('@') {
@@ -336,11 +320,11 @@ pub(crate) async fn post(
         )));
     }
     check_target(&target)?;
-    engine.local.tag_image(name, &target).await?;
+    engine.local.tag_image(&name, &target).await?;
     let id = engine.local.image(&target).await?.info.id;
     let attributes = [("name", familiar(&target))];
     engine.journal.note("image", "tag", &id, attributes);
-    Ok(StatusCode::CREATED.into_response())
+    Ok(StatusCode::CREATED)
 }
 
 pub(crate) async fn remove(
@@ -460,11 +444,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_with_slashes_are_told_from_what_is_asked_of_them() {
-        assert_eq!(split("a/b:1/json", &["json"]).unwrap(), ("a/b:1", "json"));
-        assert_eq!(split("json/json", &["json"]).unwrap(), ("json", "json"));
-        assert!(split("json", &["json"]).is_err());
-        assert!(split("a/b", &["json"]).is_err());
+    fn tags_are_added_replaced_and_removed() {
         assert_eq!(with_tag("h:5000/a", ""), "h:5000/a:latest");
         assert_eq!(with_tag("h:5000/a:1", ""), "h:5000/a:1");
         assert_eq!(with_tag("a", "sha256:00"), "a@sha256:00");

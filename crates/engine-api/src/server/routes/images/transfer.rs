@@ -11,9 +11,7 @@ use shoal_engine::image::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::{
-    check_platform, check_reference, check_target, familiar, repository as name_of, split,
-};
+use super::{check_platform, check_reference, check_target, familiar, repository as name_of};
 use crate::{
     engine::{EngineError, ImportRequest, Progress, ProgressSink, progress},
     server::{
@@ -212,6 +210,15 @@ pub(crate) async fn load(
     stream::with_progress(lines, work).await
 }
 
+pub(crate) async fn save_one(
+    State(engine): State<Engine>,
+    Path(name): Path<String>,
+    query: Query,
+) -> ApiResult<Response> {
+    check_platform(&engine, &name, &query).await?;
+    save(&engine, &[name]).await
+}
+
 pub(crate) async fn save_many(State(engine): State<Engine>, query: Query) -> ApiResult<Response> {
     let names: Vec<String> = query.all("names").map(str::to_owned).collect();
     if names.is_empty() {
@@ -233,7 +240,7 @@ fn all_tags(engine: &Engine, name: &str) -> Vec<String> {
     }
 }
 
-pub(super) async fn save(engine: &Engine, names: &[String]) -> ApiResult<Response> {
+async fn save(engine: &Engine, names: &[String]) -> ApiResult<Response> {
     let names: &Vec<String> = &names
         .iter()
         .flat_map(|name| all_tags(engine, name))
@@ -257,13 +264,12 @@ pub(super) async fn save(engine: &Engine, names: &[String]) -> ApiResult<Respons
 
 pub(crate) async fn distribution(
     State(engine): State<Engine>,
-    Path(path): Path<String>,
+    Path(name): Path<String>,
     headers: HeaderMap,
 ) -> ApiResult<Json<wire::Distribution>> {
-    let (name, _) = split(&path, &["json"])?;
-    check_reference(name)?;
+    check_reference(&name)?;
     let (auth, _) = credentials(&headers);
-    let found = engine.local.distribution(name, auth.as_deref()).await?;
+    let found = engine.local.distribution(&name, auth.as_deref()).await?;
     let platforms = found.platforms.into_iter().map(|p| wire::OciPlatform {
         architecture: p.architecture,
         os: p.os,
@@ -335,16 +341,17 @@ fn sink(progress: ProgressSink) -> image::ProgressSink {
 }
 
 /// Sends an image to its registry: one tag of it, or all that the repository has here.
-pub(super) async fn push(
-    engine: Engine,
-    name: &str,
-    query: &Query,
-    headers: &HeaderMap,
+pub(crate) async fn push(
+    State(engine): State<Engine>,
+    Path(name): Path<String>,
+    query: Query,
+    headers: HeaderMap,
 ) -> ApiResult<Response> {
+    let (name, query) = (name.as_str(), &query);
     let tag = query.text("tag");
     check_reference(name)?;
     let images = engine.images("pushing images")?;
-    let (_, auth) = credentials(headers);
+    let (_, auth) = credentials(&headers);
     let is_named = name_of(name) != name;
     let references = if tag.is_empty() && !is_named {
         let tags = images.local_tags(name);

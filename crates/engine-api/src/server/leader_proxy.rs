@@ -1,0 +1,218 @@
+//! Forwards requests about the cluster to the leader.
+//!
+//! A request takes effect at most once. It is retried only if it cannot have had an effect: no leader was reached, no byte
+//! was sent, the receiver replied with [`NOT_LEADER`], or the request is a read. Otherwise the client gets an error saying
+//! that the outcome is unknown.
+
+use std::{
+    error::Error,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use axum::{
+    body::Body,
+    extract::Request,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
+use http_body::Body as _;
+use http_body_util::BodyExt;
+use rand::RngExt;
+use tokio::time::{Duration, Instant, sleep, timeout};
+use tokio_util::io::InspectWriter;
+
+use super::{
+    Engine,
+    body::{BODY_LIMIT, read},
+    error::{ApiError, ApiResult, NotLeader},
+    proxy,
+    route::{Handler, Route, Scope},
+};
+use crate::engine::{BoxDuplex, ControlError, EngineError, Forward};
+
+/// A response header: this manager is not the leader, and the request had no effect.
+const NOT_LEADER: HeaderName = HeaderName::from_static("x-shoal-not-leader");
+
+/// How long a request is retried. An election takes a second unless the vote is split.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay between attempts doubles from the minimum to the maximum.
+const MIN_BACKOFF: Duration = Duration::from_millis(25);
+const MAX_BACKOFF: Duration = Duration::from_millis(150);
+/// How long to wait for the leader's response. The leader waits at most 10 seconds for its followers.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A client's request for the leader, buffered so that it can be retried.
+#[derive(Clone)]
+pub(crate) struct LeaderRequest {
+    engine: Engine,
+    /// Serves the request if this node is the leader, or is not a manager.
+    handler: Handler,
+    parts: Parts,
+    body: Bytes,
+    allows_stale_read: bool,
+    response_timeout: Duration,
+}
+
+enum Attempt {
+    Done(ApiResult<Response>),
+    /// The request had no effect. The error is returned if this was the last attempt.
+    Retry(ApiError),
+}
+
+impl Attempt {
+    fn no_leader() -> Self {
+        Self::Retry(ControlError::NoLeader.into())
+    }
+}
+
+impl LeaderRequest {
+    pub(super) async fn read(engine: &Engine, route: &Route, request: Request) -> ApiResult<Self> {
+        let (parts, body) = request.into_parts();
+        Ok(Self {
+            engine: engine.clone(),
+            handler: route.handler.clone(),
+            parts,
+            body: read(body).await?,
+            allows_stale_read: route.method == Method::GET && !matches!(route.scope, Scope::Leader),
+            response_timeout: RESPONSE_TIMEOUT,
+        })
+    }
+
+    /// Returns a copy of the client's request.
+    pub(super) fn request(&self) -> Request {
+        Request::from_parts(self.parts.clone(), self.body.clone().into())
+    }
+
+    pub(crate) fn method(&self) -> &Method {
+        &self.parts.method
+    }
+
+    pub(crate) fn body(&self) -> &[u8] {
+        &self.body
+    }
+
+    /// Gives the leader more time to respond.
+    pub(crate) fn extend_timeout(&mut self, extra: Duration) {
+        self.response_timeout = self.response_timeout.saturating_add(extra);
+    }
+
+    /// Returns the leader's response, retrying during an election.
+    pub(crate) async fn send(&self) -> ApiResult<Response> {
+        let started = Instant::now();
+        let mut backoff = MIN_BACKOFF;
+        loop {
+            let error = match self.attempt().await {
+                Attempt::Done(result) => return result,
+                Attempt::Retry(error) => error,
+            };
+            // Jitter spreads the retries of the clients that wait for the same election.
+            let delay = backoff.mul_f64(rand::rng().random_range(0.5..1.0));
+            if started.elapsed() + delay > RETRY_TIMEOUT {
+                return Err(error);
+            }
+            tracing::debug!(reason = %error.message, uri = %self.parts.uri, "retrying a request to the leader");
+            sleep(delay).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+    }
+
+    async fn attempt(&self) -> Attempt {
+        // On a node that is not a manager, the handler returns Docker's error message.
+        if self.engine.local.control().is_none() {
+            return self.serve_locally().await;
+        }
+        match self.engine.local.forward().await {
+            Ok(Forward::Here) => self.serve_locally().await,
+            Ok(Forward::To(leader)) => self.forward(leader).await,
+            Ok(Forward::Nobody(reason)) if self.allows_stale_read => {
+                let mut attempt = self.serve_locally().await;
+                if let Attempt::Done(Ok(response)) = &mut attempt {
+                    mark_stale(response, &reason);
+                }
+                attempt
+            }
+            Ok(Forward::Nobody(reason)) => Attempt::Done(Err(ApiError::unavailable(reason))),
+            Err(error @ EngineError::Unavailable(_)) => Attempt::Retry(error.into()),
+            Err(error) => Attempt::Done(Err(error.into())),
+        }
+    }
+
+    async fn serve_locally(&self) -> Attempt {
+        let response = self.handler.call(&self.engine, self.request()).await;
+        match response.extensions().get::<NotLeader>() {
+            Some(_) => Attempt::no_leader(),
+            None => Attempt::Done(Ok(response)),
+        }
+    }
+
+    async fn forward(&self, leader: BoxDuplex) -> Attempt {
+        let was_sent = Arc::new(AtomicBool::new(false));
+        let flag = was_sent.clone();
+        let stream = InspectWriter::new(leader, move |_| flag.store(true, Ordering::Release));
+        // After a failure the connection has been dropped, so nothing more is sent.
+        let failed = |error: &(dyn Error + 'static)| {
+            tracing::debug!(error, "failed to get a response from the leader");
+            if self.parts.method.is_safe() || !was_sent.load(Ordering::Acquire) {
+                return Attempt::no_leader();
+            }
+            let message = "lost the connection to the leader before it responded; the request may have taken effect, so check \
+                           before you retry it";
+            let error = ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message);
+            Attempt::Done(Err(error))
+        };
+        let sending = proxy::send(stream, self.request(), None);
+        let response = match timeout(self.response_timeout, sending).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => return failed(&error),
+            Err(elapsed) => return failed(&elapsed),
+        };
+        if response.headers().contains_key(NOT_LEADER) {
+            return Attempt::no_leader();
+        }
+        if !is_short(response.body()) {
+            return Attempt::Done(Ok(response));
+        }
+        // Buffering the body turns a truncated response into a failed attempt.
+        let (head, body) = response.into_parts();
+        match body.collect().await {
+            Ok(body) => Attempt::Done(Ok(Response::from_parts(head, body.to_bytes().into()))),
+            Err(error) => failed(&error),
+        }
+    }
+}
+
+/// Serves a cluster request that another manager has forwarded. Sets [`NOT_LEADER`] if that manager should retry.
+pub(super) async fn serve_forwarded(
+    engine: &Engine,
+    handler: &Handler,
+    request: Request,
+) -> Response {
+    let mut response = match engine.local.control() {
+        Some(_) => handler.call(engine, request).await,
+        // This node was demoted or removed after the sender chose it.
+        None => ApiError::from(ControlError::NotLeader).into_response(),
+    };
+    if response.extensions().get::<NotLeader>().is_some() {
+        let headers = response.headers_mut();
+        headers.insert(NOT_LEADER, HeaderValue::from_static("1"));
+    }
+    response
+}
+
+/// Whether the body has a known length that is small enough to buffer.
+pub(crate) fn is_short(body: &Body) -> bool {
+    let length = body.size_hint().exact();
+    length.is_some_and(|length| length <= BODY_LIMIT as u64)
+}
+
+/// Adds the warning that HTTP caches use for a stale response (RFC 7234, 5.5.1).
+fn mark_stale(response: &mut Response, reason: &str) {
+    let quoted = reason.replace(['"', '\\'], "'");
+    if let Ok(warning) = HeaderValue::from_str(&format!("110 shoal \"{quoted}\"")) {
+        response.headers_mut().insert(header::WARNING, warning);
+    }
+}

@@ -1,0 +1,73 @@
+//! One entry of the route table.
+
+use std::sync::Arc;
+
+use axum::{extract::Request, response::Response};
+use futures_util::future::BoxFuture;
+use http::Method;
+
+use super::{Engine, auth::Permission};
+
+/// Selects the node that serves a client's request.
+pub(super) enum Scope {
+    /// The node that receives the request.
+    Node,
+    /// The node that runs the container named by `{id}`.
+    Container,
+    /// The node that runs the exec process named by `{id}`.
+    ExecProcess,
+    /// The leader. Without a quorum, any manager serves reads from its own copy of the state.
+    Cluster,
+    /// The leader, even for reads: only the leader is connected to the agents.
+    Leader,
+    /// The receiving node runs this handler first. It reaches the route's handler, as in [`Scope::Cluster`], through the
+    /// request's [`LeaderRequest`](super::leader_proxy::LeaderRequest) extension.
+    NodeAndCluster(Handler),
+}
+
+/// An API endpoint.
+pub(super) struct Route {
+    /// `GET` also matches `HEAD`, unless the table has a `HEAD` route for the path.
+    pub(super) method: Method,
+    /// The path without the version prefix. `{x}` matches one segment, `{*name}` one or more.
+    pub(super) path: &'static str,
+    pub(super) scope: Scope,
+    pub(super) permission: Permission,
+    pub(super) handler: Handler,
+}
+
+impl Route {
+    pub(super) fn new<T: 'static>(
+        method: Method,
+        path: &'static str,
+        scope: Scope,
+        permission: Permission,
+        handler: impl axum::handler::Handler<T, Engine>,
+    ) -> Self {
+        Self {
+            method,
+            path,
+            scope,
+            permission,
+            handler: Handler::new(handler),
+        }
+    }
+}
+
+/// A type-erased axum handler.
+#[derive(Clone)]
+pub(super) struct Handler(Arc<HandlerFn>);
+
+type HandlerFn = dyn Fn(Engine, Request) -> BoxFuture<'static, Response> + Send + Sync;
+
+impl Handler {
+    pub(super) fn new<T: 'static>(handler: impl axum::handler::Handler<T, Engine>) -> Self {
+        Self(Arc::new(move |engine, request| {
+            Box::pin(handler.clone().call(request, engine))
+        }))
+    }
+
+    pub(super) fn call(&self, engine: &Engine, request: Request) -> BoxFuture<'static, Response> {
+        (self.0)(engine.clone(), request)
+    }
+}

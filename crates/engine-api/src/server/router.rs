@@ -1,0 +1,234 @@
+//! Matches a request to a [`Route`], authorizes the caller, and serves the request on the node that the route's scope selects.
+//!
+//! This is the only way to reach a handler.
+
+use std::{collections::HashMap, sync::Arc};
+
+use axum::{
+    Extension,
+    extract::Request,
+    response::{IntoResponse, Response},
+    routing::any,
+};
+use http::{Method, StatusCode, Uri};
+use shoal_types::NodeId;
+use tower::ServiceExt;
+
+use super::{
+    Engine,
+    auth::{Caller, Origin},
+    error::{ApiError, ApiResult},
+    leader_proxy::{self, LeaderRequest},
+    node_proxy, proxy, query,
+    route::{Route, Scope},
+};
+
+/// The route table, ready to serve requests. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Router(Arc<Matchers>);
+
+struct Matchers {
+    /// One matcher per method, so that `POST /networks/create` does not hide a network named `create` from `GET`.
+    by_method: HashMap<Method, axum::Router>,
+    /// The routes whose path contains `{*name}`.
+    wildcards: Vec<Arc<Route>>,
+}
+
+impl Router {
+    pub(super) fn new(engine: &Engine, routes: Vec<Route>) -> Self {
+        let mut by_method = HashMap::<Method, axum::Router>::new();
+        let mut wildcards = Vec::new();
+        for route in routes.into_iter().map(Arc::new) {
+            if route.path.contains("{*name}") {
+                wildcards.push(route.clone());
+            }
+            let path = route.path.replace("{*", "{");
+            let matcher = by_method.entry(route.method.clone()).or_default();
+            let engine = engine.clone();
+            let handler = move |Extension(caller): Extension<Caller>, request: Request| async move {
+                dispatch(&engine, &route, caller, request).await
+            };
+            *matcher = std::mem::take(matcher).route(&path, any(handler));
+        }
+        for matcher in by_method.values_mut() {
+            *matcher = std::mem::take(matcher).fallback(not_found);
+        }
+        if let Some(get) = by_method.get(&Method::GET).cloned() {
+            let head = by_method.remove(&Method::HEAD).unwrap_or_default();
+            by_method.insert(Method::HEAD, head.fallback_service(get));
+        }
+        Self(Arc::new(Matchers {
+            by_method,
+            wildcards,
+        }))
+    }
+
+    /// Serves a request whose path has no version prefix.
+    ///
+    /// The router adds itself to the request, so that a handler can send another request on behalf of the same caller.
+    pub(super) async fn call(&self, caller: Caller, mut request: Request) -> Response {
+        let Some(matcher) = self.0.by_method.get(request.method()) else {
+            let (parts, _) = request.into_parts();
+            return not_found(parts.method, parts.uri).await.into_response();
+        };
+        let mut wildcards = self.0.wildcards.iter();
+        let (method, path) = (request.method(), request.uri().path());
+        if let Some(path) = wildcards.find_map(|route| escape_name(route, method, path)) {
+            *request.uri_mut() = proxy::with_path(request.uri(), &path);
+        }
+        request.extensions_mut().insert(caller);
+        request.extensions_mut().insert(self.clone());
+        let Ok(response) = matcher.clone().oneshot(request).await;
+        response
+    }
+}
+
+async fn dispatch(
+    engine: &Engine,
+    route: &Route,
+    caller: Caller,
+    request: Request,
+) -> ApiResult<Response> {
+    caller.authorize(route.permission)?;
+    match caller.origin {
+        Origin::Client => serve_client(engine, route, request).await,
+        Origin::Manager => serve_manager(engine, route, request).await,
+    }
+}
+
+async fn serve_client(engine: &Engine, route: &Route, mut request: Request) -> ApiResult<Response> {
+    match &route.scope {
+        Scope::Node => {}
+        Scope::Container | Scope::ExecProcess => {
+            if let Some(node) = locate(engine, route, &mut request).await {
+                return node_proxy::forward(engine, node, request).await;
+            }
+        }
+        Scope::Cluster | Scope::Leader => {
+            return LeaderRequest::read(engine, route, request)
+                .await?
+                .send()
+                .await;
+        }
+        Scope::NodeAndCluster(on_node) => {
+            let leader = LeaderRequest::read(engine, route, request).await?;
+            let mut request = leader.request();
+            request.extensions_mut().insert(leader);
+            return Ok(on_node.call(engine, request).await);
+        }
+    }
+    Ok(route.handler.call(engine, request).await)
+}
+
+/// Serves a request that a manager has forwarded. It is never forwarded to the leader again, so it cannot loop.
+async fn serve_manager(engine: &Engine, route: &Route, request: Request) -> ApiResult<Response> {
+    if let Some(node) = node_proxy::target(request.headers()) {
+        return node_proxy::send_to_node(engine, node, request).await;
+    }
+    Ok(match route.scope {
+        Scope::Node | Scope::Container | Scope::ExecProcess => {
+            route.handler.call(engine, request).await
+        }
+        Scope::Cluster | Scope::Leader | Scope::NodeAndCluster(_) => {
+            leader_proxy::serve_forwarded(engine, &route.handler, request).await
+        }
+    })
+}
+
+/// Returns the other node that has the container or exec process named by `{id}`.
+///
+/// A container's name is replaced with its ID: `SERVICE.SLOT` names another container once the task is replaced.
+async fn locate(engine: &Engine, route: &Route, request: &mut Request) -> Option<NodeId> {
+    let position = route.path.split('/').position(|part| part == "{id}")?;
+    let mut segments: Vec<&str> = request.uri().path().split('/').collect();
+    let id = segments.get_mut(position)?;
+    if matches!(route.scope, Scope::ExecProcess) {
+        return Some(node_proxy::locate_exec(engine, id).await?.node);
+    }
+    let location = node_proxy::locate(engine, id).await?;
+    *id = location.container.as_str();
+    *request.uri_mut() = proxy::with_path(request.uri(), &segments.join("/"));
+    Some(location.node)
+}
+
+/// If the request matches a route with `{*name}`, returns its path with the slashes in the name escaped. axum supports
+/// wildcards only at the end of a path, and its `Path` extractor restores the slashes.
+fn escape_name(route: &Route, method: &Method, path: &str) -> Option<String> {
+    if *method != route.method && (method, &route.method) != (&Method::HEAD, &Method::GET) {
+        return None;
+    }
+    let (prefix, suffix) = route.path.split_once("{*name}")?;
+    let name = path.strip_prefix(prefix)?.strip_suffix(suffix)?;
+    Some(format!("{prefix}{}{suffix}", name.replace('/', "%2F")))
+}
+
+/// Docker returns the same error for an unknown path and for a wrong method.
+async fn not_found(method: Method, uri: Uri) -> ApiError {
+    let message = match container_name_with_slash(&method, uri.path()) {
+        Some(name) => format!("No such container: {}", query::of_path(name)),
+        None => "page not found".to_owned(),
+    };
+    ApiError::new(StatusCode::NOT_FOUND, message)
+}
+
+/// Returns the name in a container path if it contains a slash. It is usually an image name given by mistake.
+fn container_name_with_slash<'a>(method: &Method, path: &'a str) -> Option<&'a str> {
+    const VERBS: &str = "archive attach changes exec export json kill logs pause rename restart start stats stop top unpause update wait";
+    let rest = path.strip_prefix("/containers/")?;
+    let name = match rest.rsplit_once('/')? {
+        _ if method == Method::DELETE => rest,
+        (name, verb) if VERBS.split(' ').any(|known| known == verb) => name,
+        _ => return None,
+    };
+    name.contains('/').then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, path::Path};
+
+    use super::{super::auth::Permission, *};
+
+    #[test]
+    fn slashes_in_a_name_are_escaped() {
+        let (path, handler) = ("/images/{*name}/json", || async {});
+        let route = Route::new(Method::GET, path, Scope::Node, Permission::Inspect, handler);
+        for (method, path, expected) in [
+            (Method::GET, "/images/a/b/json", Some("/images/a%2Fb/json")),
+            (Method::HEAD, "/images/a/b/json", Some("/images/a%2Fb/json")),
+            (Method::GET, "/images/json/json", Some("/images/json/json")),
+            (Method::GET, "/images/json", None),
+            (Method::GET, "/images/a/b", None),
+            (Method::DELETE, "/images/a/b/json", None),
+        ] {
+            let escaped = escape_name(&route, &method, path);
+            assert_eq!(escaped.as_deref(), expected, "{method} {path}");
+        }
+    }
+
+    /// A second router, or a function that inspects the path, could serve a request that has no scope and no permission.
+    #[test]
+    fn no_other_module_routes_requests() {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+        let (mut pending, mut found) = (vec![source.clone()], Vec::new());
+        while let Some(path) = pending.pop() {
+            if let Ok(entries) = fs::read_dir(&path) {
+                pending.extend(entries.map(|entry| entry.unwrap().path()));
+                continue;
+            }
+            let text = fs::read_to_string(&path).unwrap();
+            let signs = [".route(", "routing::", "uri.path()", "uri().path()"];
+            if signs.iter().any(|sign| text.contains(sign)) {
+                found.push(path.strip_prefix(&source).unwrap().to_owned());
+            }
+        }
+        found.sort();
+        // `version` only removes the version prefix.
+        let expected = [
+            "server/router.rs",
+            "server/routes/build/kit/mod.rs",
+            "server/version.rs",
+        ];
+        assert_eq!(found, expected.map(Path::new));
+    }
+}

@@ -1,0 +1,100 @@
+//! Connects containers to networks and disconnects them.
+
+use axum::extract::{Path, State};
+use http::StatusCode;
+use shoal_engine::{NetworkRequest, network::BRIDGE};
+
+use super::node::is_bridge;
+use crate::{
+    convert,
+    engine::SwarmState,
+    server::{
+        Engine,
+        body::Json,
+        error::{ApiError, ApiResult},
+        find,
+    },
+    wire,
+};
+
+pub(crate) async fn connect(
+    State(engine): State<Engine>,
+    Path(id): Path<String>,
+    Json(request): Json<wire::NetworkConnect>,
+) -> ApiResult<StatusCode> {
+    let mut wish = convert::wish(id, request.endpoint_config.unwrap_or_default())?;
+    locate(&engine, &mut wish).await?;
+    let own = engine.changing(&request.container).await?;
+    own.connect(&request.container, &wish).await?;
+    Ok(StatusCode::OK)
+}
+
+pub(crate) async fn disconnect(
+    State(engine): State<Engine>,
+    Path(network): Path<String>,
+    Json(request): Json<wire::NetworkDisconnect>,
+) -> ApiResult<StatusCode> {
+    if find::own_network(&network).is_some_and(|network| network.name == "none") {
+        let own = engine.changing(&request.container).await?;
+        own.leave_none(&request.container).await?;
+        return Ok(StatusCode::OK);
+    }
+    let mut left = NetworkRequest {
+        network,
+        ..NetworkRequest::default()
+    };
+    // A container can leave a network that no longer exists, for example after the node has left its swarm.
+    let located = locate(&engine, &mut left).await;
+    let disconnected = async {
+        let own = engine.changing(&request.container).await?;
+        Ok(own.disconnect(&request.container, &left.network).await?)
+    };
+    if let Err(error) = disconnected.await {
+        return Err(located.err().unwrap_or(error));
+    }
+    Ok(StatusCode::OK)
+}
+
+/// Resolves the network that a standalone container joins or leaves. A local network takes precedence over the swarm's.
+pub(crate) async fn locate(engine: &Engine, wish: &mut NetworkRequest) -> ApiResult<()> {
+    let own = engine.own()?;
+    if is_bridge(engine, &wish.network) {
+        BRIDGE.clone_into(&mut wish.network);
+        return Ok(());
+    }
+    if own.networks().find(&wish.network).is_some() {
+        return Ok(());
+    }
+    let forbidden = |message| Err(ApiError::new(StatusCode::FORBIDDEN, message));
+    if let Some(network) = find::own_network(&wish.network) {
+        return forbidden(format!(
+            "container cannot be disconnected from {0} network or connected to {0} network",
+            network.name
+        ));
+    }
+    if !matches!(engine.local.swarm(), SwarmState::Active(_)) {
+        return Err(ApiError::not_found("network", &wish.network));
+    }
+    wish.of_swarm = true;
+    // A worker does not know every network. It asks the managers when the container starts.
+    let Some(control) = engine.local.control() else {
+        return Ok(());
+    };
+    let newest = control.state().await.ok();
+    let is_newest = newest.is_some();
+    let state = newest.unwrap_or_else(|| control.local_state());
+    let network = match find::network(&state, &wish.network) {
+        Ok(network) => network,
+        Err(error) if is_newest => return Err(error),
+        // A follower may not have applied the creation yet.
+        Err(_) => return Ok(()),
+    };
+    if !network.spec.attachable {
+        return forbidden(format!(
+            "could not attach to network {}: it is for services only; make it with --attachable",
+            network.spec.name
+        ));
+    }
+    wish.network = network.id.to_string();
+    Ok(())
+}

@@ -1,0 +1,242 @@
+//! The part of a network request that the receiving node serves: its local networks, and its containers on the swarm's networks.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::{Path, Request, State},
+    response::{IntoResponse, Response},
+};
+use http::{HeaderValue, Method, StatusCode, Uri, header};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::json;
+use shoal_engine::network::{BRIDGE, LocalNetwork, NetworkError};
+use shoal_types::object::Network;
+
+use super::{
+    swarm::removal_timeout,
+    view::{ListFilter, PruneFilter, members},
+};
+use crate::{
+    convert,
+    server::{
+        Engine,
+        auth::Caller,
+        body::{Json, read},
+        error::ApiResult,
+        leader_proxy::{LeaderRequest, is_short},
+        query::Query,
+        router::Router,
+    },
+    wire::{self, json},
+};
+
+pub(crate) async fn list(
+    State(engine): State<Engine>,
+    Extension(leader): Extension<LeaderRequest>,
+    query: Query,
+) -> ApiResult<Response> {
+    let Some(own) = engine.local.own() else {
+        return leader.send().await;
+    };
+    let add_local = |mut all: Vec<wire::NetworkInspect>| async {
+        let filter = ListFilter::parse(&query)?;
+        // The local `bridge` replaces the swarm's: two networks would make the name ambiguous.
+        all.retain(|network| network.name != BRIDGE);
+        own.network(BRIDGE).await?;
+        let networks = own.networks();
+        for network in networks.list() {
+            let view = view(&engine, &network);
+            let is_builtin = network.name == BRIDGE;
+            let is_used = || is_builtin || !networks.members(&network.id).is_empty();
+            if filter.matches(&view, is_builtin, is_used) {
+                all.push(view);
+            }
+        }
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(all)
+    };
+    amend(&leader, add_local).await
+}
+
+pub(crate) async fn inspect(
+    State(engine): State<Engine>,
+    Extension(leader): Extension<LeaderRequest>,
+    Extension(router): Extension<Router>,
+    Extension(caller): Extension<Caller>,
+    Path(reference): Path<String>,
+    query: Query,
+) -> ApiResult<Response> {
+    let add_members = |mut network: wire::NetworkInspect| async {
+        network.containers = Some(members(&network.id, &engine.local.containers().await?));
+        Ok(network)
+    };
+    if matches!(query.text("scope"), "" | "local")
+        && let Some(network) = find(&engine, &reference).await
+    {
+        return Ok(Json(add_members(view(&engine, &network)).await?).into_response());
+    }
+    let response = amend(&leader, add_members).await?;
+    // A client that creates a service looks up its networks in the swarm scope. If only this node has such a network, the
+    // swarm gets an overlay network of the same name.
+    if response.status() == StatusCode::NOT_FOUND
+        && leader.method() == Method::GET
+        && query.text("scope") == "swarm"
+        && let Some(local) = (engine.local.own()).and_then(|own| own.networks().find(&reference))
+        && router.call(caller, create_overlay(&local)).await.status() == StatusCode::CREATED
+    {
+        return amend(&leader, add_members).await;
+    }
+    Ok(response)
+}
+
+/// Returns a request that creates an overlay network with the settings of `local`.
+fn create_overlay(local: &LocalNetwork) -> Request {
+    let body = json!({
+        "Name": local.name,
+        "Driver": "overlay",
+        "Attachable": true,
+        "Internal": local.internal,
+        "Labels": local.labels,
+        "Options": local.options,
+    });
+    let mut request = Request::new(Body::from(body.to_string()));
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = Uri::from_static("/networks/create");
+    let json = HeaderValue::from_static("application/json");
+    request.headers_mut().insert(header::CONTENT_TYPE, json);
+    request
+}
+
+pub(crate) async fn create(
+    State(engine): State<Engine>,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    let request = json::from_slice(leader.body()).ok().filter(is_local);
+    let (Some(own), Some(request)) = (engine.local.own(), request) else {
+        return leader.send().await;
+    };
+    let (new, warning) = convert::new_network(request)?;
+    if let Some(control) = engine.local.control()
+        && control.local_state().network_named(&new.name).is_some()
+    {
+        return Err(NetworkError::Exists(new.name).into());
+    }
+    let network = own.networks().create(new).await?;
+    record_event(&engine, "create", &network);
+    let id = network.id.clone();
+    let created = wire::NetworkCreated { id, warning };
+    Ok((StatusCode::CREATED, Json(created)).into_response())
+}
+
+fn is_local(request: &wire::NetworkCreate) -> bool {
+    matches!(request.driver.as_str(), "" | "default" | "bridge")
+        && matches!(request.scope.as_str(), "" | "local")
+        && !request.ingress
+}
+
+pub(crate) async fn remove(
+    State(engine): State<Engine>,
+    Extension(mut leader): Extension<LeaderRequest>,
+    Path(reference): Path<String>,
+) -> ApiResult<Response> {
+    let (Some(own), Some(network)) = (engine.local.own(), find(&engine, &reference).await) else {
+        if let Some(control) = engine.local.control() {
+            leader.extend_timeout(removal_timeout(&control.local_state()));
+        }
+        return leader.send().await;
+    };
+    own.networks().remove(&network.id).await?;
+    record_event(&engine, "destroy", &network);
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Removes the local networks that no container uses, running or not. On a manager, the leader prunes the swarm's networks first.
+pub(crate) async fn prune(
+    State(engine): State<Engine>,
+    Extension(leader): Extension<LeaderRequest>,
+    query: Query,
+) -> ApiResult<Response> {
+    let Some(own) = engine.local.own() else {
+        return leader.send().await;
+    };
+    let prune_local = |mut pruned: wire::NetworksPruned| async {
+        let filter = PruneFilter::parse(&query)?;
+        for network in own.networks().list() {
+            if network.name != BRIDGE
+                && !own.uses_network(&network.id)
+                && filter.matches(&network.labels, network.created)
+                && own.networks().remove(&network.id).await.is_ok()
+            {
+                record_event(&engine, "destroy", &network);
+                let deleted = pruned.deleted.get_or_insert_default();
+                deleted.push(network.name.clone());
+            }
+        }
+        Ok(pruned)
+    };
+    if engine.local.control().is_none() {
+        return Ok(Json(prune_local(wire::NetworksPruned::default()).await?).into_response());
+    }
+    amend(&leader, prune_local).await
+}
+
+/// Sends the request to the leader and, if it succeeds, applies `change` to the JSON body of the response.
+async fn amend<T, F>(leader: &LeaderRequest, change: impl FnOnce(T) -> F) -> ApiResult<Response>
+where
+    T: DeserializeOwned + Serialize,
+    F: Future<Output = ApiResult<T>>,
+{
+    let response = leader.send().await?;
+    let has_json = response.status() == StatusCode::OK && leader.method() != Method::HEAD;
+    if !has_json || !is_short(response.body()) {
+        return Ok(response);
+    }
+    let (head, body) = response.into_parts();
+    let value = json::from_slice(&read(body).await?)?;
+    let body = json::to_bytes(&change(value).await?);
+    Ok(Response::from_parts(head, body.into()))
+}
+
+/// Finds a local network. `bridge` means the local one even in a swarm, as in Docker.
+async fn find(engine: &Engine, reference: &str) -> Option<Arc<LocalNetwork>> {
+    let own = engine.local.own()?;
+    if is_bridge(engine, reference) {
+        return own.network(BRIDGE).await.ok();
+    }
+    own.networks().find(reference)
+}
+
+/// Returns the swarm's `bridge` network on a manager. The local `bridge` is this node's part of it, so both are shown as one
+/// network with the swarm's ID.
+fn swarm_bridge(engine: &Engine) -> Option<Arc<Network>> {
+    let state = engine.local.control()?.local_state();
+    state.network_named(BRIDGE).cloned()
+}
+
+pub(super) fn is_bridge(engine: &Engine, reference: &str) -> bool {
+    reference == BRIDGE
+        || swarm_bridge(engine).is_some_and(|network| network.id.as_str() == reference)
+}
+
+fn view(engine: &Engine, network: &LocalNetwork) -> wire::NetworkInspect {
+    let mut view = convert::bridge_network(network);
+    if network.name == BRIDGE
+        && let Some(swarm) = swarm_bridge(engine)
+    {
+        let swarm = convert::network_inspect(&swarm);
+        view.id = swarm.id;
+        view.created = swarm.created;
+        let options = view.options.get_or_insert_default();
+        options.extend(swarm.options.unwrap_or_default());
+    }
+    view
+}
+
+fn record_event(engine: &Engine, action: &'static str, network: &LocalNetwork) {
+    let attributes = [("name", network.name.as_str()), ("type", "bridge")];
+    engine
+        .journal
+        .note("network", action, &network.id, attributes);
+}

@@ -1,0 +1,315 @@
+//! The swarm's networks. These handlers run on the leader, or on a node that is not a manager.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use axum::{
+    extract::{Path, State},
+    response::{IntoResponse, Response},
+};
+use futures_util::StreamExt;
+use http::StatusCode;
+use shoal_manager::State as Cluster;
+use shoal_types::{
+    Desired, NetworkId, TaskState,
+    object::{Network, Node, NodeState, Task},
+};
+use tokio::time::{Duration, sleep};
+
+use super::view::{ListFilter, PruneFilter, members};
+use crate::{
+    convert,
+    engine::{ControlError, LocalNetwork},
+    server::{
+        Engine, Manager,
+        body::Json,
+        error::{ApiError, ApiResult},
+        find,
+        query::Query,
+    },
+    wire,
+};
+
+/// How long a removal waits for tasks to stop, in addition to their grace period.
+const STOP_MARGIN: Duration = Duration::from_secs(20);
+
+pub(crate) async fn list(
+    State(engine): State<Engine>,
+    query: Query,
+) -> ApiResult<Json<Vec<wire::NetworkInspect>>> {
+    let filter = ListFilter::parse(&query)?;
+    let builtin = convert::own_networks().into_iter();
+    let builtin = builtin.filter(|network| filter.matches(network, true, || true));
+    let Ok(manager) = engine.manager() else {
+        let networks = engine.local.local_networks().await?.into_iter();
+        // A worker knows only the networks that it uses.
+        let networks = networks.map(convert::local_network).filter(|network| {
+            filter.matches(network, convert::is_predefined(&network.name), || true)
+        });
+        return Ok(Json(networks.chain(builtin).collect()));
+    };
+    let state = manager.control.state().await?;
+    let networks = state.networks().filter_map(|network| {
+        let shown = convert::network_inspect(network);
+        filter
+            .matches(&shown, network.predefined, || is_used(&state, network))
+            .then_some(shown)
+    });
+    Ok(Json(networks.chain(builtin).collect()))
+}
+
+/// Finds a network by ID, name or unique ID prefix, as Docker does.
+fn find_local(networks: Vec<LocalNetwork>, reference: &str) -> ApiResult<LocalNetwork> {
+    let is_exact = |n: &&LocalNetwork| n.id.as_str() == reference || n.name == reference;
+    if let Some(found) = networks.iter().find(is_exact) {
+        return Ok(found.clone());
+    }
+    let has_prefix =
+        |n: &LocalNetwork| !reference.is_empty() && n.id.as_str().starts_with(reference);
+    let mut found = networks.into_iter().filter(has_prefix);
+    match (found.next(), found.next()) {
+        (Some(only), None) => Ok(only),
+        (None, _) => Err(ApiError::not_found("network", reference)),
+        (Some(_), Some(_)) => Err(find::ambiguous("network", reference)),
+    }
+}
+
+fn is_used(state: &Cluster, network: &Network) -> bool {
+    network.spec.ingress
+        || state
+            .services()
+            .any(|s| s.spec.task.networks.iter().any(|n| n.network == network.id))
+        || state.tasks().any(|task| {
+            task.status.state <= TaskState::Running
+                && task.attachments.iter().any(|a| a.network == network.id)
+        })
+        || state.nodes().any(|node| {
+            let mut given = node.containers.iter().flat_map(|place| &place.given);
+            given.any(|(id, _)| *id == network.id)
+        })
+}
+
+pub(crate) async fn inspect(
+    State(engine): State<Engine>,
+    Path(id): Path<String>,
+    query: Query,
+) -> ApiResult<Json<wire::NetworkInspect>> {
+    let scope = query.text("scope");
+    if let Some(mut network) = find::own_network(&id) {
+        match (scope, network.name.as_str()) {
+            ("" | "local", _) => {}
+            // Services can use `host`, and clients look it up in the swarm scope.
+            ("swarm", "host") => "swarm".clone_into(&mut network.scope),
+            ("swarm", _) => return Err(find::no_network_at_all()),
+            _ => return Err(ApiError::not_found("network", &id)),
+        }
+        let containers = engine.local.containers().await?;
+        network.containers = Some(members(&network.id, &containers));
+        return Ok(Json(network));
+    }
+    if !matches!(scope, "" | "swarm") {
+        return Err(ApiError::not_found("network", &id));
+    }
+    let Ok(manager) = engine.manager() else {
+        let network = find_local(engine.local.local_networks().await?, &id)?;
+        let containers = engine.local.containers().await?;
+        return Ok(Json(wire::NetworkInspect {
+            containers: Some(members(network.id.as_str(), &containers)),
+            ..convert::local_network(network)
+        }));
+    };
+    let state = manager.control.state().await?;
+    let network = find::network(&state, &id)?;
+    let containers = engine.local.containers().await?;
+    Ok(Json(wire::NetworkInspect {
+        containers: Some(members(network.id.as_str(), &containers)),
+        services: if query.flag("verbose") {
+            services(&state, network)
+        } else {
+            BTreeMap::new()
+        },
+        peers: peers(&state, network),
+        ..convert::network_inspect(network)
+    }))
+}
+
+/// Returns the nodes that run tasks on the network. Every node is on the ingress network.
+fn peers(state: &Cluster, network: &Network) -> Vec<wire::NetworkPeer> {
+    let active = state
+        .tasks()
+        .filter(|task| task.status.state <= TaskState::Running);
+    let here = active.filter(|task| task.attachments.iter().any(|a| a.network == network.id));
+    let here: BTreeSet<_> = here.filter_map(|task| task.node).collect();
+    let nodes = state.nodes().filter(|node| {
+        node.status.state == NodeState::Ready && (network.spec.ingress || here.contains(&node.id))
+    });
+    let peer = |node: &Arc<Node>| wire::NetworkPeer {
+        name: node.description.hostname.clone(),
+        ip: node.status.addr.clone(),
+    };
+    nodes.map(peer).collect()
+}
+
+fn services(state: &Cluster, network: &Network) -> BTreeMap<String, wire::NetworkServiceInfo> {
+    let attached = state.services().filter_map(|service| {
+        let tasks: Vec<_> = state
+            .tasks_of(service.id)
+            .filter(|task| task.status.state <= TaskState::Running)
+            .filter_map(|task| {
+                let endpoint = task.attachments.iter().find(|a| a.network == network.id)?;
+                let host = task.node.and_then(|id| state.node(&id));
+                let host = host
+                    .map(|node| node.status.addr.clone())
+                    .unwrap_or_default();
+                Some(wire::NetworkTask {
+                    name: task.name(),
+                    endpoint_ip: endpoint.addr.to_string(),
+                    info: wire::Map::from([("Host IP".to_owned(), host)]),
+                    ..wire::NetworkTask::default()
+                })
+            })
+            .collect();
+        let endpoint = service.endpoint.as_ref();
+        let vip = endpoint.and_then(|e| e.virtual_ips.iter().find(|v| v.network == network.id));
+        if tasks.is_empty() && vip.is_none() {
+            return None;
+        }
+        let info = wire::NetworkServiceInfo {
+            vip: vip.map(|v| v.addr.to_string()).unwrap_or_default(),
+            tasks,
+            ..wire::NetworkServiceInfo::default()
+        };
+        Some((service.spec.name.clone(), info))
+    });
+    attached.collect()
+}
+
+pub(crate) async fn create(
+    State(engine): State<Engine>,
+    Json(request): Json<wire::NetworkCreate>,
+) -> ApiResult<Response> {
+    let warning = convert::network_warnings(&request);
+    let spec = convert::network_spec(request)?;
+    let manager = engine.manager()?;
+    let created = manager.control.create_network(spec).await;
+    let id = created.map_err(|error| match error {
+        // Docker checks the name before it asks the manager, so this is not an RPC error.
+        ControlError::NameConflict { name, .. } => ApiError::new(
+            StatusCode::CONFLICT,
+            format!("network with name {name} already exists"),
+        ),
+        other => other.into(),
+    })?;
+    let created = wire::NetworkCreated {
+        id: id.to_string(),
+        warning,
+    };
+    Ok((StatusCode::CREATED, Json(created)).into_response())
+}
+
+pub(crate) async fn remove(
+    State(engine): State<Engine>,
+    Path(id): Path<String>,
+) -> ApiResult<StatusCode> {
+    let manager = engine.manager()?;
+    let predefined = |name: &str| {
+        let message = format!("{name} is a pre-defined network and cannot be removed");
+        Err(ApiError::new(StatusCode::FORBIDDEN, message))
+    };
+    if let Some(network) = find::own_network(&id) {
+        return predefined(&network.name);
+    }
+    let state = manager.control.basis().await?;
+    let network = find::network(&state, &id)?;
+    if network.predefined && !network.spec.ingress {
+        return predefined(&network.spec.name);
+    }
+    let id = network.id;
+    wait_for_stopping_tasks(&manager, id).await?;
+    manager.control.remove_network(id).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// The longest time that [`remove`] waits for tasks to stop.
+pub(super) fn removal_timeout(state: &Cluster) -> Duration {
+    let graces = state.tasks().map(|task| task.spec.container.stop_grace);
+    STOP_MARGIN.saturating_add(graces.max().unwrap_or_default())
+}
+
+/// Waits while only stopping tasks use the network. `stack rm` removes networks right after services, and does not retry.
+async fn wait_for_stopping_tasks(manager: &Manager, network: NetworkId) -> ApiResult<()> {
+    let mut changes = manager.control.changes();
+    let graces = |state: &Cluster| {
+        let users = state.tasks().filter(|task| is_user(task, network));
+        users.map(|task| task.spec.container.stop_grace).max()
+    };
+    let grace = graces(&*manager.control.state().await?).unwrap_or_default();
+    let mut end = std::pin::pin!(sleep(STOP_MARGIN.saturating_add(grace)));
+    loop {
+        if !has_only_stopping_tasks(&*manager.control.state().await?, network) {
+            return Ok(());
+        }
+        tokio::select! {
+            change = changes.next() => {
+                if change.is_none() {
+                    return Ok(());
+                }
+            }
+            () = &mut end => return Ok(()),
+        }
+    }
+}
+
+fn has_only_stopping_tasks(state: &Cluster, network: NetworkId) -> bool {
+    let has_service = state
+        .services()
+        .any(|s| s.spec.task.networks.iter().any(|n| n.network == network));
+    let mut users = state
+        .tasks()
+        .filter(|task| is_user(task, network))
+        .peekable();
+    !has_service
+        && users.peek().is_some()
+        && users.all(|task| {
+            // The orchestrator may not have stopped the tasks of a removed service yet.
+            state.service(&task.service).is_none()
+                || matches!(task.desired, Desired::Shutdown | Desired::Remove)
+        })
+}
+
+fn is_user(task: &Task, network: NetworkId) -> bool {
+    task.status.state <= TaskState::Running && task.attachments.iter().any(|a| a.network == network)
+}
+
+/// Removes the networks that no service and no task uses.
+pub(crate) async fn prune(
+    State(engine): State<Engine>,
+    query: Query,
+) -> ApiResult<Json<wire::NetworksPruned>> {
+    let filter = PruneFilter::parse(&query)?;
+    let manager = engine.manager()?;
+    let state = manager.control.basis().await?;
+    let mut pruned = wire::NetworksPruned::default();
+    for network in state.networks() {
+        if network.predefined
+            || network.spec.ingress
+            || is_used(&state, network)
+            || !filter.matches(&network.spec.labels, network.meta.created_at)
+        {
+            continue;
+        }
+        match manager.control.remove_network(network.id).await {
+            Ok(()) => {
+                let deleted = pruned.deleted.get_or_insert_default();
+                deleted.push(network.spec.name.clone());
+            }
+            // Removed or put to use concurrently.
+            Err(ControlError::NotFound { .. } | ControlError::InUse(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    engine.journal.note_pruned("network", 0);
+    Ok(Json(pruned))
+}

@@ -1,0 +1,97 @@
+//! Filters and API views that local and swarm networks share.
+
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
+use shoal_types::Timestamp;
+
+use crate::{
+    engine::{ContainerInfo, ContainerState},
+    server::{
+        error::ApiResult,
+        filters::{Filters, matches},
+        query::Query,
+        routes::{containers::endpoint_id, now},
+    },
+    wire,
+};
+
+/// The filters of `GET /networks`.
+pub(super) struct ListFilter {
+    filters: Filters,
+    dangling: Option<bool>,
+}
+
+impl ListFilter {
+    pub(super) fn parse(query: &Query) -> ApiResult<Self> {
+        let known = ["dangling", "driver", "id", "label", "name", "scope", "type"];
+        let filters = query.filters(&known)?;
+        filters.one_of("scope", &["swarm", "local", "global"])?;
+        filters.one_of("type", &["custom", "builtin"])?;
+        let dangling = filters.flag("dangling")?;
+        Ok(Self { filters, dangling })
+    }
+
+    pub(super) fn matches(
+        &self,
+        network: &wire::NetworkInspect,
+        is_builtin: bool,
+        is_used: impl FnOnce() -> bool,
+    ) -> bool {
+        let (filters, no_labels) = (&self.filters, wire::Map::new());
+        filters.any("id", |id| network.id.contains(id))
+            && filters.any("name", |name| matches(name, &network.name))
+            && filters.exact("driver", &network.driver)
+            && filters.exact("scope", &network.scope)
+            && filters.exact("type", if is_builtin { "builtin" } else { "custom" })
+            && filters.labels("label", network.labels.as_ref().unwrap_or(&no_labels))
+            && self.dangling.is_none_or(|dangling| dangling != is_used())
+    }
+}
+
+/// The filters of `POST /networks/prune`.
+pub(super) struct PruneFilter {
+    filters: Filters,
+    until: Option<Timestamp>,
+}
+
+impl PruneFilter {
+    pub(super) fn parse(query: &Query) -> ApiResult<Self> {
+        let filters = query.filters(&["label", "label!", "until"])?;
+        let until = filters.until(now())?;
+        Ok(Self { filters, until })
+    }
+
+    pub(super) fn matches(&self, labels: &BTreeMap<String, String>, created: Timestamp) -> bool {
+        self.filters.labels("label", labels)
+            && !self.filters.spares("label!", labels)
+            && self.until.is_none_or(|until| created <= until)
+    }
+}
+
+/// Returns the containers that are attached to the network with the ID `network`.
+pub(super) fn members(
+    network: &str,
+    containers: &[ContainerInfo],
+) -> BTreeMap<String, wire::NetworkContainer> {
+    let member = |container: &ContainerInfo| {
+        if container.state == ContainerState::Exited {
+            return None;
+        }
+        let endpoint = container.networks.iter().find(|n| n.id == network)?;
+        let member = wire::NetworkContainer {
+            name: container.name.clone(),
+            endpoint_id: endpoint_id(container, endpoint),
+            mac_address: endpoint.mac.clone(),
+            ipv4_address: match endpoint.addr {
+                Ipv4Addr::UNSPECIFIED => String::new(),
+                addr => format!("{addr}/{}", endpoint.prefix),
+            },
+            ipv6_address: endpoint
+                .v6
+                .map(|v6| format!("{}/{}", v6.addr, v6.prefix))
+                .unwrap_or_default(),
+        };
+        Some((container.id.to_string(), member))
+    };
+    containers.iter().filter_map(member).collect()
+}

@@ -1,0 +1,183 @@
+//! The route table: every endpoint of the API, with its scope and the permission that it requires.
+
+use http::Method;
+
+use super::{
+    build,
+    containers::{self, exec, files, inspect, life, stats, streams, websocket},
+    dry_run,
+    images::{self, transfer},
+    networks, nodes, secrets, services, swarm, system, tasks, volumes,
+};
+use crate::server::{
+    Engine,
+    auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
+    error::ApiError,
+    events, logs,
+    route::{
+        Handler, Route,
+        Scope::{self, Cluster, Container, ExecProcess, Leader, Node, NodeAndCluster},
+    },
+};
+
+macro_rules! routes {
+    ($($method:ident $path:literal $scope:expr, $permission:ident => $handler:expr;)*) => {
+        vec![$(Route::new(Method::$method, $path, $scope, $permission, $handler)),*]
+    };
+}
+
+fn both<T: 'static>(on_node: impl axum::handler::Handler<T, Engine>) -> Scope {
+    NodeAndCluster(Handler::new(on_node))
+}
+
+pub(in crate::server) fn routes() -> Vec<Route> {
+    // Answers 501, so that a missing Docker feature is not mistaken for a typo.
+    let unsupported = |feature: &'static str| move || async move { ApiError::not_yet(feature) };
+    routes! {
+        GET    "/_ping"                           Node,        Inspect => system::ping;
+        GET    "/version"                         Node,        Inspect => system::version;
+        GET    "/info"                            Node,        Inspect => system::info;
+        GET    "/events"                          Node,        Inspect => events::events;
+        GET    "/doctor"                          Node,        Read    => system::doctor;
+        GET    "/system/df"                       Node,        Read    => system::disk_usage;
+        POST   "/auth"                            Node,        Admin   => system::login;
+
+        GET    "/containers/json"                 Node,        Inspect => containers::list;
+        POST   "/containers/create"               Node,        Admin   => life::create;
+        POST   "/containers/prune"                Node,        Admin   => life::prune;
+        DELETE "/containers/{id}"                 Container,   Admin   => life::remove;
+        DELETE "/containers/{id}/{link}"          Container,   Admin   => life::unlink;
+        GET    "/containers/{id}/json"            Container,   Inspect => inspect::inspect;
+        GET    "/containers/{id}/{link}/json"     Container,   Inspect => inspect::inspect_link;
+        GET    "/containers/{id}/stats"           Container,   Inspect => stats::stats;
+        GET    "/containers/{id}/logs"            Container,   Read    => logs::container;
+        GET    "/containers/{id}/top"             Container,   Read    => life::top;
+        POST   "/containers/{id}/start"           Container,   Admin   => life::start;
+        POST   "/containers/{id}/stop"            Container,   Admin   => life::stop;
+        POST   "/containers/{id}/restart"         Container,   Admin   => life::restart;
+        POST   "/containers/{id}/kill"            Container,   Admin   => life::kill;
+        POST   "/containers/{id}/pause"           Container,   Admin   => life::pause;
+        POST   "/containers/{id}/unpause"         Container,   Admin   => life::unpause;
+        POST   "/containers/{id}/rename"          Container,   Admin   => life::rename;
+        POST   "/containers/{id}/update"          Container,   Admin   => life::update;
+        POST   "/containers/{id}/wait"            Container,   Admin   => life::wait;
+        POST   "/containers/{id}/attach"          Container,   Exec    => streams::attach;
+        GET    "/containers/{id}/attach/ws"       Container,   Exec    => websocket::attach;
+        POST   "/containers/{id}/resize"          Container,   Exec    => streams::resize;
+        GET    "/containers/{id}/changes"         Container,   Exec    => files::changes;
+        GET    "/containers/{id}/export"          Container,   Exec    => files::export;
+        GET    "/containers/{id}/archive"         Container,   Exec    => files::copy_out;
+        HEAD   "/containers/{id}/archive"         Container,   Exec    => files::stat;
+        PUT    "/containers/{id}/archive"         Container,   Exec    => files::copy_in;
+        POST   "/containers/{id}/exec"            Container,   Exec    => exec::create_exec;
+        POST   "/exec/{id}/start"                 ExecProcess, Exec    => streams::start_exec;
+        POST   "/exec/{id}/resize"                ExecProcess, Exec    => streams::resize_exec;
+        GET    "/exec/{id}/json"                  ExecProcess, Exec    => exec::inspect_exec;
+        POST   "/commit"                          Node,        Admin   => files::commit;
+
+        GET    "/images/json"                     Node,        Inspect => images::list;
+        GET    "/images/search"                   Node,        Admin   => images::search;
+        POST   "/images/create"                   Node,        Admin   => transfer::create;
+        POST   "/images/load"                     Node,        Admin   => transfer::load;
+        GET    "/images/get"                      Node,        Admin   => transfer::save_many;
+        POST   "/images/prune"                    Node,        Admin   => images::prune;
+        DELETE "/images/{*name}"                  Node,        Admin   => images::remove;
+        GET    "/images/{*name}/json"             Node,        Inspect => images::inspect;
+        GET    "/images/{*name}/history"          Node,        Read    => images::history;
+        GET    "/images/{*name}/get"              Node,        Admin   => transfer::save_one;
+        POST   "/images/{*name}/tag"              Node,        Admin   => images::tag;
+        POST   "/images/{*name}/push"             Node,        Admin   => transfer::push;
+        GET    "/distribution/{*name}/json"       Node,        Deploy  => transfer::distribution;
+
+        POST   "/build"                           Node,        Admin   => build::classic;
+        POST   "/build/cancel"                    Node,        Admin   => build::cancel;
+        POST   "/build/prune"                     Node,        Admin   => build::prune;
+        POST   "/grpc"                            Node,        Admin   => build::serve;
+        POST   "/session"                         Node,        Admin   => build::session;
+
+        GET    "/volumes"                         Node,        Inspect => volumes::list;
+        POST   "/volumes/create"                  Node,        Admin   => volumes::create;
+        POST   "/volumes/prune"                   Node,        Admin   => volumes::prune;
+        GET    "/volumes/{name}"                  Node,        Inspect => volumes::inspect;
+        DELETE "/volumes/{name}"                  Node,        Admin   => volumes::remove;
+        PUT    "/volumes/{name}"                  Node,        Admin   => unsupported("updating volumes");
+
+        GET    "/networks"                both(networks::node::list),    Inspect => networks::swarm::list;
+        GET    "/networks/"               both(networks::node::list),    Inspect => networks::swarm::list;
+        POST   "/networks/create"         both(networks::node::create),  Deploy  => networks::swarm::create;
+        POST   "/networks/prune"          both(networks::node::prune),   Admin   => networks::swarm::prune;
+        GET    "/networks/{id}"           both(networks::node::inspect), Inspect => networks::swarm::inspect;
+        DELETE "/networks/{id}"           both(networks::node::remove),  Deploy  => networks::swarm::remove;
+        POST   "/networks/{id}/connect"   Node,                          Admin   => networks::connect::connect;
+        POST   "/networks/{id}/disconnect" Node,                          Admin   => networks::connect::disconnect;
+
+        GET    "/plugins"                         Node,        Inspect => system::plugins;
+        GET    "/plugins/privileges"              Node,        Admin   => unsupported("plugins");
+        POST   "/plugins/pull"                    Node,        Admin   => unsupported("plugins");
+        POST   "/plugins/create"                  Node,        Admin   => unsupported("plugins");
+
+        POST   "/swarm/init"                      Node,        Admin   => swarm::init;
+        POST   "/swarm/join"                      Node,        Admin   => swarm::join;
+        POST   "/swarm/leave"                     Node,        Admin   => swarm::leave;
+        POST   "/swarm/unlock"                    Node,        Admin   => swarm::unlock;
+        GET    "/swarm"                           Cluster,     Admin   => swarm::inspect;
+        GET    "/swarm/unlockkey"                 Cluster,     Admin   => swarm::unlock_key;
+        POST   "/swarm/update"                    Cluster,     Admin   => swarm::update;
+        POST   "/swarm/check"                     Cluster,     Deploy  => dry_run::check;
+
+        GET    "/nodes"                           Cluster,     Inspect => nodes::list;
+        GET    "/nodes/{id}"                      Cluster,     Inspect => nodes::inspect;
+        DELETE "/nodes/{id}"                      Cluster,     Admin   => nodes::remove;
+        POST   "/nodes/{id}/update"               Cluster,     Admin   => nodes::update;
+
+        GET    "/services"                        Cluster,     Inspect => services::list;
+        POST   "/services/create"                 Cluster,     Deploy  => services::create;
+        GET    "/services/{id}"                   Cluster,     Inspect => services::inspect;
+        DELETE "/services/{id}"                   Cluster,     Deploy  => services::remove;
+        POST   "/services/{id}/update"            Cluster,     Deploy  => services::update;
+        GET    "/services/{id}/logs"              Leader,      Read    => logs::service;
+
+        GET    "/tasks"                           Cluster,     Inspect => tasks::list;
+        GET    "/tasks/{id}"                      Cluster,     Inspect => tasks::inspect;
+        GET    "/tasks/{id}/logs"                 Leader,      Read    => logs::task;
+
+        GET    "/secrets"                         Cluster,     Inspect => secrets::list_secrets;
+        POST   "/secrets/create"                  Cluster,     Deploy  => secrets::create_secret;
+        GET    "/secrets/{id}"                    Cluster,     Inspect => secrets::inspect_secret;
+        DELETE "/secrets/{id}"                    Cluster,     Deploy  => secrets::remove_secret;
+        POST   "/secrets/{id}/update"             Cluster,     Deploy  => secrets::update_secret;
+
+        GET    "/configs"                         Cluster,     Read    => secrets::list_configs;
+        POST   "/configs/create"                  Cluster,     Deploy  => secrets::create_config;
+        GET    "/configs/{id}"                    Cluster,     Read    => secrets::inspect_config;
+        DELETE "/configs/{id}"                    Cluster,     Deploy  => secrets::remove_config;
+        POST   "/configs/{id}/update"             Cluster,     Deploy  => secrets::update_config;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_has_a_container_scope_exactly_if_its_path_names_one() {
+        for route in routes() {
+            let scope = (
+                matches!(route.scope, Container),
+                matches!(route.scope, ExecProcess),
+            );
+            let named = (
+                route.path.starts_with("/containers/{id}"),
+                route.path.starts_with("/exec/{id}"),
+            );
+            assert_eq!(scope, named, "{} {}", route.method, route.path);
+        }
+    }
+
+    #[test]
+    fn read_permissions_change_nothing() {
+        for route in routes().iter().filter(|route| route.permission <= Read) {
+            assert!(route.method.is_safe(), "{} {}", route.method, route.path);
+        }
+    }
+}

@@ -12,9 +12,6 @@ mod address;
 mod advertise;
 mod config;
 mod directories;
-mod disk;
-mod engine;
-mod events;
 mod idle_memory;
 mod listen;
 mod logging;
@@ -27,9 +24,7 @@ mod purge;
 mod record;
 mod reload;
 mod resolver;
-mod standalone;
 mod swarm;
-mod translate;
 mod uplinks;
 
 use std::{
@@ -60,8 +55,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use self::{
-    advertise::Addresses, directories::Directories, engine::Engine, listen::Bound,
-    logging::Logging, machine::Machine, node::Node, pidfile::Pidfile, reload::Reloader,
+    advertise::Addresses, directories::Directories, listen::Bound, logging::Logging,
+    membership::SwarmMembership, node::Node, pidfile::Pidfile, reload::Reloader,
 };
 pub use self::{
     config::{Config, Reload},
@@ -142,7 +137,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     // A supervisor of an earlier release creates its files with wider modes.
     directories::restrict(&dirs.data, &dirs.exec, &public)?;
     let open = listeners.iter().filter_map(Bound::warning).collect();
-    let machine = Machine::read(&dirs, &config, &description, open);
+    let info = tokio::sync::watch::Sender::new(machine::read(&dirs, &config, &description, open));
     // The API needs the node, and the node's cluster port serves the API.
     let for_managers: Arc<OnceLock<api::Api>> = Arc::default();
     let serving = for_managers.clone();
@@ -157,10 +152,8 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         node.init(Addresses::default(), |_options| {}).await?;
     }
 
-    let engine = api::Engine::new(Engine {
-        node: node.clone(),
-        machine: machine.clone(),
-    });
+    let membership = Arc::new(SwarmMembership { node: node.clone() });
+    let engine = api::Engine::new(node.agent().engine().clone(), membership, info.subscribe());
     for_managers.get_or_init(|| api::Api::for_managers(engine.clone()));
     let api = api::Api::new(engine);
     let mut serving = JoinSet::new();
@@ -176,7 +169,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         load,
         logging,
         agent: node.agent().clone(),
-        machine,
+        info,
     };
     tokio::spawn(reloader.run(hangups));
 

@@ -2,24 +2,122 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
+use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
+use shoal_api_types::wire::Diagnosis;
+use shoal_engine::error_chain;
 use shoal_engine_api::engine::{
-    ActiveSwarm, EngineError, InitRequest, JoinRequest, Result, SwarmState, Tokens,
+    ActiveSwarm, BoxDuplex, Control, ControlError, EngineError, Forward, InitRequest, JoinRequest,
+    LocalEngine, LocalNetwork, LogRecords, Result, SwarmState, Tokens,
 };
 use shoal_manager::{InitOptions, Leader, new_unlock_key};
+use shoal_node_agent::container_id;
 use shoal_transport::token::JoinToken;
-use shoal_types::{NodeId, object::UnlockKey};
+use shoal_types::{NodeId, TaskId, object::UnlockKey, wire::LogOptions};
 
 use super::{
     address,
     advertise::Addresses,
-    engine::{Engine, failed},
     member::MemberError,
-    node::{InitError, JoinError, JoinParams, LeaveError, PendingJoin},
+    node::{InitError, JoinError, JoinParams, LeaveError, Node, PendingJoin},
     swarm,
 };
 
-impl Engine {
-    pub(crate) fn swarm_state(&self) -> SwarmState {
+/// The node's membership, for the API.
+pub(crate) struct SwarmMembership {
+    pub(crate) node: Arc<Node>,
+}
+
+impl LocalEngine for SwarmMembership {
+    fn swarm(&self) -> SwarmState {
+        self.swarm_state()
+    }
+
+    fn control(&self) -> Option<Arc<dyn Control>> {
+        Some(Arc::new(self.node.manager()?.control()))
+    }
+
+    fn init(&self, request: InitRequest) -> BoxFuture<'_, Result<NodeId>> {
+        self.init_swarm(request).boxed()
+    }
+
+    fn join(&self, request: JoinRequest) -> BoxFuture<'_, Result<()>> {
+        self.join_swarm(request).boxed()
+    }
+
+    fn unlock(&self, key: UnlockKey) -> BoxFuture<'_, Result<()>> {
+        self.unlock_swarm(key).boxed()
+    }
+
+    fn leave(&self, force: bool) -> BoxFuture<'_, Result<()>> {
+        self.leave_swarm(force).boxed()
+    }
+
+    fn forward(&self) -> BoxFuture<'_, Result<Forward>> {
+        Box::pin(async {
+            let Some(member) = self.node.member().filter(|member| !member.leads()) else {
+                return Ok(Forward::Here);
+            };
+            if let Some(lost) = member.no_quorum() {
+                return Ok(Forward::Nobody(lost));
+            }
+            match member.leader_api().await {
+                Ok(None) => Ok(Forward::Here),
+                Ok(Some(stream)) => Ok(Forward::To(Box::new(stream))),
+                Err(MemberError::NoLeader) => Err(no_leader()),
+                Err(error) => Err(EngineError::Unavailable(error_chain(&error))),
+            }
+        })
+    }
+
+    fn containers_of(&self, node: NodeId) -> BoxFuture<'_, Result<BoxDuplex>> {
+        Box::pin(async move {
+            let manager = self.node.member().and_then(|member| member.manager());
+            match manager.ok_or_else(no_leader)?.containers_of(node).await {
+                Ok(stream) => Ok(Box::new(stream) as BoxDuplex),
+                Err(error) => Err(EngineError::Unavailable(error.to_string())),
+            }
+        })
+    }
+
+    fn local_networks(&self) -> BoxFuture<'_, Result<Vec<LocalNetwork>>> {
+        let set = self.node.agent().assignments();
+        let networks = set.networks.iter().map(|n| swarm::local_network(n));
+        std::future::ready(Ok(networks.collect())).boxed()
+    }
+
+    fn task_logs(&self, task: TaskId, options: LogOptions) -> BoxFuture<'_, Result<LogRecords>> {
+        Box::pin(async move {
+            let (engine, container) = (self.node.agent().engine(), container_id(&task));
+            let state = engine.runtime().state(container.as_str()).await;
+            if state
+                .map_err(failed("look for the task's container"))?
+                .is_some()
+            {
+                return Ok(engine.logs(container, options).err_into().boxed());
+            }
+            match self
+                .node
+                .member()
+                .and_then(|member| Some((member.manager()?, member.node())))
+            {
+                Some((manager, here)) => swarm::task_logs(&manager, here, task, options).await,
+                // A task without a container has no output.
+                None => Ok(stream::empty().boxed()),
+            }
+        })
+    }
+
+    fn doctor(&self) -> BoxFuture<'_, Diagnosis> {
+        Box::pin(async {
+            let shoal_node_agent::Diagnosis { findings, warnings } =
+                self.node.agent().doctor().await;
+            Diagnosis { findings, warnings }
+        })
+    }
+}
+
+impl SwarmMembership {
+    fn swarm_state(&self) -> SwarmState {
         if self.node.is_locked() {
             return SwarmState::Locked;
         }
@@ -92,7 +190,7 @@ impl Engine {
         }))
     }
 
-    pub(crate) async fn init_swarm(&self, request: InitRequest) -> Result<NodeId> {
+    async fn init_swarm(&self, request: InitRequest) -> Result<NodeId> {
         let addresses = Addresses {
             listen: Some(listening(request.listen.as_deref())?),
             advertise: request.advertise,
@@ -145,7 +243,7 @@ impl Engine {
         })
     }
 
-    pub(crate) async fn join_swarm(&self, request: JoinRequest) -> Result<()> {
+    async fn join_swarm(&self, request: JoinRequest) -> Result<()> {
         let token = request.token.parse::<JoinToken>();
         let params = JoinParams {
             addresses: Addresses {
@@ -177,7 +275,7 @@ impl Engine {
         })
     }
 
-    pub(crate) async fn unlock_swarm(&self, key: UnlockKey) -> Result<()> {
+    async fn unlock_swarm(&self, key: UnlockKey) -> Result<()> {
         let node = self.node.clone();
         // In a task of its own: a client that hangs up must not leave half a member.
         let unlocked = tokio::spawn(async move { node.unlock(key).await });
@@ -190,7 +288,7 @@ impl Engine {
         Err(EngineError::Unauthorized(reason))
     }
 
-    pub(crate) async fn leave_swarm(&self, force: bool) -> Result<()> {
+    async fn leave_swarm(&self, force: bool) -> Result<()> {
         let node = self.node.clone();
         // In a task of its own: a client that hangs up must not leave half a swarm.
         let left = tokio::spawn(async move { node.leave(force).await });
@@ -207,4 +305,18 @@ impl Engine {
 fn listening(text: Option<&str>) -> Result<SocketAddr> {
     let found = text.map_or(Ok(address::DEFAULT_LISTEN), address::listening);
     found.map_err(|error| EngineError::Invalid(error.to_string()))
+}
+
+fn no_leader() -> EngineError {
+    EngineError::Unavailable(ControlError::NoLeader.to_string())
+}
+
+fn failed<E>(action: &'static str) -> impl FnOnce(E) -> EngineError
+where
+    E: std::error::Error + Send + Sync + 'static,
+{
+    move |source| EngineError::Failed {
+        what: action.to_owned(),
+        source: Box::new(source),
+    }
 }

@@ -1,17 +1,18 @@
 //! Applies the configuration file to a running daemon, on SIGHUP.
 
 use anyhow::Result;
+use shoal_engine_api::NodeInfo;
 use shoal_node_agent::Agent;
-use tokio::signal::unix::Signal;
+use tokio::{signal::unix::Signal, sync::watch};
 use tracing::{error, info, warn};
 
-use super::{config::Reload, logging::Logging, machine::Machine};
+use super::{config::Reload, logging::Logging, machine};
 
 pub(crate) struct Reloader {
     pub(crate) load: Reload,
     pub(crate) logging: Logging,
     pub(crate) agent: Agent,
-    pub(crate) machine: Machine,
+    pub(crate) info: watch::Sender<NodeInfo>,
 }
 
 impl Reloader {
@@ -38,7 +39,7 @@ impl Reloader {
         for warning in &new.warnings {
             warn!("{warning}");
         }
-        self.machine.reloaded(&new);
+        self.info.send_modify(|info| machine::show(info, &new));
         Ok(())
     }
 }

@@ -1,19 +1,15 @@
 //! The swarm's things in the API's words.
 
-use std::sync::Arc;
-
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::stream;
-use shoal_engine_api::engine::{
-    BoxStream, EngineError, LocalNetwork, LogRecord, LogRequest, OutputStream, Result, Tokens,
-};
+use shoal_engine::{LogRecord, runtime::Stream as OutputStream};
+use shoal_engine_api::engine::{EngineError, LocalNetwork, LogRecords, Result, Tokens};
 use shoal_manager::{LogsError, Manager};
 use shoal_transport::{ca, session, token::JoinToken};
 use shoal_types::{
     NodeId, TaskId,
-    object::{Meta, Network, Trust},
-    spec::{Ipam, NetworkSpec},
+    object::Trust,
     wire::{LogFrame, LogOptions, NetworkAssignment},
 };
 
@@ -59,30 +55,6 @@ pub(crate) fn local_network(network: &NetworkAssignment) -> LocalNetwork {
     }
 }
 
-/// A network as a node knows it that is no manager.
-pub(crate) fn network(network: &NetworkAssignment) -> Arc<Network> {
-    Arc::new(Network {
-        id: network.id,
-        meta: Meta::default(),
-        spec: NetworkSpec {
-            name: network.name.clone(),
-            driver: driver(network).to_owned(),
-            internal: network.internal,
-            ingress: network.ingress,
-            ipam: Ipam {
-                subnet: Some(network.subnet),
-                gateway: Some(network.gateway),
-                range: None,
-            },
-            ..NetworkSpec::default()
-        },
-        subnet: network.subnet,
-        gateway: network.gateway,
-        vni: network.vni,
-        predefined: false,
-    })
-}
-
 /// The predefined network for tasks without one is the only one that is not the cluster's.
 fn driver(network: &NetworkAssignment) -> &'static str {
     if network.name == "bridge" {
@@ -97,9 +69,9 @@ pub(crate) async fn task_logs(
     manager: &Manager,
     here: NodeId,
     task: TaskId,
-    request: LogRequest,
-) -> Result<BoxStream<'static, Result<LogRecord>>> {
-    let nothing = || Ok(Box::pin(stream::empty()) as BoxStream<'static, _>);
+    options: LogOptions,
+) -> Result<LogRecords> {
+    let nothing = || Ok(Box::pin(stream::empty()) as LogRecords);
     let state = manager.control().local_state();
     // A task without a container has written nothing.
     if state
@@ -108,14 +80,6 @@ pub(crate) async fn task_logs(
     {
         return nothing();
     }
-    let options = LogOptions {
-        stdout: request.stdout,
-        stderr: request.stderr,
-        follow: request.follow,
-        since: request.since,
-        until: request.until,
-        tail: request.tail,
-    };
     let stream = match manager.task_logs(&task, options).await {
         Ok(stream) => stream,
         Err(LogsError::NotPlaced { .. }) => return nothing(),

@@ -2,7 +2,7 @@
 //!
 //! What it keeps true:
 //! - It decides nothing. A request is parsed, checked as far as its own text allows, and handed to
-//!   the manager's `Control` or to the node's [`engine::LocalEngine`]; the answer is translated back.
+//!   the manager's `Control` or to the node's engine; the answer is translated back.
 //! - What Shoal cannot do yet is refused by name (400 or 501), never dropped in silence.
 //! - A stream ends when its client goes away, and holds a bounded amount of memory however slow it is.
 
@@ -13,8 +13,10 @@
 
 mod convert;
 pub mod engine;
+mod node_info;
 mod server;
 
 use shoal_api_types::{buildkit, wire};
 
+pub use node_info::NodeInfo;
 pub use server::{Api, Engine, Listener, Permission, serve, serve_stream};

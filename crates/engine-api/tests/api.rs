@@ -4,7 +4,7 @@ use crate::common;
 
 use std::sync::atomic::Ordering;
 
-use common::{TestServer, raw, wait_for};
+use common::{Registry, TestServer, raw, wait_for};
 use futures_util::StreamExt;
 use shoal_api_types::{
     client::{EventOptions, Filters, LogOptions},
@@ -147,8 +147,8 @@ async fn bad_requests_are_answered_as_docker_does() {
             "/volumes/some",
             json,
             "",
-            501,
-            "volumes is not supported by shoal yet",
+            404,
+            "get some: no such volume",
         ),
         (
             "POST",
@@ -325,14 +325,15 @@ async fn events_tell_what_changes_and_end_at_their_time() {
 async fn streams_stop_their_work_when_the_client_goes_away() {
     let server = TestServer::swarm().await;
     let client = server.client();
-    let pull = client.pull_image("endless", None).await.unwrap();
-    let pulls = server.node.open_pulls.clone();
-    assert_eq!(pulls.load(Ordering::SeqCst), 1);
+    let registry = Registry::start().await;
+    let pull = client
+        .pull_image(&registry.reference("endless"), None)
+        .await
+        .unwrap();
+    let waiting = || registry.waiting.load(Ordering::SeqCst);
+    wait_for("the pull to request a blob", || waiting() == 1).await;
     drop(pull);
-    wait_for("the pull to be given up", || {
-        pulls.load(Ordering::SeqCst) == 0
-    })
-    .await;
+    wait_for("the pull to be cancelled", || waiting() == 0).await;
 
     let body = r#"{"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"x"}}}"#;
     raw(
@@ -373,19 +374,23 @@ async fn streams_stop_their_work_when_the_client_goes_away() {
 #[tokio::test]
 async fn progress_that_fails_late_is_told_in_the_stream() {
     let server = TestServer::start();
+    let registry = Registry::start().await;
     let lines: Vec<_> = server
         .client()
-        .pull_image("broken", None)
+        .pull_image(&registry.reference("broken"), None)
         .await
         .unwrap()
         .collect()
         .await;
     let last = lines.last().unwrap().as_ref().unwrap();
-    assert_eq!(last.error, "the registry hung up");
-    assert!(lines[0].as_ref().unwrap().status == "Downloading");
+    assert!(
+        last.error.contains("blob sha256:") && last.error.ends_with("not found"),
+        "{last:?}"
+    );
+    assert_eq!(lines[0].as_ref().unwrap().status, "Pulling from broken");
     let early = server
         .client()
-        .pull_image("missing", None)
+        .pull_image(&registry.reference("missing"), None)
         .await
         .unwrap_err();
     assert!(early.is_not_found(), "{early}");
@@ -449,4 +454,37 @@ async fn what_is_wrong_on_the_node_is_told() {
     let (status, _, body) = raw(&server, "GET", "/v1.44/doctor", "", "").await;
     assert_eq!(status, 200);
     assert!(body.contains(r#""Warnings":[]"#), "{body}");
+}
+
+#[tokio::test]
+async fn commands_reach_the_owner_of_a_container_by_any_reference() {
+    let server = TestServer::swarm().await;
+    let body = r#"{"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"x"}}}"#;
+    raw(
+        &server,
+        "POST",
+        "/services/create",
+        "application/json",
+        body,
+    )
+    .await;
+    server.node.run_tasks();
+    let task = server.cluster().now().tasks().next().unwrap().clone();
+    let (id, name) = (task.status.container.as_ref().unwrap().id, task.name());
+    for reference in [id.as_str(), id.short(), &name, "web.1"] {
+        let (status, _, body) = raw(
+            &server,
+            "POST",
+            &format!("/containers/{reference}/pause"),
+            "",
+            "",
+        )
+        .await;
+        assert_eq!(status, 409, "{reference}: {body}");
+        assert!(body.contains(&format!("{name} refuses Pause")), "{body}");
+    }
+    for reference in ["web", "web.11"] {
+        let path = format!("/containers/{reference}/json");
+        assert_eq!(raw(&server, "GET", &path, "", "").await.0, 404, "{path}");
+    }
 }

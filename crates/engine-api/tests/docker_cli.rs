@@ -2,7 +2,7 @@
 
 use crate::common;
 
-use common::{TestServer, docker, try_docker};
+use common::{Registry, TestServer, docker, docker_error, layer, try_docker};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn version_and_info_are_shown() {
@@ -125,7 +125,7 @@ async fn a_service_lives_its_whole_life() {
             "node.role==manager",
             "--update-parallelism",
             "2",
-            "hello",
+            "shoal/hello",
         ],
     )
     .await;
@@ -220,7 +220,16 @@ async fn secrets_and_configs_are_kept() {
     docker(
         &server,
         &[
-            "service", "create", "-d", "--name", "x", "--secret", "s", "--config", "c", "hello",
+            "service",
+            "create",
+            "-d",
+            "--name",
+            "x",
+            "--secret",
+            "s",
+            "--config",
+            "c",
+            "shoal/hello",
         ],
     )
     .await;
@@ -237,23 +246,25 @@ async fn secrets_and_configs_are_kept() {
 #[tokio::test(flavor = "multi_thread")]
 async fn images_and_containers_are_handled() {
     let server = TestServer::swarm().await;
-    let pulled = docker(&server, &["pull", "web/app:1"]).await;
-    assert!(pulled.contains("docker.io/web/app:1"), "{pulled}");
-    let missing = try_docker(&server, &["pull", "missing"]).await;
+    let registry = Registry::start().await;
+    let app = registry.reference("web/app:1");
+    let pulled = docker(&server, &["pull", &app]).await;
     assert!(
-        String::from_utf8_lossy(&missing.stderr).contains("No such image"),
-        "{missing:?}"
+        pulled.contains(&format!("Downloaded newer image for {app}")),
+        "{pulled}"
     );
-    let broken = try_docker(&server, &["pull", "broken"]).await;
-    assert!(
-        String::from_utf8_lossy(&broken.stderr).contains("the registry hung up"),
-        "{broken:?}"
-    );
+    let missing = docker_error(&server, &["pull", &registry.reference("missing")]).await;
+    assert!(missing.contains("not found"), "{missing}");
     let archive = server.socket().with_file_name("archive");
-    std::fs::write(&archive, "loaded:2").unwrap();
     let archive = archive.to_str().unwrap();
+    docker(&server, &["tag", &app, "loaded:2"]).await;
+    docker(&server, &["save", "-o", archive, "loaded:2"]).await;
+    docker(&server, &["rmi", "loaded:2"]).await;
     let loaded = docker(&server, &["load", "-i", archive]).await;
     assert!(loaded.contains("Loaded image: loaded:2"), "{loaded}");
+    let broken = docker_error(&server, &["pull", &registry.reference("broken")]).await;
+    assert!(broken.contains("blob sha256:"), "{broken}");
+    std::fs::write(archive, layer()).unwrap();
     let imported = docker(
         &server,
         &["import", "--change", "CMD [\"x\"]", archive, "imported:3"],
@@ -276,7 +287,10 @@ async fn images_and_containers_are_handled() {
         ],
     )
     .await;
-    assert_eq!(image.trim(), "linux/amd64");
+    assert_eq!(
+        image.trim(),
+        shoal_engine::image::Platform::host().to_string()
+    );
     assert!(
         docker(&server, &["rmi", "h:5000/a/b:4"])
             .await
@@ -285,9 +299,10 @@ async fn images_and_containers_are_handled() {
 
     docker(
         &server,
-        &["service", "create", "-d", "--name", "web", "hello"],
+        &["service", "create", "-d", "--name", "web", "shoal/hello"],
     )
     .await;
+    server.node.run_tasks();
     let containers = docker(&server, &["ps"]).await;
     assert!(
         containers.contains("web.1.") && containers.contains("Up "),
@@ -308,7 +323,7 @@ async fn images_and_containers_are_handled() {
     .await;
     assert_eq!(state.trim(), "running 4242");
     assert!(docker(&server, &["system", "df"]).await.contains("Images"));
-    let refused = try_docker(&server, &["run", "-d", "hello"]).await;
+    let refused = try_docker(&server, &["run", "-d", "shoal/hello"]).await;
     assert!(
         String::from_utf8_lossy(&refused.stderr).contains("not supported by shoal yet"),
         "{refused:?}"

@@ -21,7 +21,7 @@ use shoal_api_types::{
     wire,
 };
 use shoal_engine_api::{
-    Api, Engine,
+    Api,
     engine::{BoxDuplex, EngineError, Forward},
     serve_stream,
 };
@@ -117,7 +117,7 @@ async fn docker_does_everything_through_a_manager_that_does_not_lead() {
         "net",
         "--label",
         "l=1",
-        "hello",
+        "shoal/hello",
     ];
     docker(&follower, &words).await;
     let list = docker(&follower, &["service", "ls"]).await;
@@ -279,7 +279,7 @@ async fn requests_wait_for_an_election() {
 /// Serves `node` to one connection in memory, so that no socket keeps a paused clock from advancing.
 async fn ask(node: Arc<MemoryNode>, request: String) -> (u16, String, String) {
     let (mut near, far) = tokio::io::duplex(64 << 10);
-    let served = tokio::spawn(serve_stream(Api::new(Engine::shared(node)), far));
+    let served = tokio::spawn(serve_stream(Api::new(node.backend()), far));
     near.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
     near.read_to_string(&mut answer).await.unwrap();
@@ -356,12 +356,9 @@ async fn without_enough_managers_changes_are_refused_at_once_and_what_was_agreed
 #[tokio::test]
 async fn other_errors_of_finding_the_leader_are_told_at_once() {
     let node = manager();
-    node.guided(|| Err(EngineError::NotSupported("that leader".into())));
+    node.guided(|| Err(EngineError::Invalid("that leader".into())));
     let (status, _, body) = ask(node, create_request()).await;
-    assert_eq!(
-        (status, message(&body)),
-        (501, "that leader is not supported by shoal yet".into())
-    );
+    assert_eq!((status, message(&body)), (400, "that leader".into()));
 }
 
 #[tokio::test]
@@ -524,7 +521,6 @@ async fn bodies_are_kept_for_a_second_attempt_up_to_a_bound() {
 #[tokio::test]
 async fn a_network_shows_the_containers_of_the_node_that_is_asked() {
     let (leader, follower) = two_managers().await;
-    // The fixture runs every task on the node that leads, and has each node list all containers.
     let network = r#"{"Name":"net","Driver":"overlay"}"#;
     raw(&leader, "POST", "/networks/create", JSON, network).await;
     let client = leader.client();
@@ -534,9 +530,9 @@ async fn a_network_shows_the_containers_of_the_node_that_is_asked() {
     );
     let (status, _, body) = raw(&leader, "POST", "/services/create", JSON, &spec).await;
     assert_eq!(status, 201, "{body}");
+    leader.node.run_tasks();
     let there = client.network("net").await.unwrap();
     assert_eq!(there.containers.as_ref().unwrap().len(), 1);
-    follower.node.hide_containers();
     let here = follower.client().network("net").await.unwrap();
     assert_eq!(here.containers.as_ref().unwrap().len(), 0);
     assert_eq!(

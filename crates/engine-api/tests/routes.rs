@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_engine_api::{Api, Engine, Permission, serve_stream};
+use shoal_engine_api::{Api, Permission, serve_stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::{MemoryNode, TestServer, raw};
@@ -21,7 +21,7 @@ async fn status(api: Api, request: &str) -> u16 {
 #[tokio::test]
 async fn a_request_is_denied_exactly_if_its_caller_lacks_the_permission() {
     use Permission::{Admin, Deploy, Exec, Inspect, Read};
-    let engine = Engine::shared(Arc::new(MemoryNode::new()));
+    let engine = Arc::new(MemoryNode::new()).backend();
     for api in [Api::new(engine.clone()), Api::for_managers(engine)] {
         for (request, required) in [
             ("GET /v1.44/services", Inspect),

@@ -219,6 +219,19 @@ pub struct PortBinding {
     pub last: u16,
 }
 
+impl MountPoint {
+    pub fn volume_name(&self) -> Option<&str> {
+        match &self.source {
+            MountSource::Volume(volume) => Some(&volume.name),
+            _ => None,
+        }
+    }
+
+    pub fn is_writable(&self) -> bool {
+        !self.read_only && !matches!(self.source, MountSource::Image(_))
+    }
+}
+
 impl Blueprint {
     /// Names of the volumes that the container mounts.
     pub fn volumes(&self) -> impl Iterator<Item = &VolumeUse> {

@@ -1,4 +1,4 @@
-//! The one place that reads the wall clock.
+//! The wall clock, and conversions between the timestamps of `types` and of `jiff`.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,4 +9,12 @@ pub fn now() -> Timestamp {
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     Timestamp::EPOCH.after(since)
+}
+
+pub fn from_jiff(at: jiff::Timestamp) -> Timestamp {
+    Timestamp(i64::try_from(at.as_nanosecond()).unwrap_or(i64::MAX))
+}
+
+pub fn to_jiff(at: Timestamp) -> jiff::Timestamp {
+    jiff::Timestamp::from_nanosecond(i128::from(at.0)).unwrap_or(jiff::Timestamp::MAX)
 }

@@ -21,11 +21,12 @@ pub struct Ending {
 impl Engine {
     /// What users' containers want that run.
     pub fn endings(&self) -> Vec<Ending> {
-        let containers = self.list().into_iter();
-        let running = containers.filter(|container| container.observed.pid != 0);
-        let ending = |container: crate::standalone::Snapshot| {
-            let desired = &container.desired;
-            let image = self.tools().images.get(&desired.image_id).ok();
+        let containers = self.inner.containers();
+        let running = containers
+            .values()
+            .filter(|entry| entry.observed().pid != 0);
+        let ending = |desired: std::sync::Arc<crate::standalone::Desired>| {
+            let image = self.images().get(&desired.image_id).ok();
             let spec = &desired.blueprint.spec;
             Ending {
                 id: desired.blueprint.id,
@@ -33,7 +34,7 @@ impl Engine {
                 grace: spec.stop_grace,
             }
         };
-        running.map(ending).collect()
+        running.map(|entry| ending(entry.desired())).collect()
     }
 
     /// Ends containers, all at the same time. Their workers must have stopped before, or they would start them again.
@@ -45,7 +46,7 @@ impl Engine {
             containers = endings.len(),
             "the machine goes down: ending its containers"
         );
-        let runtime = &self.tools().runtime;
+        let runtime = self.runtime();
         let ended = endings.into_iter().map(async |ending| {
             let id = ending.id.as_str();
             // One that cannot be told, or has ended, is only looked after.

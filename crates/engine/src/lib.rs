@@ -15,6 +15,7 @@ mod build_container;
 pub mod clock;
 mod connect;
 pub mod container;
+mod containers;
 mod create;
 pub mod defaults;
 pub mod driver;
@@ -25,23 +26,26 @@ mod exec;
 mod files;
 #[doc(hidden)]
 pub mod for_tests;
+mod images;
 mod life;
 mod links;
 mod log_drivers;
+mod logs;
 mod names;
 pub mod network;
+mod owner;
+mod row;
 mod shared;
+mod snapshot;
 pub mod standalone;
 mod streams;
+mod table;
 mod top;
 mod usage;
+mod volume_commands;
 pub mod volumes;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use shoal_image::ImageStore;
@@ -54,6 +58,7 @@ use tracing::warn;
 pub use self::log_drivers::{Forwarding, LogSource};
 pub use self::{
     build_container::{Ran, Step, StepNetwork, StepOutput},
+    containers::{Registration, Selection},
     create::{
         Entrypoint, NetworkChoice, NetworkRequest, NewContainer, NewMount, VolumesFrom, clean_path,
         exposed,
@@ -62,10 +67,13 @@ pub use self::{
     error::{EngineError, error_chain},
     exec::ExecState,
     files::{
-        Archive, Bundle, Change, ChangeKind, Contained, ContainedMount, ContentId, CopyRules,
-        FileContent, FileStatus, Files, NewFile, NewImage, PathStat, Tree, unpack_archive,
+        Archive, Bundle, Change, ChangeKind, ContentId, CopyRules, FileContent, FileStatus, Files,
+        NewFile, NewImage, PathStat, Tree, unpack_archive,
     },
     life::{Ended, Update, WaitFor},
+    logs::LogRecord,
+    owner::{Command, Owner, Stage},
+    snapshot::{Snapshot, image_config, image_labels},
     streams::{PendingStreams, StreamRequest, Streams},
     top::Top,
     usage::{Packets, Traffic, Usage},
@@ -75,13 +83,15 @@ use self::{
     defaults::Defaults,
     events::Events,
     network::Networks,
+    row::Row,
     standalone::{
-        Desired, Run, Snapshot,
+        Desired, Run,
         entry::Entry,
         records::{Found, Records, boot_id},
         restart,
         worker::Worker,
     },
+    table::Table,
     volumes::{Mounted, Volumes},
 };
 // The crates below are reached through this one.
@@ -147,7 +157,7 @@ pub(crate) struct Inner {
     pub(crate) records: Records,
     pub(crate) networks: Networks,
     boot: String,
-    containers: Mutex<BTreeMap<ContainerId, Arc<Entry>>>,
+    containers: Mutex<Table<Row>>,
     /// Names of containers that are about to exist.
     reserved: Mutex<BTreeSet<String>>,
     /// Containers that are being made, and have no record yet.
@@ -309,62 +319,12 @@ impl Engine {
         self.inner.tools.runtime.is_fake()
     }
 
-    /// Users' containers, by id.
-    pub fn list(&self) -> Vec<Snapshot> {
-        let containers = self.inner.containers();
-        containers.values().map(|entry| snapshot(entry)).collect()
-    }
-
-    /// By whole id, name with or without a slash, or prefix of one id only.
-    pub fn find(&self, reference: &str) -> Result<Snapshot, EngineError> {
-        let entry = self.entry(reference)?;
-        Ok(snapshot(&entry))
-    }
-
-    pub(crate) fn entry(&self, reference: &str) -> Result<Arc<Entry>, EngineError> {
-        let containers = self.inner.containers();
-        let name = reference.strip_prefix('/').unwrap_or(reference);
-        let by_id = reference.parse().ok().and_then(|id| containers.get(&id));
-        let exact = by_id.or_else(|| containers.values().find(|entry| entry.name() == name));
-        if let Some(found) = exact {
-            return Ok(found.clone());
-        }
-        let mut begun = containers
-            .values()
-            .filter(|entry| !reference.is_empty() && entry.id.as_str().starts_with(reference));
-        match (begun.next(), begun.next()) {
-            (Some(found), None) => Ok(found.clone()),
-            (Some(_), Some(_)) => Err(EngineError::Ambiguous(reference.to_owned())),
-            (None, _) => Err(EngineError::NotFound(reference.to_owned())),
-        }
-    }
-
-    /// The containers, running or not, that mount a volume.
-    pub fn users_of_volume(&self, name: &str) -> Vec<ContainerId> {
-        self.inner.users_of_volume(name, None)
-    }
-
     /// Whether a container, running or not, is to be in a network of the node.
     pub fn uses_network(&self, id: &str) -> bool {
         let containers = self.inner.containers();
         containers.values().any(|entry| {
             let desired = entry.desired();
             desired.networks.iter().any(|place| place.network == id)
-        })
-    }
-
-    /// Whether a container that may run mounts a volume.
-    pub fn runs_with_volume(&self, name: &str) -> bool {
-        let containers = self.inner.containers();
-        containers.values().any(|entry| {
-            let desired = entry.desired();
-            let is_active = entry.observed().status.is_active()
-                || desired.goal.state == standalone::GoalState::Running;
-            is_active
-                && desired
-                    .blueprint
-                    .volumes()
-                    .any(|volume| volume.name == name)
         })
     }
 
@@ -378,7 +338,7 @@ impl Engine {
                 assigned.contains(id)
                     || inner.damaged.contains(id)
                     || inner.making.lock().contains(id)
-                    || inner.containers().contains_key(id)
+                    || inner.containers().get(id).is_some()
             }
         };
         let tools = &self.inner.tools;
@@ -423,13 +383,6 @@ impl Engine {
     }
 }
 
-fn snapshot(entry: &Entry) -> Snapshot {
-    Snapshot {
-        desired: entry.desired(),
-        observed: entry.observed(),
-    }
-}
-
 impl Inner {
     /// Goes on with a container that an earlier engine knew.
     fn take_over(&self, mut desired: Desired, run: Run) -> Arc<Entry> {
@@ -463,7 +416,8 @@ impl Inner {
 
     /// Has a worker look after the container.
     pub(crate) fn employ(self: Arc<Self>, entry: Arc<Entry>, is_new: bool) {
-        self.containers().insert(entry.id, entry.clone());
+        let (name, row) = (entry.name(), Row::Standalone(entry.clone()));
+        self.containers().insert(entry.id, name, row);
         let mut worker = Worker::new(self.clone(), entry, is_new);
         let mut workers = self.workers.lock();
         // Those that are done need no more room.
@@ -471,7 +425,7 @@ impl Inner {
         workers.spawn(async move { driver::drive(&mut worker).await });
     }
 
-    pub(crate) fn containers(&self) -> MutexGuard<'_, BTreeMap<ContainerId, Arc<Entry>>> {
+    pub(crate) fn containers(&self) -> MutexGuard<'_, Table<Row>> {
         self.containers.lock()
     }
 
@@ -481,20 +435,5 @@ impl Inner {
 
     pub(crate) fn boot(&self) -> &str {
         &self.boot
-    }
-
-    /// The containers that mount a volume, but for one.
-    pub(crate) fn users_of_volume(&self, name: &str, but: Option<ContainerId>) -> Vec<ContainerId> {
-        let containers = self.containers();
-        let uses = |entry: &&Arc<Entry>| {
-            let desired = entry.desired();
-            let mut volumes = desired.blueprint.volumes();
-            Some(entry.id) != but && volumes.any(|volume| volume.name == name)
-        };
-        containers
-            .values()
-            .filter(uses)
-            .map(|entry| entry.id)
-            .collect()
     }
 }

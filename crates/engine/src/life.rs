@@ -7,7 +7,7 @@ use std::{
 };
 
 use shoal_runtime::{OperationError, Phase, Signal};
-use shoal_types::{ContainerId, spec::Resources};
+use shoal_types::spec::Resources;
 use tokio::{sync::watch, time};
 
 use crate::{
@@ -16,15 +16,14 @@ use crate::{
     container::{make, signal},
     events::EventKind,
     names,
-    standalone::{
-        Desired, Goal, GoalState, Observed, RestartPolicy, Snapshot, Status, entry::Entry, places,
-    },
+    standalone::{Desired, Goal, GoalState, Observed, RestartPolicy, Status, entry::Entry, places},
+    table::Key,
 };
 
 /// A container's worker takes note of its end within this, however busy the node is.
 const END_IS_SHOWN: Duration = Duration::from_secs(5);
 
-/// When [`Engine::wait`] is over.
+/// When [`Engine::wait_for`] is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitFor {
     /// The container does not run, whether or not it ever did.
@@ -35,7 +34,7 @@ pub enum WaitFor {
     Removed,
 }
 
-/// The result of [`Engine::wait`].
+/// The result of [`Engine::wait_for`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ended {
     pub code: i32,
@@ -45,7 +44,7 @@ pub struct Ended {
 
 impl Engine {
     /// Starts a container; returns when its program runs and its ports answer.
-    pub async fn start(&self, reference: &str) -> Result<(), EngineError> {
+    pub(crate) async fn start(&self, reference: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         if entry.observed().status == Status::Paused {
             let text = "cannot start a paused container, try unpause instead";
@@ -103,7 +102,7 @@ impl Engine {
     }
 
     /// Stops a container: with its own signal and time, unless told otherwise. A negative time is without end.
-    pub async fn stop(
+    pub(crate) async fn stop(
         &self,
         reference: &str,
         signal: Option<&str>,
@@ -123,7 +122,7 @@ impl Engine {
         stored.map_err(unsaved_stop)
     }
 
-    pub async fn restart(
+    pub(crate) async fn restart(
         &self,
         reference: &str,
         signal: Option<&str>,
@@ -164,7 +163,7 @@ impl Engine {
     }
 
     /// Signals a container's first process. SIGKILL and the stop signal count as a stop: no policy starts it again.
-    pub async fn kill(&self, reference: &str, signal: &str) -> Result<(), EngineError> {
+    pub(crate) async fn kill(&self, reference: &str, signal: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         let number = number(if signal.is_empty() { "KILL" } else { signal })?;
         let observed = entry.observed();
@@ -210,7 +209,7 @@ impl Engine {
         stored.map_err(unsaved_stop)
     }
 
-    pub async fn pause(&self, reference: &str) -> Result<(), EngineError> {
+    pub(crate) async fn pause(&self, reference: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         match entry.observed().status {
             Status::Running => {}
@@ -226,7 +225,7 @@ impl Engine {
         Ok(())
     }
 
-    pub async fn unpause(&self, reference: &str) -> Result<(), EngineError> {
+    pub(crate) async fn unpause(&self, reference: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         if entry.observed().status != Status::Paused {
             let text = format!("Container {} is not paused", entry.id);
@@ -278,7 +277,7 @@ impl Engine {
     }
 
     /// Removes a container; returns when its name is free. `volumes`: with those that were made for it.
-    pub async fn remove(
+    pub(crate) async fn remove(
         &self,
         reference: &str,
         force: bool,
@@ -328,7 +327,7 @@ impl Engine {
     }
 
     /// Begins to wait at once; the result comes when it is so.
-    pub fn wait(
+    pub(crate) fn wait(
         &self,
         reference: &str,
         condition: WaitFor,
@@ -350,7 +349,7 @@ impl Engine {
     }
 
     /// Changes the limits and the restart policy of a container.
-    pub async fn update(&self, reference: &str, update: Update) -> Result<(), EngineError> {
+    pub(crate) async fn update(&self, reference: &str, update: Update) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         let desired = entry.desired();
         if desired.auto_remove
@@ -386,30 +385,6 @@ impl Engine {
         Ok(())
     }
 
-    /// Removes the containers that do not run and that `which` names; gives their ids, and the bytes that they took.
-    pub async fn prune(&self, which: impl Fn(&Snapshot) -> bool) -> (Vec<ContainerId>, u64) {
-        let (mut removed, mut bytes) = (Vec::new(), 0);
-        for container in self.list() {
-            if container.observed.status.is_active() || !which(&container) {
-                continue;
-            }
-            let id = container.desired.blueprint.id;
-            let size = self.size(id).await;
-            if self.remove(id.as_str(), false, false).await.is_ok() {
-                removed.push(id);
-                bytes += size;
-            }
-        }
-        (removed, bytes)
-    }
-
-    /// Bytes of the files that a container wrote.
-    pub async fn size(&self, id: ContainerId) -> u64 {
-        let runtime = self.inner.tools.runtime.clone();
-        let counted = tokio::task::spawn_blocking(move || runtime.layer_size(id.as_str())).await;
-        counted.ok().and_then(Result::ok).unwrap_or(0)
-    }
-
     /// Keeps a name for a container that is about to have it.
     pub(crate) fn reserve(&self, name: &str) -> Result<Reserved, EngineError> {
         if !names::is_valid(name) {
@@ -421,7 +396,7 @@ impl Engine {
             // Both locks at once: a new container releases its reserved name only after it is in the list.
             let mut reserved = self.inner.reserved();
             let containers = self.inner.containers();
-            let user = containers.values().find(|entry| entry.name() == name);
+            let user = containers.standalone(name, Key::Name).next();
             let user = user.map(|entry| entry.id.to_string());
             let is_free = user.is_none() && reserved.insert(name.to_owned());
             (user, is_free)

@@ -18,6 +18,7 @@ use crate::{
     create::exposed,
     network::BRIDGE,
     standalone::{Attachment, Desired, Membership, entry::Entry, etc::LinkHost},
+    table::Key,
 };
 
 /// Another container by its id in `bridge`, and elsewhere by its name, which a successor may take; with the name that this one has for it.
@@ -88,7 +89,7 @@ impl Inner {
     fn linked(&self, other: &str) -> Option<Arc<Entry>> {
         let containers = self.containers();
         let by_id = other.parse().ok().and_then(|id| containers.get(&id));
-        let found = by_id.or_else(|| containers.values().find(|entry| entry.name() == other));
+        let found = by_id.or_else(|| containers.standalone(other, Key::Name).next());
         found.cloned()
     }
 

@@ -130,7 +130,7 @@ impl Inner {
         let (inner, entry) = (self.clone(), entry.clone());
         let change = move || {
             let _alone = entry.changing.lock();
-            if !inner.containers().contains_key(&entry.id) {
+            if inner.containers().get(&entry.id).is_none() {
                 return match apply {
                     // A removed container is as good as stopped.
                     Apply::Always => Ok(entry.desired()),
@@ -143,6 +143,7 @@ impl Inner {
             }
             let Err(error) = inner.records.store(&next) else {
                 entry.is_unsaved.store(false, Ordering::Release);
+                inner.containers().rename(entry.id, &next.blueprint.name);
                 if apply != Apply::Ahead {
                     entry.desired.send_replace(next.clone());
                 }
@@ -227,10 +228,7 @@ impl Inner {
                     .volumes()
                     .filter(|volume| volume.anonymous)
                 {
-                    let users = || {
-                        let users = inner.users_of_volume(&volume.name, Some(id));
-                        users.iter().map(ToString::to_string).collect()
-                    };
+                    let users = || inner.users_of_volume(&volume.name, Some(id));
                     // One that another container mounts stays, and so does one that cannot be removed.
                     if inner.tools.volumes.remove(&volume.name, users).is_ok() {
                         let volume = volume.name.clone();

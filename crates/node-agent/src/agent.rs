@@ -1,6 +1,7 @@
 //! The agent: takes assignment sets over, and shows what the node runs.
 
 mod commands;
+mod describe;
 mod mounted;
 mod remembered;
 mod workers;
@@ -19,16 +20,14 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use shoal_engine::{
-    Ending, Engine,
-    blueprint::{MountPoint, MountSource},
+    Ending, Engine, Registration,
     container::stop_signal,
     datapath::{ApplyError, HostPort, NetworkState, PortUser},
     error_chain,
-    runtime::HostMountError,
 };
 use shoal_transport::{dial::Dialer, stream::Stream};
 use shoal_types::{
-    ContainerId, Generation, NodeId, TaskId, TaskState,
+    Generation, NodeId, TaskId, TaskState,
     object::{ContainerWish, NodeDescription},
     wire::{Assignments, Open},
 };
@@ -40,14 +39,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, error, info_span, warn};
 
-pub use self::commands::TaskContainer;
 use crate::{
     logs, network,
     saved::Saved,
     session::{Outbox, Session},
     task::{
-        blueprint, container_id, mounts,
-        requests::Requests,
+        container_id,
         worker::{Assignment, Shown, Tools},
     },
 };
@@ -130,7 +127,8 @@ struct Running {
 struct Entry {
     wanted: watch::Sender<Assignment>,
     shown: Arc<Mutex<Shown>>,
-    requests: Arc<Requests>,
+    /// Keeps the task's container in the engine's table.
+    _registration: Registration,
 }
 
 impl Agent {
@@ -281,9 +279,10 @@ impl Agent {
 
     /// How the containers of this node want to be ended, those of tasks and those of users.
     pub fn endings(&self) -> Vec<Ending> {
-        let running = |task: &LocalTask| task.status.state == TaskState::Running;
-        let tasks = self.tasks().into_iter().filter(running);
-        let of_tasks = tasks.map(|local| {
+        let tasks = self.inner.tasks();
+        let shown = tasks.values().map(|entry| entry.shown.lock().clone());
+        let running = shown.filter(|shown| shown.status.state == TaskState::Running);
+        let of_tasks = running.map(|local| {
             let spec = &local.task.spec.container;
             Ending {
                 id: container_id(&local.task.id),
@@ -303,54 +302,8 @@ impl Agent {
         &self.inner.engine
     }
 
-    /// What the container of a task mounts; empty when that cannot be said.
-    pub fn mounts(&self, local: &LocalTask) -> Vec<MountPoint> {
-        let tools = &self.inner.tools;
-        let named = &local.task.spec.container.image;
-        let image = local.image.clone();
-        let image = image.or_else(|| tools.engine.images.get(named).ok());
-        let of_image = blueprint::volumes_of(image.as_deref());
-        let node = tools.description.borrow().clone();
-        mounts::mounts(&local.task, &of_image, &node).unwrap_or_default()
-    }
-
-    /// The containers that need a volume: made, or about to be.
-    pub fn users_of_volume(&self, name: &str) -> Vec<ContainerId> {
-        let uses = |mount: &MountPoint| matches!(&mount.source, MountSource::Volume(volume) if volume.name == name);
-        let tasks = self.tasks();
-        let users = tasks
-            .iter()
-            .filter(|task| !task.is_removed && self.mounts(task).iter().any(uses));
-        let of_tasks = users.map(|task| container_id(&task.task.id));
-        let of_users = self.inner.engine.users_of_volume(name);
-        of_tasks.chain(of_users).collect()
-    }
-
-    /// Unmounts the file system of a volume that has one, unless a container uses it. To be done before it is removed.
-    pub async fn release_volume(&self, name: &str) -> Result<(), HostMountError> {
-        let is_used = || self.inner.uses_volume(name);
-        let mounted = &self.inner.tools.engine.mounted;
-        mounted.release(name, is_used).await
-    }
-
     pub fn description(&self) -> NodeDescription {
         self.inner.description.borrow().clone()
-    }
-
-    /// The node's tasks as its workers see them, by id.
-    pub fn tasks(&self) -> Vec<LocalTask> {
-        let tasks = self.inner.tasks();
-        let shown = tasks.values().map(|entry| entry.shown.lock().clone());
-        shown
-            .map(|s| LocalTask {
-                task: s.task,
-                status: s.status,
-                image: s.image,
-                health: s.health,
-                is_removed: s.is_removed,
-                updated: s.updated,
-            })
-            .collect()
     }
 
     /// The newest assignment set.
@@ -425,21 +378,6 @@ pub struct Diagnosis {
     pub findings: Vec<String>,
     /// What of the machine's own configuration is in the way of the networks.
     pub warnings: Vec<String>,
-}
-
-/// One task of this node.
-#[derive(Debug, Clone)]
-pub struct LocalTask {
-    pub task: Arc<shoal_types::object::Task>,
-    pub status: shoal_types::TaskStatus,
-    /// The image its container was made from, once known.
-    pub image: Option<Arc<shoal_engine::image::Image>>,
-    /// What is known of its container's health; `None` when nobody asks for it.
-    pub health: Option<shoal_engine::container::health::Health>,
-    /// The task has ended, and its container no longer exists.
-    pub is_removed: bool,
-    /// The `HostConfig` fields that `update` has changed on its container.
-    pub updated: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Inner {

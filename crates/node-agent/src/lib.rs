@@ -20,11 +20,7 @@ mod task;
 /// The node's networks as the agent wants them.
 pub use shoal_engine::datapath;
 
-pub use agent::{Agent, AgentConfig, Diagnosis, LocalTask, Serve, TaskContainer};
+pub use agent::{Agent, AgentConfig, Diagnosis, Serve};
 pub use description::describe;
 pub(crate) use shoal_engine::error_chain;
-pub use task::{
-    blueprint::{labels, memory_and_swap},
-    container_id,
-    resources::resource_variables,
-};
+pub use task::container_id;

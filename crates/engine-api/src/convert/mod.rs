@@ -2,6 +2,7 @@
 //! `shoal-api-types`'s.
 
 mod defaults;
+mod image;
 mod ipam;
 mod network;
 mod node;
@@ -13,6 +14,7 @@ pub(crate) use shoal_api_types::convert::*;
 
 pub(crate) use self::{
     defaults::fill_defaults,
+    image::{image_created, image_health_check, image_history, image_inspect, image_summary},
     network::{
         bridge_network, is_predefined, local_network, network_inspect, network_spec,
         network_warnings, new_network, own_networks, swarm_network,

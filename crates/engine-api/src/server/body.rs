@@ -11,7 +11,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio_util::io::StreamReader;
 
 use super::error::ApiError;
-use crate::{engine::BoxReader, wire::json};
+use crate::wire::json;
+
+pub(crate) type BoxReader = std::pin::Pin<Box<dyn tokio::io::AsyncRead + Send>>;
 
 /// The largest body that is read into memory: a config of 1000 KiB in base64, and some room.
 pub(crate) const BODY_LIMIT: usize = 4 << 20;

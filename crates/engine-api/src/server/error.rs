@@ -175,12 +175,10 @@ impl From<ControlError> for ApiError {
 impl From<EngineError> for ApiError {
     fn from(error: EngineError) -> Self {
         let status = match &error {
-            EngineError::NotFound { .. } | EngineError::Missing(_) => StatusCode::NOT_FOUND,
+            EngineError::Missing(_) => StatusCode::NOT_FOUND,
             EngineError::Invalid(_) => StatusCode::BAD_REQUEST,
-            EngineError::Conflict(_) => StatusCode::CONFLICT,
             EngineError::Unauthorized(_) => StatusCode::UNAUTHORIZED,
             EngineError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
-            EngineError::NotSupported(_) => StatusCode::NOT_IMPLEMENTED,
             EngineError::Failed { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, with_causes(&error))

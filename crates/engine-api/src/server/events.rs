@@ -24,7 +24,7 @@ use super::{
     version::ApiVersion,
 };
 use crate::{
-    engine::{Change, LocalEvent},
+    engine::Change,
     wire::{Actor, Event, Map},
 };
 
@@ -143,27 +143,28 @@ fn wanted(filters: &Filters, event: &Event) -> bool {
         })
 }
 
-pub(super) fn local_event(event: LocalEvent) -> Event {
-    let (status, id) = (event.action.clone(), event.id.clone());
-    let legacy = matches!(event.kind, "container" | "image");
-    let from = event
-        .attributes
-        .get("image")
-        .cloned()
-        .filter(|_| event.kind == "container");
-    Event {
-        status: if legacy { status } else { String::new() },
-        id: if legacy { id } else { String::new() },
-        from: from.unwrap_or_default(),
-        ..message(
-            event.kind,
-            &event.action,
-            event.id,
-            event.attributes,
-            "local",
-            event.at,
-        )
+/// Builds an event of this node. Events of containers and images also have the fields of API versions before 1.22.
+pub(super) fn local_event(
+    at: Timestamp,
+    kind: &str,
+    action: &str,
+    id: String,
+    attributes: Map,
+) -> Event {
+    let mut event = message(kind, action, id, attributes, "local", at);
+    if matches!(kind, "container" | "image") {
+        event.status = action.to_owned();
+        event.id = event.actor.id.clone();
     }
+    if kind == "container" {
+        event.from = event
+            .actor
+            .attributes
+            .get("image")
+            .cloned()
+            .unwrap_or_default();
+    }
+    event
 }
 
 fn message(
@@ -354,14 +355,16 @@ mod tests {
     #[test]
     fn events_are_found_as_in_docker() {
         let event = |kind: &'static str, action: &str, id: &str, attributes: &[(&str, &str)]| {
-            let pairs = attributes.iter();
-            local_event(LocalEvent {
-                at: Timestamp::EPOCH,
+            let pairs = attributes
+                .iter()
+                .map(|&(k, v)| (k.to_owned(), v.to_owned()));
+            local_event(
+                Timestamp::EPOCH,
                 kind,
-                action: action.to_owned(),
-                id: id.to_owned(),
-                attributes: pairs.map(|&(k, v)| (k.to_owned(), v.to_owned())).collect(),
-            })
+                action,
+                id.to_owned(),
+                pairs.collect(),
+            )
         };
         let image = ("image", "r.io:5000/app:1@sha256:00");
         let healthy = event(

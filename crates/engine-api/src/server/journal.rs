@@ -11,6 +11,7 @@ use std::{
 
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
+use shoal_engine::clock::now;
 use shoal_types::{NodeId, Timestamp};
 use tokio::{
     sync::{broadcast, mpsc, oneshot},
@@ -19,7 +20,7 @@ use tokio::{
 
 use super::events::{leader_changed, local_event, of_change};
 use crate::{
-    engine::{BoxStream, Changes, LocalEngine, LocalEvent, SwarmState},
+    engine::{BoxStream, Changes, LocalEngine, SwarmState},
     wire::Event,
 };
 
@@ -39,7 +40,10 @@ pub(crate) struct Journal {
 
 impl Journal {
     /// Starts to record what happens to `local`, for as long as it lives.
-    pub(super) fn start(local: &Arc<dyn LocalEngine>) -> Arc<Self> {
+    pub(super) fn start(
+        local: &Arc<dyn LocalEngine>,
+        events: BoxStream<'static, Event>,
+    ) -> Arc<Self> {
         let (asked, asks) = mpsc::channel(16);
         let journal = Arc::new(Self {
             kept: Mutex::new(VecDeque::new()),
@@ -54,7 +58,7 @@ impl Journal {
             leadership: stream::pending().boxed(),
             leader: None,
         };
-        tokio::spawn(recorder.run(local.events(), asks));
+        tokio::spawn(recorder.run(events, asks));
         journal
     }
 
@@ -102,19 +106,14 @@ impl Journal {
         attributes: [(&str, &str); N],
     ) {
         let attributes = attributes.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        self.record(local_event(LocalEvent {
-            at: now(),
+        self.record(local_event(
+            now(),
             kind,
-            action: action.to_owned(),
-            id: id.to_owned(),
-            attributes: attributes.into(),
-        }));
+            action,
+            id.to_owned(),
+            attributes.into(),
+        ));
     }
-}
-
-fn now() -> Timestamp {
-    let nanos = jiff::Timestamp::now().as_nanosecond();
-    Timestamp(i64::try_from(nanos).unwrap_or(i64::MAX))
 }
 
 struct Recorder {
@@ -131,7 +130,7 @@ struct Recorder {
 impl Recorder {
     async fn run(
         mut self,
-        local: BoxStream<'static, LocalEvent>,
+        local: BoxStream<'static, Event>,
         mut asks: mpsc::Receiver<oneshot::Sender<()>>,
     ) {
         // A stream that has ended must not wake anybody again.
@@ -151,7 +150,7 @@ impl Recorder {
                         self.leader = None;
                     }
                 },
-                Some(event) = local.next() => self.record([local_event(event)]),
+                Some(event) = local.next() => self.record([event]),
                 Some(()) = self.leadership.next() => self.look_who_leads(),
                 ask = asks.recv() => {
                     let Some(done) = ask else { return };

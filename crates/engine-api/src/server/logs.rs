@@ -15,15 +15,17 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::{
-    Stream, StreamExt,
+    Stream, StreamExt, TryStreamExt,
     stream::{self, SelectAll},
 };
 use http::StatusCode;
+use shoal_engine::{LogRecord, Snapshot, runtime::Stream as OutputStream, standalone::Status};
 use shoal_manager::State as Cluster;
 use shoal_types::{
     ServiceId, Timestamp,
     object::Task,
     spec::{LogDriver, TaskSpec},
+    wire::LogOptions,
 };
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
@@ -37,10 +39,7 @@ use super::{
     stream::response,
 };
 use crate::{
-    engine::{
-        BoxStream, ContainerInfo, ContainerState, EngineError, LogRecord, LogRequest, OutputStream,
-        Result,
-    },
+    engine::{EngineError, LogRecords, Result},
     wire::{LogFrame, LogStream},
 };
 
@@ -74,15 +73,19 @@ pub(crate) async fn container(
     query: Query,
 ) -> ApiResult<Response> {
     let (mut request, format) = options(&query)?;
-    let container = engine.any(&id).await?;
+    let container = engine.engine.inspect(&id).await?;
     // There is nothing to wait for before a container was started.
-    request.follow &= container.state != ContainerState::Created;
+    request.follow &= container.status() != Status::Created;
     readable(container.log.keeps_output())?;
     let format = Format {
-        tty: container.spec.tty,
+        tty: container.spec().tty,
         ..format
     };
-    let records = engine.local.container_logs(&container.id, request).await?;
+    let records = engine
+        .engine
+        .logs(container.id(), request)
+        .err_into()
+        .boxed();
     Ok(answer(
         lines(records, details::of_container(&container)),
         format,
@@ -90,13 +93,13 @@ pub(crate) async fn container(
 }
 
 /// What a container has written until now, as a client that is attached to it gets it.
-pub(super) async fn past(
+pub(super) fn past(
     engine: &Engine,
-    container: &ContainerInfo,
+    container: &Snapshot,
     stdout: bool,
     stderr: bool,
-) -> ApiResult<impl Stream<Item = Bytes> + Send + Unpin + 'static> {
-    let request = LogRequest {
+) -> impl Stream<Item = Bytes> + Send + Unpin + use<> {
+    let request = LogOptions {
         stdout,
         stderr,
         follow: false,
@@ -107,10 +110,14 @@ pub(super) async fn past(
     let format = Format {
         timestamps: false,
         details: false,
-        tty: container.spec.tty,
+        tty: container.spec().tty,
     };
-    let records = engine.local.container_logs(&container.id, request).await?;
-    Ok(lines(records, "".into()).map(move |line| encode(line, format)))
+    let records = engine
+        .engine
+        .logs(container.id(), request)
+        .err_into()
+        .boxed();
+    lines(records, "".into()).map(move |line| encode(line, format))
 }
 
 /// `false`: the client has gone.
@@ -209,7 +216,7 @@ fn readable(keeps_output: bool) -> ApiResult<()> {
     ))
 }
 
-fn options(query: &Query) -> ApiResult<(LogRequest, Format)> {
+fn options(query: &Query) -> ApiResult<(LogOptions, Format)> {
     let (stdout, stderr) = (query.flag("stdout"), query.flag("stderr"));
     if !stdout && !stderr {
         return Err(ApiError::bad_request(
@@ -218,7 +225,7 @@ fn options(query: &Query) -> ApiResult<(LogRequest, Format)> {
     }
     // As in Docker, a negative number or a word means all lines.
     let tail = query.text("tail").parse().ok();
-    let request = LogRequest {
+    let request = LogOptions {
         stdout,
         stderr,
         follow: query.flag("follow"),
@@ -234,10 +241,7 @@ fn options(query: &Query) -> ApiResult<(LogRequest, Format)> {
     Ok((request, format))
 }
 
-fn lines(
-    records: BoxStream<'static, Result<LogRecord>>,
-    origin: Arc<str>,
-) -> impl Stream<Item = Result<Line>> + Send + Unpin {
+fn lines(records: LogRecords, origin: Arc<str>) -> impl Stream<Item = Result<Line>> + Send + Unpin {
     let mut cut = Vec::new();
     whole(records).map(move |record| {
         let record = record?;
@@ -257,9 +261,7 @@ fn is_cut(record: &LogRecord) -> bool {
 }
 
 /// Puts lines together that are kept in pieces, so that each has one time stamp and one origin.
-fn whole(
-    records: BoxStream<'static, Result<LogRecord>>,
-) -> impl Stream<Item = Result<LogRecord>> + Send + Unpin {
+fn whole(records: LogRecords) -> impl Stream<Item = Result<LogRecord>> + Send + Unpin {
     let begun: Vec<LogRecord> = Vec::new();
     let next = |(mut records, mut begun): (stream::Fuse<_>, Vec<LogRecord>)| async move {
         loop {
@@ -345,9 +347,7 @@ fn encode(line: Result<Line>, format: Format) -> Bytes {
 
 /// RFC 3339 with exactly nine digits, so that columns line up.
 fn fixed_time(at: Timestamp) -> String {
-    let at = jiff::Timestamp::from_nanosecond(i128::from(at.0))
-        .expect("every i64 of nanoseconds lies in jiff's range");
-    format!("{at:.9}")
+    format!("{:.9}", shoal_engine::clock::to_jiff(at))
 }
 
 fn grabbing_failed(error: &EngineError) -> Bytes {

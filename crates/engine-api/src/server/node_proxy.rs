@@ -16,7 +16,7 @@ use super::{
     error::{ApiError, ApiResult},
     proxy::{self, ON_NODE},
 };
-use crate::engine::{BoxDuplex, ContainerInfo, Forward, SwarmState};
+use crate::engine::{BoxDuplex, Forward, SwarmState};
 
 /// An exec ID starts with this many characters of its container's ID.
 const EXEC_ID_PREFIX: usize = 32;
@@ -30,15 +30,15 @@ pub(super) struct Location {
 
 /// Finds a task's container on another node. Returns `None` if this node should serve the request.
 pub(super) async fn locate(engine: &Engine, reference: &str) -> Option<Location> {
-    let own = engine.local.own();
-    if own.is_some_and(|own| own.find(reference).is_ok()) {
+    if engine.engine.find_standalone(reference).is_ok() {
         return None;
     }
     let control = engine.local.control()?;
     let location = find_task(&control.local_state(), reference)?;
-    let is_exact = |c: ContainerInfo| c.name == reference || c.id.as_str() == reference;
-    let is_here = engine.any(location.container.as_str()).await.is_ok()
-        || engine.any(reference).await.is_ok_and(is_exact)
+    let is_exact =
+        |c: shoal_engine::Snapshot| c.name() == reference || c.id().as_str() == reference;
+    let is_here = engine.engine.inspect(location.container.as_str()).await.is_ok()
+        || engine.engine.inspect(reference).await.is_ok_and(is_exact)
         // A user has removed the container, and the task still names it.
         || matches!(engine.local.swarm(), SwarmState::Active(swarm) if swarm.node == location.node);
     (!is_here).then_some(location)

@@ -7,11 +7,10 @@ use futures_util::{FutureExt, Stream, future::BoxFuture, stream};
 use http::{HeaderValue, header};
 use std::convert::Infallible;
 
-use super::error::ApiResult;
-use crate::{
-    engine::{self, ProgressReceiver},
-    wire::{Progress, ProgressDetail, json},
-};
+use shoal_engine::image;
+
+use super::{error::ApiResult, progress::ProgressReceiver};
+use crate::wire::{Progress, ProgressDetail, json};
 
 /// A stream of bytes of a media type.
 pub(crate) fn response<S>(media_type: &'static str, pieces: S) -> Response
@@ -95,7 +94,7 @@ where
     ))
 }
 
-fn progress(line: engine::Progress) -> Progress {
+fn progress(line: image::Progress) -> Progress {
     let bytes = |n: Option<u64>| n.map_or(0, |n| i64::try_from(n).unwrap_or(i64::MAX));
     // Docker's client draws a line with details again in place, so only those of layers may have them.
     let is_of_layer = line.id.is_some() && !line.status.starts_with("Pulling from ");
@@ -142,7 +141,7 @@ mod tests {
             (Some("c2aea95b91ae"), "Pull complete", true),
             (None, "Digest: sha256:86b3", false),
         ] {
-            let line = engine::Progress {
+            let line = image::Progress {
                 status: status.to_owned(),
                 id: id.map(str::to_owned),
                 current: None,

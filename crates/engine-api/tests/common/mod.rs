@@ -9,14 +9,16 @@
 )]
 
 mod cluster;
+mod engine;
 mod node;
+mod registry;
 
 use std::{path::PathBuf, process::Output, sync::Arc};
 
 use rand::random;
 use shoal_api_types::client::Client;
 use shoal_engine_api::{
-    Api, Engine,
+    Api,
     engine::{BoxDuplex, EngineError, Forward},
     serve, serve_stream,
 };
@@ -32,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::{
     cluster::MemoryCluster,
     node::{MemoryNode, TRUST_ROOT, worker},
+    registry::{Registry, layer},
 };
 
 /// A server on a unix socket of its own; gone when dropped.
@@ -48,7 +51,7 @@ impl TestServer {
         let node = Arc::new(MemoryNode::new());
         let listener = UnixListener::bind(dir.path().join("s.sock")).expect("bind the socket");
         let stop = CancellationToken::new();
-        let app = Api::new(Engine::shared(node.clone()));
+        let app = Api::new(node.backend());
         let task = tokio::spawn(serve(listener, app, stop.clone()));
         Self {
             node,
@@ -102,7 +105,7 @@ impl Drop for TestServer {
 /// A connection to the API that `node` serves to other managers.
 pub fn connect(node: &Arc<MemoryNode>) -> BoxDuplex {
     let (near, far) = tokio::io::duplex(64 << 10);
-    let app = Api::for_managers(Engine::shared(node.clone()));
+    let app = Api::for_managers(node.backend());
     tokio::spawn(serve_stream(app, far));
     Box::new(near)
 }

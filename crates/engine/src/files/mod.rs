@@ -51,35 +51,38 @@ pub use self::{
     tree::{FileContent, FileStatus, Tree, unpack_archive},
 };
 use crate::{
-    Engine, EngineError, clock, error_chain,
+    Engine, EngineError,
+    blueprint::MountPoint,
+    clock, error_chain,
     events::{Event, EventKind, Subject},
+    snapshot::Snapshot,
     standalone::entry::Entry,
 };
 
 /// A container whose files are wanted.
 #[derive(Debug, Clone)]
-pub struct Contained {
-    pub subject: Subject,
+struct Contained {
+    subject: Subject,
     /// What its user calls it, for errors.
-    pub reference: String,
-    pub image_id: String,
+    reference: String,
+    image_id: String,
     /// In their order, but for those of the engine's own.
-    pub mounts: Vec<ContainedMount>,
+    mounts: Vec<ContainedMount>,
     /// Its root is read-only, as far as nothing is mounted.
-    pub read_only: bool,
+    read_only: bool,
     /// As whom it runs: `user[:group]`.
-    pub user: String,
+    user: String,
 }
 
 /// Something that the container has mounted.
 #[derive(Debug, Clone)]
-pub struct ContainedMount {
-    pub target: String,
+struct ContainedMount {
+    target: String,
     /// On the host; `None`: it lives in memory while the container runs.
-    pub source: Option<PathBuf>,
+    source: Option<PathBuf>,
     /// Name of the volume, if it is one.
-    pub volume: Option<String>,
-    pub read_only: bool,
+    volume: Option<String>,
+    read_only: bool,
 }
 
 /// How files are put into a container.
@@ -128,7 +131,29 @@ impl Opened {
 }
 
 impl Engine {
-    pub fn files(&self, of: Contained) -> Files {
+    /// Returns a handle to a container's files. Errors name the container by `reference`.
+    pub fn files(&self, container: &Snapshot, reference: &str) -> Files {
+        let mount = |mount: &MountPoint| ContainedMount {
+            target: mount.target.to_string_lossy().into_owned(),
+            source: Some(self.volumes().source_of(mount))
+                .filter(|path| !path.as_os_str().is_empty()),
+            volume: mount.volume_name().map(str::to_owned),
+            read_only: !mount.is_writable(),
+        };
+        let of = Contained {
+            subject: container.subject(),
+            reference: reference.to_owned(),
+            image_id: container.desired.image_id.clone(),
+            mounts: container
+                .desired
+                .blueprint
+                .mounts
+                .iter()
+                .map(mount)
+                .collect(),
+            read_only: container.spec().read_only,
+            user: container.user(),
+        };
         let engine = self.clone();
         Files { engine, of }
     }

@@ -98,7 +98,7 @@ pub struct Goal {
 }
 
 impl Goal {
-    pub(crate) fn new(state: GoalState, starts: u32, boot: String) -> Self {
+    pub fn new(state: GoalState, starts: u32, boot: String) -> Self {
         Self {
             state,
             starts,
@@ -201,11 +201,4 @@ pub struct Observed {
     pub trouble: String,
     /// Nothing is left of it.
     pub is_gone: bool,
-}
-
-/// What a listing shows of a container.
-#[derive(Debug, Clone)]
-pub struct Snapshot {
-    pub desired: std::sync::Arc<Desired>,
-    pub observed: std::sync::Arc<Observed>,
 }

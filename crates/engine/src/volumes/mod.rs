@@ -24,6 +24,7 @@ use shoal_types::{
 };
 
 pub use self::mounted::Mounted;
+use crate::blueprint::{MountPoint, MountSource};
 use crate::clock;
 
 /// The label Docker gives volumes without a name of their own.
@@ -147,6 +148,16 @@ impl Volumes {
     /// Where the content of the volume `name` is.
     pub fn mountpoint(&self, name: &str) -> PathBuf {
         self.dir.join(name).join("_data")
+    }
+
+    /// Returns the `Source` that Docker reports for a mount: a host path or an image, and nothing for a tmpfs.
+    pub fn source_of(&self, mount: &MountPoint) -> PathBuf {
+        match &mount.source {
+            MountSource::Bind(bind) => bind.source.clone(),
+            MountSource::Volume(volume) => self.mountpoint(&volume.name),
+            MountSource::Image(used) => used.image.clone().into(),
+            MountSource::Tmpfs(_) => PathBuf::new(),
+        }
     }
 
     /// All volumes, by name. Those whose record cannot be read are left out.

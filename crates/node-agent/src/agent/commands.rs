@@ -1,25 +1,29 @@
-//! Commands that users send to a task's container, such as `docker kill`.
+//! A task's container in the engine's table, and the commands that users send to it, such as `docker kill`.
 //!
-//! They act on the container directly and never change the task. The task's worker observes the result and reports it as it
+//! Commands act on the container directly and never change the task. The task's worker observes the result and reports it as it
 //! reports any other exit, so the orchestrator applies the restart policy.
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use shoal_engine::{
-    EngineError, Update, WaitFor, clock,
+    Command, EngineError, Owner, Registration, Stage, Update, WaitFor,
+    blueprint::MountPoint,
+    clock,
     container::{make, signal, stop_signal},
     error_chain,
     events::{Event, EventKind},
     image::Image,
     runtime::{self, ContainerState, OperationError, Phase, Runtime, Signal},
+    standalone::{Desired, Observed},
 };
-use shoal_types::{ContainerId, TaskId, object::Task, spec::RestartCondition};
+use shoal_types::{ContainerId, object::Task, spec::RestartCondition};
 use tokio::time;
 
-use super::{Agent, Inner};
+use super::{Inner, describe};
 use crate::task::{
-    blueprint, container_id,
+    blueprint, container_id, mounts,
     requests::{Removal, Requests},
     worker::Shown,
 };
@@ -27,7 +31,7 @@ use crate::task::{
 type Result<T = ()> = std::result::Result<T, EngineError>;
 
 /// A handle to the container of a task on this node.
-pub struct TaskContainer {
+pub(super) struct TaskContainer {
     agent: Arc<Inner>,
     id: ContainerId,
     task: Arc<Task>,
@@ -35,26 +39,89 @@ pub struct TaskContainer {
     requests: Arc<Requests>,
 }
 
-impl Agent {
-    pub fn task_container(&self, task: &TaskId) -> Result<TaskContainer> {
-        let id = container_id(task);
-        let tasks = self.inner.tasks();
-        let entry = tasks.get(task);
-        let entry = entry.ok_or_else(|| EngineError::NotFound(id.to_string()))?;
-        let task = entry.shown.lock().task.clone();
-        Ok(TaskContainer {
-            agent: self.inner.clone(),
-            id,
-            task,
-            shown: entry.shown.clone(),
-            requests: entry.requests.clone(),
+impl Owner for TaskContainer {
+    fn describe(&self) -> Option<Desired> {
+        let (image, node) = (self.image(), self.agent.description.borrow().clone());
+        let shown = self.shown.lock().clone();
+        describe::record(&shown, image.as_deref(), &node)
+    }
+
+    fn observe(&self, state: Option<&ContainerState>) -> Option<Observed> {
+        Some(describe::observed(&self.shown.lock(), state?))
+    }
+
+    fn image(&self) -> Option<Arc<Image>> {
+        let known = self.shown.lock().image.clone();
+        let images = self.agent.engine.images();
+        known.or_else(|| images.get(&self.task.spec.container.image).ok())
+    }
+
+    fn mounts(&self) -> Vec<MountPoint> {
+        let of_image = blueprint::volumes_of(self.image().as_deref());
+        let node = self.agent.description.borrow();
+        mounts::mounts(&self.task, &of_image, &node).unwrap_or_default()
+    }
+
+    fn stage(&self) -> Stage {
+        match &*self.shown.lock() {
+            shown if shown.is_removed => Stage::Removed,
+            shown if has_ended(shown) => Stage::Ended,
+            _ => Stage::Active,
+        }
+    }
+
+    fn execute(self: Arc<Self>, command: Command) -> BoxFuture<'static, Result> {
+        Box::pin(async move {
+            match command {
+                Command::Start => self.start().await,
+                Command::Stop { signal, timeout } => self.stop(signal.as_deref(), timeout).await,
+                Command::Restart { signal, timeout } => {
+                    self.restart(signal.as_deref(), timeout).await
+                }
+                Command::Kill { signal } => self.kill(&signal).await,
+                Command::Pause => self.pause().await,
+                Command::Unpause => self.unpause().await,
+                Command::Remove { force, volumes } => self.remove(force, volumes).await,
+                Command::Update(update) => self.update(*update).await,
+            }
+        })
+    }
+
+    /// An ended task never exits again, so its next exit is its removal.
+    fn wait(self: Arc<Self>, condition: WaitFor) -> BoxFuture<'static, i32> {
+        let until_removed = condition == WaitFor::Removed
+            || (condition == WaitFor::NextExit && has_ended(&self.shown.lock()));
+        Box::pin(async move {
+            self.until(|shown| shown.is_removed || (!until_removed && has_ended(shown)))
+                .await;
+            self.exit_code()
         })
     }
 }
 
 impl TaskContainer {
+    pub(super) fn new(
+        agent: Arc<Inner>,
+        task: Arc<Task>,
+        shown: Arc<Mutex<Shown>>,
+        requests: Arc<Requests>,
+    ) -> Self {
+        Self {
+            agent,
+            id: container_id(&task.id),
+            task,
+            shown,
+            requests,
+        }
+    }
+
+    pub(super) fn register(self) -> Registration {
+        let engine = self.agent.engine.clone();
+        engine.register(self.id, self.task.name(), Arc::new(self))
+    }
+
     /// A task runs only once, so this never starts anything.
-    pub async fn start(&self) -> Result {
+    async fn start(&self) -> Result {
         match self.state().await? {
             state if state.paused => Err(EngineError::Conflict(
                 "cannot start a paused container, try unpause instead".to_owned(),
@@ -65,7 +132,7 @@ impl TaskContainer {
     }
 
     /// Sends a signal to the first process; SIGKILL if `signal` is empty.
-    pub async fn kill(&self, signal: &str) -> Result {
+    async fn kill(&self, signal: &str) -> Result {
         let signal = parse(if signal.is_empty() { "KILL" } else { signal })?;
         self.signal(signal).await?;
         if signal == Signal::KILL {
@@ -76,7 +143,7 @@ impl TaskContainer {
 
     /// Sends the stop signal, and SIGKILL after `timeout` seconds; a negative timeout waits forever. The defaults are the
     /// service's.
-    pub async fn stop(&self, signal: Option<&str>, timeout: Option<i64>) -> Result {
+    async fn stop(&self, signal: Option<&str>, timeout: Option<i64>) -> Result {
         let spec = &self.task.spec.container;
         let signal = match signal {
             Some(signal) => parse(signal)?,
@@ -98,7 +165,7 @@ impl TaskContainer {
     }
 
     /// Stops the container, so that the orchestrator replaces the task. Fails if the restart condition rules that out.
-    pub async fn restart(&self, signal: Option<&str>, timeout: Option<i64>) -> Result {
+    async fn restart(&self, signal: Option<&str>, timeout: Option<i64>) -> Result {
         let condition = self.task.spec.restart.condition;
         if condition == RestartCondition::None {
             return Err(self.cannot_start("the service's restart condition is \"none\""));
@@ -116,7 +183,7 @@ impl TaskContainer {
         Ok(())
     }
 
-    pub async fn pause(&self) -> Result {
+    async fn pause(&self) -> Result {
         if self.running().await?.paused {
             let text = format!("Container {} is already paused", self.id);
             return Err(EngineError::Conflict(text));
@@ -128,7 +195,7 @@ impl TaskContainer {
         Ok(())
     }
 
-    pub async fn unpause(&self) -> Result {
+    async fn unpause(&self) -> Result {
         if !self.state().await?.paused {
             let text = format!("Container {} is not paused", self.id);
             return Err(EngineError::Conflict(text));
@@ -141,7 +208,7 @@ impl TaskContainer {
     }
 
     /// Removes the container and its logs. The task stays in the service's history.
-    pub async fn remove(&self, force: bool, volumes: bool) -> Result {
+    async fn remove(&self, force: bool, volumes: bool) -> Result {
         let state = self.state().await?;
         if runs(&state) && !force {
             let (status, advice) = if state.paused {
@@ -165,14 +232,15 @@ impl TaskContainer {
     }
 
     /// Changes the resource limits of this container only. A replacement gets the service's limits.
-    pub async fn update(&self, update: Update) -> Result {
+    async fn update(&self, update: Update) -> Result {
         self.running().await?;
         let invalid = |error: &dyn std::error::Error| EngineError::Invalid(error_chain(error));
         let name = &self.task.spec.container.image;
         let image = self.image();
         let image = image.ok_or_else(|| EngineError::NoImage(name.clone()))?;
         let node = self.agent.description.borrow().clone();
-        let mut next = blueprint::blueprint(&self.task, &image, &node).map_err(|e| invalid(&e))?;
+        let mut next =
+            blueprint::blueprint(&self.task, Some(&image), &node).map_err(|e| invalid(&e))?;
         next.limits = update.limits.unwrap_or(next.limits);
         next.reservations = update.reservations.unwrap_or(next.reservations);
         next.host.limits = update.host.unwrap_or(next.host.limits);
@@ -188,17 +256,6 @@ impl TaskContainer {
         saved.map_err(|error| EngineError::Failed(error_chain(&error)))?;
         self.emit(EventKind::Updated);
         Ok(())
-    }
-
-    /// Returns the exit code once `condition` holds. An ended task never exits again, so its next exit is its removal.
-    pub fn wait(self, condition: WaitFor) -> impl Future<Output = i32> + Send + 'static {
-        let until_removed = condition == WaitFor::Removed
-            || (condition == WaitFor::NextExit && has_ended(&self.shown.lock()));
-        async move {
-            self.until(|shown| shown.is_removed || (!until_removed && has_ended(shown)))
-                .await;
-            self.exit_code()
-        }
     }
 
     /// Fails with a conflict if the container does not run. Resumes a paused container, which could not react otherwise.
@@ -256,20 +313,14 @@ impl TaskContainer {
     }
 
     fn runtime(&self) -> &Runtime {
-        &self.agent.tools.engine.runtime
-    }
-
-    fn image(&self) -> Option<Arc<Image>> {
-        let known = self.shown.lock().image.clone();
-        let images = &self.agent.tools.engine.images;
-        known.or_else(|| images.get(&self.task.spec.container.image).ok())
+        self.agent.engine.runtime()
     }
 
     fn emit(&self, kind: EventKind) {
         let set = self.agent.assignments.borrow().clone().unwrap_or_default();
         let node = self.agent.description.borrow().clone();
         let subject = blueprint::subject(&self.task, self.image().as_deref(), &set, &node);
-        self.agent.tools.engine.events.emit(Event {
+        self.agent.engine.events().emit(Event {
             at: clock::now(),
             subject: Arc::new(subject),
             kind,

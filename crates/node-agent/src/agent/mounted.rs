@@ -2,14 +2,10 @@
 
 use std::sync::Arc;
 
-use shoal_engine::{
-    blueprint::{MountPoint, MountSource},
-    error_chain,
-};
+use shoal_engine::error_chain;
 use tracing::warn;
 
 use super::Inner;
-use crate::task::mounts;
 
 impl Inner {
     /// Learns which volumes are mounted; whether that could be done.
@@ -44,15 +40,6 @@ impl Inner {
 
     /// Whether a container uses a volume that has not ended. An agent that goes down has forgotten its tasks, not ended them.
     pub(super) fn uses_volume(&self, name: &str) -> bool {
-        let node = self.tools.description.borrow().clone();
-        let uses = |mount: &MountPoint| matches!(&mount.source, MountSource::Volume(volume) if volume.name == name);
-        let tasks = self.tasks();
-        let is_used = tasks.values().any(|entry| {
-            let shown = entry.shown.lock();
-            // Volumes of the image have no options.
-            let mounts = mounts::mounts(&shown.task, &[], &node);
-            !shown.status.state.is_terminal() && mounts.is_ok_and(|all| all.iter().any(uses))
-        });
-        is_used || self.engine.runs_with_volume(name) || self.stopping.is_cancelled()
+        self.engine.runs_with_volume(name) || self.stopping.is_cancelled()
     }
 }

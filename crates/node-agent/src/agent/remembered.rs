@@ -101,7 +101,7 @@ impl Inner {
         let assigned = set.tasks.iter().map(|task| container_id(&task.id));
         let assigned: BTreeSet<ContainerId> = assigned.collect();
         let is_forgotten = |owner: &ContainerId| {
-            !assigned.contains(owner) && self.engine.find(owner.as_str()).is_err()
+            !assigned.contains(owner) && self.engine.find_standalone(owner.as_str()).is_err()
         };
         if let Err(error) = mounts::keep_borrowed(&self.engine, is_forgotten) {
             warn!(

@@ -12,7 +12,7 @@ use shoal_types::{NetworkId, TaskId, TaskState, spec::PortConfig, wire::Assignme
 use tokio::{sync::watch, task::JoinSet};
 use tracing::{Instrument, info_span};
 
-use super::{Entry, Inner};
+use super::{Entry, Inner, commands::TaskContainer};
 use crate::{
     network,
     task::{
@@ -105,12 +105,13 @@ impl Inner {
                 }
                 .instrument(span),
             );
+            let container = TaskContainer::new(self.clone(), task.clone(), shown.clone(), requests);
             tasks.insert(
                 task.id,
                 Entry {
                     wanted: sender,
                     shown,
-                    requests,
+                    _registration: container.register(),
                 },
             );
         }

@@ -6,6 +6,7 @@ use shoal_engine::{
     blueprint::{Blueprint, HostLimits, HostOptions, MountSource, NetworkMode},
     events::{Subject, VolumeMounted},
     image::Image,
+    image_config, image_labels,
 };
 use shoal_types::{
     object::{NodeDescription, Task},
@@ -18,7 +19,7 @@ use super::{container_id, mounts, resources::resource_variables};
 
 pub(crate) fn blueprint(
     task: &Task,
-    image: &Image,
+    image: Option<&Image>,
     node: &NodeDescription,
 ) -> Result<Blueprint, TemplateError> {
     let expand = |text: &str| template::expand(text, task, node);
@@ -38,7 +39,7 @@ pub(crate) fn blueprint(
             env,
             ..spec.clone()
         },
-        mounts: mounts::mounts(task, &volumes_of(Some(image)), node)?,
+        mounts: mounts::mounts(task, &volumes_of(image), node)?,
         host: HostOptions {
             limits: HostLimits {
                 memory_and_swap: memory_and_swap(&task.spec),
@@ -60,7 +61,7 @@ pub(crate) fn blueprint(
 }
 
 /// As the engine takes it: both together, -1 for no limit of swap, and 0 where nothing is limited.
-pub fn memory_and_swap(spec: &TaskSpec) -> i64 {
+pub(crate) fn memory_and_swap(spec: &TaskSpec) -> i64 {
     let memory = i64::try_from(spec.limits.memory_bytes).unwrap_or(i64::MAX);
     match spec.swap.bytes {
         _ if memory == 0 => 0,
@@ -72,9 +73,7 @@ pub fn memory_and_swap(spec: &TaskSpec) -> i64 {
 
 /// The directories that an image keeps apart.
 pub(crate) fn volumes_of(image: Option<&Image>) -> Vec<String> {
-    let config = image.and_then(|image| image.config.oci().config().clone());
-    let volumes = config.and_then(|config| config.volumes().clone());
-    volumes.unwrap_or_default()
+    image_config(image).volumes().clone().unwrap_or_default()
 }
 
 /// What events tell of a task's container.
@@ -112,10 +111,8 @@ pub(crate) fn subject(
 }
 
 /// Of a task's container: the image's, the service's, and Swarm's own.
-pub fn labels(task: &Task, image: Option<&Image>) -> BTreeMap<String, String> {
-    let config = image.and_then(|image| image.config.oci().config().clone());
-    let of_image = config.and_then(|config| config.labels().clone());
-    let mut labels: BTreeMap<_, _> = of_image.unwrap_or_default().into_iter().collect();
+pub(crate) fn labels(task: &Task, image: Option<&Image>) -> BTreeMap<String, String> {
+    let mut labels = image_labels(image);
     labels.extend(task.spec.container.labels.clone());
     let node = task.node.map(|node| node.to_string()).unwrap_or_default();
     let own = [

@@ -93,9 +93,9 @@ pub(crate) fn keep_borrowed(
     engine: &Engine,
     is_removed: impl Fn(&ContainerId) -> bool,
 ) -> Result<(), VolumeError> {
-    let volumes = &engine.tools().volumes;
-    for container in engine.list() {
-        let used = container.desired.blueprint.volumes();
+    let volumes = engine.volumes();
+    for record in engine.records() {
+        let used = record.blueprint.volumes();
         // Only anonymous volumes have an owner, and their names have the form of an id.
         for used in used.filter(|used| !used.anonymous && used.name.parse::<ContainerId>().is_ok())
         {

@@ -2,21 +2,20 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
-use shoal_engine::LogSource;
+use shoal_engine::{LogSource, Snapshot};
 use shoal_types::{NodeId, object::Task};
 
-use crate::engine::ContainerInfo;
-
 /// The attributes that the container's log options select.
-pub(super) fn of_container(container: &ContainerInfo) -> Arc<str> {
+pub(super) fn of_container(container: &Snapshot) -> Arc<str> {
+    let id = container.id();
     let source = LogSource {
-        id: container.id.as_str(),
-        name: &container.name,
-        image: &container.image,
-        image_id: &container.image_id,
-        command: &container.command,
-        labels: &container.labels,
-        env: &container.env,
+        id: id.as_str(),
+        name: container.name(),
+        image: &container.spec().image,
+        image_id: &container.desired.image_id,
+        command: &container.command(),
+        labels: &container.labels(),
+        env: &container.env(),
     };
     encode(&source.attributes(&container.log).0)
 }

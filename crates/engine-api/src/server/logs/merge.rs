@@ -9,17 +9,16 @@ use futures_util::{
     Stream, StreamExt,
     stream::{self, SelectAll},
 };
-use shoal_types::{ServiceId, TaskId, object::Task};
+use shoal_engine::{LogRecord, runtime::Stream as OutputStream};
+use shoal_types::{ServiceId, TaskId, object::Task, wire::LogOptions};
 
 use super::{Line, Lines, details, grabbing_failed, lines, now, resume, with_output};
-use crate::engine::{
-    Changes, Control, EngineError, LocalEngine, LogRecord, LogRequest, OutputStream, Result,
-};
+use crate::engine::{Changes, Control, EngineError, LocalEngine, Result};
 
 /// The tasks of a service, each opened once.
 pub(super) struct Merge {
     pub(super) local: Arc<dyn LocalEngine>,
-    pub(super) request: LogRequest,
+    pub(super) request: LogOptions,
     pub(super) service: ServiceId,
     pub(super) open: SelectAll<Lines>,
     pub(super) seen: BTreeSet<TaskId>,
@@ -36,15 +35,7 @@ impl Merge {
         let asked_at = now();
         let opened = self.local.task_logs(task.id, self.request).await;
         let began = opened.is_ok().then_some(asked_at);
-        let records = match opened {
-            Ok(records) => records,
-            Err(EngineError::NotFound { .. }) => {
-                // Perhaps not yet: the next change of the swarm asks again.
-                self.seen.remove(&task.id);
-                return None;
-            }
-            Err(error) => Box::pin(stream::iter([Err(error)])),
-        };
+        let records = opened.unwrap_or_else(|error| Box::pin(stream::iter([Err(error)])));
         if !self.request.follow {
             return Some(Box::pin(lines(records, origin)));
         }

@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use shoal_types::Timestamp;
+use shoal_types::{Timestamp, wire::LogOptions};
 use tokio::time::Instant;
 
-use crate::engine::{BoxStream, EngineError, LogRecord, LogRequest, Result};
-
-type Records = BoxStream<'static, Result<LogRecord>>;
+use crate::engine::{EngineError, LogRecords, Result};
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// Longer than a node may be away and keep its tasks.
@@ -19,8 +17,8 @@ const WORKED: Duration = Duration::from_secs(5);
 struct Reading<Open> {
     open: Open,
     /// For what has not been read yet.
-    request: LogRequest,
-    records: Option<Records>,
+    request: LogOptions,
+    records: Option<LogRecords>,
     /// Since it has worked last.
     tries: u32,
 }
@@ -28,14 +26,14 @@ struct Reading<Open> {
 /// `records`, and after an error what `open` gives from there on: no line twice, and one error for each absence.
 /// `began` is when the records were asked for, unless that has failed.
 pub(super) fn resumed<Open, Opening>(
-    records: Records,
-    request: LogRequest,
+    records: LogRecords,
+    request: LogOptions,
     began: Option<Timestamp>,
     open: Open,
-) -> Records
+) -> LogRecords
 where
-    Open: Fn(LogRequest) -> Opening + Send + 'static,
-    Opening: Future<Output = Result<Records>> + Send,
+    Open: Fn(LogOptions) -> Opening + Send + 'static,
+    Opening: Future<Output = Result<LogRecords>> + Send,
 {
     let request = match began {
         // No lines were wanted, or there were none: those that are written meanwhile must not count as old.
@@ -61,7 +59,7 @@ where
                 let opening = (reading.open)(reading.request);
                 match opening.await {
                     Ok(records) => reading.records = Some(records),
-                    Err(EngineError::NotFound { .. } | EngineError::Missing(_)) => return None,
+                    Err(EngineError::Missing(_)) => return None,
                     Err(_) => {}
                 }
                 continue;
@@ -90,8 +88,8 @@ where
     }))
 }
 
-fn from(request: LogRequest, since: Timestamp) -> LogRequest {
-    LogRequest {
+fn from(request: LogOptions, since: Timestamp) -> LogOptions {
+    LogOptions {
         since: Some(since),
         tail: None,
         ..request
@@ -103,9 +101,9 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
-    use crate::engine::OutputStream;
+    use shoal_engine::{LogRecord, runtime::Stream as OutputStream};
 
-    const REQUEST: LogRequest = LogRequest {
+    const REQUEST: LogOptions = LogOptions {
         stdout: true,
         stderr: true,
         follow: true,
@@ -126,7 +124,7 @@ mod tests {
         }
     }
 
-    async fn times(records: Records) -> Vec<Option<i64>> {
+    async fn times(records: LogRecords) -> Vec<Option<i64>> {
         records
             .map(|record| record.ok().map(|record| record.at.0))
             .collect()
@@ -136,7 +134,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reading_goes_on_behind_the_last_line() {
         let asked = AtomicU32::new(0);
-        let open = move |request: LogRequest| {
+        let open = move |request: LogOptions| {
             let is_back = asked.fetch_add(1, Ordering::Relaxed) > 2;
             async move {
                 assert_eq!(request.tail, None);

@@ -1,4 +1,6 @@
-//! The engine itself.
+//! Routes about the daemon: ping, version, info, login and disk usage.
+
+mod disk;
 
 use axum::{
     extract::State,
@@ -6,16 +8,17 @@ use axum::{
 };
 use http::{HeaderName, HeaderValue, header};
 use shoal_api_types::DOCKER_VERSION;
-use shoal_engine::container::apparmor;
+use shoal_engine::{Selection, container::apparmor, image::RegistryAuth, standalone::Status};
 use shoal_types::spec::LogDriver;
 
 use super::{containers, images, volumes};
 use crate::{
-    convert,
-    engine::{ActiveSwarm, ContainerState, ControlError, Diagnosis, NodeInfo, SwarmState},
+    NodeInfo, convert,
+    engine::{ActiveSwarm, ControlError, SwarmState},
     server::{
         Engine,
         body::Json,
+        engine_errors::resolve_error,
         error::ApiResult,
         query::Query,
         version::{MAX, MIN},
@@ -55,12 +58,17 @@ pub(crate) async fn ping(State(engine): State<Engine>) -> Response {
     (headers, "OK").into_response()
 }
 
-/// Tries the credentials with their registry, as `docker login` does before it keeps them.
+/// Checks credentials against their registry, for `docker login`.
 pub(crate) async fn login(
     State(engine): State<Engine>,
     Json(auth): Json<wire::RegistryAuth>,
 ) -> ApiResult<Json<wire::LoggedIn>> {
-    engine.local.login(auth).await?;
+    let mut credentials = RegistryAuth::basic(auth.username, auth.password);
+    credentials.identity_token = auth.identity_token;
+    credentials.registry_token = auth.registry_token;
+    credentials.server_address.clone_from(&auth.server_address);
+    let checked = engine.engine.images().login(credentials).await;
+    checked.map_err(|error| resolve_error(&auth.server_address, error))?;
     Ok(Json(wire::LoggedIn {
         status: "Login Succeeded".to_owned(),
         identity_token: String::new(),
@@ -68,15 +76,15 @@ pub(crate) async fn login(
 }
 
 pub(crate) async fn version(State(engine): State<Engine>) -> ApiResult<Json<wire::VersionInfo>> {
-    let info = engine.local.info().await?;
+    let info = engine.info.borrow().clone();
     let details = [
         ("ApiVersion", MAX.to_string()),
         ("MinAPIVersion", MIN.to_string()),
         ("Arch", architecture(&info.machine).to_owned()),
-        ("BuildTime", info.build_time.clone()),
+        ("BuildTime", String::new()),
         ("Experimental", "false".to_owned()),
         ("GitCommit", info.commit.clone()),
-        ("GoVersion", info.rustc_version.clone()),
+        ("GoVersion", String::new()),
         ("KernelVersion", info.kernel_version.clone()),
         ("Os", "linux".to_owned()),
     ];
@@ -86,7 +94,7 @@ pub(crate) async fn version(State(engine): State<Engine>) -> ApiResult<Json<wire
         },
         components: vec![
             wire::Component {
-                // Clients take the details of the component of this name for the engine's.
+                // Clients look for the component with this name.
                 name: "Engine".to_owned(),
                 version: DOCKER_VERSION.to_owned(),
                 details: details
@@ -104,16 +112,16 @@ pub(crate) async fn version(State(engine): State<Engine>) -> ApiResult<Json<wire
         api_version: MAX.to_string(),
         min_api_version: MIN.to_string(),
         git_commit: info.commit,
-        go_version: info.rustc_version,
+        go_version: String::new(),
         os: "linux".to_owned(),
         arch: architecture(&info.machine).to_owned(),
         kernel_version: info.kernel_version,
         experimental: false,
-        build_time: info.build_time,
+        build_time: String::new(),
     }))
 }
 
-/// Go's name for what `uname -m` says.
+/// Converts the output of `uname -m` to Go's architecture name.
 pub(crate) fn architecture(machine: &str) -> &str {
     match machine {
         "x86_64" => "amd64",
@@ -125,12 +133,13 @@ pub(crate) fn architecture(machine: &str) -> &str {
 }
 
 pub(crate) async fn info(State(engine): State<Engine>) -> ApiResult<Json<wire::Info>> {
-    let node = engine.local.info().await?;
-    let containers = engine.local.container_states().await?;
-    let images = engine.local.images().await?.len() as u64;
+    let mut node = engine.info.borrow().clone();
+    node.warnings.extend(disk::warning(&node.data_root));
+    let containers = engine.engine.statuses().await?;
+    let images = engine.engine.list_images().len() as u64;
     let count = |state| containers.iter().filter(|c| **c == state).count() as u64;
-    let running = count(ContainerState::Running);
-    let paused = count(ContainerState::Paused);
+    let running = count(Status::Running);
+    let paused = count(Status::Paused);
     let total = containers.len() as u64;
     let counts = Counts {
         total,
@@ -195,11 +204,12 @@ fn describe(node: NodeInfo, counts: Counts, swarm: wire::SwarmInfo) -> wire::Inf
         cpu_shares: node.limits.cpu_shares,
         cpu_set: node.limits.cpuset,
         pids_limit: node.limits.pids,
-        ipv4_forwarding: node.ipv4_forwarding,
+        ipv4_forwarding: std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward")
+            .is_ok_and(|text| text.trim() == "1"),
         debug: node.debug,
         system_time,
         logging_driver: node.log_driver,
-        cgroup_driver: node.cgroup_driver,
+        cgroup_driver: "cgroupfs".to_owned(),
         cgroup_version: node.cgroup_version.to_string(),
         kernel_version: node.kernel_version,
         operating_system: node.operating_system,
@@ -255,7 +265,7 @@ fn security_options(node: &NodeInfo) -> Vec<String> {
     enabled.map(|(_, name)| format!("name={name}")).collect()
 }
 
-/// Of `insecure` the networks stand in one list and the hosts in another.
+/// Builds the registry settings. Docker lists insecure networks and insecure hosts separately.
 fn registries(insecure: &[String], mirrors: &[String]) -> wire::Registries {
     let (ranges, hosts): (Vec<&String>, Vec<&String>) =
         insecure.iter().partition(|registry| registry.contains('/'));
@@ -325,7 +335,7 @@ fn active(swarm: ActiveSwarm, base: wire::SwarmInfo) -> wire::SwarmInfo {
     let Some(control) = &swarm.control else {
         return info;
     };
-    // This node's own view, so that it is told even when no leader is there.
+    // The local state is available even without a leader.
     let state = control.local_state();
     info.nodes = state.nodes().count() as u64;
     info.managers = state.nodes().filter(|n| n.manager.is_some()).count() as u64;
@@ -341,10 +351,9 @@ fn active(swarm: ActiveSwarm, base: wire::SwarmInfo) -> wire::SwarmInfo {
     info
 }
 
-/// Not Docker's: `shoal doctor` asks it.
+/// Serves `shoal doctor`. Docker has no such route.
 pub(crate) async fn doctor(State(engine): State<Engine>) -> ApiResult<Json<wire::Diagnosis>> {
-    let Diagnosis { findings, warnings } = engine.local.doctor().await?;
-    Ok(Json(wire::Diagnosis { findings, warnings }))
+    Ok(Json(engine.local.doctor().await))
 }
 
 pub(crate) async fn disk_usage(
@@ -355,13 +364,13 @@ pub(crate) async fn disk_usage(
     let wanted = |kind: &str| kinds.is_empty() || kinds.contains(&kind);
     let mut usage = wire::DiskUsage::default();
     if wanted("image") {
-        let (images, bytes) = images::usage(engine.local.images().await?);
+        let (images, bytes) = images::usage(&engine);
         usage.images = Some(images);
         usage.layers_size = bytes;
     }
     if wanted("container") {
-        let containers = engine.local.containers().await?;
-        usage.containers = Some(containers::with_sizes(&engine, &containers).await);
+        let containers = engine.engine.containers(Selection::All).await?;
+        usage.containers = Some(containers::summaries(&engine, &containers, true).await);
     }
     if wanted("volume") {
         usage.volumes = Some(volumes::usage(&engine).await?);

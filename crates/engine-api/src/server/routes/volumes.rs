@@ -8,10 +8,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::StatusCode;
+use shoal_engine::{
+    EngineError, Selection,
+    volumes::{ANONYMOUS_LABEL, Volume},
+};
 use shoal_types::ContainerId;
 
 use crate::{
-    engine::{ContainerInfo, EngineError, VolumeInfo},
     server::{
         Engine,
         body::Json,
@@ -23,21 +26,18 @@ use crate::{
     wire,
 };
 
-/// The label of volumes that were given no name.
-const ANONYMOUS: &str = "com.docker.volume.anonymous";
-
 pub(crate) async fn list(
     State(engine): State<Engine>,
     query: Query,
 ) -> ApiResult<Json<wire::VolumeList>> {
     let filters = query.filters(&["dangling", "driver", "label", "name"])?;
     let dangling = filters.flag("dangling")?;
-    let volumes = engine.local.volumes().await?;
+    let volumes = engine.engine.list_volumes().await?;
     let users = match dangling {
-        Some(_) => users(&engine.local.containers().await?),
+        Some(_) => users(&engine).await?,
         None => BTreeMap::new(),
     };
-    let wanted = |volume: &VolumeInfo| {
+    let wanted = |volume: &Volume| {
         filters.any("name", |name| matches(name, &volume.name))
             && filters.exact("driver", "local")
             && filters.labels("label", &volume.labels)
@@ -54,7 +54,7 @@ pub(crate) async fn inspect(
     State(engine): State<Engine>,
     Path(name): Path<String>,
 ) -> ApiResult<Json<wire::Volume>> {
-    Ok(Json(shown(engine.local.volume(&name).await?)))
+    Ok(Json(shown(engine.engine.inspect_volume(&name).await?)))
 }
 
 pub(crate) async fn create(
@@ -74,11 +74,13 @@ pub(crate) async fn create(
     }
     if request.name.is_empty() {
         request.name = ContainerId::from_random(rand::random()).to_string();
-        request.labels.insert(ANONYMOUS.to_owned(), String::new());
+        request
+            .labels
+            .insert(ANONYMOUS_LABEL.to_owned(), String::new());
     }
-    let is_new = engine.local.volume(&request.name).await.is_err();
+    let is_new = engine.engine.inspect_volume(&request.name).await.is_err();
     let volume = engine
-        .local
+        .engine
         .create_volume(&request.name, request.labels, request.options)
         .await?;
     if is_new {
@@ -92,8 +94,8 @@ pub(crate) async fn remove(
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    match engine.local.remove_volume(&name).await {
-        // Docker's `force` is for volumes that are gone already; one in use stays all the same.
+    match engine.engine.remove_volume(&name).await {
+        // As in Docker, `force` ignores a missing volume but does not remove one that is in use.
         Err(EngineError::Missing(_)) if query.flag("force") => {}
         other => {
             other?;
@@ -109,33 +111,32 @@ fn note(engine: &Engine, action: &str, name: &str) {
         .note("volume", action, name, [("driver", "local")]);
 }
 
-/// Removes the volumes that no container has: the anonymous ones, with the filter `all` every one.
+/// Removes unused volumes: the anonymous ones, or all with the filter `all`.
 pub(crate) async fn prune(
     State(engine): State<Engine>,
     version: Option<Extension<ApiVersion>>,
     query: Query,
 ) -> ApiResult<Json<wire::VolumesPruned>> {
     let filters = query.filters(&["label", "label!", "all"])?;
-    // Before this version there was nothing but all of them.
+    // Before API 1.42, prune always included named volumes.
     let takes_all = version.is_some_and(|Extension(version)| version.minor < 42);
     let all = filters.flag("all")?.unwrap_or(takes_all);
     let mut pruned = wire::VolumesPruned {
         deleted: Some(Vec::new()),
         ..wire::VolumesPruned::default()
     };
-    for volume in engine.local.volumes().await? {
-        let is_anonymous = volume.labels.contains_key(ANONYMOUS);
-        if !(all || is_anonymous) || !is_pruned(&filters, &volume) {
+    for volume in engine.engine.list_volumes().await? {
+        if !(all || volume.is_anonymous()) || !is_pruned(&filters, &volume) {
             continue;
         }
         let name = volume.name;
-        // One that went meanwhile has no size, and one with options gives no space back.
+        // Removing a volume with options frees no local space.
         let size = if volume.options.is_empty() {
-            engine.local.volume_size(&name).await.unwrap_or(0)
+            engine.engine.volume_size(&name).await.unwrap_or(0)
         } else {
             0
         };
-        match engine.local.remove_volume(&name).await {
+        match engine.engine.remove_volume(&name).await {
             Ok(()) => {
                 note(&engine, "destroy", &name);
                 pruned.reclaimed += size;
@@ -149,18 +150,18 @@ pub(crate) async fn prune(
     Ok(Json(pruned))
 }
 
-fn is_pruned(filters: &Filters, volume: &VolumeInfo) -> bool {
+fn is_pruned(filters: &Filters, volume: &Volume) -> bool {
     filters.labels("label", &volume.labels) && !filters.spares("label!", &volume.labels)
 }
 
-/// With size and number of users, for `docker system df`.
+/// Lists the volumes with their sizes and reference counts, for `docker system df`.
 pub(super) async fn usage(engine: &Engine) -> ApiResult<Vec<wire::Volume>> {
-    let users = users(&engine.local.containers().await?);
+    let users = users(&engine).await?;
     let mut volumes = Vec::new();
-    for volume in engine.local.volumes().await? {
-        // What a server holds is not this node's, and may take for ever to count.
+    for volume in engine.engine.list_volumes().await? {
+        // A volume with options may be remote, and too slow to measure.
         let size = if volume.options.is_empty() {
-            engine.local.volume_size(&volume.name).await.ok()
+            engine.engine.volume_size(&volume.name).await.ok()
         } else {
             None
         };
@@ -177,22 +178,25 @@ pub(super) async fn usage(engine: &Engine) -> ApiResult<Vec<wire::Volume>> {
     Ok(volumes)
 }
 
-/// How many containers have each volume.
-fn users(containers: &[ContainerInfo]) -> BTreeMap<String, i64> {
-    let mounts = containers.iter().flat_map(|container| &container.mounts);
+/// Counts the mounts of each volume.
+async fn users(engine: &Engine) -> ApiResult<BTreeMap<String, i64>> {
+    let containers = engine.engine.containers(Selection::All).await?;
     let mut users = BTreeMap::new();
-    for mount in mounts.filter(|mount| mount.kind == "volume") {
-        *users.entry(mount.name.clone()).or_default() += 1;
+    for volume in containers
+        .iter()
+        .flat_map(|container| container.desired.blueprint.volumes())
+    {
+        *users.entry(volume.name.clone()).or_default() += 1;
     }
-    users
+    Ok(users)
 }
 
-fn shown(volume: VolumeInfo) -> wire::Volume {
+fn shown(volume: Volume) -> wire::Volume {
     wire::Volume {
         created_at: volume.created.into(),
         driver: "local".to_owned(),
         labels: volume.labels,
-        mountpoint: volume.mountpoint,
+        mountpoint: volume.mountpoint.to_string_lossy().into_owned(),
         name: volume.name,
         options: (!volume.options.is_empty()).then_some(volume.options),
         scope: "local".to_owned(),

@@ -73,7 +73,8 @@ impl Worker {
         let (set, _) = self.tools.newest();
         self.container.events.subject =
             Arc::new(blueprint::subject(task, Some(image), &set, &node));
-        let blueprint = blueprint::blueprint(task, image, &node).map_err(StepError::permanent)?;
+        let blueprint =
+            blueprint::blueprint(task, Some(image), &node).map_err(StepError::permanent)?;
         let context = RunContext {
             addresses: task.attachments.iter().map(|a| a.addr.into()).collect(),
             gateway: self.host_address(task).await,

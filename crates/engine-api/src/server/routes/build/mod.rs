@@ -12,7 +12,6 @@ pub(crate) use self::{
     kit::{Kit, serve, session},
 };
 use crate::{
-    engine::EngineError,
     server::{
         Engine,
         body::Json,
@@ -27,8 +26,8 @@ const PRUNE_FILTERS: &[&str] = &["id", "type", "type!", "until", "unused-for"];
 
 /// What containers and images of this node are made with.
 fn own(engine: &Engine) -> ApiResult<shoal_engine::Engine> {
-    let own = engine.local.own().filter(|own| !own.is_in_memory());
-    own.ok_or_else(|| EngineError::NotSupported("building images on this node".to_owned()).into())
+    let own = engine.real_engine();
+    own.ok_or_else(|| crate::server::error::ApiError::not_yet("building images on this node"))
 }
 
 /// Records the events of an image that a build has stored.

@@ -1,76 +1,196 @@
-//! A container in its networks.
+//! The endpoints of containers in networks.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
+use shoal_engine::{
+    Selection, Snapshot,
+    blueprint::NetworkMode,
+    network::{BRIDGE, KnownNetwork},
+    standalone::{Membership, Status},
+};
+use shoal_types::NetworkId;
+
 use crate::{
-    engine::{ContainerInfo, ContainerNetwork},
-    wire,
+    server::{Engine, error::ApiResult},
+    wire::{self, EndpointSettings},
 };
 
-pub(super) fn networks(container: &ContainerInfo) -> BTreeMap<String, wire::EndpointSettings> {
-    let asked = |network: &ContainerNetwork| {
-        let all = &container.request.as_ref()?["NetworkingConfig"]["EndpointsConfig"];
-        let sent = all.get(&network.name).or_else(|| all.get(&network.id))?;
-        wire::json::from_value::<wire::EndpointSettings>(sent.clone()).ok()
-    };
-    let endpoint = |network: &ContainerNetwork| wire::EndpointSettings {
-        endpoint_id: endpoint_id(container, network),
-        dns_names: Some(dns_names(container, network)).filter(|names| !names.is_empty()),
-        aliases: Some(network.aliases.clone()).filter(|a| !a.is_empty()),
-        mac_address: network.mac.clone(),
-        network_id: network.id.clone(),
-        gateway: network.gateway.map(|g| g.to_string()).unwrap_or_default(),
-        ip_address: match network.addr {
-            Ipv4Addr::UNSPECIFIED => String::new(),
-            addr => addr.to_string(),
-        },
-        ip_prefix_len: network.prefix,
-        ipv6_gateway: network
-            .v6
-            .map(|v6| v6.gateway.to_string())
-            .unwrap_or_default(),
-        global_ipv6_address: network.v6.map(|v6| v6.addr.to_string()).unwrap_or_default(),
-        global_ipv6_prefix_len: network.v6.map_or(0, |v6| v6.prefix),
-        ..wire::EndpointSettings::default()
-    };
-    let endpoint = |network: &ContainerNetwork| {
-        let (shown, asked) = (endpoint(network), asked(network).unwrap_or_default());
-        wire::EndpointSettings {
-            ipam_config: asked.ipam_config,
-            links: asked.links,
-            gw_priority: asked.gw_priority,
-            driver_opts: asked.driver_opts,
-            mac_address: if shown.mac_address.is_empty() {
-                asked.mac_address
-            } else {
-                shown.mac_address
+/// Returns the container's endpoints by network name, in the order in which it was connected.
+pub(super) fn networks(engine: &Engine, container: &Snapshot) -> Vec<(String, EndpointSettings)> {
+    let bare = |name: &str, network_id| {
+        vec![(
+            name.to_owned(),
+            EndpointSettings {
+                network_id,
+                ..EndpointSettings::default()
             },
-            ..shown
+        )]
+    };
+    let mut endpoints = match container.desired.blueprint.network {
+        NetworkMode::Host if container.is_managed => bare("host", NetworkId::HOST.to_string()),
+        NetworkMode::Host => bare("host", String::new()),
+        NetworkMode::None => bare("none", String::new()),
+        NetworkMode::Of(_) | NetworkMode::Unresolved => Vec::new(),
+        NetworkMode::Own => {
+            let memberships = container.desired.networks.iter();
+            memberships
+                .map(|membership| endpoint(engine, container, membership))
+                .collect()
         }
     };
-    let networks = container.networks.iter();
-    networks
-        .map(|network| (network.name.clone(), endpoint(network)))
-        .collect()
+    let requested = &container.desired.request["NetworkingConfig"]["EndpointsConfig"];
+    for (name, endpoint) in &mut endpoints {
+        let sent = requested
+            .get(&*name)
+            .or_else(|| requested.get(&endpoint.network_id));
+        let sent = sent.and_then(|sent| wire::json::from_value(sent.clone()).ok());
+        let sent: EndpointSettings = sent.unwrap_or_default();
+        endpoint.ipam_config = sent.ipam_config;
+        endpoint.links = sent.links;
+        endpoint.gw_priority = sent.gw_priority;
+        endpoint.driver_opts = sent.driver_opts;
+        if endpoint.mac_address.is_empty() {
+            endpoint.mac_address = sent.mac_address;
+        }
+    }
+    endpoints
 }
 
-/// Tells a container's place in a network from all others; it has none before it runs.
-pub(crate) fn endpoint_id(container: &ContainerInfo, network: &ContainerNetwork) -> String {
-    if network.addr == Ipv4Addr::UNSPECIFIED {
-        return String::new();
+fn endpoint(
+    engine: &Engine,
+    container: &Snapshot,
+    membership: &Membership,
+) -> (String, EndpointSettings) {
+    let observed = &container.observed;
+    let attached = observed.run.place(membership).filter(|_| observed.pid != 0);
+    let id = attached.map_or(&membership.network, |attached| &attached.network);
+    let network = known_network(engine, id);
+    let name = network
+        .as_ref()
+        .map_or(&membership.network, |network| &network.name);
+    let mut endpoint = EndpointSettings {
+        network_id: bridge_id(engine, name).unwrap_or_else(|| id.clone()),
+        dns_names: dns_names(container, name, &membership.aliases),
+        aliases: Some(membership.aliases.clone()).filter(|all| !all.is_empty()),
+        ..EndpointSettings::default()
+    };
+    // The address of a task is fixed, so its MAC address is known after the exit too.
+    let fixed = membership.addr.filter(|_| container.is_managed);
+    if let Some(addr) = attached.map(|attached| attached.addr).or(fixed) {
+        endpoint.mac_address = mac_address(membership.mac, addr);
     }
-    let half = |id: &str| hex::encode(id.bytes().cycle().take(16).collect::<Vec<u8>>());
-    format!("{}{}", half(container.id.as_str()), half(&network.id))
+    if let Some(attached) = attached {
+        let half = |id: &str| hex::encode(id.bytes().cycle().take(16).collect::<Vec<u8>>());
+        endpoint.endpoint_id = half(container.id().as_str()) + &half(&endpoint.network_id);
+        endpoint.ip_address = attached.addr.to_string();
+    }
+    if let Some((attached, network)) = attached.zip(network.as_ref()) {
+        endpoint.ip_prefix_len = network.subnet.prefix();
+        if container.is_managed || !network.internal {
+            endpoint.gateway = network.gateway.to_string();
+        }
+        if let Some((addr, pool)) = attached.addr6.zip(network.v6.as_ref()) {
+            endpoint.global_ipv6_address = addr.to_string();
+            endpoint.global_ipv6_prefix_len = pool.subnet.prefix();
+            endpoint.ipv6_gateway = pool.gateway.to_string();
+        }
+    }
+    (name.clone(), endpoint)
+}
+
+/// Looks up a network on the node. A manager also knows the cluster networks that the node no longer has.
+fn known_network(engine: &Engine, id: &str) -> Option<KnownNetwork> {
+    engine.engine.networks().known(id).or_else(|| {
+        let state = engine.local.control()?.local_state();
+        let network = state.network(&id.parse().ok()?)?;
+        Some(KnownNetwork {
+            name: network.spec.name.clone(),
+            subnet: network.subnet,
+            gateway: network.gateway,
+            v6: None,
+            internal: network.spec.internal,
+        })
+    })
+}
+
+/// For `bridge`, returns the ID under which it is listed: the swarm's on a manager, otherwise the node's own.
+fn bridge_id(engine: &Engine, name: &str) -> Option<String> {
+    if name != BRIDGE {
+        return None;
+    }
+    let state = engine.local.control().map(|control| control.local_state());
+    let of_swarm = state.and_then(|state| Some(state.network_named(BRIDGE)?.id.to_string()));
+    of_swarm.or_else(|| Some(engine.engine.networks().find(BRIDGE)?.id.clone()))
+}
+
+/// Formats the requested MAC address, or the one derived from the IP address.
+fn mac_address(requested: Option<[u8; 6]>, addr: Ipv4Addr) -> String {
+    let [a, b, c, d] = addr.octets();
+    let octets = requested.unwrap_or([2, 0x42, a, b, c, d]);
+    octets.map(|octet| format!("{octet:02x}")).join(":")
+}
+
+/// Returns the mode that the container was created with. Later connects and disconnects do not change it.
+pub(super) fn network_mode(
+    container: &Snapshot,
+    networks: &[(String, EndpointSettings)],
+) -> String {
+    let mode = match container.desired.request["HostConfig"]["NetworkMode"].as_str() {
+        Some("" | "default") => BRIDGE,
+        Some(mode) => mode,
+        None => networks
+            .first()
+            .map_or("default", |(name, _)| name.as_str()),
+    };
+    mode.to_owned()
+}
+
+/// Returns the containers of this node that are connected to a network, by container ID.
+pub(crate) async fn network_members(
+    engine: &Engine,
+    network: &str,
+) -> ApiResult<BTreeMap<String, wire::NetworkContainer>> {
+    let cidr = |addr: String, prefix| {
+        if addr.is_empty() {
+            addr
+        } else {
+            format!("{addr}/{prefix}")
+        }
+    };
+    let member = |container: &Snapshot| {
+        let mut endpoints = networks(engine, container).into_iter();
+        let (_, endpoint) = endpoints.find(|(_, endpoint)| endpoint.network_id == network)?;
+        let member = wire::NetworkContainer {
+            name: container.name().to_owned(),
+            mac_address: if endpoint.ip_address.is_empty() {
+                String::new()
+            } else {
+                endpoint.mac_address
+            },
+            endpoint_id: endpoint.endpoint_id,
+            ipv4_address: cidr(endpoint.ip_address, endpoint.ip_prefix_len),
+            ipv6_address: cidr(
+                endpoint.global_ipv6_address,
+                endpoint.global_ipv6_prefix_len,
+            ),
+        };
+        Some((container.id().to_string(), member))
+    };
+    let containers = engine.engine.containers(Selection::All).await?;
+    let living = containers
+        .iter()
+        .filter(|container| container.status() != Status::Exited);
+    Ok(living.filter_map(member).collect())
 }
 
 /// Before API 1.45, `Aliases` also lists the short ID and the host name.
 pub(super) fn add_legacy_aliases(
-    networks: &mut BTreeMap<String, wire::EndpointSettings>,
-    container: &ContainerInfo,
+    networks: &mut BTreeMap<String, EndpointSettings>,
+    container: &Snapshot,
 ) {
     for (_, endpoint) in networks.iter_mut().filter(|(name, _)| has_dns(name)) {
         let aliases = endpoint.aliases.get_or_insert_default();
-        for name in [container.id.short(), container.hostname.as_str()] {
+        for name in [container.id().short(), container.hostname.as_str()] {
             if !aliases.iter().any(|alias| alias == name) {
                 aliases.push(name.to_owned());
             }
@@ -83,14 +203,17 @@ fn has_dns(network: &str) -> bool {
 }
 
 /// The names that resolve to the container in a network.
-fn dns_names(container: &ContainerInfo, network: &ContainerNetwork) -> Vec<String> {
-    if container.task.is_some() || !has_dns(&network.name) {
-        return Vec::new();
+fn dns_names(container: &Snapshot, network: &str, aliases: &[String]) -> Option<Vec<String>> {
+    if container.is_managed || !has_dns(network) {
+        return None;
     }
-    let mut names = vec![container.name.clone()];
-    names.extend(network.aliases.iter().cloned());
-    names.extend([container.id.short().to_owned(), container.hostname.clone()]);
+    let mut names = vec![container.name().to_owned()];
+    names.extend_from_slice(aliases);
+    names.extend([
+        container.id().short().to_owned(),
+        container.hostname.clone(),
+    ]);
     let mut seen = std::collections::BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
-    names
+    Some(names)
 }

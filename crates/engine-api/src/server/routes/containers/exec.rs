@@ -6,11 +6,10 @@ use axum::{
 };
 use http::StatusCode;
 use shoal_api_types::DetachKeys;
-use shoal_engine::runtime::ExecStart;
+use shoal_engine::{Snapshot, runtime::ExecStart, standalone::Status};
 
-use super::{files::files, own::subject, streams::console_size};
+use super::streams::console_size;
 use crate::{
-    engine::{ContainerInfo, ContainerState},
     server::{
         Engine,
         body::Json,
@@ -24,18 +23,18 @@ pub(crate) async fn create_exec(
     Path(id): Path<String>,
     Json(request): Json<wire::ExecCreate>,
 ) -> ApiResult<Response> {
-    let container = engine.any(&id).await?;
-    match container.state {
-        ContainerState::Running => {}
-        ContainerState::Paused => {
+    let container = engine.engine.inspect(&id).await?;
+    match container.status() {
+        Status::Running => {}
+        Status::Paused => {
             let message = format!(
                 "Container {} is paused, unpause the container before exec",
-                container.id
+                container.id()
             );
             return Err(ApiError::new(StatusCode::CONFLICT, message));
         }
         _ => {
-            let message = format!("container {} is not running", container.id);
+            let message = format!("container {} is not running", container.id());
             return Err(ApiError::new(StatusCode::CONFLICT, message));
         }
     }
@@ -45,7 +44,7 @@ pub(crate) async fn create_exec(
         return Err(ApiError::bad_request(message));
     }
     if !request.user.is_empty() {
-        let (files, _) = files(&engine, container.id.as_str()).await?;
+        let files = engine.engine.files(&container, container.id().as_str());
         files.check_user(&request.user).await?;
     }
     let term = term(&container, request.tty).map(str::to_owned);
@@ -62,18 +61,19 @@ pub(crate) async fn create_exec(
         stderr: request.attach_stderr,
     };
     let id = engine
-        .own()?
-        .create_exec(subject(&container), start, keys)?;
+        .engine
+        .create_exec(container.subject(), start, keys)?;
     Ok((StatusCode::CREATED, Json(wire::ExecCreated { id })).into_response())
 }
 
 /// The change to the container's environment that makes the default `TERM` follow the terminal of the exec.
-fn term(container: &ContainerInfo, has_terminal: bool) -> Option<&'static str> {
-    let mut configured = container.env.iter().chain(&container.spec.env);
+fn term(container: &Snapshot, has_terminal: bool) -> Option<&'static str> {
+    let env = container.env();
+    let mut configured = env.iter().chain(&container.spec().env);
     if configured.any(|variable| variable.split('=').next() == Some("TERM")) {
         return None;
     }
-    match (has_terminal, container.spec.tty) {
+    match (has_terminal, container.spec().tty) {
         (true, _) => Some("TERM=xterm"),
         // A name without a value removes the variable.
         (false, true) => Some("TERM"),
@@ -85,7 +85,7 @@ pub(crate) async fn inspect_exec(
     State(engine): State<Engine>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::ExecInspect>> {
-    let exec = engine.own()?.inspect_exec(&id)?;
+    let exec = engine.engine.inspect_exec(&id)?;
     let (program, arguments) = exec.start.args.split_first().map_or_else(
         || (String::new(), Vec::new()),
         |(program, arguments)| (program.clone(), arguments.to_vec()),

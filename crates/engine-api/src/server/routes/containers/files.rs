@@ -8,11 +8,10 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use serde_json::{Map, Value};
-use shoal_engine::{Archive, Contained, ContainedMount, CopyRules, Files, NewImage, PathStat};
+use shoal_engine::{Archive, CopyRules, Files, NewImage, PathStat, Snapshot};
 
-use super::{inspect::details, own::subject, request::with_request};
+use super::{inspect::details, request::with_request};
 use crate::{
-    engine::{ContainerInfo, ContainerMount},
     server::{
         Engine,
         body::{Document, Json, reader},
@@ -24,24 +23,9 @@ use crate::{
 
 const STAT: HeaderName = HeaderName::from_static("x-docker-container-path-stat");
 
-/// The files of any container of this node.
-pub(super) async fn files(engine: &Engine, reference: &str) -> ApiResult<(Files, ContainerInfo)> {
-    let container = engine.any(reference).await?;
-    let mount = |mount: &ContainerMount| ContainedMount {
-        target: mount.target.clone(),
-        source: Some(mount.source.clone().into()).filter(|_| !mount.source.is_empty()),
-        volume: Some(mount.name.clone()).filter(|name| !name.is_empty()),
-        read_only: mount.read_only,
-    };
-    let files = engine.own()?.files(Contained {
-        subject: subject(&container),
-        reference: reference.to_owned(),
-        image_id: container.image_id.clone(),
-        mounts: container.mounts.iter().map(mount).collect(),
-        read_only: container.spec.read_only,
-        user: container.user.clone(),
-    });
-    Ok((files, container))
+async fn files(engine: &Engine, reference: &str) -> ApiResult<Files> {
+    let container = engine.engine.inspect(reference).await?;
+    Ok(engine.engine.files(&container, reference))
 }
 
 fn path(query: &Query) -> ApiResult<&str> {
@@ -55,7 +39,7 @@ pub(crate) async fn stat(
     query: Query,
 ) -> ApiResult<Response> {
     let path = path(&query)?;
-    let stat = files(&engine, &id).await?.0.stat(path).await?;
+    let stat = files(&engine, &id).await?.stat(path).await?;
     Ok([(STAT, stat_header(stat))].into_response())
 }
 
@@ -65,7 +49,7 @@ pub(crate) async fn copy_out(
     query: Query,
 ) -> ApiResult<Response> {
     let path = path(&query)?;
-    let (stat, archive) = files(&engine, &id).await?.0.copy_out(path).await?;
+    let (stat, archive) = files(&engine, &id).await?.copy_out(path).await?;
     let mut response = archived(archive);
     response.headers_mut().insert(STAT, stat_header(stat));
     Ok(response)
@@ -82,7 +66,7 @@ pub(crate) async fn copy_in(
         to_user: query.flag("copyUIDGID"),
         keep_kinds: query.flag("noOverwriteDirNonDir"),
     };
-    let files = files(&engine, &id).await?.0;
+    let files = files(&engine, &id).await?;
     files.copy_in(path, rules, reader(body)).await?;
     Ok(StatusCode::OK)
 }
@@ -91,7 +75,7 @@ pub(crate) async fn export(
     State(engine): State<Engine>,
     Path(id): Path<String>,
 ) -> ApiResult<Response> {
-    let mut response = archived(files(&engine, &id).await?.0.export().await?);
+    let mut response = archived(files(&engine, &id).await?.export().await?);
     let kind = HeaderValue::from_static("application/octet-stream");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     Ok(response)
@@ -103,12 +87,12 @@ fn archived(archive: Archive) -> Response {
     ([(header::CONTENT_TYPE, kind)], Body::from_stream(archive)).into_response()
 }
 
-/// Nothing that changed is `null`, as in Go.
+/// As in Docker, an empty list is `null`.
 pub(crate) async fn changes(
     State(engine): State<Engine>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<Option<Vec<wire::FilesystemChange>>>> {
-    let changes = files(&engine, &id).await?.0.changes().await?;
+    let changes = files(&engine, &id).await?.changes().await?;
     let shown = changes.into_iter().map(|change| wire::FilesystemChange {
         path: change.path,
         kind: change.kind as u8,
@@ -130,7 +114,7 @@ fn stat_header(stat: PathStat) -> HeaderValue {
     HeaderValue::from_str(&text).expect("base64 is printable")
 }
 
-/// Go has bits of its own for what is no permission (`os.FileMode`).
+/// Converts a Unix mode to Go's `os.FileMode`, which encodes file types and special bits differently.
 fn go_mode(mode: u32) -> u32 {
     let kind = match mode & 0o170_000 {
         0o040_000 => 1 << 31,
@@ -151,14 +135,15 @@ pub(crate) async fn commit(
     query: Query,
     Document(sent): Document,
 ) -> ApiResult<Response> {
-    let (files, container) = files(&engine, query.text("container")).await?;
+    let container = engine.engine.inspect(query.text("container")).await?;
+    let files = engine.engine.files(&container, query.text("container"));
     let (repository, tag) = (query.text("repo"), query.text("tag"));
     let reference = match (repository, tag) {
         ("", _) => None,
         (name, "") => Some(name.to_owned()),
         (name, tag) => Some(format!("{name}:{tag}")),
     };
-    let config = configuration(&container);
+    let config = configuration(&engine, &container);
     let words = config.get("Cmd").and_then(Value::as_array);
     let words = words.into_iter().flatten().filter_map(Value::as_str);
     let command = words.collect::<Vec<_>>().join(" ");
@@ -181,8 +166,8 @@ pub(crate) async fn commit(
     Ok((StatusCode::CREATED, Json(wire::Committed { id })).into_response())
 }
 
-/// What an image of the container says: what the container's own said, and what its user asked for.
-fn configuration(container: &ContainerInfo) -> Map<String, Value> {
+/// Returns the configuration for an image committed from the container.
+fn configuration(engine: &Engine, container: &Snapshot) -> Map<String, Value> {
     const KEPT: [&str; 11] = [
         "Cmd",
         "Entrypoint",
@@ -196,20 +181,10 @@ fn configuration(container: &ContainerInfo) -> Map<String, Value> {
         "Volumes",
         "WorkingDir",
     ];
-    let mut shown = with_request(details(container), container);
+    let mut shown = with_request(details(engine, container), container);
     let mut config = Map::new();
     for key in KEPT {
         let value = shown["Config"][key].take();
-        let asked = container.request.as_ref().map(|request| &request[key]);
-        let value = match (value, asked) {
-            // Of these, the image's alone are shown.
-            (value, Some(Value::Object(asked))) if matches!(key, "ExposedPorts" | "Volumes") => {
-                let mut all = value.as_object().cloned().unwrap_or_default();
-                all.extend(asked.clone());
-                all.into()
-            }
-            (value, _) => value,
-        };
         if !is_empty(&value) {
             config.insert(key.to_owned(), value);
         }
@@ -217,7 +192,7 @@ fn configuration(container: &ContainerInfo) -> Map<String, Value> {
     config
 }
 
-/// Lays what a client sent over the container's own configuration (moby `daemon/commit.go`, `merge`).
+/// Merges the client's settings over the container's configuration (moby `daemon/commit.go`, `merge`).
 fn merged(mut config: Map<String, Value>, sent: Value) -> Map<String, Value> {
     let Value::Object(sent) = sent else {
         return config;

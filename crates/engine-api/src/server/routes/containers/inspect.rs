@@ -1,4 +1,4 @@
-//! One container, with everything that is known of it.
+//! `GET /containers/{id}/json`.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,21 @@ use axum::{
     Extension,
     extract::{Path, State},
 };
-use shoal_engine::{EngineError, runtime::default_spec};
+use shoal_engine::{
+    EngineError, Selection, Snapshot, container::health::Probe, runtime::default_spec,
+    standalone::Status,
+};
+use shoal_types::Timestamp;
 
 use super::{
-    endpoints::{add_legacy_aliases, networks},
-    links, mounts, network_mode,
+    endpoints::{add_legacy_aliases, network_mode, networks},
+    links, mounts,
+    ports::ports,
     request::{is_privileged, profile, with_request},
-    signed,
+    signed, sizes,
 };
 use crate::{
     convert,
-    engine::{ContainerFiles, ContainerInfo, ContainerState, HealthResult},
     server::{
         Engine, body::Json, error::ApiResult, query::Query, routes::set, version::ApiVersion,
     },
@@ -29,23 +33,17 @@ pub(crate) async fn inspect(
     version: Option<Extension<ApiVersion>>,
     query: Query,
 ) -> ApiResult<Json<serde_json::Value>> {
-    let container = &engine.any(&id).await?;
-    let mut shown = details(container);
+    let container = &engine.engine.inspect(&id).await?;
+    let mut shown = details(&engine, container);
     if version.is_some_and(|version| version.minor < 45) {
         add_legacy_aliases(&mut shown.network_settings.networks, container);
     }
     if query.flag("size") {
-        let size = engine.local.container_size(&container.id).await?;
-        shown.size_rw = Some(signed(size.own));
-        shown.size_root_fs = Some(signed(size.whole));
+        let (layer, total) = sizes(&engine, container).await?;
+        (shown.size_rw, shown.size_root_fs) = (Some(layer), Some(total));
     }
-    if let Some(files) = engine.local.container_files(container) {
-        show_files(&mut shown, container, &files);
-    }
-    if let Ok(own) = engine.own() {
-        let execs = own.execs_of(container.id);
-        shown.exec_ids = Some(execs).filter(|execs| !execs.is_empty());
-    }
+    show_files(&mut shown, &engine, container);
+    shown.exec_ids = Some(engine.engine.execs_of(container.id())).filter(|execs| !execs.is_empty());
     Ok(Json(with_request(shown, container)))
 }
 
@@ -56,40 +54,38 @@ pub(crate) async fn inspect_link(
     version: Option<Extension<ApiVersion>>,
     query: Query,
 ) -> ApiResult<Json<serde_json::Value>> {
-    let containers = engine.local.containers().await?;
+    let containers = engine.engine.containers(Selection::Active).await?;
     let name = format!("/{owner}/{alias}");
-    let mut linked = links::names(&containers).into_iter();
+    let mut linked = links::names(&engine, &containers).into_iter();
     let linked = linked.find(|(_, names)| names.contains(&name));
     let (id, _) = linked.ok_or_else(|| EngineError::NotFound(format!("{owner}/{alias}")))?;
     inspect(State(engine), Path(id), version, query).await
 }
 
-/// Docker's fields for people and programs that look into the files of a container from outside.
-fn show_files(
-    shown: &mut wire::ContainerInspect,
-    container: &ContainerInfo,
-    files: &ContainerFiles,
-) {
+/// Fills in the host paths of the container's files.
+fn show_files(shown: &mut wire::ContainerInspect, engine: &Engine, container: &Snapshot) {
     let text = |path: &std::path::Path| path.to_string_lossy().into_owned();
-    let places = &files.places;
+    let places = engine.engine.runtime().places(container.id().as_str());
     if places.log.exists() {
         shown.log_path = text(&places.log);
     }
     shown.hostname_path = text(&places.etc.join("hostname"));
     shown.hosts_path = text(&places.etc.join("hosts"));
     shown.resolv_conf_path = text(&places.etc.join("resolv.conf"));
-    let lower: Vec<String> = files.lower.iter().map(|path| text(path)).collect();
+    let layers = engine.engine.images().layers_dir();
+    let lower = container.image.iter().flat_map(|image| &image.lower);
+    let lower: Vec<String> = lower.map(|layer| text(&layers.join(layer))).collect();
     let mut data = BTreeMap::from([
         ("LowerDir".to_owned(), lower.join(":")),
         ("UpperDir".to_owned(), text(&places.upper)),
         ("WorkDir".to_owned(), text(&places.work)),
     ]);
-    // Its root is mounted for itself alone, and there while it runs.
-    let merged = match container.pid {
+    // The root is mounted only in the container's namespace, and only while it runs.
+    let merged = match container.observed.pid {
         0 => String::new(),
         pid => {
             shown.network_settings.sandbox_key = format!("/proc/{pid}/ns/net");
-            shown.network_settings.sandbox_id = container.id.to_string();
+            shown.network_settings.sandbox_id = container.id().to_string();
             format!("/proc/{pid}/root")
         }
     };
@@ -97,24 +93,13 @@ fn show_files(
     shown.graph_driver.data = Some(data);
 }
 
-pub(super) fn details(container: &ContainerInfo) -> wire::ContainerInspect {
-    let (path, args) = container.command.split_first().map_or_else(
-        || (String::new(), Vec::new()),
-        |(path, args)| (path.clone(), args.to_vec()),
-    );
+pub(super) fn details(engine: &Engine, container: &Snapshot) -> wire::ContainerInspect {
+    let mut command = container.command().into_iter();
+    let (path, args) = (command.next().unwrap_or_default(), command.collect());
     let some = |list: &[String]| Some(list.to_vec()).filter(|l| !l.is_empty());
-    let (spec, defaults) = (&container.spec, &container.defaults);
-    let entrypoint = if spec.command.is_empty() {
-        &defaults.entrypoint
-    } else {
-        &spec.command
-    };
-    let command = container.command.strip_prefix(&entrypoint[..]);
-    let stop_signal = if spec.stop_signal.is_empty() {
-        &defaults.stop_signal
-    } else {
-        &spec.stop_signal
-    };
+    let (spec, defaults) = (container.spec(), container.image_config());
+    let limits = &container.desired.blueprint.limits;
+    let networks = networks(engine, container);
     let linux = default_spec()
         .linux()
         .clone()
@@ -122,14 +107,14 @@ pub(super) fn details(container: &ContainerInfo) -> wire::ContainerInspect {
     let linux = linux.as_ref();
     let ulimits = spec.ulimits.iter().map(convert::ulimit).collect();
     wire::ContainerInspect {
-        id: container.id.to_string(),
-        created: container.created.into(),
+        id: container.id().to_string(),
+        created: container.desired.created.into(),
         path,
         args,
         state: state(container),
-        image: container.image_id.clone(),
-        name: format!("/{}", container.name),
-        restart_count: container.restarts.into(),
+        image: container.desired.image_id.clone(),
+        name: format!("/{}", container.name()),
+        restart_count: container.observed.run.restarts.into(),
         driver: "overlay2".to_owned(),
         platform: "linux".to_owned(),
         app_armor_profile: profile(container),
@@ -138,7 +123,7 @@ pub(super) fn details(container: &ContainerInfo) -> wire::ContainerInspect {
                 kind: container.log.name.clone(),
                 config: Some(container.log.options.clone()),
             },
-            network_mode: network_mode(container),
+            network_mode: network_mode(container, &networks),
             restart_policy: wire::RestartPolicyName {
                 name: "no".to_owned(),
                 maximum_retry_count: 0,
@@ -160,15 +145,16 @@ pub(super) fn details(container: &ContainerInfo) -> wire::ContainerInspect {
             cap_add: some(&spec.cap_add),
             cap_drop: some(&spec.cap_drop),
             readonly_rootfs: spec.read_only,
-            memory: signed(container.memory_bytes),
-            memory_swap: match container.task {
-                Some(_) => 0,
-                None => signed(container.memory_bytes.saturating_mul(2)),
+            memory: signed(limits.memory_bytes),
+            memory_swap: if container.is_managed {
+                0
+            } else {
+                signed(limits.memory_bytes.saturating_mul(2))
             },
             port_bindings: Some(BTreeMap::new()),
             devices: Some(Vec::new()),
-            nano_cpus: signed(container.nano_cpus),
-            pids_limit: (container.pids > 0).then(|| signed(container.pids)),
+            nano_cpus: signed(limits.nano_cpus),
+            pids_limit: (limits.pids > 0).then(|| signed(limits.pids)),
             masked_paths: linux.and_then(|linux| linux.masked_paths().clone()),
             readonly_paths: linux.and_then(|linux| linux.readonly_paths().clone()),
             ..wire::HostConfig::default()
@@ -177,36 +163,43 @@ pub(super) fn details(container: &ContainerInfo) -> wire::ContainerInspect {
             data: None,
             name: "overlay2".to_owned(),
         },
-        mounts: mounts(container),
+        mounts: mounts(engine, container),
         config: wire::ContainerConfig {
             hostname: container.hostname.clone(),
-            user: container.user.clone(),
-            exposed_ports: set(&defaults.exposed_ports),
+            user: container.user(),
+            exposed_ports: set(defaults.exposed_ports().as_deref().unwrap_or_default()),
             tty: spec.tty,
             open_stdin: spec.open_stdin,
-            env: Some(container.env.clone()),
-            cmd: some(command.unwrap_or(&container.command)),
+            env: Some(container.env()),
+            cmd: some(container.args()),
             healthcheck: health_check(container),
-            volumes: Some(set(&defaults.volumes)).filter(|volumes| !volumes.is_empty()),
-            entrypoint: some(entrypoint),
-            stop_signal: stop_signal.clone(),
-            image: container.image.clone(),
-            working_dir: container.working_dir.clone(),
-            labels: Some(container.labels.clone()),
+            volumes: Some(set(defaults.volumes().as_deref().unwrap_or_default()))
+                .filter(|volumes| !volumes.is_empty()),
+            entrypoint: some(container.entrypoint()),
+            stop_signal: container.stop_signal(),
+            image: spec.image.clone(),
+            working_dir: container.working_dir(),
+            labels: Some(container.labels()),
             ..wire::ContainerConfig::default()
         },
-        network_settings: network_settings(container),
+        network_settings: network_settings(container, networks.into_iter().collect()),
         ..wire::ContainerInspect::default()
     }
 }
 
-/// What the container leaves open is the image's.
-fn health_check(container: &ContainerInfo) -> Option<wire::HealthConfig> {
-    let both = [&container.spec.health, &container.defaults.health];
+/// Merges the container's health check over the image's.
+fn health_check(container: &Snapshot) -> Option<wire::HealthConfig> {
+    let own = container.spec().health.as_ref().map(convert::health_check);
+    let both = [
+        own,
+        container
+            .image
+            .as_deref()
+            .and_then(convert::image_health_check),
+    ];
     let or = |own, of_image| if own == 0 { of_image } else { own };
     both.into_iter()
         .flatten()
-        .map(convert::health_check)
         .reduce(|own, image| wire::HealthConfig {
             test: if own.test.is_empty() {
                 image.test
@@ -221,7 +214,7 @@ fn health_check(container: &ContainerInfo) -> Option<wire::HealthConfig> {
         })
 }
 
-/// Lines of a hosts file, `IP name…`, as Docker's `name:IP`.
+/// Converts lines of a hosts file (`IP name…`) to Docker's `name:IP`.
 fn extra_hosts(lines: &[String]) -> Vec<String> {
     let mut hosts = Vec::new();
     for line in lines {
@@ -232,35 +225,34 @@ fn extra_hosts(lines: &[String]) -> Vec<String> {
     hosts
 }
 
-fn state(container: &ContainerInfo) -> wire::ContainerState {
-    let is = |state| container.state == state;
+fn state(container: &Snapshot) -> wire::ContainerState {
+    let (status, run) = (container.status(), &container.observed.run);
+    let end = run.end.clone().unwrap_or_default();
     wire::ContainerState {
-        status: container.state.as_str().to_owned(),
-        running: is(ContainerState::Running)
-            || is(ContainerState::Paused)
-            || is(ContainerState::Restarting),
-        paused: is(ContainerState::Paused),
-        restarting: is(ContainerState::Restarting),
-        oom_killed: container.oom_killed,
-        dead: is(ContainerState::Dead),
-        pid: container.pid,
-        exit_code: container.exit_code,
-        error: container.error.clone(),
-        started_at: container.started_at.into(),
-        finished_at: container.finished_at.into(),
+        status: status.as_str().to_owned(),
+        running: status.is_active(),
+        paused: status == Status::Paused,
+        restarting: status == Status::Restarting,
+        oom_killed: end.oom_killed,
+        dead: false,
+        pid: container.observed.pid,
+        exit_code: end.code,
+        error: end.error,
+        started_at: run.started.unwrap_or(Timestamp::EPOCH).into(),
+        finished_at: end.at.into(),
         health: health(container),
     }
 }
 
-fn health(container: &ContainerInfo) -> Option<wire::ContainerHealth> {
-    let status = container.health_status()?.to_owned();
-    let Some(health) = &container.health else {
+fn health(container: &Snapshot) -> Option<wire::ContainerHealth> {
+    let status = container.health_status()?.as_str().to_owned();
+    let Some(health) = &container.observed.health else {
         return Some(wire::ContainerHealth {
             status,
             ..wire::ContainerHealth::default()
         });
     };
-    let result = |result: &HealthResult| wire::HealthResult {
+    let result = |result: &Probe| wire::HealthResult {
         start: result.start.into(),
         end: result.end.into(),
         exit_code: result.exit_code,
@@ -273,27 +265,30 @@ fn health(container: &ContainerInfo) -> Option<wire::ContainerHealth> {
     })
 }
 
-fn network_settings(container: &ContainerInfo) -> wire::NetworkSettings {
+fn network_settings(
+    container: &Snapshot,
+    networks: BTreeMap<String, wire::EndpointSettings>,
+) -> wire::NetworkSettings {
+    // As in Docker, ports are only listed while a network has a gateway.
+    let has_gateway = networks
+        .values()
+        .any(|endpoint| !endpoint.gateway.is_empty());
+    let listed = ports(container)
+        .into_iter()
+        .filter(|_| has_gateway || container.is_managed);
     let mut ports: BTreeMap<String, Option<Vec<wire::PortBinding>>> = BTreeMap::new();
-    // As in Docker, ports are only listed while a network can lead to them.
-    let has_gateway = container.networks.iter().any(|n| n.gateway.is_some());
-    for port in container
-        .ports
-        .iter()
-        .filter(|_| has_gateway || container.task.is_some())
-    {
+    for port in listed {
         let bindings = ports
-            .entry(format!("{}/{}", port.container, port.protocol))
+            .entry(format!("{}/{}", port.private_port, port.kind))
             .or_default();
-        if let Some((addr, number)) = port.host {
+        if !port.ip.is_empty() {
             bindings.get_or_insert_default().push(wire::PortBinding {
-                host_ip: addr.to_string(),
-                host_port: number.to_string(),
+                host_ip: port.ip,
+                host_port: port.public_port.to_string(),
             });
         }
     }
-    let networks = networks(container);
-    // Older tools look here, and mean this network alone.
+    // Older tools read these top-level fields, which describe `bridge` only.
     let bridge = networks.get("bridge").cloned().unwrap_or_default();
     wire::NetworkSettings {
         ports,

@@ -1,23 +1,20 @@
-//! Making users' containers, and all that changes them.
+//! Creates, starts, stops, updates and removes containers.
 
 use axum::{
     Extension,
     extract::{Path, State},
     response::{IntoResponse, Response},
 };
-use futures_util::{FutureExt, stream};
+use futures_util::stream;
 use http::StatusCode;
 use shoal_engine::{
-    Ended, EngineError, NetworkChoice, Update, WaitFor,
+    Command, EngineError, NetworkChoice, Snapshot, Update, WaitFor,
     blueprint::{MountPoint, MountSource},
-    standalone::RestartPolicy,
+    standalone::{Desired, RestartPolicy},
 };
-use shoal_types::TaskId;
 
-use super::own::Target;
 use crate::{
     convert,
-    engine::TaskCommand,
     server::{
         Engine,
         body::{Document, Json},
@@ -36,7 +33,7 @@ pub(crate) async fn create(
     query: Query,
     Document(request): Document,
 ) -> ApiResult<Response> {
-    let own = engine.own()?;
+    let own = engine.require_real_engine()?;
     if request.is_null() {
         return Err(ApiError::bad_request(
             "config cannot be empty in order to create a container",
@@ -71,16 +68,18 @@ pub(crate) async fn create(
         new.uts_of.as_mut(),
     ];
     for other in joined.into_iter().flatten() {
-        // The engine knows no names of tasks.
-        if own.find(other).is_err()
-            && let Ok(task) = engine.any(other).await
+        // Creation resolves the names of standalone containers only.
+        if let Ok(found) = own.inspect(other).await
+            && found.is_managed
         {
-            *other = task.id.to_string();
+            *other = found.id().to_string();
         }
     }
     for from in &mut new.volumes_from {
-        if let Ok(Target::Task(task, _)) = engine.target(&from.container).await {
-            from.mounts = Some(borrowed_mounts(&engine, task));
+        if let Ok(found) = own.inspect(&from.container).await
+            && found.is_managed
+        {
+            from.mounts = Some(borrowed_mounts(&found));
         }
     }
     let id = match own.create(new).await {
@@ -96,8 +95,8 @@ pub(crate) async fn create(
 }
 
 /// Returns a task's mounts for `--volumes-from`. Its anonymous volumes count as named, so that the borrower never removes them.
-fn borrowed_mounts(engine: &Engine, task: TaskId) -> Vec<MountPoint> {
-    let mut mounts = engine.local.task_mounts(task);
+fn borrowed_mounts(task: &Snapshot) -> Vec<MountPoint> {
+    let mut mounts = task.desired.blueprint.mounts.clone();
     for mount in &mut mounts {
         if let MountSource::Volume(volume) = &mut mount.source {
             volume.anonymous = false;
@@ -106,7 +105,7 @@ fn borrowed_mounts(engine: &Engine, task: TaskId) -> Vec<MountPoint> {
     mounts
 }
 
-/// An image of another platform is as good as none: the client fetches the right one.
+/// Reports an image for another platform as missing, so that the client pulls the right one.
 fn of_platform(own: &shoal_engine::Engine, image: &str, platform: &str) -> ApiResult<()> {
     let Ok(found) = own.images().get(image) else {
         return Ok(());
@@ -128,7 +127,7 @@ fn of_platform(own: &shoal_engine::Engine, image: &str, platform: &str) -> ApiRe
     ))
 }
 
-/// Clients take "not found" here for the image, and fetch it.
+/// Turns a 404 into a 400, because clients respond to any 404 here by pulling the image.
 fn unless_image(error: ApiError) -> ApiError {
     if error.status == StatusCode::NOT_FOUND {
         ApiError::bad_request(error.message)
@@ -141,7 +140,7 @@ pub(crate) async fn start(
     State(engine): State<Engine>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    run(&engine, &id, TaskCommand::Start).await
+    run(&engine, &id, Command::Start).await
 }
 
 pub(crate) async fn stop(
@@ -149,8 +148,8 @@ pub(crate) async fn stop(
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    let (signal, timeout) = order(&query)?;
-    run(&engine, &id, TaskCommand::Stop { signal, timeout }).await
+    let (signal, timeout) = stop_options(&query)?;
+    run(&engine, &id, Command::Stop { signal, timeout }).await
 }
 
 pub(crate) async fn restart(
@@ -158,11 +157,11 @@ pub(crate) async fn restart(
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    let (signal, timeout) = order(&query)?;
-    run(&engine, &id, TaskCommand::Restart { signal, timeout }).await
+    let (signal, timeout) = stop_options(&query)?;
+    run(&engine, &id, Command::Restart { signal, timeout }).await
 }
 
-fn order(query: &Query) -> ApiResult<(Option<String>, Option<i64>)> {
+fn stop_options(query: &Query) -> ApiResult<(Option<String>, Option<i64>)> {
     let signal = Some(query.text("signal").to_owned()).filter(|text| !text.is_empty());
     let grace =
         match query.text("t") {
@@ -174,27 +173,12 @@ fn order(query: &Query) -> ApiResult<(Option<String>, Option<i64>)> {
     Ok((signal, grace))
 }
 
-/// Runs a command on a user's container or on a task's.
-async fn run(engine: &Engine, id: &str, command: TaskCommand) -> ApiResult<StatusCode> {
-    let own = match engine.target(id).await? {
-        Target::Own(own) => own,
-        Target::Task(task, _) => return done(engine.local.command_task(task, command).await),
-    };
-    done(match command {
-        TaskCommand::Start => own.start(id).await,
-        TaskCommand::Stop { signal, timeout } => own.stop(id, signal.as_deref(), timeout).await,
-        TaskCommand::Restart { signal, timeout } => {
-            own.restart(id, signal.as_deref(), timeout).await
-        }
-        TaskCommand::Kill { signal } => own.kill(id, &signal).await,
-        TaskCommand::Pause => own.pause(id).await,
-        TaskCommand::Unpause => own.unpause(id).await,
-        TaskCommand::Remove { force, volumes } => own.remove(id, force, volumes).await,
-        TaskCommand::Update(update) => own.update(id, *update).await,
-    })
+async fn run(engine: &Engine, reference: &str, command: Command) -> ApiResult<StatusCode> {
+    let container = engine.engine.inspect(reference).await?;
+    done(engine.engine.execute(container.id(), command).await)
 }
 
-/// What is so already is no error.
+/// Answers 304 if the container is already in the requested state.
 fn done(result: Result<(), EngineError>) -> ApiResult<StatusCode> {
     match result {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
@@ -209,21 +193,21 @@ pub(crate) async fn kill(
     query: Query,
 ) -> ApiResult<StatusCode> {
     let signal = query.text("signal").to_owned();
-    run(&engine, &id, TaskCommand::Kill { signal }).await
+    run(&engine, &id, Command::Kill { signal }).await
 }
 
 pub(crate) async fn pause(
     State(engine): State<Engine>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    run(&engine, &id, TaskCommand::Pause).await
+    run(&engine, &id, Command::Pause).await
 }
 
 pub(crate) async fn unpause(
     State(engine): State<Engine>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    run(&engine, &id, TaskCommand::Unpause).await
+    run(&engine, &id, Command::Unpause).await
 }
 
 pub(crate) async fn rename(
@@ -245,7 +229,7 @@ pub(crate) async fn remove(
         return Err(ApiError::bad_request(message));
     }
     let (force, volumes) = (query.flag("force"), query.flag("v"));
-    run(&engine, &id, TaskCommand::Remove { force, volumes }).await
+    run(&engine, &id, Command::Remove { force, volumes }).await
 }
 
 pub(crate) async fn unlink(
@@ -266,9 +250,9 @@ pub(crate) async fn update(
     version: Option<Extension<ApiVersion>>,
     Document(request): Document,
 ) -> ApiResult<Json<wire::ContainerUpdated>> {
-    let container = engine.any(&id).await?;
-    let known = container.request.unwrap_or_default()["HostConfig"].clone();
-    // What the request leaves out, or at nothing, stays as it is.
+    let container = engine.engine.inspect(&id).await?;
+    let known = &container.desired.request["HostConfig"];
+    // Fields that are missing or zero keep their values.
     let host: wire::HostConfig = request.read()?;
     convert::check_reservation(&host)?;
     let mut given: serde_json::Map<_, _> = convert::document(&host)
@@ -304,8 +288,8 @@ pub(crate) async fn update(
         // Only the orchestrator restarts tasks.
         engine.changing(&id).await?;
     }
-    let command = TaskCommand::Update(Box::new(update));
-    run(&engine, container.id.as_str(), command).await?;
+    let command = Command::Update(Box::new(update));
+    done(engine.engine.execute(container.id(), command).await)?;
     let warnings = convert::warnings(&host);
     Ok(Json(wire::ContainerUpdated { warnings }))
 }
@@ -317,7 +301,7 @@ fn is_updatable(field: &str) -> bool {
         || matches!(field, "NanoCpus" | "PidsLimit" | "RestartPolicy")
 }
 
-/// Go's clients send all fields, and nothing stands for the default.
+/// Returns whether this is Go's zero value. Go clients send all fields, and zero selects the default.
 pub(super) fn is_nothing(value: &serde_json::Value) -> bool {
     match value {
         serde_json::Value::Null => true,
@@ -329,7 +313,7 @@ pub(super) fn is_nothing(value: &serde_json::Value) -> bool {
     }
 }
 
-/// The head of the answer is sent at once: who asks before the container is started must not wait for it.
+/// Sends the response headers immediately, because clients wait for them before they start the container.
 pub(crate) async fn wait(
     State(engine): State<Engine>,
     Path(id): Path<String>,
@@ -344,14 +328,8 @@ pub(crate) async fn wait(
             return Err(ApiError::bad_request(message));
         }
     };
-    let ended = match engine.target(&id).await? {
-        Target::Own(own) => own.wait(&id, condition)?.boxed(),
-        Target::Task(task, _) => {
-            let error = String::new();
-            let code = engine.local.wait_task(task, condition)?;
-            code.map(|code| Ended { code, error }).boxed()
-        }
-    };
+    let container = engine.engine.inspect(&id).await?;
+    let ended = engine.engine.wait_for(container.id(), condition)?;
     let answer = async move {
         let ended = ended.await;
         let message = Some(ended.error).filter(|error| !error.is_empty());
@@ -369,35 +347,32 @@ pub(crate) async fn prune(
 ) -> ApiResult<Json<wire::ContainersPruned>> {
     let filters = query.filters(&["label", "label!", "until"])?;
     let until = filters.until(now())?;
-    let mut pruned = wire::ContainersPruned::default();
-    if let Some(own) = engine.local.own() {
-        let (removed, bytes) = own
-            .prune(|container| {
-                let wanted = &container.desired;
-                let labels = &wanted.blueprint.spec.labels;
-                filters.labels("label", labels)
-                    && !filters.spares("label!", labels)
-                    && until.is_none_or(|until| wanted.created <= until)
-            })
-            .await;
-        let ids: Vec<String> = removed.iter().map(ToString::to_string).collect();
-        pruned.deleted = Some(ids).filter(|ids| !ids.is_empty());
-        pruned.reclaimed = bytes;
-    }
+    let filter = |record: &Desired| {
+        let labels = &record.blueprint.spec.labels;
+        filters.labels("label", labels)
+            && !filters.spares("label!", labels)
+            && until.is_none_or(|until| record.created <= until)
+    };
+    let (removed, reclaimed) = engine.engine.prune(filter).await;
+    let ids: Vec<String> = removed.iter().map(ToString::to_string).collect();
+    let pruned = wire::ContainersPruned {
+        deleted: Some(ids).filter(|ids| !ids.is_empty()),
+        reclaimed,
+    };
     engine.journal.note_pruned("container", pruned.reclaimed);
     Ok(Json(pruned))
 }
 
-/// `ps` of the host, for the container's processes alone.
+/// Runs the host's `ps` and keeps the container's processes.
 pub(crate) async fn top(
     State(engine): State<Engine>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::TopList>> {
-    let container = engine.any(&id).await?;
+    let container = engine.engine.inspect(&id).await?;
     let listed = engine
-        .own()?
-        .top(container.id, query.text("ps_args"))
+        .engine
+        .top(container.id(), query.text("ps_args"))
         .await?;
     Ok(Json(wire::TopList {
         titles: listed.titles,

@@ -1,11 +1,13 @@
-//! Containers of the network `bridge` that find others by names of their own.
+//! Legacy links (`--link`): aliases that a container on `bridge` has for other containers.
 
 use std::collections::BTreeMap;
 
-use super::{find, network_mode};
-use crate::engine::ContainerInfo;
+use shoal_engine::Snapshot;
 
-/// `CONTAINER[:ALIAS]`: who is found, and by which name.
+use super::endpoints::{network_mode, networks};
+use crate::server::Engine;
+
+/// Splits `CONTAINER[:ALIAS]` into the target and its alias.
 fn parts(link: &str) -> [&str; 2] {
     let (other, alias) = link.split_once(':').unwrap_or((link, link));
     let alias = alias.rsplit('/').next().unwrap_or(alias);
@@ -18,19 +20,19 @@ pub(super) fn shown(link: &str, own: &str) -> String {
     format!("/{other}:/{own}/{alias}")
 }
 
-/// By which names containers are found by others, `/OTHER/ALIAS`, by their id.
-pub(super) fn names(containers: &[ContainerInfo]) -> BTreeMap<String, Vec<String>> {
+/// Maps the ID of each linked container to its additional names, `/OTHER/ALIAS`.
+pub(super) fn names(engine: &Engine, containers: &[Snapshot]) -> BTreeMap<String, Vec<String>> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
     for container in containers {
-        let request = container.request.as_ref();
-        let links = request.and_then(|sent| sent["HostConfig"]["Links"].as_array());
-        let Some(links) = links.filter(|_| network_mode(container) == "bridge") else {
+        let links = container.desired.request["HostConfig"]["Links"].as_array();
+        let is_in_bridge = || network_mode(container, &networks(engine, container)) == "bridge";
+        let Some(links) = links.filter(|links| !links.is_empty() && is_in_bridge()) else {
             continue;
         };
         for [other, alias] in links.iter().filter_map(|link| link.as_str()).map(parts) {
-            if let Ok(other) = find(containers, other) {
-                let found = names.entry(other.id.to_string()).or_default();
-                found.push(format!("/{}/{alias}", container.name));
+            if let Ok(other) = engine.engine.find_standalone(other) {
+                let found = names.entry(other.to_string()).or_default();
+                found.push(format!("/{}/{alias}", container.name()));
             }
         }
     }

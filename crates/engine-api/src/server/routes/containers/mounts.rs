@@ -3,56 +3,69 @@
 use std::path::Path;
 
 use serde_json::Value;
-use shoal_engine::clean_path;
-
-use crate::{
-    engine::{ContainerInfo, ContainerMount},
-    wire,
+use shoal_engine::{
+    Snapshot,
+    blueprint::{MountPoint, MountSource},
+    clean_path,
 };
 
+use crate::{server::Engine, wire};
+
 /// Lists the mounts. As in Docker, those of `--tmpfs` only appear in `HostConfig.Tmpfs`.
-pub(super) fn mounts(container: &ContainerInfo) -> Vec<wire::MountPoint> {
-    let request = container.request.as_ref();
-    let host = request.map_or(&Value::Null, |request| &request["HostConfig"]);
-    let is_listed = |mount: &&ContainerMount| {
+pub(super) fn mounts(engine: &Engine, container: &Snapshot) -> Vec<wire::MountPoint> {
+    let host = &container.desired.request["HostConfig"];
+    let is_listed = |mount: &&MountPoint| {
         let mut tmpfs = host["Tmpfs"].as_object().into_iter().flatten();
         !tmpfs.any(|(target, _)| is_at(mount, target))
     };
-    let shown = |mount: &ContainerMount| wire::MountPoint {
-        kind: mount.kind.to_owned(),
-        name: mount.name.clone(),
-        source: mount.source.clone(),
-        destination: mount.target.clone(),
-        driver: if mount.kind == "volume" { "local" } else { "" }.to_owned(),
-        mode: mode(mount, host).to_owned(),
-        rw: !mount.read_only,
-        propagation: mount.propagation.clone(),
+    let shown = |mount: &MountPoint| {
+        let (kind, driver, propagation) = match &mount.source {
+            MountSource::Bind(bind) if bind.propagation.is_empty() => ("bind", "", "rprivate"),
+            MountSource::Bind(bind) => ("bind", "", bind.propagation.as_str()),
+            MountSource::Volume(_) => ("volume", "local", ""),
+            MountSource::Tmpfs(_) => ("tmpfs", "", ""),
+            MountSource::Image(_) => ("image", "", ""),
+        };
+        let source = engine.engine.volumes().source_of(mount);
+        wire::MountPoint {
+            kind: kind.to_owned(),
+            name: mount.volume_name().unwrap_or_default().to_owned(),
+            source: source.to_string_lossy().into_owned(),
+            destination: mount.target.to_string_lossy().into_owned(),
+            driver: driver.to_owned(),
+            mode: mode(mount, container).to_owned(),
+            rw: mount.is_writable(),
+            propagation: propagation.to_owned(),
+        }
     };
-    container
-        .mounts
-        .iter()
-        .filter(is_listed)
-        .map(shown)
-        .collect()
+    let mounts = container.desired.blueprint.mounts.iter();
+    mounts.filter(is_listed).map(shown).collect()
 }
 
-fn is_at(mount: &ContainerMount, target: &str) -> bool {
-    clean_path(Path::new(target)) == Path::new(&mount.target)
+fn is_at(mount: &MountPoint, target: &str) -> bool {
+    clean_path(Path::new(target)) == mount.target
 }
 
 /// The options of the mount in `Binds`. A volume in `Binds` or `Mounts` without options has `z`.
-fn mode<'a>(mount: &ContainerMount, host: &'a Value) -> &'a str {
+fn mode<'a>(mount: &MountPoint, container: &'a Snapshot) -> &'a str {
+    let host = &container.desired.request["HostConfig"];
     let list = |key: &str| host[key].as_array().into_iter().flatten();
     let in_binds = list("Binds").filter_map(Value::as_str).map(|bind| {
         let (_, rest) = bind.split_once(':').unwrap_or(("", bind));
         rest.split_once(':').unwrap_or((rest, ""))
     });
     let in_mounts = list("Mounts").filter_map(|mount| Some((mount["Target"].as_str()?, "")));
+    let of_service = container
+        .spec()
+        .mounts
+        .iter()
+        .filter_map(|mount| Some((mount.target.to_str()?, "")));
     match in_binds
         .chain(in_mounts)
+        .chain(of_service)
         .find(|(target, _)| is_at(mount, target))
     {
-        Some((_, "")) if mount.kind == "volume" => "z",
+        Some((_, "")) if mount.volume_name().is_some() => "z",
         Some((_, options)) => options,
         None => "",
     }

@@ -1,24 +1,24 @@
-//! What a client asked for, as it reads it back.
+//! Merges the stored create request into the result of `inspect`.
 
 use serde_json::Value;
-use shoal_engine::container::apparmor;
+use shoal_engine::{Snapshot, container::apparmor};
+use shoal_types::spec::TaskSpec;
 
-use super::{life::is_nothing, links, network_mode};
-use crate::{engine::ContainerInfo, wire};
+use super::{life::is_nothing, links};
+use crate::{convert, wire};
 
 /// Shows the fields of the request as the client sent them, since tools recreate containers from them, and adds the
 /// defaults that Docker fills in.
-pub(super) fn with_request(shown: wire::ContainerInspect, container: &ContainerInfo) -> Value {
+pub(super) fn with_request(shown: wire::ContainerInspect, container: &Snapshot) -> Value {
+    let mode = shown.host_config.network_mode.clone();
     let mut shown = serde_json::to_value(shown).expect("plain data");
-    let Some(request) = &container.request else {
-        return shown;
-    };
+    let request = &container.desired.request;
     let mut sent = request.clone();
     let host = sent.as_object_mut().and_then(|sent| {
         sent.remove("NetworkingConfig");
         sent.remove("HostConfig")
     });
-    // These are what the container has, not what was asked for.
+    // These fields show the effective values.
     let filled = [
         "Hostname",
         "Healthcheck",
@@ -54,7 +54,11 @@ pub(super) fn with_request(shown: wire::ContainerInspect, container: &ContainerI
     if shown["HostConfig"]["MemorySwappiness"] == -1 {
         shown["HostConfig"]["MemorySwappiness"].take();
     }
-    let mode = network_mode(container);
+    if container.is_managed && !container.spec().mounts.is_empty() {
+        let spec = convert::task_spec_out(&TaskSpec::new(container.spec().clone()), false);
+        shown["HostConfig"]["Mounts"] =
+            serde_json::json!(spec.container_spec.map(|spec| spec.mounts));
+    }
     let endpoints = &request["NetworkingConfig"]["EndpointsConfig"];
     let endpoint = endpoints
         .get(&mode)
@@ -73,7 +77,7 @@ pub(super) fn with_request(shown: wire::ContainerInspect, container: &ContainerI
     {
         for link in links {
             if let Some(text) = link.as_str() {
-                *link = links::shown(text, &container.name).into();
+                *link = links::shown(text, container.name()).into();
             }
         }
     }
@@ -81,15 +85,15 @@ pub(super) fn with_request(shown: wire::ContainerInspect, container: &ContainerI
 }
 
 /// Restores the parts of `Env` and `Entrypoint` that the running process does not show.
-fn restore_process(config: &mut Value, sent: &Value, container: &ContainerInfo) {
+fn restore_process(config: &mut Value, sent: &Value, container: &Snapshot) {
     if let Some(own) = sent["Env"].as_array() {
         // The image's variables follow the container's own, which include names without a value.
         let has_value = |entry: &&Value| entry.as_str().is_some_and(|entry| entry.contains('='));
         let of_image = container
-            .env
-            .iter()
+            .env()
+            .into_iter()
             .skip(own.iter().filter(has_value).count());
-        let of_image = of_image.map(|entry| Value::from(entry.as_str()));
+        let of_image = of_image.map(Value::from);
         config["Env"] = own.iter().cloned().chain(of_image).collect();
     }
     config["Entrypoint"] = match sent["Entrypoint"].as_array().map(Vec::as_slice) {
@@ -97,27 +101,25 @@ fn restore_process(config: &mut Value, sent: &Value, container: &ContainerInfo) 
         Some([word]) if word == "" => Value::Null,
         _ => return,
     };
-    config["Cmd"] = container.command.clone().into();
+    config["Cmd"] = container.command().into();
 }
 
-pub(super) fn is_privileged(container: &ContainerInfo) -> bool {
-    let request = container.request.as_ref();
-    request.is_some_and(|sent| sent["HostConfig"]["Privileged"] == true)
+pub(super) fn is_privileged(container: &Snapshot) -> bool {
+    container.desired.request["HostConfig"]["Privileged"] == true
 }
 
 /// The profile that confines the container; empty where the kernel has none.
-pub(super) fn profile(container: &ContainerInfo) -> String {
+pub(super) fn profile(container: &Snapshot) -> String {
     if !apparmor::is_on() {
         return String::new();
     }
-    let host = container.request.as_ref().map(|sent| &sent["HostConfig"]);
-    let options = host.and_then(|host| host["SecurityOpt"].as_array());
+    let options = container.desired.request["HostConfig"]["SecurityOpt"].as_array();
     let mut options = options.into_iter().flatten().filter_map(Value::as_str);
     let named = options.rfind(|option| option.starts_with("apparmor"));
     if let Some((_, named)) = named.and_then(|option| option.split_once(['=', ':'])) {
         return named.to_owned();
     }
-    if is_privileged(container) || container.spec.privileges.apparmor_disabled {
+    if is_privileged(container) || container.spec().privileges.apparmor_disabled {
         apparmor::UNCONFINED.to_owned()
     } else {
         apparmor::DEFAULT.to_owned()

@@ -1,4 +1,4 @@
-//! What containers use, once or each second.
+//! Resource usage of a container, sampled once or every second.
 
 use std::time::Duration;
 
@@ -36,12 +36,11 @@ pub(crate) async fn stats(
             "cannot have stream=true and one-shot=true",
         ));
     }
-    let container = engine.any(&id).await?;
+    let container = engine.engine.inspect(&id).await?;
     let mut watch = Watch {
-        engine: engine.own()?,
-        reference: engine,
-        id: container.id,
-        name: format!("/{}", container.name),
+        engine,
+        id: container.id(),
+        name: format!("/{}", container.name()),
         last: wire::Stats::default(),
     };
     if is_stream {
@@ -49,15 +48,15 @@ pub(crate) async fn stats(
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let seconds = stream::unfold((watch, ticks), async |(mut watch, mut ticks)| {
             ticks.tick().await;
-            // It ends when the container is gone, or cannot be asked any more.
+            // The stream ends when the container is removed or a sample fails.
             let next = watch.next().await.ok()?;
-            let is_there = next.cpu_stats.online_cpus > 0 || watch.is_there().await;
-            is_there.then_some((next, (watch, ticks)))
+            let exists = next.cpu_stats.online_cpus > 0 || watch.exists().await;
+            exists.then_some((next, (watch, ticks)))
         });
         return Ok(json_lines(seconds));
     }
     let mut now = watch.next().await?;
-    // Shares of the processors are differences.
+    // CPU percentages need two samples.
     if !is_single && now.cpu_stats.online_cpus > 0 {
         time::sleep(PERIOD).await;
         now = watch.next().await?;
@@ -66,17 +65,16 @@ pub(crate) async fn stats(
 }
 
 struct Watch {
-    engine: shoal_engine::Engine,
-    reference: Engine,
+    engine: Engine,
     id: ContainerId,
     name: String,
     last: wire::Stats,
 }
 
 impl Watch {
-    /// Zeros, while the container does not run.
+    /// Takes a sample. All values are zero while the container is not running.
     async fn next(&mut self) -> ApiResult<wire::Stats> {
-        let usage = self.engine.usage(self.id).await?;
+        let usage = self.engine.engine.usage(self.id).await?;
         let mut now = usage.map(shown).unwrap_or_default();
         now.name.clone_from(&self.name);
         now.id = self.id.to_string();
@@ -87,8 +85,8 @@ impl Watch {
         Ok(now)
     }
 
-    async fn is_there(&self) -> bool {
-        self.reference.any(self.id.as_str()).await.is_ok()
+    async fn exists(&self) -> bool {
+        self.engine.engine.inspect(self.id.as_str()).await.is_ok()
     }
 }
 
@@ -126,7 +124,7 @@ fn shown(usage: Usage) -> wire::Stats {
             max_usage: memory.highest_usage.unwrap_or(0),
             stats: memory.details,
             failcnt: memory.failures,
-            // Without a limit, the machine is one.
+            // Without a limit, Docker reports the machine's memory.
             limit: memory.limit.unwrap_or(u64::MAX).min(usage.machine_memory),
         },
         networks: usage.interfaces.into_iter().map(interface).collect(),

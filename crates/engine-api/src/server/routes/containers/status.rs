@@ -1,37 +1,31 @@
-//! The state of a container as people read it.
+//! The `Status` column of `ps`.
 
+use shoal_engine::{Snapshot, container::health::HealthStatus, standalone::Status};
 use shoal_types::Timestamp;
 
-use crate::engine::{ContainerInfo, ContainerState};
-
 /// `Up 5 minutes`, `Exited (1) 2 hours ago` (moby `daemon/container/state.go`).
-pub(super) fn status(container: &ContainerInfo, now: Timestamp) -> String {
-    let since = |at: Timestamp| human_duration(now.since(at).as_secs());
-    match container.state {
-        ContainerState::Created => "Created".to_owned(),
-        ContainerState::Running => {
-            let health = match container.health.as_ref().map(|health| health.status) {
-                Some("starting") => " (health: starting)".to_owned(),
-                Some(status) => format!(" ({status})"),
+pub(super) fn status(container: &Snapshot, now: Timestamp) -> String {
+    let since =
+        |at: Option<Timestamp>| human_duration(now.since(at.unwrap_or(Timestamp::EPOCH)).as_secs());
+    let (observed, code) = (&container.observed, container.exit_code());
+    let (started, finished) = (
+        observed.run.started,
+        observed.run.end.as_ref().map(|end| end.at),
+    );
+    match container.status() {
+        Status::Created => "Created".to_owned(),
+        Status::Running => {
+            let health = match observed.health.as_ref().map(|health| health.status) {
+                Some(HealthStatus::Starting) => " (health: starting)".to_owned(),
+                Some(status) => format!(" ({})", status.as_str()),
                 None => String::new(),
             };
-            format!("Up {}{health}", since(container.started_at))
+            format!("Up {}{health}", since(started))
         }
-        ContainerState::Paused => format!("Up {} (Paused)", since(container.started_at)),
-        ContainerState::Restarting => format!(
-            "Restarting ({}) {} ago",
-            container.exit_code,
-            since(container.finished_at)
-        ),
-        ContainerState::Removing => "Removal In Progress".to_owned(),
-        ContainerState::Dead => "Dead".to_owned(),
-        ContainerState::Exited => {
-            format!(
-                "Exited ({}) {} ago",
-                container.exit_code,
-                since(container.finished_at)
-            )
-        }
+        Status::Paused => format!("Up {} (Paused)", since(started)),
+        Status::Restarting => format!("Restarting ({code}) {} ago", since(finished)),
+        Status::Removing => "Removal In Progress".to_owned(),
+        Status::Exited => format!("Exited ({code}) {} ago", since(finished)),
     }
 }
 

@@ -12,6 +12,7 @@ use shoal_api_types::DetachKeys;
 use shoal_engine::{
     EngineError, PendingStreams, StreamRequest, Streams,
     runtime::{ExecStreams, TerminalSize},
+    standalone::Status,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy},
@@ -21,7 +22,6 @@ use tokio_util::io::ReaderStream;
 
 use super::exec_drain::until;
 use crate::{
-    engine::{ContainerInfo, ContainerState},
     server::{
         Engine,
         body::read,
@@ -69,35 +69,36 @@ pub(super) struct Place {
 impl Place {
     /// What the query of a request to attach asks for.
     pub(super) async fn of(engine: &Engine, id: &str, query: &Query) -> ApiResult<Self> {
-        let container = engine.any(id).await?;
-        if container.state == ContainerState::Paused {
+        let container = engine.engine.inspect(id).await?;
+        if container.status() == Status::Paused {
             let message = format!(
                 "container {} is paused, unpause the container before attach",
-                container.id
+                container.id()
             );
             return Err(ApiError::new(StatusCode::CONFLICT, message));
         }
-        let keys = detach_keys(query, container.spec.tty)?;
+        let keys = detach_keys(query, container.spec().tty)?;
         let wish = StreamRequest {
             stdin: query.flag("stdin"),
             stdout: query.flag("stdout"),
             stderr: query.flag("stderr"),
         };
         let past = if query.flag("logs") && container.log.keeps_output() {
-            let past = logs::past(engine, &container, wish.stdout, wish.stderr).await?;
+            let past = logs::past(engine, &container, wish.stdout, wish.stderr);
             Some(past.boxed())
         } else {
             None
         };
         let attachment = if query.flag("stream") {
-            Some(engine.own()?.attach(container.id.as_str(), wish).await?)
+            Some(engine.engine.attach(container.id().as_str(), wish).await?)
         } else {
             None
         };
         Ok(Self {
-            is_framed: !container.spec.tty,
+            is_framed: !container.spec().tty,
             keys,
-            ends_alone: !wish.stdin || own_input(engine, &container),
+            ends_alone: !wish.stdin
+                || (container.desired.blueprint.host.stdin_once && !container.spec().tty),
             past,
             attachment,
         })
@@ -123,16 +124,6 @@ impl Place {
             let _ = client.shutdown().await;
         }
     }
-}
-
-/// Whether the container's input ends with its first client.
-fn own_input(engine: &Engine, container: &ContainerInfo) -> bool {
-    let own = engine.local.own();
-    let found = own.and_then(|own| own.find(container.id.as_str()).ok());
-    found.is_some_and(|found| {
-        let blueprint = &found.desired.blueprint;
-        blueprint.host.stdin_once && !blueprint.spec.tty
-    })
 }
 
 /// Between a client and a container, until the container has ended or the client has gone or detached. With `ends_alone` the
@@ -243,7 +234,7 @@ pub(crate) async fn start_exec(
 ) -> ApiResult<Response> {
     let body = read(std::mem::take(request.body_mut())).await?;
     let asked: wire::ExecStart = json::from_slice(&body)?;
-    let own = engine.own()?;
+    let own = engine.engine;
     let exec = own.exec(&id)?;
     // Clients read the output as they say here, whatever the process has.
     let is_framed = !asked.tty;
@@ -393,6 +384,6 @@ pub(crate) async fn resize_exec(
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    engine.own()?.resize_exec(&id, size(&query)?)?;
+    engine.engine.resize_exec(&id, size(&query)?)?;
     Ok(StatusCode::OK)
 }

@@ -10,21 +10,25 @@ use axum::{
     extract::{Path, State},
 };
 use http::StatusCode;
-use shoal_engine::image::{HELLO_LABEL, HELLO_REFERENCE, ParseReferenceError, Reference};
+use shoal_engine::image::{
+    Digest, HELLO_LABEL, HELLO_REFERENCE, Image, ImageId, ParseReferenceError, Reference, Removal,
+    Removed,
+};
+use shoal_engine::image_labels;
 use shoal_types::Timestamp;
 
 pub(crate) use self::search::search;
 use self::transfer::with_tag;
 use crate::{
     convert,
-    engine::{EngineError, ImageDetails, ImageInfo, Removed},
     server::{
         Engine,
         body::Json,
+        engine_errors::{remove_error, tag_error},
         error::{ApiError, ApiResult},
         filters::Filters,
         query::Query,
-        routes::{now, set},
+        routes::now,
         version::ApiVersion,
     },
     wire,
@@ -47,26 +51,25 @@ pub(crate) async fn list(
 ) -> ApiResult<Json<Vec<wire::ImageSummary>>> {
     let filters = query.filters(FILTERS)?;
     let until = filters.earliest_until(now())?;
-    let before = created(&engine, &filters, "before")
-        .await?
-        .into_iter()
-        .min();
-    let since = created(&engine, &filters, "since").await?.into_iter().max();
+    let before = created(&engine, &filters, "before")?.into_iter().min();
+    let since = created(&engine, &filters, "since")?.into_iter().max();
     let dangling = filters.flag("dangling")?;
-    let mut images = engine.local.images().await?;
-    images.retain_mut(|image| {
-        let is_in_time = until.is_none_or(|until| image.created <= until)
-            && before.is_none_or(|other| image.created < other)
-            && since.is_none_or(|other| image.created > other);
-        is_in_time
+    let mut images = engine.engine.list_images();
+    images.retain(|(image, _)| {
+        let (created, labels) = (convert::image_created(image), image_labels(Some(image)));
+        until.is_none_or(|until| created <= until)
+            && before.is_none_or(|other| created < other)
+            && since.is_none_or(|other| created > other)
             && dangling.is_none_or(|wanted| wanted == image.repo_tags.is_empty())
-            && filters.labels("label", &image.labels)
-            && !filters.spares("label!", &image.labels)
-            && keep_references(&filters, image)
+            && filters.labels("label", &labels)
+            && !filters.spares("label!", &labels)
     });
-    // Newest first, as Docker's client prints them.
-    images.sort_by_key(|image| std::cmp::Reverse(image.created));
-    let mut images: Vec<_> = images.into_iter().map(summary).collect();
+    images.sort_by_key(|(image, _)| std::cmp::Reverse(convert::image_created(image)));
+    let images = images
+        .iter()
+        .map(|(image, containers)| convert::image_summary(image, *containers));
+    let mut images: Vec<_> = images.collect();
+    images.retain_mut(|image| keep_references(&filters, image));
     if has_virtual_size(version) {
         for image in &mut images {
             image.virtual_size = image.size;
@@ -75,25 +78,27 @@ pub(crate) async fn list(
     Ok(Json(images))
 }
 
-/// Clients of older versions look for the size under two names.
+/// Before API 1.44, the size is also reported as `VirtualSize`.
 fn has_virtual_size(version: Option<Extension<ApiVersion>>) -> bool {
     version.is_some_and(|Extension(version)| version.minor < 44)
 }
 
 /// The creation times of the images that the filter `key` names.
-async fn created(engine: &Engine, filters: &Filters, key: &str) -> ApiResult<Vec<Timestamp>> {
+fn created(engine: &Engine, filters: &Filters, key: &str) -> ApiResult<Vec<Timestamp>> {
     let mut times = Vec::new();
     for image in filters.get(key) {
-        times.push(engine.local.image(image).await?.info.created);
+        times.push(convert::image_created(
+            &*engine.engine.inspect_image(image)?,
+        ));
     }
     Ok(times)
 }
 
 /// The built-in image is part of the program: while no container uses it, it is neither counted as disk usage nor pruned.
-fn is_idle_builtin(image: &ImageInfo) -> bool {
-    image.containers == 0
+fn is_idle_builtin(image: &Image, containers: usize) -> bool {
+    containers == 0
         && image.repo_tags == [HELLO_REFERENCE]
-        && image.labels.contains_key(HELLO_LABEL)
+        && image_labels(Some(image)).contains_key(HELLO_LABEL)
 }
 
 /// Refuses a malformed reference. The error for one that is too long states the limit.
@@ -109,7 +114,7 @@ fn check_reference(text: &str) -> ApiResult<()> {
     }))
 }
 
-/// Refuses a name that no image can get.
+/// Refuses a name that cannot be given to an image.
 fn check_target(text: &str) -> ApiResult<()> {
     check_reference(text)?;
     let target = Reference::parse_target(text);
@@ -120,7 +125,7 @@ fn check_target(text: &str) -> ApiResult<()> {
 
 /// Keeps the names that are asked for, by shell patterns on the familiar name with its tag or digest or without:
 /// `nginx`, `nginx:1.*`, `*/app:latest`. False when none is left.
-fn keep_references(filters: &Filters, image: &mut ImageInfo) -> bool {
+fn keep_references(filters: &Filters, image: &mut wire::ImageSummary) -> bool {
     let is_wanted = |reference: &String| {
         filters.any("reference", |pattern| {
             let (pattern, familiar) = (familiar(pattern), familiar(reference));
@@ -134,7 +139,7 @@ fn keep_references(filters: &Filters, image: &mut ImageInfo) -> bool {
     image.repo_tags.retain(is_wanted);
     image.repo_digests.retain(is_wanted);
     let has_none = image.repo_tags.is_empty() && image.repo_digests.is_empty();
-    // An image without names is there when names are not asked for.
+    // An unnamed image is listed unless there is a reference filter.
     !has_none || had_none && filters.any("reference", |_| false)
 }
 
@@ -154,47 +159,33 @@ fn glob(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-pub(crate) fn summary(image: ImageInfo) -> wire::ImageSummary {
-    wire::ImageSummary {
-        containers: image.containers,
-        created: image.created.0.div_euclid(1_000_000_000),
-        id: image.id,
-        labels: Some(image.labels).filter(|labels| !labels.is_empty()),
-        parent_id: String::new(),
-        repo_digests: image.repo_digests,
-        repo_tags: image.repo_tags,
-        shared_size: -1,
-        size: i64::try_from(image.size).unwrap_or(i64::MAX),
-        virtual_size: 0,
-    }
+/// Returns the digest and size of each distinct layer.
+fn layers(image: &Image) -> BTreeMap<Digest, u64> {
+    let digests = image.diff_ids().iter().cloned();
+    digests.zip(image.layer_sizes.iter().copied()).collect()
 }
 
-/// What each takes on the disk, and all together: layers that several have are there once.
-pub(crate) fn usage(mut images: Vec<ImageInfo>) -> (Vec<wire::ImageSummary>, i64) {
-    images.retain(|image| !is_idle_builtin(image));
-    let mut layers: BTreeMap<String, (u64, bool)> = BTreeMap::new();
-    for (digest, size) in images.iter().flat_map(|image| &image.layer_sizes) {
-        let known = layers.entry(digest.clone());
-        known
-            .and_modify(|(_, is_shared)| *is_shared = true)
-            .or_insert((*size, false));
-    }
-    let sum = |sizes: &mut dyn Iterator<Item = u64>| {
-        i64::try_from(sizes.sum::<u64>()).unwrap_or(i64::MAX)
-    };
-    let shown = images.into_iter().map(|image| {
-        let shared = image
-            .layer_sizes
-            .iter()
-            .filter(|(digest, _)| layers[*digest].1);
-        let shared_size = sum(&mut shared.map(|(_, size)| *size));
-        wire::ImageSummary {
-            shared_size,
-            ..summary(image)
+/// Returns the disk usage of each image and the total, which counts shared layers once.
+pub(crate) fn usage(engine: &Engine) -> (Vec<wire::ImageSummary>, i64) {
+    let mut images = engine.engine.list_images();
+    images.retain(|(image, containers)| !is_idle_builtin(image, *containers));
+    let (mut all, mut shared) = (BTreeMap::new(), BTreeMap::new());
+    for (digest, size) in images.iter().flat_map(|(image, _)| layers(image)) {
+        if all.insert(digest.clone(), size).is_some() {
+            shared.insert(digest, size);
         }
+    }
+    let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+    let shown = images.iter().map(|(image, containers)| wire::ImageSummary {
+        shared_size: signed(
+            layers(image)
+                .keys()
+                .filter_map(|digest| shared.get(digest))
+                .sum(),
+        ),
+        ..convert::image_summary(image, *containers)
     });
-    let shown = shown.collect();
-    (shown, sum(&mut layers.values().map(|(size, _)| *size)))
+    (shown.collect(), signed(all.values().sum()))
 }
 
 pub(crate) async fn inspect(
@@ -203,8 +194,8 @@ pub(crate) async fn inspect(
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::ImageInspect>> {
-    check_platform(&engine, &name, &query).await?;
-    let mut image = details(engine.local.image(&name).await?);
+    check_platform(&engine, &name, &query)?;
+    let mut image = convert::image_inspect(&*engine.engine.inspect_image(&name)?);
     if has_virtual_size(version) {
         image.virtual_size = image.size;
     }
@@ -216,18 +207,28 @@ pub(crate) async fn history(
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::History>>> {
-    check_platform(&engine, &name, &query).await?;
-    Ok(Json(steps(engine.local.image(&name).await?)))
+    check_platform(&engine, &name, &query)?;
+    Ok(Json(convert::image_history(
+        &*engine.engine.inspect_image(&name)?,
+    )))
 }
 
 /// Refuses a request for another platform than the image is for.
-async fn check_platform(engine: &Engine, name: &str, query: &Query) -> ApiResult<()> {
+fn check_platform(engine: &Engine, name: &str, query: &Query) -> ApiResult<()> {
     let Some(wanted) = transfer::platform(query)? else {
         return Ok(());
     };
-    let image = engine.local.image(name).await?;
-    let variant = Some(image.variant).filter(|variant| !variant.is_empty());
-    let parts = [Some(image.os), Some(image.architecture), variant];
+    let image = engine.engine.inspect_image(name)?;
+    let config = image.config.oci();
+    let variant = config
+        .variant()
+        .clone()
+        .filter(|variant| !variant.is_empty());
+    let parts = [
+        Some(config.os().to_string()),
+        Some(config.architecture().to_string()),
+        variant,
+    ];
     let has = parts.into_iter().flatten().collect::<Vec<_>>().join("/");
     if has.parse().is_ok_and(|has| wanted.fits(&has)) {
         return Ok(());
@@ -236,75 +237,6 @@ async fn check_platform(engine: &Engine, name: &str, query: &Query) -> ApiResult
         "image with reference {name} was found but does not provide the specified platform ({wanted}): it is for {has}"
     );
     Err(ApiError::new(StatusCode::NOT_FOUND, message))
-}
-
-fn details(image: ImageDetails) -> wire::ImageInspect {
-    let ImageDetails { info, settings, .. } = image;
-    let some = |list: Vec<String>| Some(list).filter(|l| !l.is_empty());
-    wire::ImageInspect {
-        id: info.id,
-        repo_tags: info.repo_tags,
-        repo_digests: info.repo_digests,
-        parent: image.parent,
-        comment: image.comment,
-        created: info.created.into(),
-        author: image.author,
-        config: wire::ImageConfig {
-            user: settings.user,
-            exposed_ports: set(&settings.exposed_ports),
-            env: Some(settings.env),
-            cmd: some(settings.cmd),
-            healthcheck: settings.health.as_ref().map(convert::health_check),
-            volumes: Some(set(&settings.volumes)).filter(|v| !v.is_empty()),
-            working_dir: settings.working_dir,
-            entrypoint: some(settings.entrypoint),
-            on_build: some(settings.on_build),
-            labels: Some(info.labels).filter(|l| !l.is_empty()),
-            stop_signal: settings.stop_signal,
-            shell: settings.shell,
-            ..wire::ImageConfig::default()
-        },
-        architecture: image.architecture,
-        variant: image.variant,
-        os: image.os,
-        size: i64::try_from(info.size).unwrap_or(i64::MAX),
-        graph_driver: wire::DriverData {
-            data: None,
-            name: "overlay2".to_owned(),
-        },
-        metadata: wire::ImageMetadata {
-            last_tag_time: image.tagged.map(Into::into).unwrap_or_default(),
-        },
-        root_fs: wire::RootFs {
-            kind: "layers".to_owned(),
-            layers: image.layers,
-        },
-        ..wire::ImageInspect::default()
-    }
-}
-
-/// Newest first; only the newest step has an id, since the others are no images of their own.
-fn steps(image: ImageDetails) -> Vec<wire::History> {
-    let tags = image.info.repo_tags;
-    let newest = wire::History {
-        id: image.info.id,
-        tags: Some(tags).filter(|t| !t.is_empty()),
-        ..wire::History::default()
-    };
-    let unnamed = wire::History {
-        id: "<missing>".to_owned(),
-        ..wire::History::default()
-    };
-    let heads = std::iter::once(newest).chain(std::iter::repeat(unnamed));
-    let steps = image.history.into_iter().rev();
-    let steps = steps.zip(heads).map(|(item, head)| wire::History {
-        comment: item.comment,
-        created: item.created.0.div_euclid(1_000_000_000),
-        created_by: item.created_by,
-        size: i64::try_from(item.size).unwrap_or(i64::MAX),
-        ..head
-    });
-    steps.collect()
 }
 
 pub(crate) async fn tag(
@@ -320,8 +252,9 @@ pub(crate) async fn tag(
         )));
     }
     check_target(&target)?;
-    engine.local.tag_image(&name, &target).await?;
-    let id = engine.local.image(&target).await?.info.id;
+    let tagged = engine.engine.images().tag(&name, &target).await;
+    tagged.map_err(|error| tag_error(&name, error))?;
+    let id = engine.engine.inspect_image(&target)?.id.to_string();
     let attributes = [("name", familiar(&target))];
     engine.journal.note("image", "tag", &id, attributes);
     Ok(StatusCode::CREATED)
@@ -335,11 +268,13 @@ pub(crate) async fn remove(
     if query.has("platforms") {
         return Err(ApiError::not_yet("removing single platforms of an image"));
     }
-    let id = engine.local.image(&name).await?.info.id;
-    let removed = engine
-        .local
-        .remove_image(&name, query.flag("force"), !query.flag("noprune"))
-        .await?;
+    let id = engine.engine.inspect_image(&name)?.id.clone();
+    let removal = Removal {
+        force: query.flag("force"),
+        keep_parents: query.flag("noprune"),
+    };
+    let removed = engine.engine.remove_image(&name, removal).await;
+    let removed = removed.map_err(|error| remove_error(&name, error))?;
     note_removed(&engine, &id, &removed);
     Ok(Json(removed.into_iter().map(deleted_item).collect()))
 }
@@ -351,24 +286,26 @@ fn deleted_item(removed: Removed) -> wire::DeleteItem {
             deleted: String::new(),
         },
         Removed::Deleted(deleted) => wire::DeleteItem {
-            deleted,
+            deleted: deleted.to_string(),
             untagged: String::new(),
         },
     }
 }
 
-fn note_removed(engine: &Engine, id: &str, removed: &[Removed]) {
+fn note_removed(engine: &Engine, id: &ImageId, removed: &[Removed]) {
     for step in removed {
         let action = match step {
             Removed::Untagged(_) => "untag",
             Removed::Deleted(deleted) if deleted == id => "delete",
             Removed::Deleted(_) => continue,
         };
-        engine.journal.note("image", action, id, [("name", id)]);
+        engine
+            .journal
+            .note("image", action, id.as_str(), [("name", id.as_str())]);
     }
 }
 
-/// The name as people write it.
+/// Strips Docker Hub's registry and `library/` from a name.
 fn familiar(reference: &str) -> &str {
     let of_hub = ["index.docker.io/", "docker.io/"];
     let found = of_hub.iter().find_map(|hub| reference.strip_prefix(hub));
@@ -384,7 +321,7 @@ pub(crate) fn repository(reference: &str) -> &str {
     &name[..end]
 }
 
-/// Removes images that no container has: those without a name, with `dangling=false` all of them.
+/// Removes unused images: the untagged ones, or all with `dangling=false`.
 pub(crate) async fn prune(
     State(engine): State<Engine>,
     query: Query,
@@ -393,48 +330,55 @@ pub(crate) async fn prune(
     let until = filters.until(now())?;
     let dangling = filters.flag("dangling")?.unwrap_or(true);
     let mut pruned = wire::ImagesPruned::default();
-    let mut layers = BTreeMap::new();
-    for image in engine.local.images().await? {
-        // What services pulled by digest has no tag, and nothing else would ever remove it.
+    let mut freed = BTreeMap::new();
+    for (image, containers) in engine.engine.list_images() {
+        let labels = image_labels(Some(&image));
+        // This includes images that services pulled by digest, which nothing else removes.
         let is_dangling = image.repo_tags.is_empty();
-        if image.containers != 0
-            || is_idle_builtin(&image)
+        if containers != 0
+            || is_idle_builtin(&image, containers)
             || dangling && !is_dangling
-            || !filters.labels("label", &image.labels)
-            || filters.spares("label!", &image.labels)
-            || until.is_some_and(|until| image.created > until)
+            || !filters.labels("label", &labels)
+            || filters.spares("label!", &labels)
+            || until.is_some_and(|until| convert::image_created(&image) > until)
         {
             continue;
         }
-        // By its names one after another, so that nothing has to be forced; the last one takes the image along.
-        let mut names = [image.repo_tags, image.repo_digests].concat();
+        // Removing each name in turn needs no force. The image is deleted with its last name.
+        let mut names = [&image.repo_tags[..], &image.repo_digests].concat();
         if names.is_empty() {
-            names.push(image.id.clone());
+            names.push(image.id.to_string());
         }
         for name in names {
-            match engine.local.remove_image(&name, false, true).await {
+            let removal = Removal {
+                force: false,
+                keep_parents: false,
+            };
+            let removed = engine.engine.remove_image(&name, removal).await;
+            match removed.map_err(|error| remove_error(&name, error)) {
                 Ok(removed) => {
                     note_removed(&engine, &image.id, &removed);
                     let is_gone = |step: &Removed| *step == Removed::Deleted(image.id.clone());
                     if removed.iter().any(is_gone) {
-                        layers.extend(image.layer_sizes.clone());
+                        freed.extend(layers(&image));
                     }
                     let deleted = pruned.deleted.get_or_insert_default();
                     deleted.extend(removed.into_iter().map(deleted_item));
                 }
-                // Gone with another name, or a container has come meanwhile.
-                Err(EngineError::NotFound { .. } | EngineError::Conflict(_)) => {}
-                Err(error) => return Err(error.into()),
+                // It was deleted with another name, or a new container uses it.
+                Err(error)
+                    if matches!(error.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) => {}
+                Err(error) => return Err(error),
             }
         }
     }
-    // Each layer counts once, and not while another image has it.
-    for image in engine.local.images().await? {
-        for digest in image.layer_sizes.keys() {
-            layers.remove(digest);
+    // Layers that other images use were not freed.
+    for (image, _) in engine.engine.list_images() {
+        for digest in image.diff_ids() {
+            freed.remove(digest);
         }
     }
-    pruned.reclaimed = layers.values().sum();
+    pruned.reclaimed = freed.values().sum();
     engine.journal.note_pruned("image", pruned.reclaimed);
     Ok(Json(pruned))
 }

@@ -44,7 +44,7 @@ pub(crate) async fn search(
             .map_err(|_| ApiError::bad_request(format!("invalid filter 'stars={text}'")))?;
         stars = stars.max(least);
     }
-    let images = engine.images("searching registries")?;
+    let images = engine.engine.images();
     let found = images.search(term, limit).await;
     let found = found.map_err(|error| {
         ApiError::new(http::StatusCode::SERVICE_UNAVAILABLE, with_causes(&error))

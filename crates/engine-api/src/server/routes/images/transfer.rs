@@ -1,37 +1,30 @@
-//! Images on their way: from and to registries, archives and file systems.
+//! Pulls, pushes, imports, loads and saves images.
 
 use axum::{
     body::Body,
     extract::{Path, State},
     response::Response,
 };
-use http::HeaderMap;
-use shoal_engine::image::{
-    self, Extent, ImageStore, Platform, PushError, RegistryAuth, RegistryError,
-};
+use http::{HeaderMap, StatusCode};
+use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, RegistryError};
 use tokio_util::io::ReaderStream;
 
 use super::{check_platform, check_reference, check_target, familiar, repository as name_of};
 use crate::{
-    engine::{EngineError, ImportRequest, Progress, ProgressSink, progress},
     server::{
         Engine,
         body::{Json, reader, registry_auth},
+        engine_errors::{failed, pull_error, resolve_error},
         error::{ApiError, ApiResult, with_causes},
+        progress::progress,
         query::Query,
         stream,
     },
     wire,
 };
 
-impl Engine {
-    /// The node's images themselves, for what needs more than [`LocalEngine`](crate::engine::LocalEngine) says of them.
-    pub(super) fn images(&self, what: &'static str) -> ApiResult<ImageStore> {
-        let own = self.local.own();
-        own.map(|own| own.images().clone())
-            .ok_or_else(|| ApiError::not_yet(what))
-    }
-}
+/// The buffer between the task that writes an archive and the response.
+const PIPE_BYTES: usize = 256 << 10;
 
 /// Pull or import.
 pub(crate) async fn create(
@@ -56,36 +49,30 @@ async fn pull(
     let tag = query.text("tag");
     let reference = with_tag(image, tag);
     check_reference(&reference)?;
-    // As in Docker a name alone stands for everything that the repository has.
+    // As in Docker, a name without a tag selects all tags.
     let all_tags_of = (tag.is_empty() && reference != image).then(|| image.to_owned());
-    let (header, auth) = credentials(headers);
-    // What others run comes in another way, since this node will not.
+    let auth = credentials(headers);
     let foreign = platform(query)?.filter(|platform| !platform.fits(&Platform::host()));
-    let foreign = match foreign {
-        Some(platform) => Some((engine.images("images of other platforms")?, platform)),
-        None => None,
-    };
-    let (lines_in, lines) = progress();
+    let (sink, lines) = progress();
     let work = async move {
-        let header = header.as_deref();
+        let images = engine.engine.images();
         let references = match all_tags_of {
             None => vec![reference],
             Some(repository) => {
-                let tags = engine.local.repository_tags(&repository, header).await?;
-                let tagged = tags.iter().map(|tag| format!("{repository}:{tag}"));
-                tagged.collect()
+                let tags = images.tags(&repository, auth.clone()).await;
+                let tags = tags.map_err(|error| resolve_error(&repository, error))?;
+                tags.iter()
+                    .map(|tag| format!("{repository}:{tag}"))
+                    .collect()
             }
         };
         for reference in references {
-            if let Some((images, platform)) = &foreign {
-                let sink = sink(lines_in.clone());
-                let pulled = images.pull_for(&reference, platform.clone(), auth.clone(), sink);
-                pulled.await.map_err(|error| pull_error(&error))?;
-            } else {
-                let sink = lines_in.clone();
-                let pulled = engine.local.pull_image(&reference, header, None, sink);
-                pulled.await?;
-            }
+            let platform = foreign.clone().unwrap_or_else(Platform::host);
+            let pulled = images.pull_for(&reference, platform, auth.clone(), sink.clone());
+            pulled.await.map_err(|error| match foreign {
+                Some(_) => foreign_pull_error(&error),
+                None => pull_error(&reference, error),
+            })?;
             let familiar = familiar(&reference);
             engine
                 .journal
@@ -106,21 +93,13 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
     if !reference.is_empty() {
         check_target(&reference)?;
     }
-    let foreign = match platform(query)?.filter(|platform| *platform != Platform::host()) {
-        Some(platform) => Some((engine.images("images of other platforms")?, platform)),
-        None => None,
-    };
-    let request = ImportRequest {
-        reference,
-        message: query.text("message").to_owned(),
-        changes: query.all("changes").map(str::to_owned).collect(),
-        platform: String::new(),
-    };
-    let (sink, lines) = progress();
+    let platform = platform(query)?.unwrap_or_else(Platform::host);
+    let message = query.text("message").to_owned();
+    let changes: Vec<String> = query.all("changes").map(str::to_owned).collect();
     let archive = match query.text("fromSrc") {
         "-" => reader(body),
         url => {
-            let file = engine.images("importing from a URL")?.download(url).await;
+            let file = engine.engine.images().download(url).await;
             let file = file.map_err(|error| {
                 let text = format!("fromSrc {url}: {}", with_causes(&error));
                 ApiError::bad_request(shoal_build::without_login(&text))
@@ -129,20 +108,16 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
         }
     };
     let work = async move {
-        let named = request.reference.clone();
-        let id = if let Some((images, platform)) = foreign {
-            let name = Some(named.as_str()).filter(|name| !name.is_empty());
-            let (message, changes) = (&request.message, &request.changes);
-            let imported = images
-                .import_for(archive, platform, name, message, changes)
-                .await;
-            let image = imported.map_err(|error| ApiError::bad_request(with_causes(&error)))?;
-            image.id.to_string()
-        } else {
-            engine.local.import_image(archive, request, sink).await?
-        };
-        if !named.is_empty() {
-            let name = [("name", familiar(&named))];
+        let name = Some(reference.as_str()).filter(|name| !name.is_empty());
+        let imported = engine
+            .engine
+            .images()
+            .import_for(archive, platform, name, &message, &changes)
+            .await;
+        let image = imported.map_err(|error| ApiError::bad_request(with_causes(&error)))?;
+        let id = image.id.to_string();
+        if let Some(name) = name {
+            let name = [("name", familiar(name))];
             engine.journal.note("image", "tag", &id, name);
         }
         engine
@@ -153,7 +128,7 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
             ..wire::Progress::default()
         }])
     };
-    stream::with_progress(lines, work).await
+    stream::with_progress(progress().1, work).await
 }
 
 pub(crate) async fn load(
@@ -162,12 +137,8 @@ pub(crate) async fn load(
     body: Body,
 ) -> ApiResult<Response> {
     let platform = platform(&query)?;
-    let images = match &platform {
-        Some(_) => Some(engine.images("loading one platform of an archive")?),
-        None => None,
-    };
-    let (sink_in, lines) = progress();
-    // As in Docker silence is the default, and lines that nobody wants go nowhere.
+    let (sink, lines) = progress();
+    // As in Docker, `quiet` is the default.
     let lines = if query.has("quiet") && !query.flag("quiet") {
         lines
     } else {
@@ -175,22 +146,19 @@ pub(crate) async fn load(
     };
     let archive = reader(body);
     let work = async move {
-        let loaded = if let Some(images) = images {
-            let loaded = images.load_for(archive, platform, sink(sink_in)).await;
-            let loaded = loaded.map_err(|error| with_causes(&error));
-            loaded.map(|loaded| loaded.iter().map(ToString::to_string).collect())
-        } else {
-            let loaded = engine.local.load_images(archive, sink_in).await;
-            loaded.map_err(|error| with_causes(&error))
-        };
+        let loaded = engine
+            .engine
+            .images()
+            .load_for(archive, platform, sink)
+            .await;
         let loaded: Vec<String> = match loaded {
-            Ok(loaded) => loaded,
-            // Docker has said that all is well before it reads the archive.
-            Err(message) => return Ok(vec![wire::Progress::failure(message)]),
+            Ok(loaded) => loaded.iter().map(ToString::to_string).collect(),
+            // Docker sends status 200 before it reads the archive.
+            Err(error) => return Ok(vec![wire::Progress::failure(with_causes(&error))]),
         };
         for name in &loaded {
-            if let Ok(image) = engine.local.image(name).await {
-                let id = &*image.info.id;
+            if let Ok(image) = engine.engine.inspect_image(name) {
+                let id = image.id.as_str();
                 engine.journal.note("image", "load", id, [("name", id)]);
             }
         }
@@ -215,8 +183,8 @@ pub(crate) async fn save_one(
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
-    check_platform(&engine, &name, &query).await?;
-    save(&engine, &[name]).await
+    check_platform(&engine, &name, &query)?;
+    save(&engine, &[name])
 }
 
 pub(crate) async fn save_many(State(engine): State<Engine>, query: Query) -> ApiResult<Response> {
@@ -225,32 +193,39 @@ pub(crate) async fn save_many(State(engine): State<Engine>, query: Query) -> Api
         return Err(ApiError::bad_request("no image was named (names)"));
     }
     for name in names.iter().flat_map(|name| all_tags(&engine, name)) {
-        check_platform(&engine, &name, &query).await?;
+        check_platform(&engine, &name, &query)?;
     }
-    save(&engine, &names).await
+    save(&engine, &names)
 }
 
-/// A repository's name alone stands for all of its tags.
+/// Expands a repository name without a tag to all of its local tags.
 fn all_tags(engine: &Engine, name: &str) -> Vec<String> {
     let is_bare = !name.rsplit('/').next().unwrap_or(name).contains([':', '@']);
-    let own = engine.local.own().filter(|_| is_bare);
-    match own.and_then(|own| own.images().local_tags(name).ok()) {
+    let tags = is_bare.then(|| engine.engine.images().local_tags(name).ok());
+    match tags.flatten() {
         Some(tags) if !tags.is_empty() => tags.iter().map(|tag| format!("{name}:{tag}")).collect(),
         _ => vec![name.to_owned()],
     }
 }
 
-async fn save(engine: &Engine, names: &[String]) -> ApiResult<Response> {
-    let names: &Vec<String> = &names
+fn save(engine: &Engine, names: &[String]) -> ApiResult<Response> {
+    let names: Vec<String> = names
         .iter()
         .flat_map(|name| all_tags(engine, name))
         .collect();
-    let archive = engine.local.save_images(names).await?;
-    for name in names {
-        let id = engine.local.image(name).await?.info.id;
-        engine.journal.note("image", "save", &id, [("name", &*id)]);
+    let found = names.iter().map(|name| engine.engine.inspect_image(name));
+    for image in found.collect::<Result<Vec<_>, _>>()? {
+        let id = image.id.as_str();
+        engine.journal.note("image", "save", id, [("name", id)]);
     }
-    // An error in the middle cuts the connection, so that no client takes a half archive for a whole one.
+    let (archive, writer) = tokio::io::duplex(PIPE_BYTES);
+    let images = engine.engine.images().clone();
+    tokio::spawn(async move {
+        // The client has disconnected, or receives a truncated archive.
+        if let Err(error) = images.save(&names, writer).await {
+            tracing::warn!(error = with_causes(&error), "failed to save images");
+        }
+    });
     let mut response = Response::new(Body::from_stream(ReaderStream::with_capacity(
         archive,
         64 << 10,
@@ -268,25 +243,29 @@ pub(crate) async fn distribution(
     headers: HeaderMap,
 ) -> ApiResult<Json<wire::Distribution>> {
     check_reference(&name)?;
-    let (auth, _) = credentials(&headers);
-    let found = engine.local.distribution(&name, auth.as_deref()).await?;
+    let found = engine
+        .engine
+        .images()
+        .resolve_digest(&name, credentials(&headers))
+        .await;
+    let found = found.map_err(|error| resolve_error(&name, error))?;
     let platforms = found.platforms.into_iter().map(|p| wire::OciPlatform {
         architecture: p.architecture,
         os: p.os,
-        variant: p.variant,
+        variant: p.variant.unwrap_or_default(),
         ..wire::OciPlatform::default()
     });
     Ok(Json(wire::Distribution {
         descriptor: wire::Descriptor {
-            media_type: found.media_type,
-            digest: found.digest,
-            size: i64::try_from(found.size).unwrap_or(i64::MAX),
+            media_type: found.descriptor.media_type,
+            digest: found.descriptor.digest.to_string(),
+            size: i64::try_from(found.descriptor.size).unwrap_or(i64::MAX),
         },
         platforms: Some(platforms.collect()),
     }))
 }
 
-/// `repository:tag`. What the repository brings itself counts only without a tag, as in Docker.
+/// Returns `repository:tag`. As in Docker, a non-empty `tag` replaces a tag or digest in `repository`.
 pub(super) fn with_tag(repository: &str, tag: &str) -> String {
     let last = repository
         .rfind('/')
@@ -299,23 +278,18 @@ pub(super) fn with_tag(repository: &str, tag: &str) -> String {
     }
 }
 
-/// The client's credentials. Docker takes a header that it cannot read for none.
-fn credentials(headers: &HeaderMap) -> (Option<String>, Option<RegistryAuth>) {
-    let header = registry_auth(headers);
-    let read = header.as_deref().map(RegistryAuth::from_header);
-    match read {
-        Some(Ok(auth)) => (header, auth),
-        _ => (None, None),
-    }
+/// Returns the client's credentials. As in Docker, a malformed header is ignored.
+fn credentials(headers: &HeaderMap) -> Option<RegistryAuth> {
+    RegistryAuth::from_header(&registry_auth(headers)?).ok()?
 }
 
-/// The platform that is asked for, if it is not just any that this node runs.
+/// Parses the `platform` parameter.
 pub(super) fn platform(query: &Query) -> ApiResult<Option<Platform>> {
     let text = query.text("platform");
     if text.is_empty() {
         return Ok(None);
     }
-    // Newer routes have it as an object.
+    // Newer routes send a JSON object.
     let parts = wire::json::from_slice::<wire::OciPlatform>(text.as_bytes())
         .ok()
         .map(|platform| {
@@ -329,18 +303,7 @@ pub(super) fn platform(query: &Query) -> ApiResult<Option<Platform>> {
         .map_err(|error: image::ParsePlatformError| ApiError::bad_request(error.to_string()))
 }
 
-fn sink(progress: ProgressSink) -> image::ProgressSink {
-    image::ProgressSink::new(move |line| {
-        progress.send(Progress {
-            status: line.status,
-            id: line.id,
-            current: line.current,
-            total: line.total,
-        });
-    })
-}
-
-/// Sends an image to its registry: one tag of it, or all that the repository has here.
+/// Pushes one tag, or all local tags of a repository.
 pub(crate) async fn push(
     State(engine): State<Engine>,
     Path(name): Path<String>,
@@ -350,8 +313,8 @@ pub(crate) async fn push(
     let (name, query) = (name.as_str(), &query);
     let tag = query.text("tag");
     check_reference(name)?;
-    let images = engine.images("pushing images")?;
-    let (_, auth) = credentials(&headers);
+    let images = engine.engine.images().clone();
+    let auth = credentials(&headers);
     let is_named = name_of(name) != name;
     let references = if tag.is_empty() && !is_named {
         let tags = images.local_tags(name);
@@ -361,28 +324,27 @@ pub(crate) async fn push(
                 "An image does not exist locally with the tag: {}",
                 familiar(name)
             );
-            return Err(ApiError::new(http::StatusCode::NOT_FOUND, text));
+            return Err(ApiError::new(StatusCode::NOT_FOUND, text));
         }
         tags.iter().map(|tag| format!("{name}:{tag}")).collect()
     } else {
         vec![with_tag(name, tag)]
     };
     for reference in &references {
-        check_platform(&engine, reference, query).await?;
+        check_platform(&engine, reference, query)?;
     }
     let extent = match platform(query)? {
         Some(_) => Extent::OnePlatform,
         None => Extent::Whole,
     };
-    let (lines_in, lines) = progress();
+    let (sink, lines) = progress();
     let work = async move {
         let mut last = Vec::new();
         for reference in references {
-            let progress = sink(lines_in.clone());
             let pushed = images
-                .push_of(&reference, extent, auth.clone(), progress)
+                .push_of(&reference, extent, auth.clone(), sink.clone())
                 .await;
-            let pushed = pushed.map_err(push_error)?;
+            let pushed = pushed.map_err(|error| push_error(&error))?;
             let familiar = familiar(&reference);
             let name = [("name", name_of(familiar))];
             engine.journal.note("image", "push", familiar, name);
@@ -401,26 +363,21 @@ pub(crate) async fn push(
     stream::with_progress(lines, work).await
 }
 
-fn pull_error(error: &image::PullError) -> ApiError {
-    let text = with_causes(error);
-    match error {
-        image::PullError::Registry(error) if error.is_not_found() => EngineError::Missing(text),
-        _ => EngineError::Unavailable(text),
-    }
-    .into()
+fn foreign_pull_error(error: &image::PullError) -> ApiError {
+    let status = match error {
+        image::PullError::Registry(error) if error.is_not_found() => StatusCode::NOT_FOUND,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    ApiError::new(status, with_causes(error))
 }
 
-fn push_error(error: PushError) -> ApiError {
-    let text = with_causes(&error);
-    let error = match error {
-        PushError::Reference(_) | PushError::Digest => EngineError::Invalid(text),
-        PushError::NoTag(_) | PushError::Lookup(_) => EngineError::Missing(text),
-        PushError::Registry(RegistryError::Unauthorized { .. }) => EngineError::Unauthorized(text),
-        PushError::Registry(error) if error.is_not_found() => EngineError::Missing(text),
-        error => EngineError::Failed {
-            what: "push".to_owned(),
-            source: Box::new(error),
-        },
+fn push_error(error: &PushError) -> ApiError {
+    let status = match error {
+        PushError::Reference(_) | PushError::Digest => StatusCode::BAD_REQUEST,
+        PushError::NoTag(_) | PushError::Lookup(_) => StatusCode::NOT_FOUND,
+        PushError::Registry(RegistryError::Unauthorized { .. }) => StatusCode::UNAUTHORIZED,
+        PushError::Registry(error) if error.is_not_found() => StatusCode::NOT_FOUND,
+        _ => return failed("push", error),
     };
-    error.into()
+    ApiError::new(status, with_causes(error))
 }

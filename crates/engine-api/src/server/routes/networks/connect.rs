@@ -57,7 +57,7 @@ pub(crate) async fn disconnect(
 
 /// Resolves the network that a standalone container joins or leaves. A local network takes precedence over the swarm's.
 pub(crate) async fn locate(engine: &Engine, wish: &mut NetworkRequest) -> ApiResult<()> {
-    let own = engine.own()?;
+    let own = engine.require_real_engine()?;
     if is_bridge(engine, &wish.network) {
         BRIDGE.clone_into(&mut wish.network);
         return Ok(());

@@ -16,7 +16,7 @@ use shoal_types::object::Network;
 
 use super::{
     swarm::removal_timeout,
-    view::{ListFilter, PruneFilter, members},
+    view::{ListFilter, PruneFilter},
 };
 use crate::{
     convert,
@@ -28,6 +28,7 @@ use crate::{
         leader_proxy::{LeaderRequest, is_short},
         query::Query,
         router::Router,
+        routes::containers::network_members,
     },
     wire::{self, json},
 };
@@ -37,7 +38,7 @@ pub(crate) async fn list(
     Extension(leader): Extension<LeaderRequest>,
     query: Query,
 ) -> ApiResult<Response> {
-    let Some(own) = engine.local.own() else {
+    let Some(own) = engine.real_engine() else {
         return leader.send().await;
     };
     let add_local = |mut all: Vec<wire::NetworkInspect>| async {
@@ -69,7 +70,7 @@ pub(crate) async fn inspect(
     query: Query,
 ) -> ApiResult<Response> {
     let add_members = |mut network: wire::NetworkInspect| async {
-        network.containers = Some(members(&network.id, &engine.local.containers().await?));
+        network.containers = Some(network_members(&engine, &network.id).await?);
         Ok(network)
     };
     if matches!(query.text("scope"), "" | "local")
@@ -83,7 +84,7 @@ pub(crate) async fn inspect(
     if response.status() == StatusCode::NOT_FOUND
         && leader.method() == Method::GET
         && query.text("scope") == "swarm"
-        && let Some(local) = (engine.local.own()).and_then(|own| own.networks().find(&reference))
+        && let Some(local) = (engine.real_engine()).and_then(|own| own.networks().find(&reference))
         && router.call(caller, create_overlay(&local)).await.status() == StatusCode::CREATED
     {
         return amend(&leader, add_members).await;
@@ -114,7 +115,7 @@ pub(crate) async fn create(
     Extension(leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     let request = json::from_slice(leader.body()).ok().filter(is_local);
-    let (Some(own), Some(request)) = (engine.local.own(), request) else {
+    let (Some(own), Some(request)) = (engine.real_engine(), request) else {
         return leader.send().await;
     };
     let (new, warning) = convert::new_network(request)?;
@@ -141,7 +142,7 @@ pub(crate) async fn remove(
     Extension(mut leader): Extension<LeaderRequest>,
     Path(reference): Path<String>,
 ) -> ApiResult<Response> {
-    let (Some(own), Some(network)) = (engine.local.own(), find(&engine, &reference).await) else {
+    let (Some(own), Some(network)) = (engine.real_engine(), find(&engine, &reference).await) else {
         if let Some(control) = engine.local.control() {
             leader.extend_timeout(removal_timeout(&control.local_state()));
         }
@@ -158,7 +159,7 @@ pub(crate) async fn prune(
     Extension(leader): Extension<LeaderRequest>,
     query: Query,
 ) -> ApiResult<Response> {
-    let Some(own) = engine.local.own() else {
+    let Some(own) = engine.real_engine() else {
         return leader.send().await;
     };
     let prune_local = |mut pruned: wire::NetworksPruned| async {
@@ -201,7 +202,7 @@ where
 
 /// Finds a local network. `bridge` means the local one even in a swarm, as in Docker.
 async fn find(engine: &Engine, reference: &str) -> Option<Arc<LocalNetwork>> {
-    let own = engine.local.own()?;
+    let own = engine.real_engine()?;
     if is_bridge(engine, reference) {
         return own.network(BRIDGE).await.ok();
     }

@@ -18,7 +18,7 @@ use shoal_types::{
 };
 use tokio::time::{Duration, sleep};
 
-use super::view::{ListFilter, PruneFilter, members};
+use super::view::{ListFilter, PruneFilter};
 use crate::{
     convert,
     engine::{ControlError, LocalNetwork},
@@ -28,6 +28,7 @@ use crate::{
         error::{ApiError, ApiResult},
         find,
         query::Query,
+        routes::containers::network_members,
     },
     wire,
 };
@@ -105,8 +106,8 @@ pub(crate) async fn inspect(
             ("swarm", _) => return Err(find::no_network_at_all()),
             _ => return Err(ApiError::not_found("network", &id)),
         }
-        let containers = engine.local.containers().await?;
-        network.containers = Some(members(&network.id, &containers));
+
+        network.containers = Some(network_members(&engine, &network.id).await?);
         return Ok(Json(network));
     }
     if !matches!(scope, "" | "swarm") {
@@ -114,17 +115,15 @@ pub(crate) async fn inspect(
     }
     let Ok(manager) = engine.manager() else {
         let network = find_local(engine.local.local_networks().await?, &id)?;
-        let containers = engine.local.containers().await?;
         return Ok(Json(wire::NetworkInspect {
-            containers: Some(members(network.id.as_str(), &containers)),
+            containers: Some(network_members(&engine, network.id.as_str()).await?),
             ..convert::local_network(network)
         }));
     };
     let state = manager.control.state().await?;
     let network = find::network(&state, &id)?;
-    let containers = engine.local.containers().await?;
     Ok(Json(wire::NetworkInspect {
-        containers: Some(members(network.id.as_str(), &containers)),
+        containers: Some(network_members(&engine, network.id.as_str()).await?),
         services: if query.flag("verbose") {
             services(&state, network)
         } else {

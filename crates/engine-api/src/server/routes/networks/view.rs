@@ -1,16 +1,15 @@
-//! Filters and API views that local and swarm networks share.
+//! Filters that local and swarm networks share.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::collections::BTreeMap;
 
 use shoal_types::Timestamp;
 
 use crate::{
-    engine::{ContainerInfo, ContainerState},
     server::{
         error::ApiResult,
         filters::{Filters, matches},
         query::Query,
-        routes::{containers::endpoint_id, now},
+        routes::now,
     },
     wire,
 };
@@ -66,32 +65,4 @@ impl PruneFilter {
             && !self.filters.spares("label!", labels)
             && self.until.is_none_or(|until| created <= until)
     }
-}
-
-/// Returns the containers that are attached to the network with the ID `network`.
-pub(super) fn members(
-    network: &str,
-    containers: &[ContainerInfo],
-) -> BTreeMap<String, wire::NetworkContainer> {
-    let member = |container: &ContainerInfo| {
-        if container.state == ContainerState::Exited {
-            return None;
-        }
-        let endpoint = container.networks.iter().find(|n| n.id == network)?;
-        let member = wire::NetworkContainer {
-            name: container.name.clone(),
-            endpoint_id: endpoint_id(container, endpoint),
-            mac_address: endpoint.mac.clone(),
-            ipv4_address: match endpoint.addr {
-                Ipv4Addr::UNSPECIFIED => String::new(),
-                addr => format!("{addr}/{}", endpoint.prefix),
-            },
-            ipv6_address: endpoint
-                .v6
-                .map(|v6| format!("{}/{}", v6.addr, v6.prefix))
-                .unwrap_or_default(),
-        };
-        Some((container.id.to_string(), member))
-    };
-    containers.iter().filter_map(member).collect()
 }

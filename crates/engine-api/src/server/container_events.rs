@@ -1,33 +1,79 @@
-//! What happens to containers, as Docker's events (moby `daemon/events.go`).
+//! Converts the events of the engine and the daemon to Docker's format (moby `daemon/events.go`).
 
-use std::collections::BTreeMap;
-
+use futures_util::{StreamExt, stream};
 use shoal_engine::{
+    clock,
     events::{Event, EventKind, Subject, VolumeMounted},
     image::Reference,
 };
-use shoal_engine_api::engine::LocalEvent;
-use shoal_types::Timestamp;
+use tokio::sync::watch;
+use tokio_stream::wrappers::ReceiverStream;
 
-use super::translate;
+use super::events::local_event;
+use crate::{
+    NodeInfo,
+    engine::BoxStream,
+    wire::{self, Map},
+};
 
-/// `is_own`: whether a network of this id belongs to this node alone.
-pub(crate) fn local_event(event: Event, is_own: impl Fn(&str) -> bool) -> LocalEvent {
+/// Streams the engine's events, and a `reload` event for each change of `info`. An engine has only one listener.
+pub(super) fn stream(
+    engine: &shoal_engine::Engine,
+    info: watch::Receiver<NodeInfo>,
+) -> BoxStream<'static, wire::Event> {
+    let reloads = stream::unfold(info, |mut info| async {
+        info.changed().await.ok()?;
+        let event = reloaded(&info.borrow_and_update());
+        Some((event, info))
+    });
+    let events = stream::iter(engine.events().listen()).flat_map(ReceiverStream::new);
+    let own = engine.clone();
+    let events = events.map(move |event| convert(event, |id| own.networks().get(id).is_some()));
+    stream::select(events, reloads).boxed()
+}
+
+fn reloaded(info: &NodeInfo) -> wire::Event {
+    let labels = info
+        .labels
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"));
+    let list = |items: Vec<String>| serde_json::Value::from(items).to_string();
+    let attributes = map([
+        ("name", info.hostname.clone()),
+        ("debug", info.debug.to_string()),
+        ("labels", list(labels.collect())),
+        (
+            "insecure-registries",
+            list(info.insecure_registries.clone()),
+        ),
+        ("registry-mirrors", list(info.registry_mirrors.clone())),
+    ]);
+    local_event(
+        clock::now(),
+        "daemon",
+        "reload",
+        info.id.clone(),
+        attributes,
+    )
+}
+
+/// `is_local` reports whether a network ID belongs to a local network.
+fn convert(event: Event, is_local: impl Fn(&str) -> bool) -> wire::Event {
     let Event { at, subject, kind } = event;
     let container = |action: &str, more: Map| {
         let mut attributes = subject.labels.clone();
         attributes.insert("image".to_owned(), subject.image.clone());
         attributes.insert("name".to_owned(), subject.name.clone());
         attributes.extend(more);
-        make(at, "container", action, subject.id.to_string(), attributes)
+        local_event(at, "container", action, subject.id.to_string(), attributes)
     };
     let network = |action, id: String, name: String| {
-        let kind = if is_own(&id) { "bridge" } else { "overlay" };
+        let kind = if is_local(&id) { "bridge" } else { "overlay" };
         let more = [("name", name), ("type", kind.to_owned()), user(&subject)];
-        make(at, "network", action, id, map(more))
+        local_event(at, "network", action, id, map(more))
     };
     let driver = ("driver", "local".to_owned());
-    let volume = |action, name, more| make(at, "volume", action, name, more);
+    let volume = |action, name, more| local_event(at, "volume", action, name, more);
     let exec = |action: String, id: String| container(&action, map([("execID", id)]));
     match kind {
         EventKind::Pulled { labels } => {
@@ -39,7 +85,7 @@ pub(crate) fn local_event(event: Event, is_own: impl Fn(&str) -> bool) -> LocalE
             );
             let mut attributes = labels;
             attributes.insert("name".to_owned(), name);
-            make(at, "image", "pull", id, attributes)
+            local_event(at, "image", "pull", id, attributes)
         }
         EventKind::VolumeCreated { volume: name } => volume("create", name, map([driver])),
         EventKind::Created => container("create", Map::new()),
@@ -60,7 +106,7 @@ pub(crate) fn local_event(event: Event, is_own: impl Fn(&str) -> bool) -> LocalE
         }
         EventKind::Started => container("start", Map::new()),
         EventKind::Health(status) => {
-            let status = translate::health_status(status);
+            let status = status.as_str();
             container(&format!("health_status: {status}"), Map::new())
         }
         EventKind::Signalled { signal } => container("kill", map([("signal", signal.to_string())])),
@@ -109,8 +155,6 @@ pub(crate) fn local_event(event: Event, is_own: impl Fn(&str) -> bool) -> LocalE
     }
 }
 
-type Map = BTreeMap<String, String>;
-
 fn map<const N: usize>(pairs: [(&str, String); N]) -> Map {
     Map::from(pairs.map(|(key, value)| (key.to_owned(), value)))
 }
@@ -118,20 +162,4 @@ fn map<const N: usize>(pairs: [(&str, String); N]) -> Map {
 /// The container that uses a network or a volume.
 fn user(subject: &Subject) -> (&'static str, String) {
     ("container", subject.id.to_string())
-}
-
-fn make(
-    at: Timestamp,
-    kind: &'static str,
-    action: &str,
-    id: String,
-    attributes: Map,
-) -> LocalEvent {
-    LocalEvent {
-        at,
-        kind,
-        action: action.to_owned(),
-        id,
-        attributes,
-    }
 }

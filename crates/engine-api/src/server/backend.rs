@@ -1,0 +1,111 @@
+//! The state that all request handlers share.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+
+use tokio::sync::watch;
+
+use super::{
+    error::{ApiError, ApiResult},
+    journal::Journal,
+    routes,
+};
+use crate::{
+    NodeInfo,
+    engine::{ActiveSwarm, Control, LocalEngine, SwarmState},
+};
+
+/// The parts of a node that serve the API. Cheap to clone.
+#[derive(Clone)]
+pub struct Engine {
+    pub(crate) engine: shoal_engine::Engine,
+    pub(crate) local: Arc<dyn LocalEngine>,
+    pub(crate) info: watch::Receiver<NodeInfo>,
+    pub(crate) journal: Arc<Journal>,
+    pub(crate) kit: routes::Kit,
+}
+
+impl Engine {
+    /// Spawns the task that records events. Each change of `info` is reported as a reload of the daemon.
+    pub fn new(
+        engine: shoal_engine::Engine,
+        local: Arc<dyn LocalEngine>,
+        info: watch::Receiver<NodeInfo>,
+    ) -> Self {
+        let journal = Journal::start(
+            &local,
+            super::container_events::stream(&engine, info.clone()),
+        );
+        Self {
+            engine,
+            local,
+            info,
+            journal,
+            kit: routes::Kit::default(),
+        }
+    }
+
+    /// Returns the engine, unless the node only simulates tasks and so has no containers or local networks.
+    pub(crate) fn real_engine(&self) -> Option<shoal_engine::Engine> {
+        (!self.engine.is_in_memory()).then(|| self.engine.clone())
+    }
+
+    /// Like [`Self::real_engine`], for requests that fail without it.
+    pub(crate) fn require_real_engine(&self) -> ApiResult<shoal_engine::Engine> {
+        self.real_engine()
+            .ok_or_else(|| ApiError::not_yet("running containers on this node"))
+    }
+
+    /// Returns the engine for a command that only standalone containers accept.
+    pub(crate) async fn changing(&self, reference: &str) -> ApiResult<shoal_engine::Engine> {
+        let container = self.engine.inspect(reference).await?;
+        if !container.is_managed {
+            return Ok(self.engine.clone());
+        }
+        let name = container.spec().labels.get("com.docker.swarm.service.name");
+        let service = name.map_or("its service", String::as_str);
+        Err(ApiError::new(
+            StatusCode::CONFLICT,
+            format!(
+                "container {} belongs to the service {service}, which sets its name, networks and restart policy: use \
+                 \"service update\"",
+                container.name()
+            ),
+        ))
+    }
+
+    /// Returns this node's manager, or Docker's error for a node that is not a manager.
+    pub(crate) fn manager(&self) -> Result<Manager, ApiError> {
+        let control = if let Some(control) = self.local.control() {
+            control
+        } else {
+            let swarm = self.managed_swarm()?;
+            swarm.control.ok_or_else(ApiError::not_a_manager)?
+        };
+        Ok(Manager { control })
+    }
+
+    /// Returns the state of the swarm that this node manages.
+    pub(crate) fn managed_swarm(&self) -> Result<ActiveSwarm, ApiError> {
+        match self.local.swarm() {
+            SwarmState::Active(swarm) if swarm.control.is_some() => Ok(*swarm),
+            SwarmState::Active(_) => Err(ApiError::not_a_manager()),
+            SwarmState::Inactive => Err(ApiError::no_swarm()),
+            SwarmState::Pending(_) => Err(ApiError::not_yet_a_manager()),
+            SwarmState::Error(reason) => Err(ApiError::unavailable(reason)),
+            SwarmState::Locked => Err(ApiError::locked()),
+        }
+    }
+}
+
+impl std::fmt::Debug for Engine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Engine")
+    }
+}
+
+/// A node that manages a swarm.
+pub(crate) struct Manager {
+    pub(crate) control: Arc<dyn Control>,
+}

@@ -1,0 +1,120 @@
+//! Maps the errors of the engine and of its image store to HTTP statuses.
+
+use http::StatusCode;
+use shoal_engine::{
+    EngineError,
+    image::{LookupError, PullError, RegistryError, RemoveError, ResolveError, TagError},
+};
+
+use super::error::{ApiError, with_causes};
+
+impl From<shoal_engine::network::NetworkError> for ApiError {
+    fn from(error: shoal_engine::network::NetworkError) -> Self {
+        EngineError::from(error).into()
+    }
+}
+
+impl From<EngineError> for ApiError {
+    fn from(error: EngineError) -> Self {
+        use shoal_engine::network::NetworkError;
+        let status = match &error {
+            EngineError::NotFound(_)
+            | EngineError::NoImage(_)
+            | EngineError::Missing(_)
+            | EngineError::Network(NetworkError::NotFound(_)) => StatusCode::NOT_FOUND,
+            EngineError::Conflict(_) | EngineError::Network(NetworkError::Exists(_)) => {
+                StatusCode::CONFLICT
+            }
+            EngineError::Unchanged(_) => StatusCode::NOT_MODIFIED,
+            EngineError::Forbidden(_)
+            | EngineError::Network(
+                NetworkError::Predefined(_)
+                | NetworkError::Overlaps(_)
+                | NetworkError::InUse { .. }
+                | NetworkError::AddressTaken { .. },
+            ) => StatusCode::FORBIDDEN,
+
+            EngineError::Ambiguous(_)
+            | EngineError::Invalid(_)
+            | EngineError::Start { .. }
+            | EngineError::Network(
+                NetworkError::Invalid(_) | NetworkError::AddressOutside { .. },
+            ) => StatusCode::BAD_REQUEST,
+            EngineError::Network(_) | EngineError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let message = match &error {
+            EngineError::Start { message, .. } => start_error(message),
+            other => shoal_engine::error_chain(other),
+        };
+        Self::new(status, message)
+    }
+}
+
+/// Wraps the message as Docker does, because Docker's CLI derives its exit code from the text.
+fn start_error(message: &str) -> String {
+    if !message.contains("exec: ") && !message.contains("unable to find user") {
+        return message.to_owned();
+    }
+    format!(
+        "failed to create task for container: failed to create shim task: OCI runtime create failed: \
+         unable to start container process: {message}: unknown"
+    )
+}
+
+impl From<LookupError> for ApiError {
+    fn from(error: LookupError) -> Self {
+        match error {
+            LookupError::NotFound(reference) => EngineError::NoImage(reference).into(),
+            LookupError::Ambiguous(_) => Self::bad_request(error.to_string()),
+        }
+    }
+}
+
+pub(super) fn pull_error(reference: &str, error: PullError) -> ApiError {
+    match error {
+        PullError::Reference(error) => ApiError::bad_request(error.to_string()),
+        PullError::Registry(error) => registry_error(reference, &error),
+        error => failed(&format!("pull {reference}"), &error),
+    }
+}
+
+pub(super) fn resolve_error(reference: &str, error: ResolveError) -> ApiError {
+    match error {
+        ResolveError::Reference(error) => ApiError::bad_request(error.to_string()),
+        ResolveError::Server(_) => ApiError::bad_request(error.to_string()),
+        ResolveError::Registry(error) => registry_error(reference, &error),
+        ResolveError::Document(error) => failed(&format!("read the image {reference}"), &error),
+    }
+}
+
+fn registry_error(reference: &str, error: &RegistryError) -> ApiError {
+    match error {
+        RegistryError::Unauthorized { .. } => {
+            ApiError::new(StatusCode::UNAUTHORIZED, with_causes(error))
+        }
+        _ if error.is_not_found() => ApiError::new(StatusCode::NOT_FOUND, with_causes(error)),
+        _ => failed(&format!("ask the registry for {reference}"), error),
+    }
+}
+
+pub(super) fn tag_error(reference: &str, error: TagError) -> ApiError {
+    match error {
+        TagError::Lookup(error) => error.into(),
+        TagError::Reference(error) => ApiError::bad_request(error.to_string()),
+        TagError::Digest => ApiError::bad_request(error.to_string()),
+        TagError::Index(_) => failed(&format!("tag {reference}"), &error),
+    }
+}
+
+pub(super) fn remove_error(reference: &str, error: RemoveError) -> ApiError {
+    match error {
+        RemoveError::Lookup(error) => error.into(),
+        RemoveError::Index(_) => failed(&format!("remove {reference}"), &error),
+        conflict => ApiError::new(StatusCode::CONFLICT, conflict.to_string()),
+    }
+}
+
+pub(super) fn failed(action: &str, cause: &dyn std::error::Error) -> ApiError {
+    let message = format!("{action}: {}", with_causes(cause));
+    ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+}

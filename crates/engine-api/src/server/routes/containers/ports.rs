@@ -1,0 +1,66 @@
+//! The published and exposed ports of a container.
+
+use std::net::Ipv4Addr;
+
+use shoal_engine::{
+    Snapshot,
+    blueprint::{NetworkMode, PortBinding},
+    standalone::Status,
+};
+use shoal_types::spec::Protocol;
+
+use crate::wire::PortSummary;
+
+/// Lists the ports that are bound on the host, and the exposed ports that are not.
+pub(super) fn ports(container: &Snapshot) -> Vec<PortSummary> {
+    let (desired, observed) = (&container.desired, &container.observed);
+    let mut ports = Vec::new();
+    if container.is_managed {
+        if desired.blueprint.network == NetworkMode::Host || observed.status == Status::Exited {
+            return ports;
+        }
+        // The routing mesh publishes these for the service.
+        ports.extend(
+            desired
+                .ports
+                .iter()
+                .map(|port| unbound(port.target, port.protocol)),
+        );
+    }
+    if observed.pid != 0 {
+        ports.extend(observed.run.ports.iter().map(bound));
+    }
+    let requested = desired.request["ExposedPorts"].as_object();
+    let requested = requested.into_iter().flat_map(|ports| ports.keys());
+    let of_image = container.image_config().exposed_ports().iter().flatten();
+    for (number, protocol) in requested
+        .chain(of_image)
+        .filter_map(|text| shoal_engine::exposed(text))
+    {
+        let is_same =
+            |port: &PortSummary| port.private_port == number && port.kind == protocol.as_str();
+        if !ports.iter().any(is_same) {
+            ports.push(unbound(number, protocol));
+        }
+    }
+    ports
+}
+
+fn bound(port: &PortBinding) -> PortSummary {
+    PortSummary {
+        ip: port
+            .host_ip
+            .unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+            .to_string(),
+        public_port: port.published,
+        ..unbound(port.target, port.protocol)
+    }
+}
+
+fn unbound(number: u16, protocol: Protocol) -> PortSummary {
+    PortSummary {
+        private_port: number,
+        kind: protocol.as_str().to_owned(),
+        ..PortSummary::default()
+    }
+}

@@ -1,0 +1,72 @@
+//! Managed containers: those that another component drives and registers with the engine, as the agent does for tasks.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use shoal_image::Image;
+use shoal_runtime::ContainerState;
+
+use crate::{
+    EngineError, Update, WaitFor,
+    blueprint::MountPoint,
+    standalone::{Desired, Observed},
+};
+
+/// The owner of one managed container.
+///
+/// The engine calls the owner only when a request needs the container, so a task that nobody inspects costs one table row.
+/// It holds none of its locks during a call.
+pub trait Owner: Send + Sync {
+    /// Describes the container in the form of a standalone container's record. Returns `None` if it cannot be created.
+    fn describe(&self) -> Option<Desired>;
+
+    /// Combines the runtime's state of the container with the owner's. Returns `None` if the container does not exist.
+    fn observe(&self, state: Option<&ContainerState>) -> Option<Observed>;
+
+    fn image(&self) -> Option<Arc<Image>>;
+
+    fn mounts(&self) -> Vec<MountPoint>;
+
+    fn stage(&self) -> Stage;
+
+    fn execute(self: Arc<Self>, command: Command) -> BoxFuture<'static, Result<(), EngineError>>;
+
+    /// Starts waiting immediately. The future returns the exit code.
+    fn wait(self: Arc<Self>, condition: WaitFor) -> BoxFuture<'static, i32>;
+}
+
+/// The progress of a managed container, which determines the resources that it still needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// It runs or will run. It needs its images, and its volumes mounted.
+    Active,
+    /// It will not run again. Its volumes cannot be removed yet.
+    Ended,
+    Removed,
+}
+
+/// A lifecycle command for any container. `timeout` is in seconds; `None` selects the container's setting.
+#[derive(Debug, Clone)]
+pub enum Command {
+    Start,
+    Stop {
+        signal: Option<String>,
+        timeout: Option<i64>,
+    },
+    Restart {
+        signal: Option<String>,
+        timeout: Option<i64>,
+    },
+    /// An empty `signal` means SIGKILL.
+    Kill {
+        signal: String,
+    },
+    Pause,
+    Unpause,
+    Remove {
+        force: bool,
+        /// Also remove its anonymous volumes.
+        volumes: bool,
+    },
+    Update(Box<Update>),
+}

@@ -97,8 +97,8 @@ use self::{
 // The crates below are reached through this one.
 pub use {shoal_image as image, shoal_network as datapath, shoal_runtime as runtime};
 
-/// What every container needs of its node.
-pub struct Tools {
+/// The node's stores and services that container drivers use.
+pub(crate) struct Tools {
     pub images: ImageStore,
     pub runtime: Runtime,
     pub datapath: Datapath,
@@ -271,16 +271,22 @@ impl Engine {
         }
     }
 
-    pub fn tools(&self) -> &Arc<Tools> {
-        &self.inner.tools
-    }
-
     pub fn images(&self) -> &ImageStore {
         &self.inner.tools.images
     }
 
     pub fn volumes(&self) -> &Arc<Volumes> {
         &self.inner.tools.volumes
+    }
+
+    /// Returns the volumes that have a file system of their own mounted.
+    pub fn mounted_volumes(&self) -> &Mounted {
+        &self.inner.tools.mounted
+    }
+
+    /// Returns the name of the container that has bound a host port.
+    pub fn port_holder(&self, port: shoal_network::HostPort) -> Option<String> {
+        self.inner.tools.ports.of(port)
     }
 
     pub fn runtime(&self) -> &Runtime {

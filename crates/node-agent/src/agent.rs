@@ -142,8 +142,7 @@ impl Agent {
         let assignments = watch::Sender::new(loaded.clone());
         let taken = watch::Sender::default();
         let tools = Tools {
-            engine: config.engine.tools().clone(),
-            containers: config.engine.clone(),
+            engine: config.engine.clone(),
             taken: taken.subscribe(),
             assignments: assignments.subscribe(),
             loaded,
@@ -197,13 +196,13 @@ impl Agent {
     /// node's containers.
     pub fn join(&self, node: NodeId, dialer: Dialer, serve: Serve) {
         self.inner.stands_aside.store(false, Ordering::Relaxed);
-        let (runtime, back) = (self.inner.tools.engine.runtime.clone(), dialer.clone());
+        let (engine, back) = (self.inner.engine.clone(), dialer.clone());
         let bring = move |ticket, open: Open| {
-            let (runtime, back, serve) = (runtime.clone(), back.clone(), serve.clone());
+            let (engine, back, serve) = (engine.clone(), back.clone(), serve.clone());
             let bringing = async move {
                 match open {
                     Open::Logs { task, options } => {
-                        logs::bring(runtime, back, ticket, task, options).await;
+                        logs::bring(engine, back, ticket, task, options).await;
                     }
                     Open::Containers => match logs::dial_back(&back, ticket).await {
                         Ok(stream) => serve(stream),
@@ -349,7 +348,7 @@ impl Agent {
     /// What is wrong on the node; a difference found is repaired by the next pass that has a reason to
     /// look at networks.
     pub async fn doctor(&self) -> Diagnosis {
-        let datapath = &self.inner.tools.engine.datapath;
+        let datapath = self.inner.engine.datapath();
         let trouble = self.trouble();
         let unsaved = self.inner.unsaved.lock().clone();
         let unsaved = unsaved.map(|why| {
@@ -461,7 +460,7 @@ impl Inner {
                 result = silent.changed() => if result.is_err() { return },
                 Some(_ended) = workers.join_next() => {}
                 () = time::sleep_until(look_at_paths), if !peers.is_empty() => {
-                    let is_new = self.tools.engine.datapath.look_at_paths().await;
+                    let is_new = self.engine.datapath().look_at_paths().await;
                     let pause = if is_new { PATH_ANSWER } else { LOOK_AT_PATHS };
                     look_at_paths = Instant::now() + pause;
                     last = None;
@@ -470,13 +469,13 @@ impl Inner {
                 () = time::sleep(RETRY), if last.is_none() => {}
                 _ = resync.tick() => {
                     // Also makes the datapath doubt what it knows of the kernel.
-                    for difference in self.tools.engine.datapath.drift().await {
+                    for difference in self.engine.datapath().drift().await {
                         warn!(%difference, "the kernel was changed by somebody else; it is set right");
                     }
                     last = None;
                     self.look_at_mounts().await;
                     if let Ok(servers) = (self.name_servers)() {
-                        self.tools.engine.datapath.set_upstreams(servers).await;
+                        self.engine.datapath().set_upstreams(servers).await;
                     }
                 }
             }
@@ -497,12 +496,11 @@ impl Inner {
     /// Takes the ports of the node that `desired` publishes, and leaves those to other programs that they have.
     async fn reserve_ports(&self, desired: &mut [NetworkState]) {
         let wanted = network::published(desired);
-        let engine = &self.tools.engine;
-        let mut taken = engine.datapath.reserve_ports(wanted).await;
+        let engine = &self.engine;
+        let mut taken = engine.datapath().reserve_ports(wanted).await;
         for (port, user) in &mut taken {
             user.held_for = engine
-                .ports
-                .of(*port)
+                .port_holder(*port)
                 .map(|name| format!("container {name}"));
         }
         network::leave(desired, &taken);
@@ -522,7 +520,7 @@ impl Inner {
         let has_peers =
             |set: &Option<Arc<Assignments>>| set.as_ref().is_some_and(|set| !set.peers.is_empty());
         while assignments.wait_for(has_peers).await.is_ok() {
-            let found = self.tools.engine.datapath.silent_nodes().await;
+            let found = self.engine.datapath().silent_nodes().await;
             self.silent.send_if_modified(|silent| {
                 let is_changed = *silent != found;
                 *silent = found;

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use shoal_engine::runtime::{LogOptions, Runtime, Stream as Output};
+use shoal_engine::{Engine, runtime::Stream as Output};
 use shoal_transport::{
     dial::{DialError, Dialer},
     session::{self, SendError},
     stream::Stream,
 };
 use shoal_types::{
-    TaskId, Timestamp,
+    TaskId,
     wire::{self, LogFrame, Purpose},
 };
 use tokio::time;
@@ -33,14 +33,14 @@ pub(crate) enum BringError {
 
 /// Brings the output of `task` to the manager that gave the ticket.
 pub(crate) async fn bring(
-    runtime: Runtime,
+    engine: Engine,
     dialer: Dialer,
     ticket: u64,
     task: TaskId,
     options: wire::LogOptions,
 ) {
     // A manager that has lost interest hangs up, and asks again if it has not.
-    if let Err(error) = try_bring(&runtime, &dialer, ticket, task, options).await {
+    if let Err(error) = try_bring(&engine, &dialer, ticket, task, options).await {
         debug!(task.id = %task, error = crate::error_chain(&error), "output not brought");
     }
 }
@@ -53,7 +53,7 @@ pub(crate) async fn dial_back(dialer: &Dialer, ticket: u64) -> Result<Stream, Br
 }
 
 async fn try_bring(
-    runtime: &Runtime,
+    engine: &Engine,
     dialer: &Dialer,
     ticket: u64,
     task: TaskId,
@@ -62,7 +62,7 @@ async fn try_bring(
     let stream = dial_back(dialer, ticket).await?;
     let (mut to_manager, mut from_manager) = session::open::<LogFrame, LogFrame, _>(stream);
     let container = container_id(&task);
-    let state = runtime.state(container.as_str()).await;
+    let state = engine.runtime().state(container.as_str()).await;
     let failed = |error: &dyn std::error::Error| LogFrame::Failed {
         reason: crate::error_chain(error),
     };
@@ -75,7 +75,7 @@ async fn try_bring(
             return Ok(to_manager.close().await?);
         }
     }
-    let mut lines = std::pin::pin!(runtime.logs(container.as_str(), translate(options)));
+    let mut lines = engine.logs(container, options);
     loop {
         let line = tokio::select! {
             line = lines.next() => line,
@@ -86,9 +86,9 @@ async fn try_bring(
             None => return Ok(to_manager.close().await?),
             Some(Ok(line)) => {
                 let record = LogFrame::Record {
-                    at: from_jiff(line.at),
+                    at: line.at,
                     stderr: line.stream == Output::Stderr,
-                    bytes: line.bytes,
+                    bytes: line.bytes.into(),
                 };
                 to_manager.send(&record).await?;
             }
@@ -98,26 +98,4 @@ async fn try_bring(
             }
         }
     }
-}
-
-fn translate(options: wire::LogOptions) -> LogOptions {
-    LogOptions {
-        follow: options.follow,
-        since: options.since.map(to_jiff),
-        until: options.until.map(to_jiff),
-        tail: options
-            .tail
-            .map(|lines| usize::try_from(lines).unwrap_or(usize::MAX)),
-        stdout: options.stdout,
-        stderr: options.stderr,
-    }
-}
-
-fn from_jiff(at: jiff::Timestamp) -> Timestamp {
-    Timestamp(i64::try_from(at.as_nanosecond()).unwrap_or(i64::MAX))
-}
-
-/// A time that jiff can't hold is further away than any log.
-fn to_jiff(at: Timestamp) -> jiff::Timestamp {
-    jiff::Timestamp::from_nanosecond(i128::from(at.0)).unwrap_or(jiff::Timestamp::MAX)
 }

@@ -10,7 +10,7 @@ use super::Inner;
 impl Inner {
     /// Learns which volumes are mounted; whether that could be done.
     pub(super) async fn look_at_mounts(&self) -> bool {
-        let looked = self.tools.engine.mounted.look().await;
+        let looked = self.engine.mounted_volumes().look().await;
         if let Err(error) = &looked {
             warn!(
                 error = error_chain(error),
@@ -22,7 +22,7 @@ impl Inner {
 
     /// Unmounts volumes that no task uses any more, beside the pass: no server that does not answer may hold it up.
     pub(super) fn release_volumes(self: &Arc<Self>) {
-        let mounted = &self.tools.engine.mounted;
+        let mounted = self.engine.mounted_volumes();
         for name in mounted.names() {
             if mounted.is_changing(&name) || self.uses_volume(&name) {
                 continue;
@@ -30,7 +30,7 @@ impl Inner {
             let inner = self.clone();
             tokio::spawn(async move {
                 let is_used = || inner.uses_volume(&name);
-                if let Err(error) = inner.tools.engine.mounted.release(&name, is_used).await {
+                if let Err(error) = inner.engine.mounted_volumes().release(&name, is_used).await {
                     let error = error_chain(&error);
                     warn!(volume.name = name, error, "volume not unmounted");
                 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_types::spec::GenericResource;
 
 /// A variable for each kind, `DOCKER_RESOURCE_GPU=a,b` or `DOCKER_RESOURCE_SSD=3` (SwarmKit `genericresource.EnvFormat`).
-pub fn resource_variables(assigned: &[GenericResource]) -> BTreeMap<String, String> {
+pub(crate) fn resource_variables(assigned: &[GenericResource]) -> BTreeMap<String, String> {
     let mut variables: BTreeMap<String, String> = BTreeMap::new();
     for resource in assigned {
         let (kind, value) = match resource {

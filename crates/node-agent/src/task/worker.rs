@@ -33,9 +33,8 @@ use crate::{network, saved::Saved, session::Outbox};
 
 /// The parts of the node that all workers share.
 pub(crate) struct Tools {
-    pub(crate) engine: Arc<shoal_engine::Tools>,
     /// Users' containers, which may mount volumes of tasks.
-    pub(crate) containers: shoal_engine::Engine,
+    pub(crate) engine: shoal_engine::Engine,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) saved: Saved,
@@ -311,7 +310,7 @@ impl Worker {
             let shown = shown.lock();
             (shown.task.clone(), shown.status.state.is_terminal())
         };
-        let engine = &tools.containers;
+        let engine = &tools.engine;
         let image = engine.images().get(&task.spec.container.image).ok();
         let (set, _) = tools.newest();
         let node = tools.description.borrow().clone();
@@ -341,7 +340,7 @@ impl Worker {
     }
 
     fn known_image(&self) -> Option<Arc<Image>> {
-        let (shown, images) = (self.shown(), self.tools.containers.images());
+        let (shown, images) = (self.shown(), self.tools.engine.images());
         let known = shown.image.clone();
         known.or_else(|| images.get(&shown.task.spec.container.image).ok())
     }

@@ -49,7 +49,7 @@ impl Worker {
     }
 
     async fn create(&mut self, task: &Task) -> Result<(), StepError> {
-        if let Some(fake) = self.tools.containers.runtime().as_fake() {
+        if let Some(fake) = self.tools.engine.runtime().as_fake() {
             // A fake container needs no image, mounts or secrets.
             fake.create(self.container.id().as_str());
             return Ok(());
@@ -121,7 +121,7 @@ impl Worker {
         }
         for attachment in &task.attachments {
             let network = attachment.network.to_string();
-            let found = self.tools.containers.datapath().host_address(&network);
+            let found = self.tools.engine.datapath().host_address(&network);
             if let Some(address) = found.await {
                 return Some(address);
             }

@@ -33,7 +33,7 @@ impl Worker {
 
     /// Deletes the container with its anonymous volumes, except those that a user still needs.
     pub(super) async fn delete(&mut self) -> Result<(), StepError> {
-        let (id, volumes) = (self.container.id(), self.tools.containers.volumes());
+        let (id, volumes) = (self.container.id(), self.tools.engine.volumes());
         if self.requests.removal().is_some_and(|rm| !rm.volumes) {
             for mounted in &self.container.events.subject.volumes {
                 let found = volumes.get(&mounted.name);
@@ -46,7 +46,7 @@ impl Worker {
         }
         self.detach().await;
         self.container.delete(Keep::default()).await?;
-        let kept = mounts::keep_borrowed(&self.tools.containers, |owner| *owner == id);
+        let kept = mounts::keep_borrowed(&self.tools.engine, |owner| *owner == id);
         kept.map_err(StepError::transient)?;
         self.container.remove_volumes().await?;
         self.mark_removed();

@@ -23,8 +23,7 @@ async fn a_task_runs_until_it_is_shut_down_and_leaves_nothing_once_unassigned() 
     let id = container_id(&task.id);
     let outbox = Arc::new(Outbox::default());
     let tools = Tools {
-        engine: engine.tools().clone(),
-        containers: engine.clone(),
+        engine: engine.clone(),
         outbox: outbox.clone(),
         description: watch::channel(tests::node()).1,
         saved: Saved::new(dir.path(), dir.path()),

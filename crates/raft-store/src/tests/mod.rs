@@ -6,6 +6,7 @@ mod full_disk;
 mod group;
 mod io_error;
 mod members;
+mod released;
 mod sealed;
 mod single;
 mod stalls;

@@ -249,7 +249,7 @@ async fn start_agent(
     let datapath = Datapath::open(network_config(dirs, uplink_pool, servers))
         .await
         .context("open the datapath")?;
-    description.set_tunnel_key(datapath.tunnel_key().await);
+    description.extensions.tunnel_key = datapath.tunnel_key().await;
     let engine = shoal_engine::Engine::open(EngineConfig {
         dir: dirs.directory("engine")?,
         volatile: dirs.exec.join("engine"),

@@ -1,6 +1,8 @@
 //! A cluster of several managers: whichever is asked, the one that leads answers, and nothing is done
 //! twice.
 
+use shoal_types::object::kind;
+
 use crate::common;
 
 use std::{
@@ -507,7 +509,7 @@ async fn bodies_are_kept_for_a_second_attempt_up_to_a_bound() {
     let fits = format!(r#"{{"Name":"c","Data":"{}"}}"#, "QUFB".repeat(200 << 10));
     let (status, _, body) = raw(&follower, "POST", "/configs/create", JSON, &fits).await;
     assert_eq!(status, 201, "{body}");
-    assert_eq!(leader.cluster().now().configs().count(), 1);
+    assert_eq!(leader.cluster().now().list::<kind::Config>().count(), 1);
     let config = follower.client().config("c").await.unwrap();
     assert_eq!(config.spec.data.len(), 3 * (200 << 10));
     let large = "x".repeat((4 << 20) + 1);

@@ -128,7 +128,7 @@ impl Brain {
                 }
             }
             ObjectChange::Network { .. } | ObjectChange::Cluster { .. } => self.retry = true,
-            ObjectChange::Secret { .. } | ObjectChange::Config { .. } => {}
+            ObjectChange::Named { .. } => {}
         }
     }
 

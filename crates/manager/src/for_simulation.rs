@@ -1,44 +1,19 @@
 //! The deciding parts of a manager for a simulation that brings its own time, log and network. It is
 //! no interface: it changes with what it shows.
 
-use shoal_raft_store::{Change, State};
-use shoal_types::{
-    NetworkId, ServiceId,
-    spec::{NetworkSpec, ServiceSpec},
-};
+use shoal_raft_store::State;
+use shoal_types::{ServiceId, spec::ServiceSpec};
 
-use crate::{
-    allocate,
-    control::{self, ControlError},
-};
+use crate::control::{ControlError, validate};
 pub use crate::{
     brain::{Brain, Plan},
+    control::{network::create_network, service::create_service},
     dispatch::{assignments, news},
     liveness::Liveness,
     reconcile::{GATHER, Pace, RESYNC, RETRY, observe},
 };
 
-/// What `Control::create_service` proposes on `state`.
-pub fn create_service(
-    state: &State,
-    id: ServiceId,
-    spec: ServiceSpec,
-) -> Result<Change, ControlError> {
-    control::check_service(state, None, &spec)?;
-    Ok(allocate::creation(id, spec))
-}
-
-/// What `Control::update_service` checks.
+/// Validates the new spec of service `id`, as `Control::update_service` does.
 pub fn check_update(state: &State, id: ServiceId, spec: &ServiceSpec) -> Result<(), ControlError> {
-    control::check_service(state, Some(id), spec)
-}
-
-/// What `Control::create_network` proposes on `state`.
-pub fn create_network(
-    state: &State,
-    id: NetworkId,
-    spec: NetworkSpec,
-) -> Result<Change, ControlError> {
-    let network = control::checked_network(state, &[], id, spec)?;
-    Ok(Change::CreateNetwork(Box::new(network)))
+    validate::service(state, Some(id), spec)
 }

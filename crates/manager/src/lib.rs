@@ -33,7 +33,7 @@ mod testing;
 
 pub use cluster::{Missing, NoQuorum};
 pub use control::{
-    ClusterSettings, Control, ControlError, DryRun, NewFile, Rotation, Unavailable, new_unlock_key,
+    ClusterSettings, Control, ControlError, DryRun, Rotation, Unavailable, new_unlock_key,
 };
 pub use liveness::LivenessConfig;
 pub use manager::{
@@ -42,7 +42,7 @@ pub use manager::{
 };
 // What the answers of `Control` are made of, so that its users need not know the store.
 pub use shoal_raft_store::{
-    Applied, Commit, Commits, DataKey, KeyError, Kind, ObjectChange, RaftTuning, RecvError, State,
+    Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,
 };
 
 /// A map whose keys are ids. Managers draw those at random, so it takes no hash that withstands an attacker.

@@ -17,10 +17,8 @@ use shoal_transport::{
 };
 use shoal_types::{
     ClusterId, NetworkId, NodeId, RaftId, TaskId,
-    object::{
-        Cluster, ManagerStatus, Meta, Network, Node, NodeDescription, NodeState, NodeStatus, Trust,
-    },
-    spec::{Availability, Ipam, Ipv4Net, NetworkSpec, NodeSpec, Role},
+    object::{Cluster, ManagerStatus, Network, Node, NodeDescription, Trust},
+    spec::{Availability, Ipam, Ipv4Net, NetworkSpec, Role},
     wire::{Farewell, LogOptions, ManagerPeer, MemberAnswer, MemberRequest, Open, Purpose},
 };
 use tokio::sync::watch;
@@ -30,7 +28,10 @@ use crate::{
     allocate::BRIDGE,
     clock::Clock,
     cluster::{self, Caller, NoQuorum, Port, Reach, TlsPeers},
-    control::{Control, ControlError, first_host, new_network},
+    control::{
+        Claims, Control, ControlError,
+        network::{first_host, new_network},
+    },
     dispatch::{self, SessionEnd},
     hub::Hub,
     liveness::LivenessConfig,
@@ -211,7 +212,7 @@ impl Manager {
                 tls: config.cluster,
                 refused: Mutex::default(),
                 quorum: watch::Sender::default(),
-                claims: Arc::default(),
+                claims: Claims::default(),
             });
             let stop = CancellationToken::new();
             let tasks = TaskTracker::new();
@@ -314,7 +315,13 @@ impl Manager {
     }
 
     pub fn control(&self) -> Control {
-        Control::new(&self.0.port)
+        let port = &self.0.port;
+        Control {
+            store: port.store.clone(),
+            clock: port.hub.clock,
+            quorum: port.quorum.subscribe(),
+            claims: port.claims.clone(),
+        }
     }
 
     /// The node that this manager is a half of.
@@ -520,28 +527,13 @@ impl Manager {
     /// The cluster, this node, and the predefined networks.
     fn first_changes(&self, options: InitOptions) -> Result<Vec<Change>, InitError> {
         let now = self.0.port.hub.clock.wall();
-        let node = Node {
-            id: self.0.node,
-            meta: Meta::default(),
-            spec: NodeSpec {
-                name: String::new(),
-                labels: std::collections::BTreeMap::new(),
-                role: Role::Manager,
-                availability: options.availability,
-            },
-            description: options.description,
-            containers: Vec::new(),
-            status: NodeStatus {
-                state: NodeState::Unknown,
-                message: "node has not connected yet".to_owned(),
-                addr: options.addr,
-                since: now,
-            },
-            manager: Some(ManagerStatus {
-                raft: self.0.raft,
-                addr: options.manager_addr,
-            }),
-        };
+        let mut node = Node::new(self.0.node, Role::Manager, options.description, now);
+        node.spec.availability = options.availability;
+        node.status.addr = options.addr;
+        node.manager = Some(ManagerStatus {
+            raft: self.0.raft,
+            addr: options.manager_addr,
+        });
         let mut changes = vec![
             Change::CreateCluster(Box::new(options.cluster)),
             Change::CreateNode(Box::new(node)),

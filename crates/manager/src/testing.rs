@@ -69,6 +69,7 @@ pub(crate) fn node(n: u32) -> Node {
         },
         manager: None,
         containers: Vec::new(),
+        extensions: Default::default(),
     }
 }
 

@@ -16,12 +16,12 @@ use std::{
 
 use shoal_manager::{
     Control, ControlError, DataKey, Founding, InitOptions, LivenessConfig, Manager, ManagerConfig,
-    NewFile, RaftTuning, State, Tuning,
+    RaftTuning, State, Tuning,
 };
 use shoal_transport::{identity::NodeKey, session};
 use shoal_types::{
-    Desired, NodeId, RaftId, ServiceId, TaskId, TaskState, TaskStatus,
-    object::{NodeDescription, NodeResources, NodeState, TaskPlace, UpdateState},
+    Desired, NodeId, RaftId, SecretId, ServiceId, TaskId, TaskState, TaskStatus,
+    object::{File, NodeDescription, NodeResources, NodeState, Secret, TaskPlace, UpdateState},
     spec::{
         Availability, ContainerSpec, NetworkAttachmentSpec, NetworkSpec, Platform, PortConfig,
         Protocol, PublishMode, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
@@ -493,23 +493,14 @@ async fn wrong_requests_change_nothing_and_say_why() {
         matches!(error, ControlError::NotSupported { .. }),
         "{error:?}"
     );
-    let missing = Control::find_service(&before, "nothing").unwrap_err();
-    assert_eq!(missing.to_string(), "service nothing not found");
-    let prefix = &id.as_str()[..6];
-    assert_eq!(Control::find_service(&before, prefix).unwrap().id, id);
-    let bridge = Control::find_network(&before, "bridge").unwrap();
+    let bridge = before.network_named("bridge").unwrap();
     let error = control.remove_network(bridge.id).await.unwrap_err();
     assert!(
         matches!(error, ControlError::Precondition { .. }),
         "{error:?}"
     );
-    let file = NewFile {
-        name: "key".to_owned(),
-        labels: BTreeMap::new(),
-        data: Vec::new(),
-        templated: false,
-    };
-    let error = control.create_secret(file).await.unwrap_err();
+    let empty = Secret::new(SecretId::from_random([1; 17]), "key", File::default());
+    let error = control.create_named(empty.into()).await.unwrap_err();
     assert_eq!(
         error.to_string(),
         "secret data must be larger than 0 and less than 512000 bytes"

@@ -420,7 +420,10 @@ impl Inner {
             }
             let (data_addr, can_encrypt) = {
                 let description = described.borrow_and_update();
-                (description.data_addr, description.tunnel_key().is_some())
+                (
+                    description.data_addr,
+                    description.extensions.tunnel_key.is_some(),
+                )
             };
             let nodes = network::Nodes::of(&set, data_addr)
                 .encrypting(&set, can_encrypt)

@@ -3,6 +3,8 @@
 use std::{collections::BTreeMap, fs};
 
 use shoal_types::{
+    extension::NodeDescriptionExtensions,
+    format::FeatureLevel,
     object::{NodeDescription, NodeResources},
     spec::{GenericResource, LogDriver, Platform},
 };
@@ -14,6 +16,8 @@ pub fn describe(
     generic: Vec<GenericResource>,
 ) -> NodeDescription {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let mut extensions = NodeDescriptionExtensions::default();
+    extensions.feature_level = FeatureLevel::CURRENT;
     NodeDescription {
         hostname: nix::unistd::gethostname().map_or_else(
             |_| "localhost".to_owned(),
@@ -44,6 +48,7 @@ pub fn describe(
                 .collect()
         },
         data_addr: None,
+        extensions,
     }
 }
 

@@ -208,7 +208,7 @@ fn boot_id() -> String {
 mod tests {
     use shoal_types::{
         Generation, SecretId, TaskState,
-        object::{Meta, Secret},
+        object::{File, Secret},
     };
 
     use super::*;
@@ -218,14 +218,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let saved = Saved::new(directory.path(), directory.path());
         assert_eq!(saved.load(), None);
-        let secret = Secret {
-            id: SecretId::from_random([1; 17]),
-            meta: Meta::default(),
-            name: "key".to_owned(),
-            labels: Default::default(),
-            data: b"do not write me".to_vec(),
-            templated: false,
-        };
+        let secret = Secret::new(
+            SecretId::from_random([1; 17]),
+            "key",
+            File::new(b"do not write me"),
+        );
         let set = Assignments {
             generation: Generation(3),
             secrets: vec![Arc::new(secret)],

@@ -12,7 +12,7 @@ use std::{
 use shoal_raft_store::{Change, Command, DataKey, RaftTuning, Router, Store, StoreConfig};
 use shoal_types::{
     ConfigId, RaftId, Timestamp,
-    object::{Config, Meta},
+    object::{Config, File},
 };
 
 const DATA_BYTES: usize = 256;
@@ -100,15 +100,12 @@ async fn propose(store: Store, first: u64, step: u64, time: Duration) -> u64 {
         let mut bytes = [0; 17];
         bytes[9..].copy_from_slice(&number.to_be_bytes());
         let id = ConfigId::from_random(bytes);
-        let config = Config {
+        let config = Config::new(
             id,
-            meta: Meta::default(),
-            name: format!("config-{number}"),
-            labels: std::collections::BTreeMap::new(),
-            data: vec![b'x'; DATA_BYTES],
-            templated: false,
-        };
-        let mut changes = vec![Change::CreateConfig(Box::new(config))];
+            format!("config-{number}"),
+            File::new(vec![b'x'; DATA_BYTES]),
+        );
+        let mut changes = vec![Change::create_named(config)];
         changes.extend(previous.map(|id| Change::RemoveConfig { id }));
         let command = Command {
             at: Timestamp(0),

@@ -36,7 +36,7 @@ pub use feed::{Commit, Commits, RecvError, TooOld};
 pub use key::{DataKey, KeyError};
 pub use peers::{Lane, Line, NoPeers, Peer, PeerError, Peers, Router, SnapshotBody};
 pub use shoal_state::{
-    AddressOwner, Applied, Change, Command, Kind, ObjectChange, Rejection, State, Table,
+    AddressOwner, Applied, Change, Command, ObjectChange, Rejection, State, StoredObject, Table,
 };
 pub use snapshot::SnapshotError;
 pub use store::{

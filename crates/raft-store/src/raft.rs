@@ -4,6 +4,7 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use shoal_transport::codec::{self, DecodeError, EncodeError};
+use shoal_types::format::FeatureLevel;
 
 use crate::{Applied, Command, Rejection};
 
@@ -34,11 +35,15 @@ pub(crate) struct Proposal {
 
 impl Proposal {
     pub(crate) fn new(command: Command) -> Result<Self, EncodeError> {
-        let encoded = codec::encode(&command)?.into();
-        Ok(Self {
-            command: Arc::new(command),
-            encoded,
-        })
+        Ok(Self::with_level(command)?.0)
+    }
+
+    /// Also returns the feature level that the command needs.
+    pub(crate) fn with_level(command: Command) -> Result<(Self, FeatureLevel), EncodeError> {
+        let mut encoded = Vec::with_capacity(512);
+        let level = codec::encode_into(&command, &mut encoded)?;
+        let (command, encoded) = (Arc::new(command), encoded.into());
+        Ok((Self { command, encoded }, level))
     }
 
     fn from_encoded(encoded: &[u8]) -> Result<Self, DecodeError> {

@@ -1,43 +1,44 @@
-//! The commands that change the state, and the reasons for which they are refused.
-
-use std::fmt;
+//! The commands that change the state.
 
 use serde::{Deserialize, Serialize};
 use shoal_types::{
-    ConfigId, Desired, NetworkId, NodeId, SecretId, ServiceId, TaskId, TaskStatus, Timestamp,
-    Version,
+    ConfigId, Desired, NetworkId, NodeId, ObjectId, SecretId, ServiceId, TaskId, TaskStatus,
+    Timestamp, Version,
+    format::{FeatureLevel, variant_since_6},
     object::{
-        Cluster, Config, ContainerPlace, Endpoint, ManagerStatus, Network, NetworkAttachment, Node,
-        NodeDescription, NodeStatus, Secret, Task, UpdateStatus,
+        AnyNamed, Cluster, Config, ContainerPlace, Endpoint, Kind, ManagerStatus, Network,
+        NetworkAttachment, Node, NodeDescription, NodeStatus, Secret, Task, UpdateStatus,
     },
-    spec::{GenericResource, NodeSpec, Protocol, ServiceSpec},
+    spec::{GenericResource, NodeSpec, ServiceSpec},
 };
 
 /// Changes that take effect together or not at all. One command is one entry of the Raft log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Command {
-    /// The proposer's clock, the only one that `apply` knows. One that is behind an earlier command's
-    /// counts as that one's.
+    /// The proposer's time. If it is before the time of an earlier command, that time is used instead.
     pub at: Timestamp,
     pub changes: Vec<Change>,
 }
 
-/// One change of one object. Versions and times inside the objects are set by `apply`.
+/// One change of one object. `apply` sets the versions and timestamps inside the objects.
 ///
-/// Two kinds of precondition exist. A user's write names the version it read and is refused when the
-/// object has moved on. A report or a decision that can only ever move an object forward (an observed
-/// or desired state, a removal) is silently dropped when the object is further on already, because
-/// whoever sent it will see the newer state and decide again.
+/// A user's write names the version that it read, and is rejected if the object has changed since. A change that can only
+/// move an object forward (a task's state, a removal) is ignored if the object is already further on, because the sender
+/// will see the newer state and decide again.
+///
+/// The order of the variants is part of the stored format. Append new variants, and mark one of their fields with
+/// [`variant_since_6`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Change {
-    /// Refused when there is one already.
+    /// Rejected if the cluster exists.
     CreateCluster(Box<Cluster>),
-    /// Replaces all but the id and the revocations.
+    /// Replaces everything except the id, the revocations and the feature level.
     UpdateCluster {
         version: Version,
         cluster: Box<Cluster>,
     },
 
+    /// Rejected if the node does not support the cluster's feature level.
     CreateNode(Box<Node>),
     UpdateNodeSpec {
         id: NodeId,
@@ -56,74 +57,70 @@ pub enum Change {
         id: NodeId,
         manager: Option<ManagerStatus>,
     },
-    /// Its unfinished tasks become Orphaned in the same instant.
+    /// Also marks the node's unfinished tasks as orphaned.
     RemoveNode {
         id: NodeId,
     },
 
-    /// Refused when the name or an ingress port is taken, or a network, secret or config of the spec
-    /// does not exist.
+    /// Rejected if the name or an ingress port is taken, or if the spec refers to an object that does not exist.
     CreateService {
         id: ServiceId,
         spec: Box<ServiceSpec>,
     },
-    /// The old spec becomes the previous one; a running update is forgotten.
+    /// Makes the current spec the previous one, and clears the update status.
     UpdateServiceSpec {
         id: ServiceId,
         version: Version,
         spec: Box<ServiceSpec>,
     },
-    /// Swaps the spec with the previous one, and notes `update`; refused when what that one names is
-    /// gone or taken.
+    /// Swaps the spec with the previous one, which must pass the checks of `CreateService`, and sets the update status.
     RollbackService {
         id: ServiceId,
         version: Version,
         update: UpdateStatus,
     },
-    /// What the allocator gave a service, for the spec of `spec_version`; refused when the spec has
-    /// changed since, or an address or port belongs to somebody else.
+    /// Stores the allocator's result. Rejected if the spec is no longer at `spec_version`, or an address or port is taken.
     SetServiceEndpoint {
         id: ServiceId,
         spec_version: Version,
         endpoint: Option<Endpoint>,
         err: String,
     },
-    /// How far an update of the spec of `spec_version` has come; refused when the spec has changed since.
+    /// Stores the progress of an update. Rejected if the spec is no longer at `spec_version`.
     SetServiceUpdate {
         id: ServiceId,
         spec_version: Version,
         update: Option<UpdateStatus>,
     },
-    /// Its tasks stay, for the orchestrator to stop; its addresses and ports are free.
+    /// Releases the service's addresses and ports. Its tasks remain until the orchestrator has stopped them.
     RemoveService {
         id: ServiceId,
     },
 
-    /// A task in whatever state the decision reached (New, Pending or Assigned). Refused unless the
-    /// service exists with the spec the task was made from, and its addresses are free.
+    /// Creates a task that is new, pending or assigned. Rejected if the service's spec has changed, or an address is taken.
     CreateTask(Box<Task>),
-    /// New → Pending.
+    /// Moves a task from new to pending.
     AllocateTask {
         id: TaskId,
         attachments: Vec<NetworkAttachment>,
     },
-    /// Pending → Assigned; refused when the node does not exist.
+    /// Moves a task from pending to assigned. Rejected if the node does not exist.
     AssignTask {
         id: TaskId,
         node: NodeId,
         generic: Vec<GenericResource>,
     },
-    /// Why a task that has no node waits. Dropped once it has one.
+    /// Records why a task cannot be scheduled. Ignored once the task is assigned.
     ExplainTask {
         id: TaskId,
         err: String,
     },
-    /// Only ever moves up.
+    /// Ignored unless it moves the desired state forward.
     SetTaskDesired {
         id: TaskId,
         desired: Desired,
     },
-    /// Only ever moves up; dropped when `reporter` is a node that the task is not on.
+    /// Ignored if it would move the state backward, or if `reporter` is not the task's node.
     SetTaskStatus {
         id: TaskId,
         reporter: Option<NodeId>,
@@ -133,22 +130,21 @@ pub enum Change {
         id: TaskId,
     },
 
-    /// Refused when the name or the identifier is taken, the subnet overlaps another network's, or it
-    /// would be a second ingress network.
+    /// Rejected if the name or VXLAN id is taken, the subnet overlaps another, or it would be a second ingress network.
     CreateNetwork(Box<Network>),
-    /// Refused while a service or an unfinished task uses it.
+    /// Rejected while a service or an unfinished task uses the network.
     RemoveNetwork {
         id: NetworkId,
     },
 
+    // The forms of the changes of named objects that release 0.2.0 reads. Use `Change::create_named`, `update_named` and
+    // `remove_named`, which choose the form.
     CreateSecret(Box<Secret>),
-    /// Only labels can change.
     UpdateSecretLabels {
         id: SecretId,
         version: Version,
         labels: Vec<(String, String)>,
     },
-    /// Refused while a service uses it.
     RemoveSecret {
         id: SecretId,
     },
@@ -162,111 +158,86 @@ pub enum Change {
         id: ConfigId,
     },
 
-    /// As `CreateService`, with the endpoint that its spec calls for. The endpoint is dropped when any
-    /// of it belongs to somebody else: the allocator finds another.
+    /// Like `CreateService`, with a proposed endpoint. If part of the endpoint is taken, the allocator finds another.
     CreateServiceWith {
         id: ServiceId,
         spec: Box<ServiceSpec>,
         endpoint: Box<Endpoint>,
     },
-    /// As `RemoveNetwork`, for the ingress network that came with the cluster.
+    /// Like `RemoveNetwork`, for the predefined ingress network of a cluster that release 0.1.0 created.
     RemoveIngress {
         id: NetworkId,
     },
-
-    /// Where the node's users' containers are; refused when an address is in use already.
+    /// Sets the network attachments of a node's standalone containers. Rejected if an address is taken.
     SetNodeContainers {
         id: NodeId,
         containers: Vec<ContainerPlace>,
     },
+
+    /// Raises the cluster's feature level, if it is lower. Rejected if a node does not support the level.
+    RaiseFeatureLevel(#[serde(serialize_with = "variant_since_6")] FeatureLevel),
+    /// Rejected if the id or the name is taken.
+    CreateNamed(#[serde(serialize_with = "variant_since_6")] AnyNamed),
+    /// Replaces the object with the same id. Rejected if another object has the name.
+    UpdateNamed {
+        version: Version,
+        #[serde(serialize_with = "variant_since_6")]
+        object: AnyNamed,
+    },
+    /// Rejected while a service refers to the object.
+    RemoveNamed {
+        #[serde(serialize_with = "variant_since_6")]
+        kind: Kind,
+        id: ObjectId,
+    },
 }
 
-/// The command took effect as the commit of this index.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applied {
-    pub version: Version,
-}
+impl Change {
+    /// Returns the change that creates `object`.
+    pub fn create_named(object: impl Into<AnyNamed>) -> Self {
+        let object = object.into();
+        if let AnyNamed::Secret(secret) = &object {
+            Self::CreateSecret(Box::new((**secret).clone()))
+        } else if let AnyNamed::Config(config) = &object {
+            Self::CreateConfig(Box::new((**config).clone()))
+        } else {
+            Self::CreateNamed(object)
+        }
+    }
 
-/// What an id or name in a [`Rejection`] is the id or name of.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
-    Cluster,
-    Node,
-    Service,
-    Task,
-    Network,
-    Secret,
-    Config,
-}
+    /// Returns the change that replaces the object of the same id, if it is still at `version`. Of a secret or config,
+    /// only the labels are replaced.
+    pub fn update_named(version: Version, object: AnyNamed) -> Self {
+        if let AnyNamed::Secret(secret) = &object {
+            Self::UpdateSecretLabels {
+                id: secret.id,
+                version,
+                labels: secret.labels.clone().into_iter().collect(),
+            }
+        } else if let AnyNamed::Config(config) = &object {
+            Self::UpdateConfigLabels {
+                id: config.id,
+                version,
+                labels: config.labels.clone().into_iter().collect(),
+            }
+        } else {
+            Self::UpdateNamed { version, object }
+        }
+    }
 
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Cluster => "swarm",
-            Self::Node => "node",
-            Self::Service => "service",
-            Self::Task => "task",
-            Self::Network => "network",
-            Self::Secret => "secret",
-            Self::Config => "config",
-        })
+    /// Returns the change that removes a named object.
+    pub fn remove_named(kind: Kind, id: ObjectId) -> Self {
+        match kind {
+            Kind::Secret => Self::RemoveSecret { id: id.into() },
+            Kind::Config => Self::RemoveConfig { id: id.into() },
+            _ => Self::RemoveNamed { kind, id },
+        }
     }
 }
 
-/// Why a command was refused. Nothing of it took effect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Rejection {
-    #[error("{kind} {id} not found")]
-    NotFound { kind: Kind, id: String },
-    #[error("{kind} {id} already exists")]
-    Exists { kind: Kind, id: String },
-    #[error("name conflicts with an existing object: {kind} {name} already exists")]
-    NameTaken { kind: Kind, name: String },
-    /// Docker's words for a lost optimistic write.
-    #[error("update out of sequence: {kind} {id} is at version {current}, not {named}")]
-    OutOfSequence {
-        kind: Kind,
-        id: String,
-        current: Version,
-        named: Version,
-    },
-    #[error("{kind} {id} is in use by {user_kind} {user}")]
-    InUse {
-        kind: Kind,
-        id: String,
-        user_kind: Kind,
-        user: String,
-    },
-    #[error("service {id} does not have a previous spec")]
-    NoPreviousSpec { id: ServiceId },
-    #[error("address {addr} of network {network} belongs to {owner}")]
-    AddressTaken {
-        network: NetworkId,
-        addr: std::net::Ipv4Addr,
-        owner: String,
-    },
-    #[error(
-        "port '{port}' is already in use by service '{service_name}' ({service}) as an ingress port"
-    )]
-    PortTaken {
-        protocol: Protocol,
-        port: u16,
-        service: ServiceId,
-        service_name: String,
-    },
-    #[error("subnet {subnet} overlaps network {other} ({other_subnet})")]
-    SubnetOverlap {
-        subnet: String,
-        other: String,
-        other_subnet: String,
-    },
-    #[error("service {id}: mode change is not allowed")]
-    ModeChange { id: ServiceId },
-    #[error("{kind} {id} is predefined and can't be removed")]
-    Predefined { kind: Kind, id: String },
-    #[error("network identifier {vni} belongs to network {other}")]
-    VniTaken { vni: u32, other: String },
-    /// Docker's words.
-    #[error("ingress network ({id}) is already present")]
-    IngressExists { id: NetworkId },
+/// The result of a command that took effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applied {
+    /// The index of its commit.
+    pub version: Version,
 }

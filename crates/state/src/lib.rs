@@ -1,15 +1,19 @@
-//! What the managers agree on: the state, and the commands that change it. Pure: no IO, clock or randomness.
+//! The replicated state of a cluster, and the commands that change it. This crate has no IO, clock or randomness.
 //!
-//! - [`State`]: ordered maps of objects with the indices that queries need, cheap to snapshot.
-//! - [`Command`]: the only way to change it, all of its [`Change`]s or none.
+//! - [`State`]: ordered tables of objects, with the indexes that queries need. Copies are cheap.
+//! - [`Command`]: the only way to change the state. All of its [`Change`]s take effect, or none.
 //!
-//! `apply` gives the same state on every manager, because ids, times and random parts arrive inside the
-//! command and every map is ordered. Preconditions are checked in `apply`.
+//! [`State::apply`] checks the preconditions and gives the same result on every manager, because ids and times are part of
+//! the command and every table is ordered.
 
 mod command;
+mod object_change;
+mod rejection;
 mod state;
 mod table;
 
-pub use command::{Applied, Change, Command, Kind, Rejection};
-pub use state::{AddressOwner, ObjectChange, State};
+pub use command::{Applied, Change, Command};
+pub use object_change::ObjectChange;
+pub use rejection::Rejection;
+pub use state::{AddressOwner, State, snapshot::StoredObject};
 pub use table::Table;

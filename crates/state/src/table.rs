@@ -1,9 +1,8 @@
 //! An ordered map whose copies are cheap.
 //!
-//! A B+ tree whose nodes may be shared. A copy copies one pointer; writing to a copy copies the few
-//! small nodes on the way to the row, and what no copy shares is written in place. So readers get a
-//! whole immutable state after every batch of commits, decisions are drafted on another, and both cost
-//! the same however many rows there are.
+//! A B+ tree with shared nodes. Cloning the table copies one pointer. A write copies the shared nodes on the path to
+//! the row, and changes unshared nodes in place. Readers therefore get an immutable state after every batch of commits,
+//! at a cost that does not depend on the number of rows.
 
 use std::{
     fmt,
@@ -14,8 +13,8 @@ use std::{
 
 use arrayvec::ArrayVec;
 
-/// A node that grows past this is split in two. Small, because a write to a copy takes a reference to
-/// everything in the nodes that it copies, and memory is slow.
+/// A larger node is split in two. Nodes are small because copying one increments the reference count of every item in
+/// it.
 const NODE_MAX: usize = 16;
 /// A node that shrinks below this joins a neighbour that has room.
 const NODE_MIN: usize = NODE_MAX / 4;
@@ -27,8 +26,8 @@ pub struct Table<K, V> {
     len: usize,
 }
 
-/// All leaves are at the same depth, and none but the root's is empty. What is in a node lies in it and
-/// not behind another pointer: a step down the tree is one place in memory less to wait for.
+/// All leaves are at the same depth, and only the root may be empty. Items are stored inline, which saves a cache miss
+/// per level.
 #[derive(Clone)]
 enum Node<K, V> {
     /// Keys ascend.
@@ -40,8 +39,7 @@ type Items<T> = ArrayVec<T, NODE_MAX>;
 
 #[derive(Clone)]
 struct Child<K, V> {
-    /// No key in `node` is less, and every key of the children before it is. The first child's means
-    /// nothing.
+    /// A lower bound of the keys in `node`, greater than all keys of earlier children. Unused for the first child.
     low: K,
     node: Arc<Node<K, V>>,
 }
@@ -92,7 +90,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.get(key).is_some()
     }
 
-    /// Puts a row in, and returns the value it replaces.
+    /// Inserts a row, and returns the value that it replaces.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let (replaced, split) = Arc::make_mut(&mut self.root).insert(key, value);
         if let Some(upper) = split {
@@ -139,7 +137,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         }
     }
 
-    /// Gives the value that was replaced, and the upper part of the node if it had to be split.
+    /// Returns the replaced value, and the upper half of the node if it was split.
     fn insert(&mut self, key: K, value: V) -> (Option<V>, Option<Child<K, V>>) {
         match self {
             Self::Leaf(rows) => match row_of(rows, &key) {
@@ -188,14 +186,14 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     }
 }
 
-/// Where in `children` a key is, or would be. From left to right, not by halves: the next children are then on their way
-/// from memory while one is compared, and waiting for memory is most of a step.
+/// Returns the index of the child that covers `key`. A linear search beats a binary one here, because the CPU
+/// prefetches the next children.
 fn child_of<K: Ord, V>(children: &[Child<K, V>], key: &K) -> usize {
     let after_first = children.iter().skip(1);
     after_first.take_while(|child| child.low <= *key).count()
 }
 
-/// Where in `rows` a key is, or else would be; found as in [`child_of`].
+/// Returns the index of `key`, or the index at which to insert it. Linear, like [`child_of`].
 fn row_of<K: Ord, V>(rows: &[(K, V)], key: &K) -> Result<usize, usize> {
     let before = rows.iter().take_while(|(k, _)| k < key).count();
     match rows.get(before) {
@@ -204,13 +202,13 @@ fn row_of<K: Ord, V>(rows: &[(K, V)], key: &K) -> Result<usize, usize> {
     }
 }
 
-/// Puts `item` in at `at`; gives the upper part of `items` when they are too many.
+/// Inserts `item` at `at`, and returns the upper part of `items` if they had to be split.
 fn put<T>(items: &mut Items<T>, at: usize, item: T) -> Option<Items<T>> {
     if !items.is_full() {
         items.insert(at, item);
         return None;
     }
-    // What comes in order leaves full nodes behind it.
+    // Ascending insertions leave full nodes.
     let middle = if at == NODE_MAX {
         NODE_MAX
     } else {
@@ -225,7 +223,7 @@ fn put<T>(items: &mut Items<T>, at: usize, item: T) -> Option<Items<T>> {
     Some(upper)
 }
 
-/// Joins the small child at `at` with a neighbour, if the two leave room in one.
+/// Merges the small child at `at` with a neighbour, if both fit into one node with room to spare.
 fn join<K: Ord + Clone, V: Clone>(children: &mut Items<Child<K, V>>, at: usize) {
     let left = at.saturating_sub(1);
     let Some(right) = children.get(left + 1) else {
@@ -251,7 +249,7 @@ fn join<K: Ord + Clone, V: Clone>(children: &mut Items<Child<K, V>>, at: usize) 
 /// Walks the leaves from left to right.
 struct Rows<'a, K, V> {
     rows: slice::Iter<'a, (K, V)>,
-    /// What is still to come at each level above, the lowest one last.
+    /// The remaining children at each higher level, lowest level last.
     above: Vec<slice::Iter<'a, Child<K, V>>>,
 }
 
@@ -265,7 +263,7 @@ impl<'a, K, V> Rows<'a, K, V> {
         walk
     }
 
-    /// Goes on with the first row below `node`.
+    /// Continues at the first row below `node`.
     fn descend(&mut self, mut node: &'a Node<K, V>) {
         loop {
             match node {
@@ -283,7 +281,7 @@ impl<'a, K, V> Rows<'a, K, V> {
 }
 
 impl<'a, K: Ord, V> Rows<'a, K, V> {
-    /// From the first row at or after `start` on.
+    /// Starts at the first row within the bound `start`.
     fn from(root: &'a Node<K, V>, start: Bound<&K>) -> Self {
         let (Bound::Included(key) | Bound::Excluded(key)) = start else {
             return Self::of(root);

@@ -1,27 +1,13 @@
-//! The one place that knows `bincode`: a format byte, then the value.
+//! The encoding of stored and transmitted values: a format byte, then the value in `bincode`.
 //!
-//! bincode does not describe itself, so a reader must know what a writer meant. The format byte says
-//! it: a release reads its own format and the ones before, and writes the oldest that can hold the
-//! value. Enum variants are only ever appended within a format; fields come with a new one
-//! (`types::format`), and the golden bytes in the tests show when that is so.
+//! A release reads its own format and all earlier ones, and writes the oldest format that can hold the value. See
+//! [`shoal_types::format`]. No other module uses `bincode`.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use serde::{Serialize, de::DeserializeOwned};
-use shoal_types::format::{self, Format};
+use shoal_types::format::{self, FeatureLevel, Format};
 
-/// The byte before values of [`Format::One`], and of [`Format::First`].
-const ONE: u8 = 1;
-/// The byte before values of [`Format::Two`].
-const TWO: u8 = 2;
-/// The byte before values of [`Format::Three`].
-const THREE: u8 = 3;
-/// The byte before values of [`Format::Four`].
-const FOUR: u8 = 4;
-/// The byte before values of [`Format::Five`].
-const FIVE: u8 = 5;
-
-/// No stored or sent value is larger: a length field that claims more is damage or an attack.
-/// Snapshots are streams of many values.
+/// The size limit of a value. A larger length field means corrupt or malicious input. Snapshots consist of many values.
 pub const MAX_ENCODED_BYTES: usize = 64 << 20;
 
 type Config = Configuration<LittleEndian, Varint, Limit<MAX_ENCODED_BYTES>>;
@@ -29,7 +15,7 @@ type Config = Configuration<LittleEndian, Varint, Limit<MAX_ENCODED_BYTES>>;
 const CONFIG: Config = bincode::config::standard().with_limit::<MAX_ENCODED_BYTES>();
 
 #[derive(Debug, thiserror::Error)]
-#[error("encode {kind}")]
+#[error("failed to encode {kind}")]
 pub struct EncodeError {
     kind: &'static str,
     #[source]
@@ -38,50 +24,49 @@ pub struct EncodeError {
 
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    #[error("decode {kind}: no bytes")]
+    #[error("failed to decode {kind}: the input is empty")]
     Empty { kind: &'static str },
     #[error(
-        "decode {kind}: written in format {found}, this release reads formats up to {FIVE}; \
-         upgrade it, or go back to the release that wrote the data"
+        "failed to decode {kind}: it is written in format {found}, and this release reads formats up to {}; \
+         upgrade to the release that wrote the data",
+        Format::NEWEST as u8
     )]
     Format { kind: &'static str, found: u8 },
-    #[error("decode {kind}")]
+    #[error("failed to decode {kind}")]
     Value {
         kind: &'static str,
         #[source]
         source: bincode::error::DecodeError,
     },
-    #[error("decode {kind}: {extra} bytes left over")]
+    #[error("failed to decode {kind}: {extra} trailing bytes")]
     Trailing { kind: &'static str, extra: usize },
 }
 
-/// The bytes of `value`, format byte first.
+/// Encodes `value`, format byte first.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, EncodeError> {
-    // As much as most values take, so that they are not moved while they grow.
+    // Enough for most values, to avoid reallocation.
     let mut bytes = Vec::with_capacity(512);
     encode_into(value, &mut bytes)?;
     Ok(bytes)
 }
 
-/// Appends what [`encode`] gives to `bytes`.
-pub fn encode_into<T: Serialize>(value: &T, bytes: &mut Vec<u8>) -> Result<(), EncodeError> {
+/// Appends the encoding of `value` to `bytes`, and returns the feature level that its readers need.
+pub fn encode_into<T: Serialize>(
+    value: &T,
+    bytes: &mut Vec<u8>,
+) -> Result<FeatureLevel, EncodeError> {
     let start = bytes.len();
-    for (byte, format) in [
-        (ONE, Format::One),
-        (TWO, Format::Two),
-        (THREE, Format::Three),
-        (FOUR, Format::Four),
-        (FIVE, Format::Five),
-    ] {
-        bytes.truncate(start);
-        bytes.push(byte);
-        let (written, whole) = format::writing(format, || encode_body(value, bytes));
+    let mut format = Format::One;
+    loop {
+        bytes.push(format as u8);
+        let (written, required) = format::scoped(format, || encode_body(value, bytes));
         written?;
-        if whole {
-            break;
+        if required.format <= format {
+            return Ok(required.level);
         }
+        format = required.format;
+        bytes.truncate(start);
     }
-    Ok(())
 }
 
 fn encode_body<T: Serialize>(value: &T, bytes: &mut Vec<u8>) -> Result<(), EncodeError> {
@@ -93,21 +78,15 @@ fn encode_body<T: Serialize>(value: &T, bytes: &mut Vec<u8>) -> Result<(), Encod
         })
 }
 
-/// The value that `bytes`, all of them, hold.
+/// Decodes a value that takes up all of `bytes`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let kind = std::any::type_name::<T>();
-    let (&byte, body) = bytes.split_first().ok_or(DecodeError::Empty { kind })?;
-    let format = match byte {
-        ONE => Format::One,
-        TWO => Format::Two,
-        THREE => Format::Three,
-        FOUR => Format::Four,
-        FIVE => Format::Five,
-        found => return Err(DecodeError::Format { kind, found }),
-    };
-    let (value, ambiguous) = format::reading(format, || decode_body(kind, body));
-    if value.is_err() && ambiguous && byte == ONE {
-        let (older, _) = format::reading(Format::First, || decode_body(kind, body));
+    let (&found, body) = bytes.split_first().ok_or(DecodeError::Empty { kind })?;
+    let format = Format::from_byte(found).ok_or(DecodeError::Format { kind, found })?;
+    let (value, required) = format::scoped(format, || decode_body(kind, body));
+    // `Format::First` has the same byte as `Format::One`, and lacks one of its fields.
+    if value.is_err() && format == Format::One && required.format == Format::One {
+        let (older, _) = format::scoped(Format::First, || decode_body(kind, body));
         return older.or(value);
     }
     value
@@ -128,16 +107,20 @@ mod tests {
     use std::{net::Ipv4Addr, time::Duration};
 
     use shoal_types::{
-        ClusterId, NodeId, TaskId, TaskState, TaskStatus, Timestamp,
-        object::{Cluster, Meta, SnapshotSettings, Trust, UnlockKey},
-        spec::{
-            ContainerSpec, LogDriver, MountKind, Placement, Resources, RestartPolicy, Swap,
-            TaskSpec,
-        },
+        ClusterId, NodeId, TaskId, TaskState, TaskStatus, Timestamp, TunnelKey,
+        object::{Cluster, Meta, NodeDescription, SnapshotSettings, Trust, UnlockKey},
+        spec::{ContainerSpec, LogDriver, MountKind, ServiceMode, ServiceSpec, Swap, TaskSpec},
         wire::{AgentMessage, Farewell, ManagerMessage, NetworkEndpoint, Purpose},
     };
 
     use super::*;
+
+    const ONE: u8 = 1;
+    const TWO: u8 = 2;
+    const THREE: u8 = 3;
+    const FOUR: u8 = 4;
+    const FIVE: u8 = 5;
+    const SIX: u8 = 6;
 
     #[test]
     fn golden_bytes_of_a_status_report_do_not_change() {
@@ -168,16 +151,9 @@ mod tests {
 
     fn task(log_driver: Option<LogDriver>) -> TaskSpec {
         TaskSpec {
-            container: ContainerSpec::new("i"),
-            limits: Resources::default(),
-            reservations: Resources::default(),
-            restart: RestartPolicy::default(),
-            placement: Placement::default(),
-            networks: Vec::new(),
             force_update: 3,
             log_driver,
-            host_network: false,
-            swap: Swap::default(),
+            ..TaskSpec::new(ContainerSpec::new("i"))
         }
     }
 
@@ -313,6 +289,7 @@ mod tests {
             heartbeat_period,
             snapshots: SnapshotSettings::default(),
             unlock_key: None,
+            extensions: Default::default(),
         }
     }
 
@@ -366,6 +343,78 @@ mod tests {
         assert_eq!(decode::<Cluster>(&golden).expect("decodes"), cluster);
     }
 
+    fn encode_with_level<T: Serialize>(value: &T) -> (Vec<u8>, FeatureLevel) {
+        let mut bytes = Vec::new();
+        let level = encode_into(value, &mut bytes).expect("encodes");
+        (bytes, level)
+    }
+
+    #[test]
+    fn an_extension_field_needs_format_six_and_its_feature_level() {
+        let mut cluster = cluster(Duration::from_secs(5));
+        cluster.extensions.feature_level = FeatureLevel(7);
+        let fields = vec![5, 0, 0, 0, 0, 0, 1, 1, 1, b'7'];
+        let golden = [vec![SIX], golden_cluster(), fields].concat();
+        assert_eq!(decode::<Cluster>(&golden).expect("decodes"), cluster);
+        assert_eq!(
+            encode_with_level(&cluster),
+            (golden, FeatureLevel::EXTENSIONS)
+        );
+    }
+
+    #[test]
+    fn an_unknown_extension_field_is_written_back() {
+        let bytes = |force_update| {
+            let mut task = golden_task();
+            *task.last_mut().expect("not empty") = force_update;
+            let unknown = vec![1, 200, 2, b'4', b'2'];
+            [vec![SIX], task, vec![0; 4], unknown].concat()
+        };
+        let mut task: TaskSpec = decode(&bytes(3)).expect("decodes");
+        task.force_update = 4;
+        assert_eq!(encode(&task).expect("encodes"), bytes(4));
+    }
+
+    #[test]
+    fn a_node_description_is_readable_by_release_0_2_0_with_all_its_extension_fields() {
+        for key in [None, Some(TunnelKey([0xa5; 32]))] {
+            let mut description = NodeDescription {
+                plugins: vec![("Volume".to_owned(), "local".to_owned())],
+                ..NodeDescription::default()
+            };
+            let mut released = description.clone();
+            description.extensions.tunnel_key = key;
+            description.extensions.feature_level = FeatureLevel(7);
+            let names = key.iter().map(ToString::to_string).chain(["2=7".into()]);
+            let plugins = names.map(|name| ("Tunnel".to_owned(), name));
+            released.plugins.extend(plugins);
+
+            let (bytes, level) = encode_with_level(&description);
+            assert_eq!((bytes[0], level), (ONE, FeatureLevel::BASE));
+            assert_eq!(bytes, encode(&released).expect("encodes"));
+            let decoded: NodeDescription = decode(&bytes).expect("decodes");
+            assert_eq!(decoded, description);
+        }
+    }
+
+    #[test]
+    fn fields_that_older_formats_store_elsewhere_are_extension_fields_in_format_six() {
+        let mut spec = ServiceSpec::new("web", task(None), ServiceMode::Global);
+        spec.extensions.client_diff = Some("{}".to_owned());
+        let mut description = NodeDescription::default();
+        description.extensions.tunnel_key = Some(TunnelKey([1; 32]));
+        let mut value = (spec, description, cluster(Duration::from_secs(5)));
+        for (level, format) in [(FeatureLevel::BASE, ONE), (FeatureLevel::EXTENSIONS, SIX)] {
+            value.2.extensions.feature_level = level;
+            let bytes = encode(&value).expect("encodes");
+            let has = |text: &str| bytes.windows(text.len()).any(|w| w == text.as_bytes());
+            assert_eq!(bytes[0], format);
+            assert_eq!([has("shoal.wording"), has("Tunnel")], [format == ONE; 2]);
+            let decoded: (ServiceSpec, NodeDescription, Cluster) = decode(&bytes).expect("decodes");
+            assert_eq!(decoded, value);
+        }
+    }
+
     #[test]
     fn another_format_is_named_in_the_error() {
         let error = decode::<u32>(&[9, 1]).expect_err("format 9 is unknown");
@@ -394,10 +443,11 @@ mod tests {
     proptest! {
         #[test]
         fn foreign_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let mut framed = vec![FIVE];
-            framed.extend(&bytes);
-            let _ = decode::<AgentMessage>(&framed);
-            let _ = decode::<ManagerMessage>(&framed);
+            for format in [FIVE, SIX] {
+                let framed = [&[format], &bytes[..]].concat();
+                let _ = decode::<AgentMessage>(&framed);
+                let _ = decode::<ManagerMessage>(&framed);
+            }
         }
     }
 }

@@ -1,98 +1,149 @@
-//! Which fields an encoded value has.
+//! Versions of the stored and transmitted encoding.
 //!
-//! bincode writes fields without their names, so a field that a type got later is there or not as the value's format says. Such
-//! a field is marked `#[serde(with = "format::since_2")]`, and its default is what older values mean. A value is written in the
-//! oldest format that can hold it: as long as nobody uses what is new, nodes of the release before understand everything.
+//! bincode writes fields without names, so the [`Format`] of a value determines which fields it has. A value is written
+//! in the oldest format that can hold it, so older releases can read it until a newer feature is used.
 //!
-//! `transport::codec` is the one that [reads](reading) and [writes](writing) in a format. Whatever else serde is used for sees
-//! every field.
+//! Formats 1 to 5 are released and frozen. Format 6 adds [extension fields](crate::extension), which are tagged, so later
+//! fields need no further format. They need a [`FeatureLevel`] instead, if every node must act on them.
+//!
+//! Only `transport::codec` selects a format. Every other serializer sees all fields.
 
-use std::{cell::Cell, time::Duration};
+mod legacy;
+
+use std::{cell::Cell, fmt, time::Duration};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// How encoded fields are laid out. Later ones have all that earlier ones have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The layout of encoded fields. Each format has all fields of the earlier ones.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Format {
-    /// The first one, before [`Cluster::heartbeat_period`](crate::object::Cluster::heartbeat_period) came, which for once was
-    /// added without a new number. It is read and never written.
-    First,
-    /// With that field.
-    One,
-    /// With [`TaskSpec::log_driver`](crate::spec::TaskSpec::log_driver) and
-    /// [`NetworkAssignment::mtu`](crate::wire::NetworkAssignment::mtu).
-    Two,
-    /// With [`TaskSpec::host_network`](crate::spec::TaskSpec::host_network), and with `templated` of
-    /// [secrets](crate::object::Secret::templated) and [configs](crate::object::Config::templated).
-    Three,
-    /// With [`NetworkEndpoint::hostname`](crate::wire::NetworkEndpoint::hostname) and
-    /// [`DataPeer::is_down`](crate::wire::DataPeer::is_down).
-    Four,
-    /// With [`TaskSpec::swap`](crate::spec::TaskSpec::swap), with `subpath` of
-    /// [volumes that are mounted](crate::spec::MountKind::Volume), and with users' containers in networks of the cluster
-    /// ([`Node::containers`](crate::object::Node::containers)), and with
-    /// [`Cluster::snapshots`](crate::object::Cluster::snapshots) and
-    /// [`Cluster::unlock_key`](crate::object::Cluster::unlock_key), and with encrypted networks
-    /// ([`NetworkAssignment::encrypted`](crate::wire::NetworkAssignment::encrypted)).
-    Five,
+    /// Format 1 before `Cluster::heartbeat_period` was added to it. It is read, but never written.
+    #[default]
+    First = 0,
+    One = 1,
+    Two = 2,
+    Three = 3,
+    /// The newest format of release 0.1.0.
+    Four = 4,
+    /// The newest format of release 0.2.0.
+    Five = 5,
+    /// Adds extension fields and generic changes of named objects.
+    Six = 6,
 }
 
 impl Format {
-    pub const NEWEST: Self = Self::Five;
+    pub const NEWEST: Self = Self::Six;
+
+    /// Returns the format whose values start with `byte`.
+    pub fn from_byte(byte: u8) -> Option<Self> {
+        use Format::{Five, Four, One, Six, Three, Two};
+        [One, Two, Three, Four, Five, Six]
+            .into_iter()
+            .find(|format| *format as u8 == byte)
+    }
+}
+
+/// A set of features that all nodes must support before one of them is used. Each level includes the lower ones.
+///
+/// Every node reports the level that it supports. The cluster's level rises with the first write that needs a higher
+/// one, and never falls. Until then, nodes can be downgraded.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct FeatureLevel(pub u16);
+
+impl FeatureLevel {
+    /// Releases up to 0.2.0, which report no level.
+    pub const BASE: Self = Self(0);
+    /// Nodes read [`Format::Six`], and preserve extension fields that they do not know.
+    pub const EXTENSIONS: Self = Self(1);
+    /// The highest level that this build supports.
+    pub const CURRENT: Self = Self::EXTENSIONS;
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The oldest format and the lowest feature level that can represent a value.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Requirements {
+    pub format: Format,
+    pub level: FeatureLevel,
 }
 
 thread_local! {
-    /// The format of the value that is being read or written on this thread.
+    /// The format of the value that this thread is encoding or decoding.
     static CURRENT: Cell<Format> = const { Cell::new(Format::NEWEST) };
-    /// What was found in it that depends on its format.
-    static FOUND: Cell<bool> = const { Cell::new(false) };
+    /// The requirements of the fields visited so far.
+    static REQUIRED: Cell<Requirements> = const {
+        Cell::new(Requirements { format: Format::First, level: FeatureLevel::BASE })
+    };
 }
 
-/// What `work` gives, which writes a value in `format`; and whether that can hold all of it.
-pub fn writing<T>(format: Format, work: impl FnOnce() -> T) -> (T, bool) {
-    let (result, lost) = within(format, work);
-    (result, !lost)
-}
-
-/// What `work` gives, which reads a value in `format`; and whether it came to a field that the format before lacks under the
-/// same number.
-pub fn reading<T>(format: Format, work: impl FnOnce() -> T) -> (T, bool) {
-    within(format, work)
-}
-
-/// Values within values have formats of their own: the one around goes on afterwards.
-fn within<T>(format: Format, work: impl FnOnce() -> T) -> (T, bool) {
-    struct Restore(Format, bool);
+/// Runs `work`, which encodes or decodes one value in `format`, and returns the requirements of the fields it visited.
+///
+/// If encoding requires a newer format than `format`, the output is incomplete. Calls may be nested.
+pub fn scoped<T>(format: Format, work: impl FnOnce() -> T) -> (T, Requirements) {
+    struct Restore(Format, Requirements);
     impl Drop for Restore {
         fn drop(&mut self) {
             CURRENT.set(self.0);
-            FOUND.set(self.1);
+            REQUIRED.set(self.1);
         }
     }
-    let _restore = Restore(CURRENT.replace(format), FOUND.replace(false));
+    let _restore = Restore(CURRENT.replace(format), REQUIRED.take());
     let result = work();
-    (result, FOUND.get())
+    (result, REQUIRED.get())
+}
+
+fn require_format(format: Format) {
+    let mut required = REQUIRED.get();
+    required.format = required.format.max(format);
+    if format >= Format::Six {
+        required.level = required.level.max(FeatureLevel::EXTENSIONS);
+    }
+    REQUIRED.set(required);
+}
+
+/// Records that the value being encoded may be stored only in a cluster whose nodes all support `level`.
+pub(crate) fn require_level(level: FeatureLevel) {
+    let mut required = REQUIRED.get();
+    required.level = required.level.max(level);
+    REQUIRED.set(required);
+}
+
+/// Serializes a field of an enum variant that formats before [`Format::Six`] do not have.
+pub fn variant_since_6<T: Serialize, S: Serializer>(
+    value: &T,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    require_format(Format::Six);
+    value.serialize(serializer)
 }
 
 macro_rules! since {
-    ($($(#[$doc:meta])* $name:ident => $format:ident),+ $(,)?) => {$(
-        $(#[$doc])*
+    ($($name:ident => $format:ident),+ $(,)?) => {$(
+        /// For `#[serde(with)]` on a field that this format added. In older formats the field takes no bytes and has
+        /// its default value.
         pub(crate) mod $name {
-            use super::{CURRENT, Deserialize, Deserializer, FOUND, Format, Serialize, Serializer};
+            use super::{CURRENT, Deserialize, Deserializer, Format, Serialize, Serializer};
 
             pub(crate) fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
             where
                 T: Serialize + Default + PartialEq,
                 S: Serializer,
             {
-                if CURRENT.get() >= Format::$format {
-                    return value.serialize(serializer);
-                }
                 if *value != T::default() {
-                    FOUND.set(true);
+                    super::require_format(Format::$format);
                 }
-                // No bytes.
-                serializer.serialize_unit()
+                if CURRENT.get() >= Format::$format {
+                    value.serialize(serializer)
+                } else {
+                    serializer.serialize_unit()
+                }
             }
 
             pub(crate) fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
@@ -111,37 +162,20 @@ macro_rules! since {
 }
 
 since! {
-    /// A field that came with [`Format::Two`].
     since_2 => Two,
-    /// A field that came with [`Format::Three`].
     since_3 => Three,
-    /// A field that came with [`Format::Four`].
     since_4 => Four,
-    /// A field that came with [`Format::Five`].
     since_5 => Five,
+    since_6 => Six,
 }
 
-/// The heartbeat period, which the first format lacks.
-pub(crate) mod heartbeat_period {
-    use super::{
-        CURRENT, Deserialize, Deserializer, Duration, FOUND, Format, Serialize, Serializer,
-    };
-    use crate::object::Cluster;
-
-    pub(crate) fn serialize<S: Serializer>(
-        period: &Duration,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        period.serialize(serializer)
+/// Deserializes `Cluster::heartbeat_period`, which was always five seconds in [`Format::First`].
+pub(crate) fn heartbeat_period<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Duration, D::Error> {
+    if CURRENT.get() == Format::First {
+        return Ok(Duration::from_secs(5));
     }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Duration, D::Error> {
-        if CURRENT.get() == Format::First {
-            return Ok(Cluster::HEARTBEAT_PERIOD);
-        }
-        FOUND.set(true);
-        Duration::deserialize(deserializer)
-    }
+    require_format(Format::One);
+    Duration::deserialize(deserializer)
 }

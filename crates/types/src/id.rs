@@ -1,13 +1,13 @@
 //! Identifiers and counters, one type per kind.
 
-use std::{cmp::Ordering, fmt};
+use std::{cmp::Ordering, fmt, marker::PhantomData, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// Length of an object id: 17 random bytes in base 36, as SwarmKit writes them.
 const OBJECT_ID_LEN: usize = 25;
 
-/// The text is not an id of the kind that was asked for.
+/// The text is not a valid id of the expected kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a {kind}: expected {expected}")]
 pub struct ParseIdError {
@@ -71,8 +71,8 @@ macro_rules! object_id {
         pub struct $name(Text<OBJECT_ID_LEN>);
 
         impl $name {
-            /// Writes 17 random bytes in Docker's shape. The caller owns the randomness, so that
-            /// every manager that applies a command sees the same id.
+            /// Encodes 17 random bytes in Docker's id format. The caller supplies them, so that every manager that
+            /// applies a command sees the same id.
             pub fn from_random(bytes: [u8; 17]) -> Self {
                 Self(Text(base36(bytes)))
             }
@@ -86,7 +86,7 @@ macro_rules! object_id {
             pub const MAX: Self = Self(Text([b'z'; OBJECT_ID_LEN]));
         }
 
-        impl std::str::FromStr for $name {
+        impl FromStr for $name {
             type Err = ParseIdError;
 
             fn from_str(text: &str) -> Result<Self, ParseIdError> {
@@ -108,8 +108,8 @@ macro_rules! object_id {
 struct Text<const N: usize>([u8; N]);
 
 impl<const N: usize> Ord for Text<N> {
-    /// By numbers of eight bytes, since the tables and indices of managers do little else than compare ids and a call
-    /// of `memcmp` takes longer than that; the last number first, because that is where a task's id tells its age.
+    /// Compares eight bytes at a time, which is faster than calling `memcmp`. The last chunk comes first, because it
+    /// holds the creation version of a task id.
     fn cmp(&self, other: &Self) -> Ordering {
         let (ours, our_rest) = self.0.as_chunks();
         let (theirs, their_rest) = other.0.as_chunks();
@@ -148,28 +148,71 @@ object_id! {
     ClusterId => "cluster id",
     /// A machine that joined the swarm.
     NodeId => "node id",
-    /// What the user asked for.
+    /// A service.
     ServiceId => "service id",
     /// One attempt to run one replica.
     TaskId => "task id",
     /// A cluster network.
     NetworkId => "network id",
-    /// A secret.
-    SecretId => "secret id",
-    /// A config.
-    ConfigId => "config id",
-    /// A cluster volume.
-    VolumeId => "volume id",
+    /// A named object of any kind. [`Id`] is the typed form.
+    ObjectId => "valid id",
+}
+
+/// The id of a [named object](crate::object::Named) of kind `K`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Id<K>(ObjectId, PhantomData<K>);
+
+impl<K> Id<K> {
+    /// See [`ObjectId::from_random`].
+    pub fn from_random(bytes: [u8; 17]) -> Self {
+        ObjectId::from_random(bytes).into()
+    }
+
+    pub fn as_str(&self) -> &str {
+        self.0.as_str()
+    }
+
+    /// Returns the id without its kind.
+    pub fn erase(self) -> ObjectId {
+        self.0
+    }
+}
+
+impl<K> From<ObjectId> for Id<K> {
+    fn from(id: ObjectId) -> Self {
+        Self(id, PhantomData)
+    }
+}
+
+impl<K> FromStr for Id<K> {
+    type Err = ParseIdError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
+        ObjectId::from_str(text).map(Self::from)
+    }
+}
+
+impl<K> fmt::Display for Id<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl<K> fmt::Debug for Id<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
 }
 
 impl TaskId {
-    /// The digits that say after which commit the task was made.
+    /// The digits that hold the version at which the task was created.
     const AGE: std::ops::Range<usize> = 16..24;
 
-    /// The id of a task made after the commit `version`, from 17 random bytes.
+    /// Returns the id of a task that is created after the commit `version`.
     ///
-    /// Later tasks have greater ids. So what happens to tasks that are made together touches few places in a table of a
-    /// million, and those that were touched just before. The digits that users see and type first are random.
+    /// Later tasks have greater ids, so changes to recent tasks touch few nodes of a large table. The leading digits,
+    /// which users see and type, are random.
     pub fn new(version: Version, bytes: [u8; 17]) -> Self {
         let mut id = Self::from_random(bytes);
         let mut rest = version.0;
@@ -182,7 +225,7 @@ impl TaskId {
 }
 
 impl NetworkId {
-    /// What the host's own network is called in requests: a name for what every node has, not an object of the cluster.
+    /// The id that requests use for the host network, which is not an object of the cluster.
     pub const HOST: Self = Self(Text(*b"hostnetworkofeverynode000"));
 }
 
@@ -191,14 +234,14 @@ impl NetworkId {
 pub struct ContainerId(Text<64>);
 
 impl ContainerId {
-    /// What stands for a user's container where others have the id of their task: no task has it.
+    /// Returns a task id that represents this standalone container in network endpoints. No task has this id.
     pub fn as_task(&self) -> TaskId {
         let mut bytes = [0; 17];
         bytes.copy_from_slice(&self.as_str().as_bytes()[..17]);
         TaskId::from_random(bytes)
     }
 
-    /// Writes 32 random bytes in Docker's shape.
+    /// Encodes 32 random bytes in Docker's id format.
     pub fn from_random(bytes: [u8; 32]) -> Self {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let mut text = [0; 64];
@@ -219,7 +262,7 @@ impl ContainerId {
     }
 }
 
-impl std::str::FromStr for ContainerId {
+impl FromStr for ContainerId {
     type Err = ParseIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
@@ -270,8 +313,7 @@ fn digit_of(value: u64) -> u8 {
 
 /// The value of `bytes` in base 36, padded with zeros to [`OBJECT_ID_LEN`] digits.
 fn base36(bytes: [u8; 17]) -> [u8; OBJECT_ID_LEN] {
-    /// As many digits as a `u64` holds are taken off at once: a digit at a time, the division of so
-    /// long a number would be most of what making an id costs.
+    /// The number of digits per division. Dividing once per digit would dominate the cost of creating an id.
     const AT_ONCE: usize = 12;
     const GROUP: u128 = 36u128.pow(12);
 

@@ -1,13 +1,14 @@
-//! The words every part of Shoal shares: ids, specs, stored objects, the task lifecycle, and the
-//! messages between managers and agents.
+//! The types that all parts of Shoal share: ids, specs, stored objects, the task lifecycle, and the messages between
+//! managers and agents.
 //!
-//! What it keeps true: these types are plain values. There is no IO, no clock, no randomness and
-//! no async here, and nothing that bincode cannot carry (no `skip_serializing_if`, `flatten` or
-//! `untagged`). Docker's JSON is not known here; `shoal-api-types` converts at the edge.
+//! These are plain values, with no IO, clock, randomness or async. They are not the types of Docker's API, which
+//! `shoal-api-types` converts, and they use nothing that bincode cannot encode (`skip_serializing_if`, `flatten`,
+//! `untagged`).
 //!
-//! Enum variants are only ever appended and fields only ever added behind a new [format], because every
-//! one of these types is written to disk or sent to a node that may run another release.
+//! Every type is written to disk or sent to nodes that may run another release. Therefore enum variants are only
+//! appended, and new fields are [extension] fields. See also [mod@format].
 
+pub mod extension;
 pub mod format;
 mod id;
 pub mod object;
@@ -21,9 +22,10 @@ mod tunnel;
 pub mod wire;
 
 pub use id::{
-    ClusterId, ConfigId, ContainerId, Generation, NetworkId, NodeId, ParseIdError, RaftId,
-    SecretId, ServiceId, Slot, TaskId, Version, VolumeId,
+    ClusterId, ContainerId, Generation, Id, NetworkId, NodeId, ObjectId, ParseIdError, RaftId,
+    ServiceId, Slot, TaskId, Version,
 };
+pub use object::{ConfigId, SecretId};
 pub use shared::Shared;
 pub use task_state::{ContainerStatus, Desired, TaskState, TaskStatus};
 pub use time::Timestamp;

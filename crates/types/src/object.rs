@@ -1,4 +1,7 @@
-//! Stored objects: a spec, plus what the cluster derived from it and observed of it.
+//! The stored objects. Each has a spec, and the state that the cluster derived or observed for it.
+
+mod meta;
+pub(crate) mod named;
 
 use std::{
     collections::BTreeMap,
@@ -8,26 +11,28 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use self::{
+    meta::Meta,
+    named::{
+        AnyNamed, Config, ConfigId, File, InvalidObject, Kind, Named, NamedKind, Secret, SecretId,
+        kind,
+    },
+};
 use crate::{
-    ClusterId, ConfigId, ContainerId, Desired, NetworkId, NodeId, RaftId, SecretId, ServiceId,
-    Shared, Slot, TaskId, TaskStatus, Timestamp, Version, format,
+    ClusterId, ContainerId, Desired, NetworkId, NodeId, RaftId, ServiceId, Shared, Slot, TaskId,
+    TaskStatus, Timestamp, Version,
+    extension::{
+        ClusterExtensions, NodeDescriptionExtensions, NodeExtensions, ServiceExtensions,
+        TaskExtensions,
+    },
+    format,
     spec::{
-        EndpointMode, GenericResource, Ipv4Net, NetworkSpec, NodeSpec, Platform, PortConfig,
-        Resources, Role, ServiceSpec, TaskSpec,
+        Availability, EndpointMode, GenericResource, Ipv4Net, NetworkSpec, NodeSpec, Platform,
+        PortConfig, Resources, Role, ServiceSpec, TaskSpec,
     },
 };
 
-/// What every stored object carries.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meta {
-    /// Index of the commit that last wrote the object; set by the store. For a node or a service, the one that last wrote its
-    /// spec: a user's write, which names the version it read, is not refused for what the swarm has noted about it since.
-    pub version: Version,
-    pub created_at: Timestamp,
-    pub updated_at: Timestamp,
-}
-
-/// The swarm itself; there is exactly one.
+/// The settings of the swarm. There is exactly one such object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     pub id: ClusterId,
@@ -35,28 +40,29 @@ pub struct Cluster {
     /// Always `default`, as in Docker.
     pub name: String,
     pub labels: BTreeMap<String, String>,
-    /// Tasks kept for each slot, the running one included; negative: all.
+    /// The number of tasks to keep per slot, including the running one. Negative keeps all.
     pub task_history_limit: i64,
-    /// Networks without a subnet of their own take one of `subnet_prefix` bits from these.
+    /// Subnets of `subnet_prefix` bits are allocated from these pools for networks that specify none.
     pub address_pools: Vec<Ipv4Net>,
     pub subnet_prefix: u8,
-    /// UDP port of the traffic between nodes.
+    /// The UDP port of VXLAN traffic between nodes.
     pub data_path_port: u16,
     pub trust: Trust,
-    /// How often the cluster was made anew from the state of one manager, which may be behind what
-    /// agents have seen.
+    /// The number of times that the cluster was recovered from one manager, whose state may be older than the agents'.
     pub epoch: u16,
-    /// How soon a silent node is given up, in Docker's measure; see [`Cluster::HEARTBEAT_PERIOD`].
-    #[serde(with = "format::heartbeat_period")]
+    /// Determines how soon an unresponsive node is marked as down; see [`Cluster::HEARTBEAT_PERIOD`].
+    #[serde(deserialize_with = "format::heartbeat_period")]
     pub heartbeat_period: Duration,
     #[serde(with = "format::since_5")]
     pub snapshots: SnapshotSettings,
-    /// What managers ask for after a restart; `None`: the swarm is not locked.
+    /// The key that managers need after a restart; `None` if the swarm is not locked.
     #[serde(with = "format::since_5")]
     pub unlock_key: Option<UnlockKey>,
+    #[serde(with = "format::since_6")]
+    pub extensions: ClusterExtensions,
 }
 
-/// Shown by no formatter.
+/// The key that unlocks the managers of a locked swarm. Its `Debug` output hides it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnlockKey(pub [u8; 32]);
 
@@ -66,23 +72,22 @@ impl std::fmt::Debug for UnlockKey {
     }
 }
 
-/// How managers write down the whole state, so that the log before it can go.
+/// Settings for the snapshots that allow managers to truncate the Raft log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotSettings {
-    /// Entries of the log from one to the next; 0: as many as are worth it.
+    /// The number of log entries between snapshots; 0 lets the store decide.
     pub interval: u64,
-    /// Older ones that stay beside the newest. There is one in any case.
+    /// The number of older snapshots to keep. At least one is always kept.
     pub older: u64,
-    /// Entries before it that Docker's managers keep for others that lag behind. Kept for those who ask; 0: Docker's default.
+    /// Docker's `LogEntriesForSlowFollowers`, stored only to be shown; 0 means Docker's default.
     pub for_slow_followers: u64,
 }
 
 impl Cluster {
-    /// Docker's default of the dispatcher's heartbeat period. Everything that has to do with the
-    /// liveness of nodes is in proportion to it.
+    /// Docker's default heartbeat period. All liveness timeouts scale with the configured period.
     pub const HEARTBEAT_PERIOD: Duration = Duration::from_secs(5);
 
-    /// With Docker's defaults, as `docker swarm init` without options makes it.
+    /// Returns a cluster with the defaults of `docker swarm init`.
     pub fn new(id: ClusterId, trust: Trust) -> Self {
         Self {
             id,
@@ -98,11 +103,12 @@ impl Cluster {
             heartbeat_period: Self::HEARTBEAT_PERIOD,
             snapshots: SnapshotSettings::default(),
             unlock_key: None,
+            extensions: ClusterExtensions::default(),
         }
     }
 }
 
-/// What makes a node one of the cluster's. The key and the secrets never leave the managers.
+/// The cluster's certificate authority and join secrets. The key and the secrets never leave the managers.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trust {
     /// X.509, DER.
@@ -112,14 +118,13 @@ pub struct Trust {
     /// The secret halves of the join tokens.
     pub worker_secret: [u8; 16],
     pub manager_secret: [u8; 16],
-    /// How long a node's certificate is good for.
+    /// The validity period of node certificates.
     pub certificate_life: Duration,
-    /// Nodes that were removed, or were managers and are in the Raft group no more, for as long as a certificate of theirs from
-    /// before could be good.
+    /// Removed nodes and former managers. An entry is kept until the node's earlier certificates have expired.
     pub revoked: Vec<Revocation>,
 }
 
-/// What only managers may do is refused to certificates of `node` that were made before `at`.
+/// Denies manager rights to the certificates of `node` that were issued before `at`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
     pub node: NodeId,
@@ -144,44 +149,49 @@ pub struct Node {
     pub status: NodeStatus,
     /// Present on managers.
     pub manager: Option<ManagerStatus>,
-    /// What became of [`NodeDescription::containers`].
+    /// The leader's answers to [`NodeDescription::containers`].
     #[serde(with = "format::since_5")]
     pub containers: Vec<ContainerPlace>,
+    #[serde(with = "format::since_6")]
+    pub extensions: NodeExtensions,
 }
 
-/// What a node says of itself.
+/// The properties that a node reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")] // Wrapped in `format::legacy`.
 pub struct NodeDescription {
     pub hostname: String,
     pub platform: Platform,
-    /// What the machine has, before any reservation.
+    /// The machine's total resources, ignoring reservations.
     pub resources: NodeResources,
     pub engine_version: String,
     pub engine_labels: BTreeMap<String, String>,
     /// (type, name): `("Volume", "local")`, `("Network", "overlay")`…
     pub plugins: Vec<(String, String)>,
-    /// Where other nodes send the traffic of cluster networks; `None` in local mode.
+    /// The address for traffic of cluster networks; `None` in local mode.
     pub data_addr: Option<IpAddr>,
-    /// Its users' containers that are to be in networks of the cluster.
+    /// The node's standalone containers that want to join cluster networks.
     #[serde(with = "format::since_5")]
     pub containers: Vec<ContainerWish>,
+    #[serde(with = "format::since_6")]
+    pub extensions: NodeDescriptionExtensions,
 }
 
-/// A user's container that is to be in a network of the cluster.
+/// A request to attach a standalone container to a cluster network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerWish {
     pub container: ContainerId,
-    /// Tells this wish from others that are the same: what was refused once may be granted later.
+    /// Distinguishes repeated requests, because a request that was refused once may be granted later.
     pub ticket: u64,
     /// The network's id or name.
     pub network: String,
-    /// `None`: any.
+    /// The requested address; `None` accepts any.
     pub addr: Option<Ipv4Addr>,
-    /// By which others in the network find it.
+    /// The container's DNS names in the network.
     pub names: Vec<String>,
 }
 
-/// A wish, and where the container is, or why it is not.
+/// An attachment request, with the allocated address or the reason for its refusal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerPlace {
     pub wish: ContainerWish,
@@ -204,21 +214,21 @@ pub struct NodeResources {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub state: NodeState,
-    /// Why it is not ready; empty when it is.
+    /// Why the node is not ready; empty if it is.
     pub message: String,
-    /// Address that managers see it at; the node's own choice in local mode.
+    /// The address that the node connects from. In local mode the node chooses it.
     pub addr: String,
     pub since: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NodeState {
-    /// Not heard of since the leader changed.
+    /// The node has not connected since the leader changed.
     Unknown,
     /// Heartbeats have stopped.
     Down,
     Ready,
-    /// Its session ended; it is looking for a manager.
+    /// The node's session has ended, and it is expected to reconnect.
     Disconnected,
 }
 
@@ -233,7 +243,7 @@ impl NodeState {
     }
 }
 
-/// The manager half of a node.
+/// A manager's membership in the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManagerStatus {
     pub raft: RaftId,
@@ -241,20 +251,22 @@ pub struct ManagerStatus {
     pub addr: String,
 }
 
-/// A service: its spec, the one before it, and how far an update has come.
+/// A service, with its current and previous spec and the progress of its update.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Service {
     pub id: ServiceId,
     pub meta: Meta,
     pub spec: ServiceSpec,
-    /// Version of the write that last changed `spec`; tasks remember the one they were made from.
+    /// The version of the write that last changed `spec`. Each task records the one that it was created from.
     pub spec_version: Version,
     pub previous: Option<PreviousSpec>,
     /// Addresses and ports, once allocated.
     pub endpoint: Option<Endpoint>,
     pub update: Option<UpdateStatus>,
-    /// Why the allocator cannot serve it; empty when it can.
+    /// Why the endpoint cannot be allocated; empty if it can.
     pub err: String,
+    #[serde(with = "format::since_6")]
+    pub extensions: ServiceExtensions,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -263,13 +275,13 @@ pub struct PreviousSpec {
     pub version: Version,
 }
 
-/// What the allocator gave a service.
+/// The addresses and ports that were allocated to a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     pub mode: EndpointMode,
     /// As in the spec, with every published port filled in.
     pub ports: Vec<PortConfig>,
-    /// One address in each network; empty for DNS round robin, save the one in the ingress network.
+    /// One address per network. With DNS round robin, only the ingress network has one.
     pub virtual_ips: Vec<VirtualIp>,
 }
 
@@ -316,10 +328,10 @@ pub struct Task {
     pub id: TaskId,
     pub meta: Meta,
     pub service: ServiceId,
-    /// The service's name when the task was made; tasks outlive their service.
+    /// The service's name when the task was created. Tasks can outlive their service.
     pub service_name: String,
     pub place: TaskPlace,
-    /// The same that the service and its other tasks have.
+    /// Shared with the service and its other tasks.
     pub spec: Shared<TaskSpec>,
     /// The service's labels, for templates.
     pub service_labels: BTreeMap<String, String>,
@@ -330,15 +342,17 @@ pub struct Task {
     pub status: TaskStatus,
     /// Addresses, one for each network, once allocated.
     pub attachments: Vec<NetworkAttachment>,
-    /// Published ports of the service when the task was made.
+    /// The service's published ports when the task was created.
     pub endpoint: EndpointAtBirth,
     /// Generic resources claimed on the node.
     pub generic: Vec<GenericResource>,
-    /// A task made to replace an ended one starts no earlier than this.
+    /// The earliest start time, which implements the restart delay.
     pub not_before: Timestamp,
+    #[serde(with = "format::since_6")]
+    pub extensions: TaskExtensions,
 }
 
-/// The service's endpoint settings that a task was made under: changing them replaces tasks.
+/// The service's endpoint settings when a task was created. Changing them replaces the task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointAtBirth {
     pub mode: EndpointMode,
@@ -346,7 +360,7 @@ pub struct EndpointAtBirth {
 }
 
 impl Task {
-    /// Wanted in the first slot of a service that has no name or labels yet, and without a node.
+    /// Returns an unassigned task in slot 1, without a service name or labels.
     pub fn new(id: TaskId, service: ServiceId, spec: impl Into<Shared<TaskSpec>>) -> Self {
         Self {
             id,
@@ -364,10 +378,11 @@ impl Task {
             endpoint: EndpointAtBirth::default(),
             generic: Vec::new(),
             not_before: Timestamp::EPOCH,
+            extensions: TaskExtensions::default(),
         }
     }
 
-    /// The node that it is on, or waits for: that of a global service has no choice.
+    /// Returns the task's node. For a global service, that is known before the task is assigned.
     pub fn meant_node(&self) -> Option<NodeId> {
         match self.place {
             TaskPlace::Node(node) => Some(node),
@@ -384,12 +399,12 @@ impl Task {
     }
 }
 
-/// Which of its service's places a task fills.
+/// The position that a task fills in its service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TaskPlace {
-    /// Replicated services.
+    /// A slot of a replicated service.
     Slot(Slot),
-    /// Global services: the one place on this node.
+    /// The node that a task of a global service is for.
     Node(NodeId),
 }
 
@@ -400,7 +415,7 @@ pub struct NetworkAttachment {
     pub aliases: Vec<String>,
 }
 
-/// A network, with the address range it was given.
+/// A network and its allocated subnet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
     pub id: NetworkId,
@@ -408,49 +423,37 @@ pub struct Network {
     pub spec: NetworkSpec,
     pub subnet: Ipv4Net,
     pub gateway: Ipv4Addr,
-    /// Identifies the network's traffic between nodes, 4096–16777215.
+    /// The VXLAN network identifier.
     pub vni: u32,
-    /// Made with the cluster and not removable (`ingress`, `bridge`).
+    /// The network was created with the cluster and cannot be removed.
     pub predefined: bool,
 }
 
-/// A secret; its data leaves the store only towards a node with a task that uses it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Secret {
-    pub id: SecretId,
-    pub meta: Meta,
-    pub name: String,
-    pub labels: BTreeMap<String, String>,
-    pub data: Vec<u8>,
-    /// The data is a template, filled in for each task (Docker's template driver `golang`).
-    #[serde(with = "format::since_3")]
-    pub templated: bool,
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Secret")
-            .field("id", &self.id)
-            .field("name", &self.name)
-            .field("data", &format_args!("{} bytes", self.data.len()))
-            .finish_non_exhaustive()
-    }
-}
-
-/// A config: like a secret, but readable through the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Config {
-    pub id: ConfigId,
-    pub meta: Meta,
-    pub name: String,
-    pub labels: BTreeMap<String, String>,
-    pub data: Vec<u8>,
-    /// As of a [`Secret`].
-    #[serde(with = "format::since_3")]
-    pub templated: bool,
-}
-
 impl Node {
+    /// Returns an active node that has not connected yet.
+    pub fn new(id: NodeId, role: Role, description: NodeDescription, now: Timestamp) -> Self {
+        Self {
+            id,
+            meta: Meta::default(),
+            spec: NodeSpec {
+                name: String::new(),
+                labels: BTreeMap::new(),
+                role,
+                availability: Availability::Active,
+            },
+            description,
+            status: NodeStatus {
+                state: NodeState::Unknown,
+                message: "node has not connected yet".to_owned(),
+                addr: String::new(),
+                since: now,
+            },
+            manager: None,
+            containers: Vec::new(),
+            extensions: NodeExtensions::default(),
+        }
+    }
+
     pub fn is_manager(&self) -> bool {
         self.spec.role == Role::Manager
     }

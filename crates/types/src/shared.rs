@@ -1,4 +1,4 @@
-//! What many objects have in common.
+//! A copy-on-write value that many objects share.
 
 use std::{
     fmt,
@@ -8,8 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// A value that is in memory once for all who got it from one another. Whoever changes it gets a copy
-/// of their own. Encoded, it is the value.
+/// A reference-counted value that is copied on the first write. It is encoded as the plain value.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Shared<T>(Arc<T>);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ContainerId, Timestamp, spec::PortConfig};
 
-/// Where a task is. Ordered: an observed state only ever moves up.
+/// The observed state of a task. It only moves forward, in this order.
 ///
 /// | set by | states |
 /// |---|---|
@@ -46,12 +46,12 @@ pub enum TaskState {
     Rejected,
     /// Only ever desired: stop the task and forget it.
     Remove,
-    /// Its node has been gone for so long that nobody can tell.
+    /// Its node has been down or removed for so long that its state is unknown.
     Orphaned,
 }
 
 impl TaskState {
-    /// Nothing of the task runs any more and nothing will.
+    /// Returns whether the task has ended for good.
     pub fn is_terminal(self) -> bool {
         self > Self::Running
     }
@@ -83,7 +83,7 @@ impl fmt::Display for TaskState {
     }
 }
 
-/// Where a manager wants a task to go. Written by managers only, and only ever moved up.
+/// The desired state of a task. Only managers set it, and it only moves forward.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -119,15 +119,15 @@ impl Desired {
     }
 }
 
-/// What is known of a task, as last reported.
+/// The last reported status of a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStatus {
     pub state: TaskState,
     /// When `state` was entered, by the clock of whoever set it.
     pub at: Timestamp,
-    /// What is going on, in a few words ("preparing", "started"), which are mostly the program's own.
+    /// A short description of the current activity, such as "preparing" or "started".
     pub message: Cow<'static, str>,
-    /// Why the task is not where it should be, as a sentence; empty when it is.
+    /// Why the task has not reached its desired state; empty if there is no error.
     pub err: String,
     /// Present once the agent has made a container for the task.
     pub container: Option<ContainerStatus>,

@@ -14,7 +14,7 @@ pub enum TemplateError {
          .Node.Platform.OS, .Task.ID, .Task.Name, .Task.Slot"
     )]
     Unknown { text: String, expression: String },
-    #[error("template {text:?}: a {{{{ has no }}}}")]
+    #[error("template {text:?}: {{{{ is not closed by }}}}")]
     Unclosed { text: String },
 }
 

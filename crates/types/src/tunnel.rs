@@ -1,17 +1,15 @@
-//! The keys by which nodes know each other in encrypted networks.
+//! The public keys that identify nodes in encrypted networks.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::NodeDescription;
-
-/// The public half of a node's `WireGuard` key; its text is hexadecimal.
+/// The public half of a node's `WireGuard` key. It is displayed in hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TunnelKey(pub [u8; 32]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a key has 64 hexadecimal digits")]
+#[error("invalid tunnel key: expected 64 hexadecimal digits")]
 pub struct ParseTunnelKeyError;
 
 impl fmt::Display for TunnelKey {
@@ -43,54 +41,9 @@ impl FromStr for TunnelKey {
     }
 }
 
-/// The kind of plugin whose name is the node's key. As a field of its own, it would keep nodes of the release before from
-/// reading any description.
-const PLUGIN: &str = "Tunnel";
-
-impl NodeDescription {
-    /// By which other nodes encrypt what they send this one; `None` where the kernel cannot.
-    pub fn tunnel_key(&self) -> Option<TunnelKey> {
-        let mut keys = self.plugins.iter().filter(|(kind, _)| kind == PLUGIN);
-        keys.next()?.1.parse().ok()
-    }
-
-    pub fn set_tunnel_key(&mut self, key: Option<TunnelKey>) {
-        self.plugins.retain(|(kind, _)| kind != PLUGIN);
-        let plugin = key.map(|key| (PLUGIN.to_owned(), key.to_string()));
-        self.plugins.extend(plugin);
-    }
-
-    /// What the node can do, by type and name.
-    pub fn abilities(&self) -> impl Iterator<Item = &(String, String)> {
-        self.plugins.iter().filter(|(kind, _)| kind != PLUGIN)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_description_carries_one_key_beside_its_plugins() {
-        let mut node = NodeDescription {
-            plugins: vec![("Volume".to_owned(), "local".to_owned())],
-            ..NodeDescription::default()
-        };
-        assert_eq!(node.tunnel_key(), None);
-        let key = |first| {
-            let mut key = [0xa5; 32];
-            key[0] = first;
-            TunnelKey(key)
-        };
-        for first in [0, 255] {
-            node.set_tunnel_key(Some(key(first)));
-            assert_eq!(node.tunnel_key(), Some(key(first)));
-        }
-        assert_eq!(node.plugins.len(), 2);
-        assert_eq!(node.abilities().count(), 1);
-        node.set_tunnel_key(None);
-        assert_eq!(node.plugins.len(), 1);
-    }
 
     #[test]
     fn only_keys_are_read_as_keys() {

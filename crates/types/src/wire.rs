@@ -1,9 +1,9 @@
-//! What an agent and the leader's dispatcher say to each other.
+//! The messages between nodes.
 //!
-//! A session is one stream. The agent opens with [`AgentMessage::Hello`]; the manager answers with
-//! the node's whole [`Assignments`] and sends a newer set whenever it changes. Sets are complete:
-//! what is not in one must not exist on the node. A set with an older generation than the one the
-//! agent has is refused, so a deposed leader does no harm.
+//! A session between an agent and the leader is one stream. The agent opens it with [`AgentMessage::Hello`]. The leader
+//! answers with the node's complete [`Assignments`], and then sends every change. Anything that is not in the set must
+//! not exist on the node. The agent rejects a set with an older generation than its own, so a deposed leader can do no
+//! harm.
 //!
 //! On the cluster port every connection begins with one [`Purpose`].
 
@@ -20,12 +20,14 @@ mod changes;
 pub use self::changes::{AssignmentChanges, ChangesError, NetworkChange};
 use crate::{
     ClusterId, Generation, NetworkId, NodeId, RaftId, ServiceId, TaskId, TaskState, TaskStatus,
-    Timestamp, TunnelKey, format,
+    Timestamp, TunnelKey,
+    extension::AssignmentsExtensions,
+    format,
     object::{Config, ContainerPlace, NodeDescription, Secret, Task},
     spec::{Availability, Ipv4Net, Protocol, Role},
 };
 
-/// What a connection on the cluster port is for; its first frame.
+/// The first frame of a connection on the cluster port, which selects its protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Purpose {
     /// One [`JoinRequest`] and its [`JoinAnswer`]. The only one that needs no certificate.
@@ -34,19 +36,19 @@ pub enum Purpose {
     Renew,
     /// An agent's session.
     Session,
-    /// An agent brings what [`ManagerMessage::Open`] asked for.
+    /// An agent opens the stream that [`ManagerMessage::Open`] requested.
     Reply { ticket: u64 },
     /// Messages of the Raft group, for the member with this id; managers only.
     Raft { to: RaftId, lane: RaftLane },
-    /// Requests to the managers' own API, passed on by another manager.
+    /// API requests that another manager forwards.
     Api,
     /// One [`MemberRequest`] and its [`MemberAnswer`]; managers only.
     Member,
-    /// One [`Farewell`] and its [`MemberAnswer`]. Managers of the release before refuse it.
+    /// One [`Farewell`] and its [`MemberAnswer`]. Managers of release 0.1.0 refuse it.
     Farewell,
 }
 
-/// Messages of one lane do not wait for those of another.
+/// A separate connection for one class of Raft messages, so that they do not wait behind others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum RaftLane {
     Log,
@@ -54,10 +56,10 @@ pub enum RaftLane {
     Snapshot,
 }
 
-/// A node asks to become one of the cluster's.
+/// A request to join the cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
-    /// The secret half of a join token: it says which role the node gets.
+    /// The secret of a join token, which determines the node's role.
     pub secret: [u8; 16],
     /// Chosen by the node.
     pub node: NodeId,
@@ -78,7 +80,7 @@ impl std::fmt::Debug for JoinRequest {
     }
 }
 
-/// A node asks for a new certificate, for the role it has now.
+/// A request for a new certificate with the node's current role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewRequest {
     /// PKCS #10, DER; only its key is used.
@@ -92,13 +94,13 @@ pub enum JoinAnswer {
     Refused {
         reason: String,
     },
-    /// This manager does not lead; ask this one, if it is known.
+    /// This manager is not the leader. Retry at `leader`, if it is known.
     Elsewhere {
         leader: Option<ManagerPeer>,
     },
 }
 
-/// What a node needs to take part.
+/// The credentials and manager addresses for an accepted node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Accepted {
     pub cluster: ClusterId,
@@ -109,26 +111,26 @@ pub struct Accepted {
     pub managers: Vec<ManagerPeer>,
 }
 
-/// A manager asks the leader about its own place in the Raft group.
+/// A manager's request to change its own membership in the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRequest {
-    /// It can be reached at `addr` (`host:port`; an unspecified host stands for the one it calls from)
-    /// and has an empty store open under `raft`.
+    /// Adds the manager, which has opened an empty store as `raft`. `addr` is `host:port`; an unspecified host means
+    /// the connection's source address.
     Add { raft: RaftId, addr: String },
-    /// It is to be reached elsewhere from now on.
+    /// Changes the manager's address.
     Move { raft: RaftId, addr: String },
-    /// It leaves the cluster.
+    /// The node is leaving the cluster.
     Leave,
 }
 
-/// Why a node is about to fall silent, so that nobody has to find out.
+/// A node's notice that it is about to disconnect, which spares the leader the heartbeat timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Farewell {
-    /// Its daemon ends and is expected back; its containers go on.
+    /// The daemon is stopping and is expected back. Its containers keep running.
     Restart,
-    /// The machine goes down, and its containers with it.
+    /// The machine is shutting down, which stops its containers.
     Shutdown,
-    /// It leaves the cluster.
+    /// The node is leaving the cluster.
     Leave,
 }
 
@@ -138,13 +140,13 @@ pub enum MemberAnswer {
     Refused {
         reason: String,
     },
-    /// This manager does not lead; ask this one, if it is known.
+    /// This manager is not the leader. Retry at `leader`, if it is known.
     Elsewhere {
         leader: Option<ManagerPeer>,
     },
 }
 
-/// A manager, and where its cluster listener is.
+/// A manager and the address of its cluster port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ManagerPeer {
     pub node: NodeId,
@@ -152,22 +154,21 @@ pub struct ManagerPeer {
     pub addr: String,
 }
 
-/// What an agent is asked to bring over a connection of its own.
+/// A stream that an agent is asked to open on a separate connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Open {
     /// Output of one of the node's tasks: [`LogFrame`]s until the end of the stream.
     Logs { task: TaskId, options: LogOptions },
-    /// Answers to requests about the node's containers, which come by HTTP as its own API takes them. Agents of 0.1 do not
-    /// know this.
+    /// The node's container API, over HTTP. Agents of release 0.1.0 do not support this.
     Containers,
 }
 
-/// Which records of a task's output are wanted.
+/// Selects the records of a task's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogOptions {
     pub stdout: bool,
     pub stderr: bool,
-    /// Go on with what is written from now on; the stream ends with the container.
+    /// Keep streaming new output until the container exits.
     pub follow: bool,
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
@@ -183,7 +184,7 @@ pub enum LogFrame {
         stderr: bool,
         bytes: Vec<u8>,
     },
-    /// It cannot be read any further.
+    /// The rest of the output cannot be read.
     Failed { reason: String },
 }
 
@@ -201,7 +202,7 @@ pub enum AgentMessage {
     Status(Vec<(TaskId, TaskStatus)>),
     /// The machine changed (hostname, memory, labels).
     Description(NodeDescription),
-    /// The set of this generation has been taken over; what the kernel refused of it is tried again.
+    /// The agent has applied the set of this generation. It retries any part that failed.
     Applied(Generation),
 }
 
@@ -210,59 +211,60 @@ pub enum AgentMessage {
 pub enum ManagerMessage {
     /// Answer to `Hello`.
     Welcome { heartbeat: Duration },
-    /// Everything the node is to run and know, newest wins.
+    /// The node's complete assignment set, which replaces the previous one.
     Assignments(Assignments),
-    /// What is otherwise than in the set that was sent before in this session.
+    /// The difference from the previous set of this session.
     Changes(Box<AssignmentChanges>),
     /// The node may not have a session; `reason` says why and what to do.
     Refused { reason: String },
-    /// Reports that these tasks are in these states are committed; the agent need not send them again.
+    /// These task states are committed, so the agent need not report them again.
     StatusAccepted(Vec<(TaskId, TaskState)>),
-    /// Connect with [`Purpose::Reply`] and this ticket, and bring what is asked for.
+    /// Asks the agent to connect with [`Purpose::Reply`] and this ticket, and to serve `open`.
     Open { ticket: u64, open: Open },
-    /// This manager does not lead (any more); the leader is there, if it is known.
+    /// This manager is not the leader. Reconnect to `leader`, if it is known.
     Elsewhere { leader: Option<ManagerPeer> },
 }
 
-/// All that one node is to run and know.
+/// The tasks that a node must run, and everything that it needs for them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Assignments {
     pub generation: Generation,
-    /// The node's tasks, those to be stopped included. A task that is absent is to be stopped and forgotten.
+    /// The node's tasks, including those to stop. The agent stops and forgets any task that is absent.
     pub tasks: Vec<Arc<Task>>,
     /// Every network that one of the tasks is attached to, and the ingress network.
     pub networks: Vec<Arc<NetworkAssignment>>,
     /// The secrets and configs that the tasks use.
     pub secrets: Vec<Arc<Secret>>,
     pub configs: Vec<Arc<Config>>,
-    /// The node's own role; another one than its certificate says asks for a new certificate.
+    /// The node's role. If its certificate has another one, the node requests a new certificate.
     pub role: Role,
     /// Every manager, by node.
     pub managers: Vec<ManagerPeer>,
-    /// Where the traffic of cluster networks goes for every other node that has such an address, by
-    /// node.
+    /// The other nodes that have a data path address, by id.
     pub peers: Vec<DataPeer>,
-    /// UDP port of that traffic; 0 when there is none (local mode).
+    /// The UDP port of the data path; 0 in local mode.
     pub data_path_port: u16,
-    /// Where the node's own containers are in networks of the cluster.
+    /// The attachments of the node's standalone containers to cluster networks.
     #[serde(with = "format::since_5")]
     pub containers: Vec<ContainerPlace>,
+    #[serde(with = "format::since_6")]
+    pub extensions: AssignmentsExtensions,
 }
 
-/// Another node, as the datapath reaches it.
+/// The data path address of another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DataPeer {
     pub node: NodeId,
     pub addr: IpAddr,
-    /// No manager hears of it. Its kernel may still do all it was told to, so the way there stays.
+    /// The managers have marked the node as down. Its kernel may still forward traffic, so the route to it stays.
     #[serde(with = "format::since_4")]
     pub is_down: bool,
-    /// By which it is known in encrypted networks; told only to nodes that have any.
+    /// The node's public key. It is sent only to nodes that have an encrypted network.
     #[serde(with = "format::since_5")]
     pub key: Option<TunnelKey>,
 }
 
-/// A network as one node needs to know it: with every endpoint in it, on whatever node.
+/// A network with all of its endpoints, on every node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NetworkAssignment {
     pub id: NetworkId,
@@ -272,10 +274,10 @@ pub struct NetworkAssignment {
     pub vni: u32,
     pub internal: bool,
     pub ingress: bool,
-    /// What packets between nodes may measure, where the user said so.
+    /// The MTU between nodes, if the user set one.
     #[serde(with = "format::since_2")]
     pub mtu: Option<u16>,
-    /// What passes between nodes is encrypted, or does not pass.
+    /// Traffic between nodes is encrypted, or dropped if that is impossible.
     #[serde(with = "format::since_5")]
     pub encrypted: bool,
     pub services: Vec<NetworkService>,
@@ -312,8 +314,8 @@ pub struct NetworkEndpoint {
     /// The container's name, which resolves to `addr`.
     pub name: String,
     pub node: NodeId,
-    /// What the service's spec calls the container's host, which resolves to `addr`, too; empty when it leaves that to the node.
-    /// A user's container has its other names here, with blanks between.
+    /// The hostname from the service's spec, which also resolves to `addr`; empty if the spec has none. For a
+    /// standalone container, its other names, separated by spaces.
     #[serde(with = "format::since_4")]
     pub hostname: String,
 }

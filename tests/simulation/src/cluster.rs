@@ -103,6 +103,7 @@ pub(crate) fn node(id: NodeId, index: usize, manager: Option<usize>, data_addr: 
             raft: RaftId(raft as u64 + 1),
             addr: format!("host-{index}:2377"),
         }),
+        extensions: Default::default(),
     }
 }
 

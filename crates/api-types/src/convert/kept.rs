@@ -3,7 +3,7 @@
 use serde_json::Value;
 use shoal_types::NetworkId;
 
-use super::{Resolve, SpecError, service_spec, service_spec_out, wording};
+use super::{Resolve, SpecError, service_spec, service_spec_out};
 use crate::wire::{self, json};
 
 struct Nowhere;
@@ -30,7 +30,7 @@ pub fn kept_spec(spec: &Value) -> Result<Option<Value>, String> {
     let spec: wire::ServiceSpec = json::from_value(spec).map_err(|error| error.to_string())?;
     match service_spec(spec, None, &Nowhere) {
         Ok(mut spec) => {
-            wording::forget(&mut spec);
+            spec.extensions.client_diff = None;
             // By way of the text, in which a ratio has its shortest digits.
             let text = json::to_bytes(&service_spec_out(&spec, false));
             let kept = serde_json::from_slice(&text);

@@ -5,6 +5,7 @@
 //! field, so that nothing a user wrote is lost in silence.
 
 mod attachment;
+mod client_diff;
 pub mod container;
 mod kept;
 mod mount;
@@ -12,7 +13,6 @@ mod possible;
 mod service;
 mod service_out;
 mod swarm;
-mod wording;
 
 use std::time::Duration;
 
@@ -117,24 +117,6 @@ pub fn updated(meta: &Meta) -> Time {
 /// The name of a service or network.
 pub fn dns_name(name: &str, field: &str) -> Result<()> {
     check_name(name).map_err(|error| SpecError::invalid(field, error.to_string()))
-}
-
-/// Docker's rule for the names of secrets and configs.
-pub fn file_name(name: &str, field: &str) -> Result<()> {
-    let edge = |b: Option<&u8>| b.is_some_and(u8::is_ascii_alphanumeric);
-    let bytes = name.as_bytes();
-    let inner = bytes
-        .iter()
-        .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(b));
-    if name.len() <= 64 && inner && edge(bytes.first()) && edge(bytes.last()) {
-        Ok(())
-    } else {
-        Err(SpecError::invalid(
-            field,
-            "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end \
-             character must be [a-zA-Z0-9]",
-        ))
-    }
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use shoal_types::{
 };
 
 use super::{
-    Resolve, Result, SpecError, attachment::networks, container::container_spec, dns_name,
-    duration, only_empty, wording,
+    Resolve, Result, SpecError, attachment::networks, client_diff, container::container_spec,
+    dns_name, duration, only_empty,
 };
 use crate::wire;
 
@@ -56,8 +56,9 @@ pub fn service_spec(
         update: update_config(spec.update_config, "UpdateConfig")?,
         rollback: update_config(spec.rollback_config, "RollbackConfig")?,
         endpoint: endpoint_spec(spec.endpoint_spec.unwrap_or_default())?,
+        extensions: Default::default(),
     };
-    wording::keep(&mut stored, sent);
+    client_diff::record(&mut stored, sent);
     Ok(stored)
 }
 
@@ -142,6 +143,7 @@ fn task_spec(
         log_driver: template.log_driver.map(log_driver).transpose()?,
         host_network,
         swap,
+        extensions: Default::default(),
     })
 }
 

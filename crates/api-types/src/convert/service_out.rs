@@ -10,7 +10,7 @@ use shoal_types::{
     },
 };
 
-use super::{created, mount::mount_out, nanos, updated, version, wording};
+use super::{client_diff, created, mount::mount_out, nanos, updated, version};
 use crate::wire;
 
 /// `prefix` gives the prefix length of a network, since Docker writes virtual IPs with it.
@@ -69,7 +69,7 @@ pub fn service_spec_out(spec: &ServiceSpec, defaults: bool) -> wire::ServiceSpec
             ports: spec.endpoint.ports.iter().map(port_config).collect(),
         }),
     };
-    wording::restore(shown, defaults)
+    client_diff::restore(shown, spec, defaults)
 }
 
 fn mode(mode: ServiceMode) -> wire::ServiceMode {

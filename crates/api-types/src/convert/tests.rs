@@ -177,7 +177,7 @@ fn bad_services_are_refused_in_dockers_words_with_the_field() {
         (
             "TaskTemplate.LogDriver".into(),
             serde_json::json!({"Name": "json-file", "Options": {"max-size": "1m", "color": "x"}}),
-            "unknown log opt 'color' for json-file log driver: there are compress, max-buffer-size, max-file, max-size, mode (TaskTemplate.LogDriver.Options.color)",
+            "unknown log opt 'color' for json-file log driver: valid options are compress, max-buffer-size, max-file, max-size, mode (TaskTemplate.LogDriver.Options.color)",
         ),
         (
             "TaskTemplate.LogDriver".into(),
@@ -444,7 +444,9 @@ prop_compose! {
                     bytes: (limits.1 > 0).then(|| i64::try_from(force_update % 5).unwrap() - 1),
                     swappiness: u8::try_from(force_update % 150).ok().filter(|s| *s <= 100),
                 },
+                extensions: Default::default(),
             }.into(),
+            extensions: Default::default(),
         }
     }
 }
@@ -458,7 +460,7 @@ proptest! {
         let again = service_spec(json::from_slice(&shown).unwrap(), None, &Networks);
         let again = again.map(|mut again| {
             // Defaults that are written out are remembered to have been.
-            again.labels.retain(|label, _| !defaults || spec.labels.contains_key(label));
+            again.extensions.client_diff.take_if(|_| defaults);
             again
         });
         prop_assert_eq!(again.as_ref(), Ok(&spec), "{}", String::from_utf8_lossy(&shown));

@@ -1,4 +1,4 @@
-//! Between Docker's JSON and what the node itself keeps: containers, networks, nodes, secrets. The rest is
+//! Between Docker's JSON and what the node itself keeps: containers, networks, nodes. The rest is
 //! `shoal-api-types`'s.
 
 mod defaults;
@@ -7,7 +7,6 @@ mod ipam;
 mod network;
 mod node;
 mod run;
-mod secret;
 mod task;
 
 pub(crate) use shoal_api_types::convert::*;
@@ -21,7 +20,6 @@ pub(crate) use self::{
     },
     node::{availability, node, node_spec},
     run::{check_reservation, document, limits, new_container, restart_policy, warnings, wish},
-    secret::{config, config_spec, secret, secret_spec},
     task::task,
 };
 

@@ -56,6 +56,7 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
         ipam: addresses.v4,
         set_aside: addresses.set_aside,
         ipam_options: addresses.options,
+        extensions: Default::default(),
     })
 }
 

@@ -72,7 +72,8 @@ pub(crate) fn node(node: &Node, swarm: &ActiveSwarm) -> wire::Node {
                 engine_version: description.engine_version.clone(),
                 labels: description.engine_labels.clone(),
                 plugins: description
-                    .abilities()
+                    .plugins
+                    .iter()
                     .map(|(kind, name)| wire::PluginDescription {
                         kind: kind.clone(),
                         name: name.clone(),

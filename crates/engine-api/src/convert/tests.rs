@@ -12,9 +12,6 @@ fn the_other_bodies_of_the_docker_command_line_are_understood() {
     assert_eq!((spec.name.as_str(), spec.attachable), ("ov", true));
     assert_eq!(spec.ipam.subnet, Some("10.5.0.0/24".parse().unwrap()));
 
-    let secret = json::from_slice(include_bytes!("../../testdata/04_secrets_create.json")).unwrap();
-    assert_eq!(secret_spec(secret).unwrap().data, b"s\n");
-
     let init: wire::InitRequest =
         json::from_slice(include_bytes!("../../testdata/05_swarm_init.json")).unwrap();
     assert_eq!(

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use shoal_manager::{ObjectChange, State};
 use shoal_types::{
-    ConfigId, NetworkId, NodeId, SecretId, ServiceId, Timestamp, Version,
+    NetworkId, NodeId, ServiceId, Timestamp, Version,
+    object::AnyNamed,
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
 };
 
-pub use shoal_manager::{ClusterSettings, NewFile, Rotation};
+pub use shoal_manager::{ClusterSettings, Rotation};
 
 use super::BoxStream;
 
@@ -114,22 +115,7 @@ pub trait Control: Send + Sync + 'static {
     fn create_network(&self, spec: NetworkSpec) -> BoxFuture<'_, ControlResult<NetworkId>>;
     fn remove_network(&self, id: NetworkId) -> BoxFuture<'_, ControlResult<()>>;
 
-    fn create_secret(&self, file: NewFile) -> BoxFuture<'_, ControlResult<SecretId>>;
-    fn update_secret(
-        &self,
-        id: SecretId,
-        version: Version,
-        labels: Labels,
-    ) -> BoxFuture<'_, ControlResult<()>>;
-    fn remove_secret(&self, id: SecretId) -> BoxFuture<'_, ControlResult<()>>;
-    fn create_config(&self, file: NewFile) -> BoxFuture<'_, ControlResult<ConfigId>>;
-    fn update_config(
-        &self,
-        id: ConfigId,
-        version: Version,
-        labels: Labels,
-    ) -> BoxFuture<'_, ControlResult<()>>;
-    fn remove_config(&self, id: ConfigId) -> BoxFuture<'_, ControlResult<()>>;
+    fn create_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>>;
+    fn update_named(&self, version: Version, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>>;
+    fn remove_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>>;
 }
-
-pub type Labels = std::collections::BTreeMap<String, String>;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use shoal_manager::{RecvError, State};
 use shoal_types::{
-    ConfigId, NetworkId, NodeId, SecretId, ServiceId, Version,
+    NetworkId, NodeId, ServiceId, Version,
+    object::AnyNamed,
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
 };
 use tokio_stream::wrappers::WatchStream;
 
 use super::{
-    BoxStream, Change, Changes, ClusterSettings, Control, ControlError, ControlResult, Labels,
-    NewFile, Rotation,
+    BoxStream, Change, Changes, ClusterSettings, Control, ControlError, ControlResult, Rotation,
 };
 use shoal_manager::Control as Manager;
 
@@ -161,37 +161,15 @@ impl Control for Manager {
         done(Self::remove_network(self, id))
     }
 
-    fn create_secret(&self, file: NewFile) -> BoxFuture<'_, ControlResult<SecretId>> {
-        made(Self::create_secret(self, file))
+    fn create_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>> {
+        done(Self::create_named(self, object))
     }
 
-    fn update_secret(
-        &self,
-        id: SecretId,
-        version: Version,
-        labels: Labels,
-    ) -> BoxFuture<'_, ControlResult<()>> {
-        done(Self::update_secret(self, id, version, labels))
+    fn update_named(&self, version: Version, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>> {
+        done(Self::update_named(self, version, object))
     }
 
-    fn remove_secret(&self, id: SecretId) -> BoxFuture<'_, ControlResult<()>> {
-        done(Self::remove_secret(self, id))
-    }
-
-    fn create_config(&self, file: NewFile) -> BoxFuture<'_, ControlResult<ConfigId>> {
-        made(Self::create_config(self, file))
-    }
-
-    fn update_config(
-        &self,
-        id: ConfigId,
-        version: Version,
-        labels: Labels,
-    ) -> BoxFuture<'_, ControlResult<()>> {
-        done(Self::update_config(self, id, version, labels))
-    }
-
-    fn remove_config(&self, id: ConfigId) -> BoxFuture<'_, ControlResult<()>> {
-        done(Self::remove_config(self, id))
+    fn remove_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>> {
+        done(Self::remove_named(self, object))
     }
 }

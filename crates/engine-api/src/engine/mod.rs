@@ -15,10 +15,7 @@ use shoal_types::{NodeId, TaskId, object::UnlockKey, wire::LogOptions};
 use crate::wire;
 
 pub use self::{
-    control::{
-        Change, Changes, ClusterSettings, Control, ControlError, ControlResult, Labels, NewFile,
-        Rotation,
-    },
+    control::{Change, Changes, ClusterSettings, Control, ControlError, ControlResult, Rotation},
     swarm::{
         ActiveSwarm, BoxDuplex, Duplex, Forward, InitRequest, JoinRequest, LocalNetwork,
         SwarmState, Tokens,

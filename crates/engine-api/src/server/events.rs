@@ -229,15 +229,11 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
             let attributes = named(&network.spec.name);
             swarm("network", action, network.id.to_string(), attributes)
         }
-        ObjectChange::Secret { before, after } => {
-            let secret = after.as_ref().or(before.as_ref())?;
+        ObjectChange::Named { before, after } => {
+            let object = after.as_ref().or(before.as_ref())?;
             let action = action(before.is_some(), after.is_some());
-            swarm("secret", action, secret.id.to_string(), named(&secret.name))
-        }
-        ObjectChange::Config { before, after } => {
-            let config = after.as_ref().or(before.as_ref())?;
-            let action = action(before.is_some(), after.is_some());
-            swarm("config", action, config.id.to_string(), named(&config.name))
+            let (kind, id) = (object.kind().as_str(), object.id().to_string());
+            swarm(kind, action, id, named(object.name()))
         }
         ObjectChange::Cluster { .. } | ObjectChange::Task { .. } => None,
     }

@@ -3,7 +3,7 @@
 use std::{fmt::Display, sync::Arc};
 
 use shoal_manager::State;
-use shoal_types::object::{Config, Network, Node, Secret, Service, Task};
+use shoal_types::object::{Named, NamedKind, Network, Node, Service, Task};
 
 use super::error::{ApiError, ApiResult};
 use crate::{convert, wire};
@@ -60,19 +60,14 @@ pub(crate) fn network<'a>(state: &'a State, reference: &str) -> ApiResult<&'a Ar
     }
 }
 
-pub(crate) fn secret<'a>(state: &'a State, reference: &str) -> ApiResult<&'a Arc<Secret>> {
-    let whole = reference.parse().ok().and_then(|id| state.secret(&id));
-    match whole.or_else(|| state.secret_named(reference)) {
+pub(crate) fn named<'a, K: NamedKind>(
+    state: &'a State,
+    reference: &str,
+) -> ApiResult<&'a Arc<Named<K>>> {
+    let whole = reference.parse().ok().and_then(|id| state.get::<K>(id));
+    match whole.or_else(|| state.get_by_name(reference)) {
         Some(found) => Ok(found),
-        None => by_prefix("secret", state.secrets(), |s| s.id, reference),
-    }
-}
-
-pub(crate) fn config<'a>(state: &'a State, reference: &str) -> ApiResult<&'a Arc<Config>> {
-    let whole = reference.parse().ok().and_then(|id| state.config(&id));
-    match whole.or_else(|| state.config_named(reference)) {
-        Some(found) => Ok(found),
-        None => by_prefix("config", state.configs(), |c| c.id, reference),
+        None => by_prefix(K::KIND.as_str(), state.list::<K>(), |o| o.id, reference),
     }
 }
 

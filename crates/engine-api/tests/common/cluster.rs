@@ -6,16 +6,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use rand::random;
 use shoal_engine_api::engine::{
-    Change as Commit, Changes, ClusterSettings, Control, ControlError, ControlResult, Labels,
-    NewFile, Rotation,
+    Change as Commit, Changes, ClusterSettings, Control, ControlError, ControlResult, Rotation,
 };
 use shoal_raft_store::{Change, Command, Rejection, State};
 use shoal_types::{
-    ClusterId, ConfigId, ContainerId, ContainerStatus, Desired, NetworkId, NodeId, RaftId,
-    SecretId, ServiceId, Slot, TaskId, TaskState, TaskStatus, Timestamp, Version,
+    ClusterId, ContainerId, ContainerStatus, Desired, NetworkId, NodeId, RaftId, ServiceId, Slot,
+    TaskId, TaskState, TaskStatus, Timestamp, Version,
     object::{
-        Cluster, Config, Endpoint, EndpointAtBirth, ManagerStatus, Meta, Network,
-        NetworkAttachment, Node, NodeDescription, NodeResources, NodeState, NodeStatus, Secret,
+        AnyNamed, Cluster, Endpoint, EndpointAtBirth, ManagerStatus, Meta, Network,
+        NetworkAttachment, Node, NodeDescription, NodeResources, NodeState, NodeStatus,
         SnapshotSettings, Task, TaskPlace, Trust, UnlockKey, UpdateState, UpdateStatus, VirtualIp,
     },
     spec::{Availability, NetworkSpec, NodeSpec, Platform, Role, ServiceMode, ServiceSpec},
@@ -66,7 +65,7 @@ impl MemoryCluster {
                     id: ClusterId::from_random(random()),
                     meta: Meta::default(),
                     name: "default".into(),
-                    labels: Labels::new(),
+                    labels: Default::default(),
                     task_history_limit: history,
                     address_pools: vec!["10.0.0.0/8".parse().unwrap()],
                     subnet_prefix: 24,
@@ -80,6 +79,7 @@ impl MemoryCluster {
                     heartbeat_period: Cluster::HEARTBEAT_PERIOD,
                     snapshots: SnapshotSettings::default(),
                     unlock_key: None,
+                    extensions: Default::default(),
                 })),
                 Change::CreateNode(Box::new(manager(node, "reef", 1))),
             ])
@@ -298,7 +298,7 @@ fn manager(id: NodeId, hostname: &str, number: u8) -> Node {
         meta: Meta::default(),
         spec: NodeSpec {
             name: String::new(),
-            labels: Labels::new(),
+            labels: Default::default(),
             role: Role::Manager,
             availability: Availability::Active,
         },
@@ -327,6 +327,7 @@ fn manager(id: NodeId, hostname: &str, number: u8) -> Node {
             raft: RaftId(number.into()),
             addr: format!("127.0.0.{number}:2377"),
         }),
+        extensions: Default::default(),
     }
 }
 
@@ -509,93 +510,17 @@ impl Control for MemoryCluster {
         async move { self.apply(vec![Change::RemoveNetwork { id }]).map(drop) }.boxed()
     }
 
-    fn create_secret(&self, file: NewFile) -> BoxFuture<'_, ControlResult<SecretId>> {
-        async move {
-            let id = SecretId::from_random(random());
-            let NewFile {
-                name,
-                labels,
-                data,
-                templated,
-            } = file;
-            let secret = Secret {
-                id,
-                meta: Meta::default(),
-                name,
-                labels,
-                data,
-                templated,
-            };
-            self.apply(vec![Change::CreateSecret(Box::new(secret))])?;
-            Ok(id)
-        }
-        .boxed()
+    fn create_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>> {
+        async move { self.apply(vec![Change::create_named(object)]).map(drop) }.boxed()
     }
 
-    fn update_secret(
-        &self,
-        id: SecretId,
-        version: Version,
-        labels: Labels,
-    ) -> BoxFuture<'_, ControlResult<()>> {
-        let labels = labels.into_iter().collect();
-        async move {
-            self.apply(vec![Change::UpdateSecretLabels {
-                id,
-                version,
-                labels,
-            }])
-            .map(drop)
-        }
-        .boxed()
+    fn update_named(&self, version: Version, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>> {
+        let change = Change::update_named(version, object);
+        async move { self.apply(vec![change]).map(drop) }.boxed()
     }
 
-    fn remove_secret(&self, id: SecretId) -> BoxFuture<'_, ControlResult<()>> {
-        async move { self.apply(vec![Change::RemoveSecret { id }]).map(drop) }.boxed()
-    }
-
-    fn create_config(&self, file: NewFile) -> BoxFuture<'_, ControlResult<ConfigId>> {
-        async move {
-            let id = ConfigId::from_random(random());
-            let NewFile {
-                name,
-                labels,
-                data,
-                templated,
-            } = file;
-            let config = Config {
-                id,
-                meta: Meta::default(),
-                name,
-                labels,
-                data,
-                templated,
-            };
-            self.apply(vec![Change::CreateConfig(Box::new(config))])?;
-            Ok(id)
-        }
-        .boxed()
-    }
-
-    fn update_config(
-        &self,
-        id: ConfigId,
-        version: Version,
-        labels: Labels,
-    ) -> BoxFuture<'_, ControlResult<()>> {
-        let labels = labels.into_iter().collect();
-        async move {
-            self.apply(vec![Change::UpdateConfigLabels {
-                id,
-                version,
-                labels,
-            }])
-            .map(drop)
-        }
-        .boxed()
-    }
-
-    fn remove_config(&self, id: ConfigId) -> BoxFuture<'_, ControlResult<()>> {
-        async move { self.apply(vec![Change::RemoveConfig { id }]).map(drop) }.boxed()
+    fn remove_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>> {
+        let change = Change::remove_named(object.kind(), object.id());
+        async move { self.apply(vec![change]).map(drop) }.boxed()
     }
 }

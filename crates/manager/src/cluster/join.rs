@@ -1,6 +1,6 @@
 //! Nodes that want a certificate: new ones with a join token, known ones with the one they have.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use shoal_raft_store::{Change, Command, Rejection, State};
 use shoal_transport::{
@@ -8,8 +8,8 @@ use shoal_transport::{
 };
 use shoal_types::{
     NodeId, Timestamp,
-    object::{Meta, Node, NodeState, NodeStatus, Trust},
-    spec::{NodeSpec, Role},
+    object::{Node, NodeState, Trust},
+    spec::Role,
     wire::{Accepted, JoinAnswer, JoinRequest, RenewRequest},
 };
 
@@ -45,7 +45,9 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
         Ok(role) => role,
         Err(reason) => return JoinAnswer::Refused { reason },
     };
-    let node = new_node(&request, role, remote, now);
+    let mut node = Node::new(request.node, role, request.description, now);
+    node.spec.availability = request.availability;
+    node.status.addr = remote.ip().to_string();
     let created = port.store.propose(Command {
         at: now,
         changes: vec![Change::CreateNode(Box::new(node))],
@@ -124,28 +126,6 @@ fn in_use(node: NodeId) -> String {
     format!(
         "the node id {node} is in use in this swarm; leave it with this node first, and join again"
     )
-}
-
-fn new_node(request: &JoinRequest, role: Role, remote: SocketAddr, now: Timestamp) -> Node {
-    Node {
-        id: request.node,
-        meta: Meta::default(),
-        spec: NodeSpec {
-            name: String::new(),
-            labels: BTreeMap::new(),
-            role,
-            availability: request.availability,
-        },
-        description: request.description.clone(),
-        status: NodeStatus {
-            state: NodeState::Unknown,
-            message: "node has not connected yet".to_owned(),
-            addr: remote.ip().to_string(),
-            since: now,
-        },
-        manager: None,
-        containers: Vec::new(),
-    }
 }
 
 pub(super) async fn renew(port: &Port, caller: &Identity, stream: Stream) -> Result<(), CallError> {

@@ -9,7 +9,7 @@ use shoal_types::{
     object::{Cluster, SnapshotSettings, Trust, UnlockKey},
 };
 
-use super::{Control, ControlError};
+use super::{error::ControlError, handle::Control};
 
 /// For a cluster that is to be locked from now on.
 pub fn new_unlock_key() -> UnlockKey {

@@ -1,16 +1,14 @@
 //! Applies a sequence of user requests to a private copy of the state, to find those that the cluster would refuse.
 
-use std::collections::BTreeMap;
-
 use rand::{RngExt, rng};
-use shoal_raft_store::{Change, Command, Kind, State};
+use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
-    ConfigId, NetworkId, SecretId, ServiceId, Version,
-    object::{Config, Meta, Secret},
+    Id, NetworkId, ServiceId, Version,
+    object::{File, Named, NamedKind},
     spec::{NetworkSpec, ServiceSpec},
 };
 
-use super::{ControlError, check_network_support, check_service, checked_network};
+use super::{error::ControlError, network::create_network, service::create_service, validate};
 use crate::allocate;
 
 /// Each method makes the checks of the [`Control`](super::Control) method of the same name.
@@ -31,23 +29,18 @@ impl DryRun {
     }
 
     pub fn create_network(&mut self, spec: NetworkSpec) -> Result<(), ControlError> {
-        check_network_support(&self.state, &spec)?;
         let id = NetworkId::from_random(rng().random());
-        let network = checked_network(&self.state, &[], id, spec)?;
-        self.apply(Change::CreateNetwork(Box::new(network)))
+        self.apply(create_network(&self.state, id, spec)?)
     }
 
     pub fn create_service(&mut self, spec: ServiceSpec) -> Result<(), ControlError> {
-        check_service(&self.state, None, &spec)?;
         let id = ServiceId::from_random(rng().random());
-        self.apply(allocate::creation(id, spec))
+        self.apply(create_service(&self.state, id, spec)?)
     }
 
     pub fn update_service(&mut self, id: ServiceId, spec: ServiceSpec) -> Result<(), ControlError> {
-        let service = self.state.service(&id);
-        let service = service.ok_or_else(|| ControlError::not_found(Kind::Service, id))?;
-        let version = service.meta.version;
-        check_service(&self.state, Some(id), &spec)?;
+        let version = self.state.existing_service(id)?.meta.version;
+        validate::service(&self.state, Some(id), &spec)?;
         self.apply(Change::UpdateServiceSpec {
             id,
             version,
@@ -62,37 +55,17 @@ impl DryRun {
         self.apply(Change::RemoveService { id })
     }
 
-    /// Returns the id of the secret `name`, and creates an empty secret if there is none.
-    pub fn assume_secret(&mut self, name: &str) -> Result<SecretId, ControlError> {
-        if let Some(secret) = self.state.secret_named(name) {
-            return Ok(secret.id);
+    /// Returns the id of the secret or config `name`, and creates an empty one if there is none.
+    pub fn assume<K: NamedKind<Body = File>>(&mut self, name: &str) -> Result<Id<K>, ControlError> {
+        if let Some(object) = self.state.get_by_name::<K>(name) {
+            return Ok(object.id);
         }
-        let id = SecretId::from_random(rng().random());
-        self.apply(Change::CreateSecret(Box::new(Secret {
+        let id = Id::from_random(rng().random());
+        self.apply(Change::create_named(Named::<K>::new(
             id,
-            meta: Meta::default(),
-            name: name.to_owned(),
-            labels: BTreeMap::new(),
-            data: Vec::new(),
-            templated: false,
-        })))?;
-        Ok(id)
-    }
-
-    /// Returns the id of the config `name`, and creates an empty config if there is none.
-    pub fn assume_config(&mut self, name: &str) -> Result<ConfigId, ControlError> {
-        if let Some(config) = self.state.config_named(name) {
-            return Ok(config.id);
-        }
-        let id = ConfigId::from_random(rng().random());
-        self.apply(Change::CreateConfig(Box::new(Config {
-            id,
-            meta: Meta::default(),
-            name: name.to_owned(),
-            labels: BTreeMap::new(),
-            data: Vec::new(),
-            templated: false,
-        })))?;
+            name,
+            File::default(),
+        )))?;
         Ok(id)
     }
 

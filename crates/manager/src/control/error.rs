@@ -2,8 +2,8 @@
 
 use std::{fmt, sync::Arc};
 
-use shoal_raft_store::{Kind, ProposeError, ReadError, Rejection};
-use shoal_types::RaftId;
+use shoal_raft_store::{ProposeError, ReadError, Rejection};
+use shoal_types::{RaftId, object::Kind};
 
 use crate::cluster::NoQuorum;
 
@@ -101,6 +101,7 @@ impl From<Rejection> for ControlError {
             Rejection::NoPreviousSpec { .. }
             | Rejection::AddressTaken { .. }
             | Rejection::Predefined { .. }
+            | Rejection::NodeTooOld { .. }
             | Rejection::VniTaken { .. }
             | Rejection::IngressExists { .. } => Self::Precondition { message },
             Rejection::PortTaken { .. } => Self::invalid("EndpointSpec.Ports", message),

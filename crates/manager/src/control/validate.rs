@@ -6,21 +6,20 @@ use std::{
     time::Duration,
 };
 
-use shoal_raft_store::{Kind, State};
+use shoal_raft_store::State;
 use shoal_transport::codec;
 use shoal_types::{
     ServiceId,
-    object::Node,
+    object::{Kind, Node},
     spec::{
         ContainerSpec, EndpointMode, EndpointSpec, FileReference, NetworkSpec, PublishMode,
         Resources, ServiceMode, ServiceSpec, UpdateConfig, check_name,
     },
 };
 
-use super::ControlError;
+use super::error::ControlError;
 use crate::{allocate::publishes_ingress, schedule::Constraint};
 
-const MAX_FILE_NAME: usize = 64;
 /// The kernel's `HOST_NAME_MAX`.
 const MAX_HOSTNAME: usize = 64;
 const MIN_NANO_CPUS: u64 = 1_000_000;
@@ -29,16 +28,12 @@ const MIN_MEMORY: u64 = 4 << 20;
 const MAX_TASKS: u64 = 1_000_000;
 /// A spec as it is stored: the task of every replica carries its own copy.
 const MAX_SPEC_BYTES: usize = 1 << 20;
-/// A secret is smaller than this.
-const MAX_SECRET_BYTES: usize = 500 << 10;
-/// A config is at most this large.
-const MAX_CONFIG_BYTES: usize = 1000 << 10;
 
 type Checked = Result<(), ControlError>;
 
 /// Checks `spec` by itself and against what is in `state`. `id` is the service it is for, when there
 /// is one already.
-pub(super) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
+pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
     object_name(&spec.name)?;
     size(spec)?;
     mode(spec.mode)?;
@@ -247,16 +242,7 @@ fn networks(state: &State, spec: &ServiceSpec) -> Checked {
 
 fn files(state: &State, spec: &ServiceSpec) -> Checked {
     let container = &spec.task.container;
-    for file in &container.secrets {
-        if state.secret(&file.id).is_none() {
-            return Err(ControlError::not_found(Kind::Secret, &file.name));
-        }
-    }
-    for file in &container.configs {
-        if state.config(&file.id).is_none() {
-            return Err(ControlError::not_found(Kind::Config, &file.name));
-        }
-    }
+    state.check_references(spec)?;
     targets("secret", "Secrets", &container.secrets)?;
     targets("config", "Configs", &container.configs)
 }
@@ -313,46 +299,6 @@ fn port_conflicts(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> C
 
 fn object_name(name: &str) -> Checked {
     check_name(name).map_err(|error| ControlError::invalid("Name", error.to_string()))
-}
-
-/// `^[a-zA-Z0-9]+(?:[a-zA-Z0-9-_.]*[a-zA-Z0-9])?$`, at most 64 characters.
-fn file_name(name: &str) -> Checked {
-    let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    if name.len() <= MAX_FILE_NAME && name.chars().all(allowed) && ends_are_alphanumeric(name) {
-        return Ok(());
-    }
-    Err(ControlError::invalid(
-        "Name",
-        "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character \
-         must be [a-zA-Z0-9]",
-    ))
-}
-
-fn ends_are_alphanumeric(name: &str) -> bool {
-    let end = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
-    end(name.chars().next()) && end(name.chars().next_back())
-}
-
-pub(super) fn secret(name: &str, data: &[u8]) -> Checked {
-    file_name(name)?;
-    if data.is_empty() || data.len() >= MAX_SECRET_BYTES {
-        return Err(ControlError::invalid(
-            "Data",
-            format!("secret data must be larger than 0 and less than {MAX_SECRET_BYTES} bytes"),
-        ));
-    }
-    Ok(())
-}
-
-pub(super) fn config(name: &str, data: &[u8]) -> Checked {
-    file_name(name)?;
-    if data.len() > MAX_CONFIG_BYTES {
-        return Err(ControlError::invalid(
-            "Data",
-            format!("config data must not be larger than {MAX_CONFIG_BYTES} bytes"),
-        ));
-    }
-    Ok(())
 }
 
 pub(super) fn network(state: &State, spec: &NetworkSpec) -> Checked {

@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use shoal_raft_store::{AddressOwner, State};
 use shoal_types::{
-    Generation, NetworkId, NodeId, ServiceId, TaskState,
-    object::{ContainerWish, Network, Node, NodeState, Service, Task},
-    spec::{EndpointMode, PublishMode, Role},
+    Generation, Id, NetworkId, NodeId, ServiceId, TaskState,
+    object::{ContainerWish, Named, NamedKind, Network, Node, NodeState, Service, Task},
+    spec::{EndpointMode, FileReference, PublishMode, Role},
     template,
     wire::{
         Assignments, DataPeer, ManagerPeer, NetworkAssignment, NetworkEndpoint, NetworkService,
@@ -100,20 +100,8 @@ pub(crate) fn assignments_with(shared: &mut Networks, state: &State, node: NodeI
         if !task.desired.wants_run() {
             continue;
         }
-        for file in &task.spec.container.secrets {
-            secrets.extend(
-                state
-                    .secret(&file.id)
-                    .map(|secret| (file.id, secret.clone())),
-            );
-        }
-        for file in &task.spec.container.configs {
-            configs.extend(
-                state
-                    .config(&file.id)
-                    .map(|config| (file.id, config.clone())),
-            );
-        }
+        secrets.extend(used(state, &task.spec.container.secrets));
+        configs.extend(used(state, &task.spec.container.configs));
     }
     let own = state.node(&node);
     let containers = own.map_or_else(Vec::new, |node| node.containers.clone());
@@ -135,7 +123,17 @@ pub(crate) fn assignments_with(shared: &mut Networks, state: &State, node: NodeI
         peers: peers(state, node, are_any_encrypted),
         data_path_port: state.cluster().map_or(0, |cluster| cluster.data_path_port),
         containers,
+        extensions: Default::default(),
     }
+}
+
+/// Returns the secrets or configs that `files` refer to.
+fn used<K: NamedKind>(
+    state: &State,
+    files: &[FileReference<Id<K>>],
+) -> impl Iterator<Item = (Id<K>, Arc<Named<K>>)> {
+    let objects = files.iter().filter_map(|file| state.get(file.id));
+    objects.map(|object| (object.id, object.clone()))
 }
 
 /// The managers that other nodes can reach.
@@ -161,7 +159,9 @@ fn peers(state: &State, node: NodeId, with_keys: bool) -> Vec<DataPeer> {
             node: other.id,
             addr,
             is_down: other.status.state == NodeState::Down,
-            key: with_keys.then(|| other.description.tunnel_key()).flatten(),
+            key: with_keys
+                .then(|| other.description.extensions.tunnel_key)
+                .flatten(),
         })
     };
     others.filter_map(peer).collect()
@@ -339,7 +339,7 @@ mod tests {
     use shoal_raft_store::{Change, Command};
     use shoal_types::{
         ConfigId, Desired, SecretId, TaskStatus, Timestamp, Version,
-        object::{Config, Meta, NetworkAttachment, NodeStatus, Secret},
+        object::{Config, File, NetworkAttachment, NodeStatus, Secret},
         spec::{FileReference, NetworkAttachmentSpec, ServiceMode},
     };
 
@@ -385,25 +385,11 @@ mod tests {
             apply(&mut state, Change::CreateNode(Box::new(testing::node(n))));
         }
         for n in 1..=3 {
-            let (meta, labels, data) = (Meta::default(), BTreeMap::new(), vec![n]);
-            let of_secret = Secret {
-                id: secret(n),
-                meta,
-                name: format!("secret-{n}"),
-                labels: labels.clone(),
-                data: data.clone(),
-                templated: false,
-            };
-            let of_config = Config {
-                id: config(n),
-                meta,
-                name: format!("config-{n}"),
-                labels,
-                data,
-                templated: false,
-            };
-            apply(&mut state, Change::CreateSecret(Box::new(of_secret)));
-            apply(&mut state, Change::CreateConfig(Box::new(of_config)));
+            let data = vec![n];
+            let of_secret = Secret::new(secret(n), format!("secret-{n}"), File::new(data.clone()));
+            let of_config = Config::new(config(n), format!("config-{n}"), File::new(data));
+            apply(&mut state, Change::create_named(of_secret));
+            apply(&mut state, Change::create_named(of_config));
         }
         for n in 1..=2 {
             let mode = ServiceMode::Replicated { replicas: 1 };

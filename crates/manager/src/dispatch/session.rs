@@ -10,7 +10,7 @@ use shoal_raft_store::{State, Store};
 use shoal_transport::session::{self, ReceiveError, Receiver, SendError, Sender};
 use shoal_types::{
     Generation, NodeId,
-    object::{Config, NodeState, Secret, Task},
+    object::{Config, NodeDescription, NodeState, Secret, Task},
     spec::{PortConfig, PublishMode},
     wire::{
         AgentMessage, AssignmentChanges, Assignments, ManagerMessage, ManagerPeer,
@@ -129,7 +129,7 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
         });
     }
     must_lead(store, hub).await?;
-    check_node(&store.state(), node)?;
+    check_node(&store.state(), node, &description)?;
     hub.heard(node);
     let period = hub.config.in_cluster(&store.state()).heartbeat;
     if let Some(rival) = hub.rival(node, period).await {
@@ -193,11 +193,17 @@ async fn must_lead(store: &Store, hub: &Hub) -> Result<(), SessionEnd> {
         .unwrap_or(Err(SessionEnd::Elsewhere { leader: None }))
 }
 
-fn check_node(state: &State, node: NodeId) -> Result<(), SessionEnd> {
-    match state.node(&node) {
-        Some(_) => Ok(()),
-        None => Err(SessionEnd::Unknown { node }),
-    }
+/// Refuses a node that is not a member, or that was downgraded below the cluster's feature level.
+fn check_node(
+    state: &State,
+    node: NodeId,
+    description: &NodeDescription,
+) -> Result<(), SessionEnd> {
+    state.node(&node).ok_or(SessionEnd::Unknown { node })?;
+    let admitted = state.admit_node(node, description);
+    admitted.map_err(|rejection| SessionEnd::Refused {
+        reason: rejection.to_string(),
+    })
 }
 
 /// Ends what a node still runs that is not a member any more, and tells it why. By the generation, a node
@@ -400,6 +406,7 @@ fn same_content(a: &Assignments, b: &Assignments) -> bool {
         peers,
         data_path_port,
         containers,
+        extensions,
     } = a;
     all_alike(tasks, &b.tasks, same_orders)
         && all_alike(secrets, &b.secrets, Secret::eq)
@@ -410,6 +417,7 @@ fn same_content(a: &Assignments, b: &Assignments) -> bool {
         && *peers == b.peers
         && *data_path_port == b.data_path_port
         && *containers == b.containers
+        && *extensions == b.extensions
 }
 
 /// Objects that did not change are not compared: their places in memory are the same.
@@ -425,6 +433,7 @@ fn same_orders(a: &Task, b: &Task) -> bool {
     a.id == b.id
         && a.desired == b.desired
         && a.attachments == b.attachments
+        && a.extensions == b.extensions
         && (has_ended(a) == has_ended(b) || !a.endpoint.ports.iter().any(on_host))
 }
 

@@ -117,7 +117,7 @@ impl NodeIndex {
     /// Whether containers of the network on this node could not be reached from others: they say nothing in the clear.
     pub(crate) fn is_cut_off(&self, network: NetworkId, info: &NodeInfo) -> bool {
         self.encrypted.contains(&network)
-            && info.node.description.tunnel_key().is_none()
+            && info.node.description.extensions.tunnel_key.is_none()
             && self.nodes().nth(1).is_some()
     }
 

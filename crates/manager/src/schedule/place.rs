@@ -412,7 +412,7 @@ mod tests {
         let why = "no suitable node (no WireGuard, which encrypted networks need, on 3 nodes)";
         assert_eq!(place(&mut index, &task, 1), [Err(why.to_owned())]);
         let mut able = testing::node(2);
-        able.description.set_tunnel_key(Some(TunnelKey([2; 32])));
+        able.description.extensions.tunnel_key = Some(TunnelKey([2; 32]));
         index.set_node(&Arc::new(able));
         let all = place(&mut index, &task, 3);
         assert!(all.iter().all(|node| *node == Ok(testing::node_id(2))));

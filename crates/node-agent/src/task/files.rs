@@ -50,16 +50,16 @@ pub(crate) fn files(
     let mut origins = Vec::with_capacity(files.capacity());
     for reference in &spec.secrets {
         let found = set.secrets.iter().find(|secret| secret.id == reference.id);
-        let data = found.map(|secret| &secret.data);
+        let data = found.map(|secret| &secret.body.data);
         files.push(file("secret", reference, data, SECRETS)?);
-        let templated = found.is_some_and(|secret| secret.templated);
+        let templated = found.is_some_and(|secret| secret.body.templated);
         origins.push(("secret", &reference.name, &reference.target, templated));
     }
     for reference in &spec.configs {
         let found = set.configs.iter().find(|config| config.id == reference.id);
-        let data = found.map(|config| &config.data);
+        let data = found.map(|config| &config.body.data);
         files.push(file("config", reference, data, "")?);
-        let templated = found.is_some_and(|config| config.templated);
+        let templated = found.is_some_and(|config| config.body.templated);
         origins.push(("config", &reference.name, &reference.target, templated));
     }
     // A template sees the others as they were made, not as they are filled in.
@@ -140,7 +140,7 @@ mod tests {
 
     use shoal_types::{
         ConfigId, SecretId,
-        object::{Config, Meta, Secret},
+        object::{Config, File, Secret},
     };
 
     use super::*;
@@ -158,22 +158,8 @@ mod tests {
     }
 
     fn set() -> Assignments {
-        let secret = Secret {
-            id: SecretId::from_random([1; 17]),
-            meta: Meta::default(),
-            name: "key".to_owned(),
-            labels: Default::default(),
-            data: b"s".to_vec(),
-            templated: false,
-        };
-        let config = Config {
-            id: ConfigId::from_random([2; 17]),
-            meta: Meta::default(),
-            name: "app".to_owned(),
-            labels: Default::default(),
-            data: b"c".to_vec(),
-            templated: false,
-        };
+        let secret = Secret::new(SecretId::from_random([1; 17]), "key", File::new(b"s"));
+        let config = Config::new(ConfigId::from_random([2; 17]), "app", File::new(b"c"));
         Assignments {
             secrets: vec![Arc::new(secret)],
             configs: vec![Arc::new(config)],
@@ -222,13 +208,13 @@ mod tests {
     fn templates_are_filled_in_with_the_others_as_they_were_made() {
         let mut set = set();
         let secret = Arc::make_mut(&mut set.secrets[0]);
-        (secret.data, secret.templated) = (b"{{.Task.Slot}}".to_vec(), true);
+        (secret.body.data, secret.body.templated) = (b"{{.Task.Slot}}".to_vec(), true);
         let config = Arc::make_mut(&mut set.configs[0]);
-        (config.data, config.templated) = (b"{{secret \"/etc/key\"}}!".to_vec(), true);
+        (config.body.data, config.body.templated) = (b"{{secret \"/etc/key\"}}!".to_vec(), true);
         let made = files(&with_files(), &set, &node()).unwrap();
         let texts: Vec<&[u8]> = made.iter().map(|file| file.data.as_slice()).collect();
         assert_eq!(texts, [&b"3"[..], b"3", b"{{.Task.Slot}}!"]);
-        Arc::make_mut(&mut set.configs[0]).data = b"{{env}}".to_vec();
+        Arc::make_mut(&mut set.configs[0]).body.data = b"{{env}}".to_vec();
         let error = files(&with_files(), &set, &node()).unwrap_err();
         assert_eq!(error.to_string(), "failed to expand templated config app");
     }

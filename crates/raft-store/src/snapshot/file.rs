@@ -17,7 +17,7 @@ use shoal_transport::codec::{self, DecodeError};
 use shoal_types::{Timestamp, Version};
 
 use crate::{
-    ObjectChange, State,
+    State, StoredObject,
     key::{DataKey, KEY_ID_BYTES, KeyRing},
     record::{self, FrameError, HEADER_BYTES, Place},
     seal::{FileKey, Nonces, SALT_BYTES, Sealer, WRAPPED_BYTES, WrappedKey},
@@ -188,7 +188,7 @@ pub(super) fn write(
     let mut offset = 0;
     let mut nonces = Nonces::new();
     let sealer = key.sealer();
-    let mut put = |buffer: &mut Vec<u8>, part: &Part<ObjectChange>| {
+    let mut put = |buffer: &mut Vec<u8>, part: &Part<StoredObject>| {
         number += 1;
         let place = Place {
             context: CONTEXT,
@@ -290,7 +290,7 @@ impl Reader {
         }
     }
 
-    fn part(&mut self) -> Result<Part<ObjectChange>, SnapshotError> {
+    fn part(&mut self) -> Result<Part<StoredObject>, SnapshotError> {
         self.next()
     }
 

@@ -22,7 +22,7 @@ pub(super) const RETRY: Duration = Duration::from_millis(5);
 /// Why a command has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// The group agreed on the command, and its preconditions do not hold. Nothing changed.
+    /// The preconditions of the command do not hold. Nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejection),
     /// This member did not take the command. Nothing changed; ask the leader.
@@ -78,8 +78,7 @@ impl Store {
     /// the log in the order of the calls that run on one task. On `Ok` the result is in `state()`.
     pub fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         Box::pin(async move {
-            let proposal = Proposal::new(command)
-                .map_err(|error| ProposeError::Storage(StorageError::Encode(error)))?;
+            let proposal = self.prepare(command)?;
             let bytes = proposal.encoded_len();
             let limit = self.0.tuning.max_command_bytes;
             if bytes > limit {
@@ -94,6 +93,19 @@ impl Store {
             });
             result.await.unwrap_or(Err(ProposeError::Timeout))
         })
+    }
+
+    /// Encodes `command`. If it needs a higher feature level than the cluster has, it also raises the level, or is
+    /// rejected before any member sees it.
+    fn prepare(&self, command: Command) -> Result<Proposal, ProposeError> {
+        let failed = |error| ProposeError::Storage(StorageError::Encode(error));
+        let (proposal, level) = Proposal::with_level(command).map_err(failed)?;
+        let Some(raise) = self.state().admit(level)? else {
+            return Ok(proposal);
+        };
+        let mut command = proposal.command().clone();
+        command.changes.push(raise);
+        Proposal::new(command).map_err(failed)
     }
 
     /// Room for a command, among those that are being proposed.

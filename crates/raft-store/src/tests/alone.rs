@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use shoal_types::RaftId;
+use shoal_types::{RaftId, object::kind};
 use tokio::time::timeout;
 
 use super::{
@@ -43,7 +43,7 @@ async fn open_alone(group: &mut Group) -> Store {
 async fn one_of_three_goes_on_alone_with_all_it_had_and_grows_again() {
     let mut group = lost(tuning()).await;
     let alone = open_alone(&mut group).await;
-    assert_eq!(alone.state().configs().count(), 30);
+    assert_eq!(alone.state().list::<kind::Config>().count(), 30);
     let members = alone.members();
     assert_eq!(members.len(), 1);
     assert!(members[0].id == SURVIVOR && members[0].voter);
@@ -65,7 +65,7 @@ async fn one_of_three_goes_on_alone_with_all_it_had_and_grows_again() {
         added.expect("it is added");
     }
     leader.propose(create(31)).await.expect("it leads");
-    assert_eq!(group.settled().await.configs().count(), 32);
+    assert_eq!(group.settled().await.list::<kind::Config>().count(), 32);
     group.end().await;
 }
 
@@ -106,9 +106,9 @@ async fn the_old_group_cannot_take_over_even_with_a_majority_and_a_higher_term()
     alone.propose(create(101)).await.expect("it still leads");
     assert_eq!(*leadership.borrow_and_update(), led, "it never stopped");
     let state = alone.read().await.expect("it leads");
-    assert!(state.config(&config_id(200)).is_none());
-    assert!(state.config(&config_id(101)).is_some());
-    assert!(old.state().config(&config_id(101)).is_none());
+    assert!(state.get(config_id(200)).is_none());
+    assert!(state.get(config_id(101)).is_some());
+    assert!(old.state().get(config_id(101)).is_none());
     assert_ne!(old.group(), alone.group());
     // Nor is one of them taken in as it is.
     let added = alone.add_member(RaftId(2), "member-2".to_owned()).await;
@@ -131,7 +131,7 @@ async fn one_whose_log_is_all_in_a_snapshot_goes_on_alone_too() {
     };
     let mut group = lost(tuning).await;
     let alone = open_alone(&mut group).await;
-    assert_eq!(alone.state().configs().count(), 30);
+    assert_eq!(alone.state().list::<kind::Config>().count(), 30);
     alone.propose(create(30)).await.expect("it leads");
     alone.shutdown().await;
     group.end().await;

@@ -12,6 +12,7 @@ use std::{
 };
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
+use shoal_types::object::kind;
 
 use super::world::{config, config_id, create_sized, lone, tuning};
 use crate::{RaftTuning, Store, StoreConfig};
@@ -88,11 +89,11 @@ fn nothing_that_was_acknowledged_is_lost_when_the_process_is_killed() {
             let store = lone(known).await;
             let state = store.read().await.expect("it leads");
             store.shutdown().await;
-            let numbers = state.configs().map(|config| {
+            let numbers = state.list::<kind::Config>().map(|config| {
                 let number = config.name.strip_prefix("config-").expect("our name");
                 let number: u64 = number.parse().expect("our number");
                 assert_eq!(config.id, config_id(number));
-                assert_eq!(config.data.len() as u64, number * 37 % 1500);
+                assert_eq!(config.body.data.len() as u64, number * 37 % 1500);
                 number
             });
             numbers.collect::<BTreeSet<u64>>()

@@ -2,6 +2,8 @@
 
 use std::{fs, path::Path, time::Duration};
 
+use shoal_types::object::kind;
+
 use super::world::{config, create_sized, lone, tuning};
 use crate::{ProposeError, RaftTuning, StorageError, StoreConfig};
 
@@ -64,7 +66,7 @@ async fn a_full_disk_refuses_writes_with_the_reason_and_recovers_when_there_is_r
     }
     // Reading goes on, and what was accepted is there.
     let state = store.read().await.expect("it still leads");
-    assert_eq!(state.configs().count() as u64, accepted);
+    assert_eq!(state.list::<kind::Config>().count() as u64, accepted);
 
     fs::remove_file(&ballast).expect("it is there");
     let again = tokio::time::timeout(Duration::from_secs(10), async {
@@ -79,7 +81,7 @@ async fn a_full_disk_refuses_writes_with_the_reason_and_recovers_when_there_is_r
     store.shutdown().await;
     let store = lone(config).await;
     let state = store.read().await.expect("it leads");
-    assert_eq!(state.configs().count() as u64, accepted + 1);
+    assert_eq!(state.list::<kind::Config>().count() as u64, accepted + 1);
     store.shutdown().await;
 }
 

@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use shoal_types::RaftId;
+use shoal_types::{RaftId, object::kind};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -139,7 +139,7 @@ async fn three_members_agree_and_followers_name_the_leader() {
         leader.propose(create(number)).await.expect("it leads");
     }
     let state = group.settled().await;
-    assert_eq!(state.configs().count(), 50);
+    assert_eq!(state.list::<kind::Config>().count(), 50);
     let follower = group.members.values().find(|s| s.id() != leader.id());
     let follower = follower.expect("split the cluster in two");
     let refused = follower.propose(create(99)).await;
@@ -184,7 +184,7 @@ async fn leadership_is_handed_over_and_a_leader_can_be_removed() {
     let third = group.leader().await;
     assert_ne!(third.id(), next);
     third.propose(create(3)).await.expect("it leads");
-    assert_eq!(group.settled().await.configs().count(), 3);
+    assert_eq!(group.settled().await.list::<kind::Config>().count(), 3);
     assert_eq!(third.members().len(), 2);
     group.end().await;
 }
@@ -219,7 +219,7 @@ async fn a_leader_without_a_majority_says_so_and_acknowledges_nothing() {
     new.propose(create(3)).await.expect("it leads");
     group.router.heal();
     let state = group.settled().await;
-    assert!(state.config(&config_id(3)).is_some());
+    assert!(state.get(config_id(3)).is_some());
     group.end().await;
 }
 
@@ -249,9 +249,9 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
     assert!(leader.stats().purged_index > 300, "{:?}", leader.stats());
     group.start(away).await;
     let back = group.members[&away].clone();
-    assert!(back.state().configs().count() < 500);
+    assert!(back.state().list::<kind::Config>().count() < 500);
     let state = group.settled().await;
-    assert_eq!(state.configs().count(), 500);
+    assert_eq!(state.list::<kind::Config>().count(), 500);
     assert!(back.stats().snapshot_index > 300, "{:?}", back.stats());
     // It has it on disk as well.
     group.stop(away).await;
@@ -286,7 +286,7 @@ async fn a_member_whose_disk_was_set_back_ends_nobody_and_gets_again_what_it_had
     std::fs::rename(&old, &dir).expect("the older one takes its place");
     group.start(back).await;
     write(60..80).await;
-    assert_eq!(group.settled().await.configs().count(), 80);
+    assert_eq!(group.settled().await.list::<kind::Config>().count(), 80);
     group.end().await;
 }
 
@@ -400,7 +400,7 @@ async fn chaos(members: u64, seed: u64, length: Duration) {
     let missing: Vec<u64> = acknowledged
         .iter()
         .copied()
-        .filter(|number| state.config(&config_id(*number)).is_none())
+        .filter(|number| state.get(config_id(*number)).is_none())
         .collect();
     assert!(missing.is_empty(), "seed {seed}: lost {missing:?}");
     assert!(!acknowledged.is_empty());
@@ -450,7 +450,7 @@ async fn a_group_that_was_shut_down_as_a_whole_comes_back() {
     for id in &ids {
         group.start(*id).await;
     }
-    assert_eq!(group.settled().await.configs().count(), 20);
+    assert_eq!(group.settled().await.list::<kind::Config>().count(), 20);
     let leader = group.leader().await;
     leader.bootstrap().await.expect("it has a group");
     assert!(matches!(

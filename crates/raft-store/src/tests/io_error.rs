@@ -2,6 +2,8 @@
 
 use std::{fs, time::Duration};
 
+use shoal_types::object::kind;
+
 use super::world::{config, create, create_sized, lone};
 use crate::{ProposeError, StorageError, StoreConfig};
 
@@ -49,6 +51,6 @@ async fn a_leader_whose_log_fails_steps_down_and_opens_again_with_all_it_acknowl
     };
     let store = lone(known).await;
     let state = store.read().await.expect("it leads");
-    assert!(state.configs().count() as u64 >= accepted);
+    assert!(state.list::<kind::Config>().count() as u64 >= accepted);
     store.shutdown().await;
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_types::RaftId;
+use shoal_types::{RaftId, object::kind};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -125,7 +125,7 @@ async fn a_member_that_one_leader_began_to_add_is_finished_by_the_next() {
     assert!(second.members().iter().all(|member| member.voter));
     let removed = second.remove_member(first_id).await;
     removed.expect("a dead member can go");
-    assert_eq!(group.settled().await.configs().count(), 30);
+    assert_eq!(group.settled().await.list::<kind::Config>().count(), 30);
     group.end().await;
 }
 

@@ -5,9 +5,15 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 use shoal_transport::codec;
-use shoal_types::wire::{AgentMessage, ManagerMessage};
+use shoal_types::{
+    TunnelKey,
+    format::FeatureLevel,
+    object::Node,
+    spec::ServiceSpec,
+    wire::{AgentMessage, ManagerMessage},
+};
 
-use crate::{Command, ObjectChange};
+use crate::{Command, StoredObject};
 
 /// One field of a sample, in bincode's encoding.
 trait Field {
@@ -148,7 +154,7 @@ fn released_snapshot_objects_keep_their_bytes() {
     ];
     for (variant, (kind, sample, newest)) in (0_u8..).zip(kinds) {
         for format in [1, newest] {
-            let object: ObjectChange = round_trip(&bytes![format, variant, 0, 1, sample(format)]);
+            let object: StoredObject = round_trip(&bytes![format, variant, 0, 1, sample(format)]);
             assert!(format!("{object:?}").starts_with(kind), "{object:?}");
         }
     }
@@ -211,4 +217,22 @@ fn released_session_messages_keep_their_bytes() {
         let changes = bytes![8, 9, zeros(4), 1, files, 0, 1, zeros(3), containers];
         round_trip::<ManagerMessage>(&bytes![format, 2, changes]);
     }
+}
+
+/// Returns a node that runs release 0.2.0.
+pub(super) fn old_node() -> Node {
+    round_trip(&bytes![1, node(1)])
+}
+
+#[test]
+fn the_released_plugin_and_label_are_read_as_extension_fields() {
+    let description = old_node().description;
+    assert_eq!(description.plugins, [("Volume".into(), "local".into())]);
+    let extensions = description.extensions;
+    assert_eq!(extensions.tunnel_key, Some(TunnelKey([0xa5; 32])));
+    assert_eq!(extensions.feature_level, FeatureLevel::BASE);
+
+    let spec: ServiceSpec = round_trip(&bytes![1, service_spec(1)]);
+    assert!(spec.labels.keys().eq(["a", "z"]));
+    assert_eq!(spec.extensions.client_diff.as_deref(), Some(CLIENT_DIFF));
 }

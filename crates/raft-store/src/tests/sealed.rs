@@ -6,8 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_types::Timestamp;
-use shoal_types::object::{Meta, Secret};
+use shoal_types::{
+    Timestamp,
+    object::{File, Secret, kind},
+};
 
 use super::{
     group::Group,
@@ -20,17 +22,14 @@ use crate::{
 const NEEDLE: &[u8] = b"correct horse battery staple";
 
 fn secret(number: u64) -> Command {
-    let secret = Secret {
-        id: secret_id(number),
-        meta: Meta::default(),
-        name: format!("needle-name-{number}"),
-        labels: BTreeMap::default(),
-        data: NEEDLE.to_vec(),
-        templated: false,
-    };
+    let secret = Secret::new(
+        secret_id(number),
+        format!("needle-name-{number}"),
+        File::new(NEEDLE),
+    );
     Command {
         at: Timestamp(0),
-        changes: vec![Change::CreateSecret(Box::new(secret))],
+        changes: vec![Change::create_named(secret)],
     }
 }
 
@@ -91,8 +90,8 @@ async fn no_file_shows_anything_of_a_secret_on_any_member() {
         .expect("it catches up");
     leader.propose(secret(100)).await.expect("it leads");
     let state = group.settled().await;
-    let found = state.secret(&secret_id(7)).expect("it is there");
-    assert_eq!(found.data, NEEDLE);
+    let found = state.get(secret_id(7)).expect("it is there");
+    assert_eq!(found.body.data, NEEDLE);
     for store in group.members.values() {
         store.snapshot().await.expect("it is written");
     }
@@ -104,7 +103,7 @@ async fn no_file_shows_anything_of_a_secret_on_any_member() {
         group.stop(id).await;
         group.start(id).await;
     }
-    assert_eq!(group.settled().await.secrets().count(), 101);
+    assert_eq!(group.settled().await.list::<kind::Secret>().count(), 101);
     group.end().await;
 }
 
@@ -145,7 +144,7 @@ async fn another_key_is_named_as_such_and_changes_nothing() {
     fs::rename(dir.path().join("away"), dir.path().join("snapshots")).expect("it is there");
     assert!(files(dir.path()) == before);
     let store = lone(config(dir.path())).await;
-    assert_eq!(store.state().configs().count(), 20);
+    assert_eq!(store.state().list::<kind::Config>().count(), 20);
     store.shutdown().await;
 }
 
@@ -171,7 +170,7 @@ async fn a_new_key_takes_over_while_the_older_one_is_still_known() {
         ..config(dir.path())
     };
     let store = lone(both).await;
-    assert_eq!(store.state().configs().count(), 11);
+    assert_eq!(store.state().list::<kind::Config>().count(), 11);
     assert!(store.needs_older_keys());
     let mut number = 11;
     while store.needs_older_keys() {
@@ -189,6 +188,6 @@ async fn a_new_key_takes_over_while_the_older_one_is_still_known() {
         ..config(dir.path())
     };
     let store = lone(only_new).await;
-    assert_eq!(store.state().configs().count() as u64, number);
+    assert_eq!(store.state().list::<kind::Config>().count() as u64, number);
     store.shutdown().await;
 }

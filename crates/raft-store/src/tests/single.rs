@@ -2,10 +2,13 @@ use std::{fs, time::Duration};
 
 use shoal_types::{
     ClusterId, RaftId, Timestamp, Version,
-    object::{Cluster, SnapshotSettings, Trust},
+    format::FeatureLevel,
+    object::{Cluster, File, Secret, SnapshotSettings, Trust, kind},
 };
 
-use super::world::{config, config_id, create, create_sized, label, lone, remove, tuning};
+use super::world::{
+    config, config_id, create, create_sized, label, lone, remove, secret_id, tuning,
+};
 use crate::{
     Change, Command, Leadership, OpenError, ProposeError, RaftTuning, ReadError, RecvError,
     Rejection, Store, StoreConfig, WalError,
@@ -19,7 +22,7 @@ async fn what_was_acknowledged_is_visible_at_once_and_after_a_restart() {
     let first = store.propose(create(1)).await.expect("it is accepted");
     let state = store.state();
     assert_eq!(state.version(), first.version);
-    let object = state.config(&config_id(1)).expect("it is there");
+    let object = state.get(config_id(1)).expect("it is there");
     assert_eq!(object.meta.version, first.version);
 
     let refused = store.propose(create(1)).await;
@@ -274,7 +277,7 @@ async fn tasks_that_wait_for_a_state_wake_once_it_is_there() {
     let store = lone(config(dir.path())).await;
     let mut states = store.watch();
     let waiter = tokio::spawn(async move {
-        let found = states.wait_for(|state| state.config(&config_id(3)).is_some());
+        let found = states.wait_for(|state| state.get(config_id(3)).is_some());
         found.await.map(|state| state.version())
     });
     for number in 1..=3 {
@@ -286,10 +289,58 @@ async fn tasks_that_wait_for_a_state_wake_once_it_is_there() {
         version
             >= store
                 .state()
-                .config(&config_id(3))
+                .get(config_id(3))
                 .expect("it is there")
                 .meta
                 .version
     );
+    store.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_first_command_in_a_new_format_raises_the_feature_level() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = lone(config(dir.path())).await;
+    let propose = |change| {
+        let (at, changes) = (Timestamp(0), vec![change]);
+        store.propose(Command { at, changes })
+    };
+    let cluster = Cluster::new(ClusterId::from_random([1; 17]), Trust::default());
+    let created = propose(Change::CreateCluster(Box::new(cluster))).await;
+    created.expect("the first cluster");
+    let secret = |n| Secret::new(secret_id(n), format!("secret-{n}"), File::new("data"));
+
+    propose(Change::create_named(secret(1))).await.expect("new");
+    assert_eq!(store.state().feature_level(), FeatureLevel::BASE);
+    let generic = Change::CreateNamed(secret(2).into());
+    propose(generic).await.expect("no node is too old");
+    assert_eq!(store.state().feature_level(), FeatureLevel::EXTENSIONS);
+
+    store.shutdown().await;
+    let store = lone(config(dir.path())).await;
+    let state = store.read().await.expect("it leads");
+    assert_eq!(state.feature_level(), FeatureLevel::EXTENSIONS);
+    assert_eq!(state.list::<kind::Secret>().count(), 2);
+    store.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_command_that_an_older_node_cannot_read_never_reaches_the_log() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = lone(config(dir.path())).await;
+    let command = |change| Command {
+        at: Timestamp(0),
+        changes: vec![change],
+    };
+    let old = Change::CreateNode(Box::new(super::released::old_node()));
+    let before = store.propose(command(old)).await.expect("new");
+
+    let secret = Secret::new(secret_id(1), "key", File::new("data"));
+    let refused = store.propose(command(Change::CreateNamed(secret.into())));
+    assert!(matches!(
+        refused.await,
+        Err(ProposeError::Rejected(Rejection::NodeTooOld { .. }))
+    ));
+    assert_eq!(store.state().version(), before.version);
     store.shutdown().await;
 }

@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use shoal_types::RaftId;
+use shoal_types::{RaftId, object::kind};
 use tokio::{
     io::AsyncReadExt,
     runtime::Runtime,
@@ -112,9 +112,9 @@ async fn a_leader_that_stands_still_is_replaced_and_follows_when_it_wakes() {
     let lost = timeout(PATIENCE, leadership.wait_for(|now| !now.is_leader())).await;
     lost.expect("in time").expect("it runs");
     let state = group.settled().await;
-    let written = state.config_named("config-2").is_some();
+    let written = state.get_by_name::<kind::Config>("config-2").is_some();
     assert!(written || asked.is_err(), "{asked:?} and it is not there");
-    assert!(state.config_named("config-3").is_some());
+    assert!(state.get_by_name::<kind::Config>("config-3").is_some());
     group.end().await;
 }
 
@@ -157,7 +157,7 @@ async fn a_member_that_was_cut_off_comes_back_without_an_election() {
     }
     group.router.heal();
     let state = group.settled().await;
-    assert_eq!(state.configs().count() as u64, number);
+    assert_eq!(state.list::<kind::Config>().count() as u64, number);
     assert_eq!(term(&leader), before, "it disturbed the others");
     group.end().await;
 }
@@ -192,7 +192,7 @@ async fn a_follower_whose_disk_is_full_stops_alone_and_catches_up_with_room() {
     group.stop(RaftId(3)).await;
     group.start(RaftId(3)).await;
     let state = group.settled().await;
-    assert_eq!(state.configs().count() as u64, number + 1);
+    assert_eq!(state.list::<kind::Config>().count() as u64, number + 1);
     group.end().await;
 }
 
@@ -298,7 +298,7 @@ async fn a_member_that_dies_while_it_receives_a_snapshot_gets_a_whole_one_later(
     });
     assert_eq!(unfinished.count(), 0, "half of one is left");
     group.start(RaftId(3)).await;
-    assert_eq!(group.settled().await.configs().count(), 400);
+    assert_eq!(group.settled().await.list::<kind::Config>().count(), 400);
     group.end().await;
 }
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use shoal_types::RaftId;
+use shoal_types::{RaftId, object::kind};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -49,7 +49,7 @@ async fn a_leader_whose_process_ends_is_replaced_without_waiting_for_its_silence
         let next = group.leader().await;
         assert!(term(&next) > before);
         next.propose(create(2)).await.expect("it leads");
-        assert_eq!(group.settled().await.configs().count(), 2);
+        assert_eq!(group.settled().await.list::<kind::Config>().count(), 2);
         group.end().await;
     }
 }
@@ -73,7 +73,7 @@ async fn the_member_that_lags_behind_is_not_the_one_that_is_elected() {
         other.hung_up();
     }
     assert_eq!(group.leader().await.id(), RaftId(3));
-    assert_eq!(group.settled().await.configs().count(), 20);
+    assert_eq!(group.settled().await.list::<kind::Config>().count(), 20);
     group.end().await;
 }
 
@@ -148,7 +148,7 @@ async fn a_member_that_alone_takes_the_leader_for_gone_disturbs_nobody() {
     refused.await.expect("it asks more than once");
     assert!(leads(&leader) && term(&leader) == before);
     leader.propose(create(1)).await.expect("it leads");
-    assert_eq!(group.settled().await.configs().count(), 1);
+    assert_eq!(group.settled().await.list::<kind::Config>().count(), 1);
     assert_eq!(term(&leader), before, "nobody began a term");
     group.end().await;
 }

@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use shoal_types::{
     ConfigId, RaftId, SecretId, Timestamp, Version,
-    object::{Config, Meta},
+    object::{Config, File},
 };
 
 use crate::{Change, Command, DataKey, RaftTuning, Store, StoreConfig, key::KeyRing};
@@ -30,17 +30,14 @@ pub(crate) fn create(number: u64) -> Command {
 }
 
 pub(crate) fn create_sized(number: u64, bytes: usize) -> Command {
-    let config = Config {
-        id: config_id(number),
-        meta: Meta::default(),
-        name: format!("config-{number}"),
-        labels: std::collections::BTreeMap::default(),
-        data: vec![b'x'; bytes],
-        templated: false,
-    };
+    let config = Config::new(
+        config_id(number),
+        format!("config-{number}"),
+        File::new(vec![b'x'; bytes]),
+    );
     Command {
         at: Timestamp(i64::try_from(number).expect("a small number")),
-        changes: vec![Change::CreateConfig(Box::new(config))],
+        changes: vec![Change::create_named(config)],
     }
 }
 

@@ -1,22 +1,24 @@
 //! The replicated state and the queries on it.
 
 mod apply;
-mod change;
+mod feature_level;
+mod index;
+mod preconditions;
+pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
 
 use std::{net::Ipv4Addr, sync::Arc};
 
 use shoal_types::{
-    ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp, Version,
-    object::{Cluster, Config, Network, Node, Secret, Service, Task},
+    Id, NetworkId, NodeId, ObjectId, ServiceId, TaskId, Timestamp, Version,
+    object::{AnyNamed, Cluster, Kind, Named, NamedKind, Network, Node, Service, Task},
     spec::Protocol,
 };
 
-pub use self::change::ObjectChange;
 use crate::Table;
 
-/// Everything the managers agree on, as of one commit. Copies are cheap and never change.
+/// The replicated state as of one commit. Copies are cheap and independent.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct State {
     version: Version,
@@ -24,18 +26,15 @@ pub struct State {
     cluster: Option<Arc<Cluster>>,
     nodes: Table<NodeId, Arc<Node>>,
     services: Table<ServiceId, Arc<Service>>,
-    /// By service, since that is how they are made and decided about: what is written together shares
-    /// nodes of the table.
+    /// Keyed by service, so that tasks that are written together share nodes of the table.
     tasks: Table<(ServiceId, TaskId), Arc<Task>>,
     networks: Table<NetworkId, Arc<Network>>,
-    secrets: Table<SecretId, Arc<Secret>>,
-    configs: Table<ConfigId, Arc<Config>>,
+    named: Table<(Kind, ObjectId), AnyNamed>,
 
-    // Derived from the tables above, by `change` alone.
+    // Indexes of the tables above. Names are in lower case.
     service_names: Table<String, ServiceId>,
     network_names: Table<String, NetworkId>,
-    secret_names: Table<String, SecretId>,
-    config_names: Table<String, ConfigId>,
+    named_ids: Table<(Kind, String), ObjectId>,
     task_services: Table<TaskId, ServiceId>,
     node_tasks: Table<(NodeId, TaskId), ServiceId>,
     addresses: Table<(NetworkId, Ipv4Addr), AddressOwner>,
@@ -44,14 +43,14 @@ pub struct State {
     network_services: Table<(NetworkId, ServiceId), ()>,
 }
 
-/// Who holds an address of a network.
+/// The holder of an address in a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AddressOwner {
-    /// As its virtual IP.
+    /// The address is the service's virtual IP.
     Service(ServiceId),
-    /// Until it has ended.
+    /// A task holds its addresses until it has ended.
     Task(TaskId),
-    /// For a container of a user's on this node.
+    /// A standalone container on this node.
     Node(NodeId),
 }
 
@@ -66,13 +65,12 @@ impl std::fmt::Display for AddressOwner {
 }
 
 impl State {
-    /// The commit this is the state after.
+    /// Returns the index of the last applied commit.
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// The latest time that a command named. Nothing is dated before it, whatever the clocks of later
-    /// leaders say.
+    /// Returns the latest time of any applied command. Later commands never get an earlier timestamp.
     pub fn clock(&self) -> Timestamp {
         self.clock
     }
@@ -97,13 +95,13 @@ impl State {
         self.services.get(id)
     }
 
-    /// Names are unique without regard to case.
+    /// Returns a service by its name, ignoring case.
     pub fn service_named(&self, name: &str) -> Option<&Arc<Service>> {
         self.services
             .get(self.service_names.get(&name.to_lowercase())?)
     }
 
-    /// By service, then by id.
+    /// Returns all tasks, ordered by service and then by id.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks.values()
     }
@@ -116,14 +114,14 @@ impl State {
         self.tasks.get(&(*self.task_services.get(id)?, *id))
     }
 
-    /// Tasks made for a service, which itself may be gone, by id.
+    /// Returns the tasks of a service, by id. The service itself may have been removed.
     pub fn tasks_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks
             .range((service, TaskId::MIN)..=(service, TaskId::MAX))
             .map(|(_, task)| task)
     }
 
-    /// Tasks assigned to a node, ended ones included, by id.
+    /// Returns the tasks assigned to a node, including ended ones, by id.
     pub fn tasks_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
         self.node_tasks
             .range((node, TaskId::MIN)..=(node, TaskId::MAX))
@@ -143,38 +141,30 @@ impl State {
             .get(self.network_names.get(&name.to_lowercase())?)
     }
 
-    pub fn secrets(&self) -> impl Iterator<Item = &Arc<Secret>> {
-        self.secrets.values()
+    /// Returns the named objects of kind `K`, by id.
+    pub fn list<K: NamedKind>(&self) -> impl Iterator<Item = &Arc<Named<K>>> {
+        self.named
+            .range((K::KIND, ObjectId::MIN)..=(K::KIND, ObjectId::MAX))
+            .filter_map(|(_, object)| K::downcast(object))
     }
 
-    pub fn secret(&self, id: &SecretId) -> Option<&Arc<Secret>> {
-        self.secrets.get(id)
+    /// Returns a named object by its id.
+    pub fn get<K: NamedKind>(&self, id: Id<K>) -> Option<&Arc<Named<K>>> {
+        K::downcast(self.named.get(&(K::KIND, id.erase()))?)
     }
 
-    pub fn secret_named(&self, name: &str) -> Option<&Arc<Secret>> {
-        self.secrets
-            .get(self.secret_names.get(&name.to_lowercase())?)
+    /// Returns a named object by its name, ignoring case.
+    pub fn get_by_name<K: NamedKind>(&self, name: &str) -> Option<&Arc<Named<K>>> {
+        let id = self.named_ids.get(&(K::KIND, name.to_lowercase()))?;
+        self.get(Id::<K>::from(*id))
     }
 
-    pub fn configs(&self) -> impl Iterator<Item = &Arc<Config>> {
-        self.configs.values()
-    }
-
-    pub fn config(&self, id: &ConfigId) -> Option<&Arc<Config>> {
-        self.configs.get(id)
-    }
-
-    pub fn config_named(&self, name: &str) -> Option<&Arc<Config>> {
-        self.configs
-            .get(self.config_names.get(&name.to_lowercase())?)
-    }
-
-    /// Who holds `addr` in `network`; `None` when it is free.
+    /// Returns the holder of `addr` in `network`, or `None` if the address is free.
     pub fn address_owner(&self, network: NetworkId, addr: Ipv4Addr) -> Option<AddressOwner> {
         self.addresses.get(&(network, addr)).copied()
     }
 
-    /// The held addresses of `network`, in order.
+    /// Returns the allocated addresses of `network`, in order.
     pub fn addresses_in(
         &self,
         network: NetworkId,
@@ -185,19 +175,19 @@ impl State {
             .map(|((_, addr), owner)| (*addr, *owner))
     }
 
-    /// The services whose spec names `network`, by id.
+    /// Returns the services that are attached to `network`, by id.
     pub fn services_in(&self, network: NetworkId) -> impl Iterator<Item = &Arc<Service>> {
         self.network_services
             .range((network, ServiceId::MIN)..=(network, ServiceId::MAX))
             .filter_map(|((_, service), ())| self.services.get(service))
     }
 
-    /// The service that an ingress port belongs to, because its spec names it or it was given it.
+    /// Returns the service that requested or was allocated an ingress port.
     pub fn port_owner(&self, protocol: Protocol, port: u16) -> Option<ServiceId> {
         self.ports.get(&(protocol, port)).copied()
     }
 
-    /// The services that publish a port on their own nodes, by id.
+    /// Returns the services that publish a port in host mode, by id.
     pub fn host_port_users(
         &self,
         protocol: Protocol,
@@ -208,59 +198,7 @@ impl State {
             .map(|((_, _, service), ())| *service)
     }
 
-    /// All objects, in an order in which [`State::restore`] takes them back.
-    pub fn objects(&self) -> impl Iterator<Item = ObjectChange> {
-        let cluster = self
-            .cluster
-            .iter()
-            .map(|c| ObjectChange::cluster(None, Some(c.clone())));
-        let nodes = self
-            .nodes()
-            .map(|n| ObjectChange::node(None, Some(n.clone())));
-        let networks = self
-            .networks()
-            .map(|n| ObjectChange::network(None, Some(n.clone())));
-        let secrets = self
-            .secrets()
-            .map(|s| ObjectChange::secret(None, Some(s.clone())));
-        let configs = self
-            .configs()
-            .map(|c| ObjectChange::config(None, Some(c.clone())));
-        let services = self
-            .services()
-            .map(|s| ObjectChange::service(None, Some(s.clone())));
-        let tasks = self
-            .tasks()
-            .map(|t| ObjectChange::task(None, Some(t.clone())));
-        cluster
-            .chain(nodes)
-            .chain(networks)
-            .chain(secrets)
-            .chain(configs)
-            .chain(services)
-            .chain(tasks)
-    }
-
-    /// The state at `version` that consists of `objects`, as read back from a snapshot.
-    pub fn restore(version: Version, objects: impl IntoIterator<Item = ObjectChange>) -> Self {
-        let mut state = Self {
-            version,
-            ..Self::default()
-        };
-        for mut object in objects {
-            if let ObjectChange::Task {
-                after: Some(task), ..
-            } = &mut object
-            {
-                state.share_spec(Arc::make_mut(task));
-            }
-            state.set(&object);
-        }
-        state
-    }
-
-    /// Lets `task` have its spec in common with its service, where both are the same: a service with
-    /// many tasks has one in memory, also where each came in a message of its own.
+    /// Makes `task` share its spec with its service if they are equal, so that the spec is in memory only once.
     fn share_spec(&self, task: &mut Task) {
         let Some(service) = self.service(&task.service) else {
             return;
@@ -270,11 +208,5 @@ impl State {
         if let Some(same) = specs.find(|spec| spec.task == task.spec) {
             task.spec = same.task.clone();
         }
-    }
-
-    /// The same state with the clock that it was written down with.
-    #[must_use]
-    pub fn with_clock(self, clock: Timestamp) -> Self {
-        Self { clock, ..self }
     }
 }

@@ -2,10 +2,11 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use proptest::prelude::*;
 use shoal_types::{
-    ClusterId, Desired, TaskState, TaskStatus, Timestamp,
+    ClusterId, ConfigId, Desired, SecretId, TaskState, TaskStatus, Timestamp,
+    format::FeatureLevel,
     object::{
-        Endpoint, Meta, NetworkAttachment, NodeDescription, NodeState, NodeStatus, Trust,
-        UpdateState, UpdateStatus, VirtualIp,
+        Config, Endpoint, File, Meta, NetworkAttachment, NodeDescription, NodeState, NodeStatus,
+        Secret, Trust, UpdateState, UpdateStatus, VirtualIp, kind,
     },
     spec::{
         Availability, ContainerSpec, EndpointMode, EndpointSpec, FileReference,
@@ -15,7 +16,7 @@ use shoal_types::{
 };
 
 use super::*;
-use crate::{Change, Command, Kind, Rejection};
+use crate::{Change, Command, Rejection};
 
 macro_rules! ids {
     ($($name:ident => $kind:ident),+ $(,)?) => {$(
@@ -87,6 +88,7 @@ fn node(id: u64) -> Node {
         status: status_of_node(NodeState::Ready),
         manager: None,
         containers: Vec::new(),
+        extensions: Default::default(),
     }
 }
 
@@ -162,6 +164,14 @@ fn task(id: u64, service: u64, spec_version: Version, wanted: &[(u64, u8)]) -> T
     }
 }
 
+fn secret(id: u64, name: u64) -> Secret {
+    Secret::new(secret_id(id), format!("name-{name}"), File::default())
+}
+
+fn config(id: u64, name: u64) -> Config {
+    Config::new(config_id(id), format!("name-{name}"), File::default())
+}
+
 fn update_status() -> UpdateStatus {
     UpdateStatus {
         state: UpdateState::RollbackStarted,
@@ -212,7 +222,11 @@ impl Wish {
                         ..
                     } => *version = spec_version(id),
                     Change::UpdateSecretLabels { id, version, .. } => {
-                        *version = state.secret(id).map_or(*version, |s| s.meta.version);
+                        *version = state.get(*id).map_or(*version, |s| s.meta.version);
+                    }
+                    Change::UpdateNamed { version, object } => {
+                        let stored = state.get::<kind::Config>(object.id().into());
+                        *version = stored.map_or(*version, |config| config.meta.version);
                     }
                     _ => {}
                 }
@@ -303,28 +317,18 @@ fn wish() -> impl Strategy<Value = Wish> {
             },
         })),
         (0u64..8).prop_map(|n| Plain(Change::RemoveTask { id: task_id(n) })),
-        (id(), id()).prop_map(|(n, name)| Plain(Change::CreateSecret(Box::new(Secret {
-            id: secret_id(n),
-            meta: Meta::default(),
-            name: format!("name-{name}"),
-            labels: BTreeMap::new(),
-            data: Vec::new(),
-            templated: false,
-        })))),
+        (id(), id()).prop_map(|(n, name)| Plain(Change::create_named(secret(n, name)))),
         id().prop_map(|n| Current(Change::UpdateSecretLabels {
             id: secret_id(n),
             version: Version(1),
             labels: vec![("a".to_owned(), "b".to_owned())],
         })),
         id().prop_map(|n| Plain(Change::RemoveSecret { id: secret_id(n) })),
-        (id(), id()).prop_map(|(n, name)| Plain(Change::CreateConfig(Box::new(Config {
-            id: config_id(n),
-            meta: Meta::default(),
-            name: format!("name-{name}"),
-            labels: BTreeMap::new(),
-            data: Vec::new(),
-            templated: false,
-        })))),
+        (id(), id()).prop_map(|(n, name)| Plain(Change::create_named(config(n, name)))),
+        (id(), id()).prop_map(|(n, name)| Current(Change::UpdateNamed {
+            version: Version(1),
+            object: config(n, name).into(),
+        })),
         id().prop_map(|n| Plain(Change::RemoveConfig { id: config_id(n) })),
     ]
 }
@@ -361,8 +365,7 @@ fn check(state: &State) {
     );
     assert!(state.ports.iter().map(|(k, v)| (*k, *v)).eq(ports));
     assert_eq!(state.service_names.len(), state.services.len());
-    assert_eq!(state.secret_names.len(), state.secrets.len());
-    assert_eq!(state.config_names.len(), state.configs.len());
+    assert_eq!(state.named_ids.len(), state.named.len());
     assert_eq!(state.network_names.len(), state.networks.len());
     for service in state.services() {
         assert_eq!(
@@ -430,19 +433,9 @@ fn apply(state: &mut State, change: Change) -> Result<(), Rejection> {
 
 #[test]
 fn a_secret_under_another_name_does_not_replace_the_one_of_its_id() {
-    let secret = |name: &str| {
-        Change::CreateSecret(Box::new(Secret {
-            id: secret_id(1),
-            meta: Meta::default(),
-            name: name.to_owned(),
-            labels: BTreeMap::new(),
-            data: Vec::new(),
-            templated: false,
-        }))
-    };
     let mut state = State::default();
-    apply(&mut state, secret("a")).expect("the first");
-    let refused = apply(&mut state, secret("b"));
+    apply(&mut state, Change::create_named(secret(1, 1))).expect("the first");
+    let refused = apply(&mut state, Change::create_named(secret(1, 2)));
     let kind = Kind::Secret;
     let id = secret_id(1).to_string();
     assert_eq!(refused, Err(Rejection::Exists { kind, id }));
@@ -735,5 +728,94 @@ fn a_network_is_removed_from_under_tasks_that_a_lost_node_cannot_stop() {
     assert!(!refused(stop));
     let task = state.task(&task_id(1)).expect("it stays");
     assert!(task.attachments.is_empty());
+    check(&state);
+}
+
+#[test]
+fn the_generic_changes_of_named_objects_have_the_same_effect_as_the_released_ones() {
+    let mut labelled = secret(1, 1);
+    labelled.labels.insert("a".to_owned(), "b".to_owned());
+    let (version, object) = (Version(1), AnyNamed::from(labelled));
+    let (kind, id) = (object.kind(), object.id());
+    let steps = [
+        (
+            Change::create_named(secret(1, 1)),
+            Change::CreateNamed(secret(1, 1).into()),
+        ),
+        (
+            Change::update_named(version, object.clone()),
+            Change::UpdateNamed { version, object },
+        ),
+        (
+            Change::remove_named(kind, id),
+            Change::RemoveNamed { kind, id },
+        ),
+    ];
+    let (mut first, mut second) = (State::default(), State::default());
+    for (released, generic) in steps {
+        assert_ne!(released, generic);
+        apply(&mut first, released).expect("the released change applies");
+        apply(&mut second, generic).expect("the generic change applies");
+        assert_eq!(first, second);
+    }
+}
+
+#[test]
+fn ids_and_names_of_named_objects_are_separate_for_each_kind() {
+    let mut state = State::default();
+    apply(&mut state, Change::create_named(secret(1, 1))).expect("new");
+    apply(&mut state, Change::create_named(config(1, 1))).expect("of another kind");
+    let refused = apply(&mut state, Change::create_named(config(2, 1)));
+    assert_eq!(refused, Err(Rejection::name_taken(Kind::Config, "name-1")));
+    let create = Change::CreateService {
+        id: service_id(1),
+        spec: Box::new(spec(0, None, Some(1))),
+    };
+    apply(&mut state, create).expect("the secret exists");
+
+    let remove = |kind| Change::remove_named(kind, secret_id(1).erase());
+    let refused = apply(&mut state, remove(Kind::Secret));
+    assert!(matches!(refused, Err(Rejection::InUse { .. })));
+    apply(&mut state, remove(Kind::Config)).expect("the service uses only the secret");
+    assert_eq!(state.list::<kind::Config>().count(), 0);
+    let found = state.get_by_name::<kind::Secret>("NAME-1");
+    assert_eq!(found.map(|secret| secret.id), Some(secret_id(1)));
+}
+
+#[test]
+fn the_feature_level_rises_only_when_all_nodes_support_it_and_then_excludes_older_nodes() {
+    let level = FeatureLevel::EXTENSIONS;
+    let too_old = |id| Rejection::NodeTooOld {
+        node: node_id(id),
+        hostname: String::new(),
+        required: level,
+    };
+    let mut state = State::default();
+    let mut cluster = Cluster::new(ClusterId::from_random([1; 17]), Trust::default());
+    apply(&mut state, Change::CreateCluster(Box::new(cluster.clone()))).expect("the first");
+    apply(&mut state, Change::CreateNode(Box::new(node(1)))).expect("new");
+    let raise = Change::RaiseFeatureLevel(level);
+    assert_eq!(state.admit(FeatureLevel::BASE), Ok(None));
+    assert_eq!(state.admit(level), Err(too_old(1)));
+    assert_eq!(apply(&mut state, raise.clone()), Err(too_old(1)));
+
+    let mut description = Box::<NodeDescription>::default();
+    description.extensions.feature_level = level;
+    let id = node_id(1);
+    apply(&mut state, Change::SetNodeDescription { id, description }).expect("it exists");
+    assert_eq!(state.feature_level(), FeatureLevel::BASE, "still unused");
+    assert_eq!(state.admit(level), Ok(Some(raise.clone())));
+    apply(&mut state, raise).expect("all nodes support it");
+    assert_eq!(state.admit(level), Ok(None));
+
+    cluster.task_history_limit = 7;
+    let update = Change::UpdateCluster {
+        version: Version(1),
+        cluster: Box::new(cluster),
+    };
+    apply(&mut state, update).expect("raising the level keeps the version");
+    assert_eq!(state.feature_level(), level);
+    let refused = apply(&mut state, Change::CreateNode(Box::new(node(2))));
+    assert_eq!(refused, Err(too_old(2)));
     check(&state);
 }

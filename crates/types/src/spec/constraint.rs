@@ -22,11 +22,11 @@ enum Key {
     Architecture,
     NodeLabel(String),
     EngineLabel(String),
-    /// Well formed, but nothing that a node has: never matches, whatever the operator.
+    /// A well-formed key that no node has. It never matches, with either operator.
     Unknown,
 }
 
-/// The text is no constraint, in Docker's words, or one that no node can ever meet.
+/// The constraint is malformed, or no node can ever satisfy it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConstraintError {
     #[error("constraint expected one operator from ==, !=")]
@@ -40,9 +40,11 @@ pub enum ConstraintError {
          node.platform.arch, node.labels.NAME and engine.labels.NAME"
     )]
     UnknownKey(String),
-    #[error("no node can match '{0}': node.role is manager or worker")]
+    #[error("no node can match '{0}': node.role must be manager or worker")]
     UnknownRole(String),
-    #[error("no node can match '{0}': node.ip is an address, or a network such as 10.0.0.0/24")]
+    #[error(
+        "no node can match '{0}': node.ip must be an address, or a network such as 10.0.0.0/24"
+    )]
     Address(String),
 }
 
@@ -51,7 +53,7 @@ impl Constraint {
         texts.iter().map(|text| Self::parse(text)).collect()
     }
 
-    /// Refuses what is no constraint, and what no node can ever meet.
+    /// Rejects a malformed constraint, and one that no node can ever satisfy.
     pub fn check(text: &str) -> Result<(), ConstraintError> {
         let Self { key, equal, value } = Self::parse(text)?;
         let is_role = ["manager", "worker"].contains(&value.to_lowercase().as_str());

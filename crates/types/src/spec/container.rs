@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ConfigId, SecretId, format};
 
-/// What to run and in which surroundings. Empty means "as the image says" or Docker's default.
+/// The program that a container runs, and its environment. An empty field selects the image's value or Docker's
+/// default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerSpec {
     /// Reference as the user (or the client, with a digest) wrote it.
@@ -127,10 +128,10 @@ pub enum MountKind {
     Volume {
         name: String,
         no_copy: bool,
-        /// Of the volume, if it is made for the task.
+        /// The labels of the volume, if it is created for the task.
         labels: BTreeMap<String, String>,
         driver_options: BTreeMap<String, String>,
-        /// Only what is below this relative path is mounted; empty: all.
+        /// The relative path to mount; empty mounts everything.
         #[serde(with = "format::since_5")]
         subpath: String,
     },
@@ -140,7 +141,7 @@ pub enum MountKind {
         /// Name or id.
         #[serde(with = "format::since_5")]
         image: String,
-        /// Only what is below this relative path is mounted; empty: all.
+        /// The relative path to mount; empty mounts everything.
         subpath: String,
     },
 }
@@ -161,7 +162,7 @@ pub struct Tmpfs {
     pub size_bytes: u64,
     /// Permission bits; 0: 01777.
     pub mode: u32,
-    /// Other words of tmpfs(5) and mount(8), such as `exec` and `uid=1000`.
+    /// Further options of tmpfs(5) and mount(8), such as `exec` and `uid=1000`.
     #[serde(default, with = "format::since_5")]
     pub options: Vec<String>,
 }

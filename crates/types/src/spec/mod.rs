@@ -1,4 +1,4 @@
-//! What users ask for. Only a user changes a spec; everything else is derived from it.
+//! Specs: the desired state that users set. Everything else is derived from them.
 
 mod constraint;
 mod container;
@@ -22,7 +22,7 @@ pub use network::{Ipam, Ipv4Net, NetworkSpec, ParseNetError};
 pub use service::{
     Availability, EndpointMode, EndpointSpec, FailureAction, GenericResource,
     NetworkAttachmentSpec, NodeSpec, Placement, Platform, PortConfig, Protocol, PublishMode,
-    Resources, RestartCondition, RestartPolicy, Role, ServiceMode, ServiceSpec, Swap, TaskSpec,
-    UpdateConfig, UpdateOrder,
+    Reference, Resources, RestartCondition, RestartPolicy, Role, ServiceMode, ServiceSpec, Swap,
+    TaskSpec, UpdateConfig, UpdateOrder,
 };
 pub use volume::{VolumeMount, VolumeOptionError};

@@ -1,6 +1,6 @@
 //! The names of services and networks, which containers look up.
 
-/// Why a text is no such name, in Docker's words.
+/// Why a name is invalid, in Docker's words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("meta: name must be provided")]

@@ -1,12 +1,12 @@
-//! Networks, as the user describes them, and IPv4 subnets.
+//! The spec of a network, and IPv4 subnets.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::format;
+use crate::{extension::NetworkSpecExtensions, format};
 
-/// A cluster network, as asked for.
+/// The desired state of a cluster network.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSpec {
     pub name: String,
@@ -14,43 +14,46 @@ pub struct NetworkSpec {
     /// `overlay`, and `bridge` of the predefined network of that name; both are routed the same way.
     pub driver: String,
     pub driver_options: BTreeMap<String, String>,
-    /// No way out of the network.
+    /// The network has no route to the outside.
     pub internal: bool,
     /// Containers that are not tasks may join.
     pub attachable: bool,
     /// The one network that published ports go through.
     pub ingress: bool,
     pub ipam: Ipam,
-    /// For the driver that chooses addresses, which has none: kept for those who ask.
+    /// Options of the IPAM driver. They have no effect, and are stored only to be shown.
     #[serde(with = "format::since_5")]
     pub ipam_options: Option<BTreeMap<String, String>>,
-    /// Addresses that no task or service gets, by the names that the user gave them.
+    /// Addresses that are excluded from allocation (`--aux-address`), by name.
     #[serde(with = "format::since_5")]
     pub set_aside: BTreeMap<String, std::net::IpAddr>,
+    #[serde(with = "format::since_6")]
+    pub extensions: NetworkSpecExtensions,
 }
 
 impl NetworkSpec {
-    /// Docker's name for the option with the network's identifier in VXLAN.
+    /// Docker's option for the VXLAN id.
     pub const VXLAN_IDS: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
-    /// Docker's name for the option with the MTU of the network between nodes, in bytes.
+    /// Docker's option for the MTU between nodes, in bytes.
     pub const MTU: &str = "com.docker.network.driver.mtu";
 
-    /// Docker's name for the option that has traffic between nodes encrypted.
+    /// Docker's option that encrypts traffic between nodes.
     pub const ENCRYPTED: &str = "encrypted";
 
     pub fn sets_aside(&self, addr: Ipv4Addr) -> bool {
         self.set_aside.values().any(|other| *other == addr)
     }
 
-    /// Whether what passes between nodes is to be encrypted. As in Docker, the option alone says so; a plain no is heeded.
+    /// Returns whether traffic between nodes is encrypted. As in Docker, the option needs no value; an explicit false
+    /// disables it.
     pub fn is_encrypted(&self) -> bool {
         let told = self.driver_options.get(Self::ENCRYPTED);
         let is_no = |text: &String| matches!(&*text.to_lowercase(), "false" | "f" | "0");
         told.is_some_and(|text| !is_no(text))
     }
 
-    /// What packets between nodes may measure in this network, if its driver was told.
+    /// Returns the MTU between nodes, if the option is set.
     pub fn mtu(&self) -> Option<u16> {
         let told = self.driver_options.get(Self::MTU);
         told.and_then(|text| text.parse().ok())
@@ -58,7 +61,7 @@ impl NetworkSpec {
     }
 }
 
-/// Address range asked for; what is `None` is chosen from the cluster's pools.
+/// The requested address range. Missing parts are allocated from the cluster's pools.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ipam {
     pub subnet: Option<Ipv4Net>,

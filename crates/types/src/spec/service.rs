@@ -1,14 +1,20 @@
-//! Services and nodes, as the user describes them. Defaults are Docker's (SwarmKit `api/defaults`).
+//! The specs of services and nodes. The defaults are Docker's (SwarmKit `api/defaults`).
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerSpec, LogDriver};
-use crate::{NetworkId, Shared, format};
+use super::{ContainerSpec, FileReference, LogDriver};
+use crate::{
+    Id, NetworkId, ObjectId, Shared,
+    extension::{ServiceSpecExtensions, TaskSpecExtensions},
+    format,
+    object::named::{Kind, NamedKind},
+};
 
-/// What the user asked for under one name.
+/// The desired state of a service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")] // Wrapped in `format::legacy`.
 pub struct ServiceSpec {
     /// Unique in the cluster without regard to case; at most 63 characters, no dots.
     pub name: String,
@@ -18,9 +24,14 @@ pub struct ServiceSpec {
     pub update: UpdateConfig,
     pub rollback: UpdateConfig,
     pub endpoint: EndpointSpec,
+    #[serde(with = "format::since_6")]
+    pub extensions: ServiceSpecExtensions,
 }
 
 impl ServiceSpec {
+    /// A label that users cannot set, because older formats store the client diff under it.
+    pub const RESERVED_LABEL: &str = "shoal.wording";
+
     /// A service with Docker's defaults for everything else.
     pub fn new(name: impl Into<String>, task: TaskSpec, mode: ServiceMode) -> Self {
         Self {
@@ -31,6 +42,32 @@ impl ServiceSpec {
             update: UpdateConfig::default(),
             rollback: UpdateConfig::default(),
             endpoint: EndpointSpec::default(),
+            extensions: ServiceSpecExtensions::default(),
+        }
+    }
+
+    /// Returns the named objects that the service uses. They must exist, and cannot be removed while it does.
+    pub fn references(&self) -> impl Iterator<Item = Reference<'_>> {
+        let container = &self.task.container;
+        let secrets = container.secrets.iter().map(Reference::from);
+        secrets.chain(container.configs.iter().map(Reference::from))
+    }
+}
+
+/// A spec's reference to a named object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reference<'a> {
+    pub kind: Kind,
+    pub id: ObjectId,
+    pub name: &'a str,
+}
+
+impl<'a, K: NamedKind> From<&'a FileReference<Id<K>>> for Reference<'a> {
+    fn from(file: &'a FileReference<Id<K>>) -> Self {
+        Self {
+            kind: K::KIND,
+            id: file.id.erase(),
+            name: &file.name,
         }
     }
 }
@@ -51,7 +88,7 @@ pub enum ServiceMode {
     GlobalJob,
 }
 
-/// The part of a service that a task is made from: changing it replaces tasks.
+/// The template for a service's tasks. Changing it replaces them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
     pub container: ContainerSpec,
@@ -63,28 +100,29 @@ pub struct TaskSpec {
     pub networks: Vec<NetworkAttachmentSpec>,
     /// Bumped by `service update --force` to replace tasks whose spec did not change.
     pub force_update: u64,
-    /// `None`: as the node keeps output.
+    /// `None` selects the node's default driver.
     #[serde(with = "format::since_2")]
     pub log_driver: Option<LogDriver>,
-    /// The container has its host's network instead of one of its own: it is in none of the cluster's, and has no address
-    /// there.
+    /// The container uses the host's network namespace, and has no address in any cluster network.
     #[serde(with = "format::since_3")]
     pub host_network: bool,
     #[serde(with = "format::since_5")]
     pub swap: Swap,
+    #[serde(with = "format::since_6")]
+    pub extensions: TaskSpecExtensions,
 }
 
-/// How much of its memory a container may have on the disk.
+/// The swap settings of a container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Swap {
-    /// Beside its limit of memory; -1: no limit. `None`: as much again as that.
+    /// The swap limit, in addition to the memory limit. -1 means unlimited; `None` means equal to the memory limit.
     pub bytes: Option<i64>,
-    /// 0 to 100; `None`: the kernel's.
+    /// 0 to 100; `None` selects the kernel's default.
     pub swappiness: Option<u8>,
 }
 
 impl TaskSpec {
-    /// With Docker's defaults for everything but the container.
+    /// Returns a spec for `container` with Docker's defaults.
     pub fn new(container: ContainerSpec) -> Self {
         Self {
             container,
@@ -97,14 +135,15 @@ impl TaskSpec {
             log_driver: None,
             host_network: false,
             swap: Swap::default(),
+            extensions: TaskSpecExtensions::default(),
         }
     }
 }
 
-/// Processor, memory and process counts; 0 means "not set".
+/// CPU, memory and process limits or reservations; 0 means "not set".
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
-    /// Billionths of a processor; at least 1,000,000 when set.
+    /// Billionths of a CPU; at least 1,000,000 when set.
     pub nano_cpus: u64,
     /// At least 4 MiB when set.
     pub memory_bytes: u64,
@@ -114,7 +153,7 @@ pub struct Resources {
     pub generic: Vec<GenericResource>,
 }
 
-/// A countable thing that a node has and a task takes, such as a GPU.
+/// A countable node resource that tasks reserve, such as a GPU.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GenericResource {
     Named { kind: String, value: String },
@@ -164,7 +203,7 @@ pub struct Placement {
     pub platforms: Vec<Platform>,
 }
 
-/// An operating system and processor; an empty field matches any.
+/// An operating system and CPU architecture. An empty field matches any.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Platform {
     pub architecture: String,
@@ -279,7 +318,7 @@ pub enum PublishMode {
     Host,
 }
 
-/// What an operator sets on a node.
+/// The settings of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSpec {
     pub name: String,

@@ -1,39 +1,37 @@
-//! What the options of a volume mean, in the words of Docker's driver `local`.
+//! The options of Docker's `local` volume driver.
 
 use std::collections::BTreeMap;
 
 use super::log::human_size;
 
-/// A file system that is mounted where the content of a volume is, while containers use it.
+/// A file system that is mounted on a volume's directory while containers use the volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeMount {
-    /// Of the file system; with the option `bind`, which needs none, usually `none`.
+    /// The file system type; usually `none` with the option `bind`.
     pub kind: String,
     pub device: String,
-    /// As in mount(8): words between commas.
+    /// Comma-separated options, as in mount(8).
     pub options: String,
 }
 
-/// There is no such option, or the option has no such value.
+/// An unknown option or an invalid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeOptionError {
-    #[error("invalid option: {option:?}; volumes of the driver local have type, device and o")]
+    #[error("invalid option: {option:?}; the local driver accepts type, device and o")]
     Unknown { option: String },
     #[error("missing required option: {option:?}; a volume with options needs type and device")]
     Missing { option: &'static str },
     #[error("invalid size: '{value}'")]
     Size { value: String },
-    /// Docker holds it by project quotas of XFS.
-    #[error(
-        "quota size requested but no quota support; a tmpfs takes its size among the words of o: o=size=100m"
-    )]
+    /// Docker enforces a size with XFS project quotas.
+    #[error("quota size requested but no quota support; set the size of a tmpfs with o=size=100m")]
     Quota,
     #[error("port not allowed in CIFS device URL, include 'port' in 'o='")]
     CifsPort,
 }
 
 impl VolumeMount {
-    /// What `options` of a volume ask for; `None`: a directory of the node's own.
+    /// Parses a volume's `options`. Returns `None` for a plain directory.
     pub fn of(options: &BTreeMap<String, String>) -> Result<Option<Self>, VolumeOptionError> {
         let known = |option: &&String| ["type", "device", "o", "size"].contains(&option.as_str());
         if let Some(option) = options.keys().find(|option| !known(option)) {
@@ -72,7 +70,7 @@ impl VolumeMount {
     }
 }
 
-/// Whether the host of `//host/share` has one.
+/// Returns whether the host in `//host/share` has a port.
 fn has_port(device: &str) -> bool {
     let host = device.trim_start_matches('/').split('/').next();
     // Colons are also in addresses of IPv6, which stand in brackets where a port may follow.

@@ -8,7 +8,9 @@ use super::{
     Assignments, DataPeer, ManagerPeer, NetworkAssignment, NetworkEndpoint, NetworkService,
 };
 use crate::{
-    Generation, NetworkId, ServiceId, TaskId, format,
+    Generation, NetworkId, ServiceId, TaskId,
+    extension::AssignmentsExtensions,
+    format,
     object::{Config, ContainerPlace, Secret, Task},
     spec::Role,
 };
@@ -18,12 +20,12 @@ use crate::{
 pub struct AssignmentChanges {
     pub from: Generation,
     pub to: Generation,
-    /// New tasks, and those whose orders are others.
+    /// New tasks, and tasks that changed in a way that the node must act on.
     pub tasks: Vec<Arc<Task>>,
     pub tasks_gone: Vec<TaskId>,
     pub networks: Vec<NetworkChange>,
     pub networks_gone: Vec<NetworkId>,
-    /// All of them, when any is another.
+    /// This and the other optional fields hold the complete new value, if it changed.
     pub secrets: Option<Vec<Arc<Secret>>>,
     pub configs: Option<Vec<Arc<Config>>>,
     pub role: Role,
@@ -32,12 +34,14 @@ pub struct AssignmentChanges {
     pub data_path_port: u16,
     #[serde(with = "format::since_5")]
     pub containers: Option<Vec<ContainerPlace>>,
+    #[serde(with = "format::since_6")]
+    pub extensions: Option<AssignmentsExtensions>,
 }
 
-/// What is otherwise in one network.
+/// The change of one network.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum NetworkChange {
-    /// The network is new, or its own settings are others.
+    /// The network is new, or its settings changed.
     Whole(Arc<NetworkAssignment>),
     Parts {
         id: NetworkId,
@@ -48,18 +52,17 @@ pub enum NetworkChange {
     },
 }
 
-/// Changes that do not belong to the set at hand; a whole set has to be asked for.
+/// The changes do not apply to the current set. The agent must request a complete one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangesError {
     #[error("changes from generation {from} do not apply to generation {have}")]
     Generation { from: Generation, have: Generation },
-    #[error("changes of network {id}, which is not in the set")]
+    #[error("the changes refer to network {id}, which is not in the assignment set")]
     NoNetwork { id: NetworkId },
 }
 
 impl AssignmentChanges {
-    /// From `old` to `new`. A task that is in both is taken for unchanged when `same` says so of the
-    /// old and the new one: most of what becomes of a task is no news to its node.
+    /// Returns the changes from `old` to `new`. A task is omitted if `same` returns true for its two versions.
     pub fn between(
         old: &Assignments,
         new: &Assignments,
@@ -83,17 +86,18 @@ impl AssignmentChanges {
             tasks_gone: gone(&old.tasks, &new.tasks, |task| task.id),
             networks: new.networks.iter().filter_map(changed).collect(),
             networks_gone: gone(&old.networks, &new.networks, |network| network.id),
-            secrets: (old.secrets != new.secrets).then(|| new.secrets.clone()),
-            configs: (old.configs != new.configs).then(|| new.configs.clone()),
+            secrets: if_changed(&old.secrets, &new.secrets),
+            configs: if_changed(&old.configs, &new.configs),
             role: new.role,
-            managers: (old.managers != new.managers).then(|| new.managers.clone()),
-            peers: (old.peers != new.peers).then(|| new.peers.clone()),
+            managers: if_changed(&old.managers, &new.managers),
+            peers: if_changed(&old.peers, &new.peers),
             data_path_port: new.data_path_port,
-            containers: (old.containers != new.containers).then(|| new.containers.clone()),
+            containers: if_changed(&old.containers, &new.containers),
+            extensions: if_changed(&old.extensions, &new.extensions),
         }
     }
 
-    /// The set that these changes make of `old`.
+    /// Returns `old` with these changes applied.
     pub fn apply(&self, old: &Assignments) -> Result<Assignments, ChangesError> {
         if old.generation != self.from {
             return Err(ChangesError::Generation {
@@ -122,31 +126,21 @@ impl AssignmentChanges {
             generation: self.to,
             tasks: merged(&old.tasks, &self.tasks, &self.tasks_gone, |task| task.id),
             networks: networks.into_values().collect(),
-            secrets: self.secrets.clone().unwrap_or_else(|| old.secrets.clone()),
-            configs: self.configs.clone().unwrap_or_else(|| old.configs.clone()),
+            secrets: newest(&self.secrets, &old.secrets),
+            configs: newest(&self.configs, &old.configs),
             role: self.role,
-            managers: self
-                .managers
-                .clone()
-                .unwrap_or_else(|| old.managers.clone()),
-            peers: self.peers.clone().unwrap_or_else(|| old.peers.clone()),
+            managers: newest(&self.managers, &old.managers),
+            peers: newest(&self.peers, &old.peers),
             data_path_port: self.data_path_port,
-            containers: self
-                .containers
-                .clone()
-                .unwrap_or_else(|| old.containers.clone()),
+            containers: newest(&self.containers, &old.containers),
+            extensions: newest(&self.extensions, &old.extensions),
         })
     }
 }
 
 impl NetworkChange {
     fn between(old: &NetworkAssignment, new: &Arc<NetworkAssignment>) -> Self {
-        let frame = |network: &NetworkAssignment| NetworkAssignment {
-            services: Vec::new(),
-            endpoints: Vec::new(),
-            ..network.clone_frame()
-        };
-        if frame(old) != frame(new) {
+        if old.settings() != new.settings() {
             return Self::Whole(new.clone());
         }
         let (services, services_gone) = differences(&old.services, &new.services, |s| s.id);
@@ -174,14 +168,14 @@ impl NetworkChange {
         NetworkAssignment {
             services: merged(&old.services, services, services_gone, |service| service.id),
             endpoints: merged(&old.endpoints, endpoints, endpoints_gone, |e| e.addr),
-            ..old.clone_frame()
+            ..old.settings()
         }
     }
 }
 
 impl NetworkAssignment {
-    /// All but services and endpoints.
-    fn clone_frame(&self) -> Self {
+    /// Returns a copy without services and endpoints.
+    fn settings(&self) -> Self {
         Self {
             id: self.id,
             name: self.name.clone(),
@@ -198,12 +192,20 @@ impl NetworkAssignment {
     }
 }
 
+fn if_changed<T: Clone + PartialEq>(old: &T, new: &T) -> Option<T> {
+    (old != new).then(|| new.clone())
+}
+
+fn newest<T: Clone>(changed: &Option<T>, old: &T) -> T {
+    changed.as_ref().unwrap_or(old).clone()
+}
+
 fn by<T, K: Ord>(items: &[T], key: impl Fn(&T) -> K) -> BTreeMap<K, &T> {
     items.iter().map(|item| (key(item), item)).collect()
 }
 
-/// What is in `new` and not the same in `old`, and the keys of what is in `old` alone. Both are in the order of their keys:
-/// there may be thousands of either, and a node for each of them.
+/// Returns the added or changed items, and the keys of the removed ones. Both inputs are sorted by key, which makes
+/// this linear: it runs for every node, on thousands of items.
 fn differences<T: Clone + PartialEq, K: Ord>(
     old: &[T],
     new: &[T],
@@ -224,14 +226,14 @@ fn differences<T: Clone + PartialEq, K: Ord>(
     (changed, gone)
 }
 
-/// Keys of what is in `old` and not in `new`.
+/// Returns the keys of the items that only `old` has.
 fn gone<T, K: Ord>(old: &[T], new: &[T], key: impl Fn(&T) -> K + Copy) -> Vec<K> {
     let kept = by(new, key);
     let keys = old.iter().map(key);
     keys.filter(|key| !kept.contains_key(key)).collect()
 }
 
-/// `old` without `gone` and with `set` in place of what has the same key, in the order of the keys.
+/// Returns `old` without the keys in `gone` and with the items of `set`, sorted by key.
 fn merged<T: Clone, K: Ord>(
     old: &[T],
     set: &[T],

@@ -8,8 +8,9 @@
 use axum::extract::State;
 use serde_json::{Value, json};
 use shoal_manager::DryRun;
+use shoal_types::object::kind;
 
-use super::services::Resolve;
+use super::{named::new_object, secrets::FileKind, services::Resolve};
 use crate::{
     convert,
     engine::ControlError,
@@ -38,8 +39,8 @@ pub(super) async fn check(
     }
     let kinds: [(&str, Check); 4] = [
         ("Networks", network),
-        ("Secrets", secret),
-        ("Configs", config),
+        ("Secrets", file::<kind::Secret>),
+        ("Configs", file::<kind::Config>),
         ("Services", service),
     ];
     let mut problems = Vec::new();
@@ -63,27 +64,13 @@ fn network(run: &mut DryRun, request: &Value) -> ApiResult<()> {
     Ok(run.create_network(spec).map_err(ControlError::from)?)
 }
 
-fn secret(run: &mut DryRun, spec: &Value) -> ApiResult<()> {
+fn file<K: FileKind>(run: &mut DryRun, spec: &Value) -> ApiResult<()> {
     let spec: wire::SecretSpec = from_value(spec.clone())?;
-    if let Some(old) = run.state().secret_named(&spec.name) {
-        return unchanged(&old.data, &spec.data);
-    }
-    convert::secret_spec(spec)?;
-    Ok(())
-}
-
-fn config(run: &mut DryRun, spec: &Value) -> ApiResult<()> {
-    let spec: wire::ConfigSpec = from_value(spec.clone())?;
-    if let Some(old) = run.state().config_named(&spec.name) {
-        return unchanged(&old.data, &spec.data);
-    }
-    convert::config_spec(spec)?;
-    Ok(())
-}
-
-/// An update without data keeps the content.
-fn unchanged(old: &[u8], new: &[u8]) -> ApiResult<()> {
-    if new.is_empty() || new == old {
+    let Some(old) = run.state().get_by_name::<K>(&spec.name) else {
+        return new_object::<K>(spec).map(drop);
+    };
+    // An update without data keeps the content.
+    if spec.data.is_empty() || spec.data == old.body.data {
         return Ok(());
     }
     Err(ApiError::bad_request(
@@ -95,11 +82,11 @@ fn service(run: &mut DryRun, service: &Value) -> ApiResult<()> {
     let mut spec: wire::ServiceSpec = from_value(service["Spec"].clone())?;
     if let Some(container) = &mut spec.task_template.container_spec {
         for file in &mut container.secrets {
-            let id = run.assume_secret(&file.secret_name);
+            let id = run.assume::<kind::Secret>(&file.secret_name);
             file.secret_id = id.map_err(ControlError::from)?.to_string();
         }
         for file in &mut container.configs {
-            let id = run.assume_config(&file.config_name);
+            let id = run.assume::<kind::Config>(&file.config_name);
             file.config_id = id.map_err(ControlError::from)?.to_string();
         }
     }

@@ -4,6 +4,7 @@ mod build;
 mod containers;
 mod dry_run;
 mod images;
+mod named;
 mod networks;
 mod nodes;
 mod secrets;

@@ -1,180 +1,105 @@
-//! Secrets and configs.
+//! The API's representation of secrets and configs. The handlers are in [`super::named`].
 
-use axum::{
-    extract::{Path, State},
-    response::{IntoResponse, Response},
+use shoal_types::{
+    Id,
+    object::{File, Kind, Named, NamedKind, kind},
 };
-use http::StatusCode;
 
+use super::named::Resource;
 use crate::{
-    convert,
-    server::{
-        Engine,
-        body::Json,
-        error::{ApiError, ApiResult},
-        find,
-        query::Query,
-    },
+    convert::{self, SpecError},
+    server::error::{ApiError, ApiResult},
     wire,
 };
 
-const SECRET_FILTERS: &[&str] = &["names", "name", "id", "label"];
-const CONFIG_FILTERS: &[&str] = &["name", "id", "label"];
+/// Docker's name for Go templates, the only template driver.
+const GOLANG: &str = "golang";
 
-pub(crate) async fn list_secrets(
-    State(engine): State<Engine>,
-    query: Query,
-) -> ApiResult<Json<Vec<wire::Secret>>> {
-    let manager = engine.manager()?;
-    let filters = query.filters(SECRET_FILTERS)?;
-    let state = manager.control.state().await?;
-    let secrets = state.secrets().filter(|secret| {
-        filters.exact("names", &secret.name)
-            && filters.prefix("name", &secret.name)
-            && filters.prefix("id", secret.id.as_str())
-            && filters.labels("label", &secret.labels)
-    });
-    Ok(Json(secrets.map(|s| convert::secret(s)).collect()))
+/// A kind of object that appears in containers as a file.
+pub(crate) trait FileKind: NamedKind<Body = File> {
+    const IS_SECRET: bool = matches!(Self::KIND, Kind::Secret);
 }
 
-pub(crate) async fn inspect_secret(
-    State(engine): State<Engine>,
-    Path(id): Path<String>,
-) -> ApiResult<Json<wire::Secret>> {
-    let state = engine.manager()?.control.state().await?;
-    Ok(Json(convert::secret(find::secret(&state, &id)?)))
-}
+impl FileKind for kind::Secret {}
+impl FileKind for kind::Config {}
 
-pub(crate) async fn create_secret(
-    State(engine): State<Engine>,
-    Json(spec): Json<wire::SecretSpec>,
-) -> ApiResult<Response> {
-    let manager = engine.manager()?;
-    let id = manager
-        .control
-        .create_secret(convert::secret_spec(spec)?)
-        .await?;
-    Ok((
-        StatusCode::CREATED,
-        Json(wire::Created { id: id.to_string() }),
-    )
-        .into_response())
-}
+impl<K: FileKind> Resource for K {
+    type Spec = wire::SecretSpec;
+    type Inspect = wire::Secret;
+    const FILTERS: &'static [&'static str] = if K::IS_SECRET {
+        &["names", "name", "id", "label"]
+    } else {
+        &["name", "id", "label"]
+    };
 
-pub(crate) async fn update_secret(
-    State(engine): State<Engine>,
-    Path(id): Path<String>,
-    query: Query,
-    Json(spec): Json<wire::SecretSpec>,
-) -> ApiResult<()> {
-    let manager = engine.manager()?;
-    let version = query.version("secret")?;
-    let state = manager.control.basis().await?;
-    let secret = find::secret(&state, &id)?;
-    only_labels(
-        &spec.name,
-        &secret.name,
-        spec.data.is_empty() || spec.data == secret.data,
-    )?;
-    manager
-        .control
-        .update_secret(secret.id, version, spec.labels)
-        .await?;
-    Ok(())
-}
-
-pub(crate) async fn remove_secret(
-    State(engine): State<Engine>,
-    Path(id): Path<String>,
-) -> ApiResult<StatusCode> {
-    let manager = engine.manager()?;
-    let state = manager.control.basis().await?;
-    manager
-        .control
-        .remove_secret(find::secret(&state, &id)?.id)
-        .await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-pub(crate) async fn list_configs(
-    State(engine): State<Engine>,
-    query: Query,
-) -> ApiResult<Json<Vec<wire::Config>>> {
-    let manager = engine.manager()?;
-    let filters = query.filters(CONFIG_FILTERS)?;
-    let state = manager.control.state().await?;
-    let configs = state.configs().filter(|config| {
-        filters.prefix("name", &config.name)
-            && filters.prefix("id", config.id.as_str())
-            && filters.labels("label", &config.labels)
-    });
-    Ok(Json(configs.map(|c| convert::config(c)).collect()))
-}
-
-pub(crate) async fn inspect_config(
-    State(engine): State<Engine>,
-    Path(id): Path<String>,
-) -> ApiResult<Json<wire::Config>> {
-    let state = engine.manager()?.control.state().await?;
-    Ok(Json(convert::config(find::config(&state, &id)?)))
-}
-
-pub(crate) async fn create_config(
-    State(engine): State<Engine>,
-    Json(spec): Json<wire::ConfigSpec>,
-) -> ApiResult<Response> {
-    let manager = engine.manager()?;
-    let id = manager
-        .control
-        .create_config(convert::config_spec(spec)?)
-        .await?;
-    Ok((
-        StatusCode::CREATED,
-        Json(wire::Created { id: id.to_string() }),
-    )
-        .into_response())
-}
-
-pub(crate) async fn update_config(
-    State(engine): State<Engine>,
-    Path(id): Path<String>,
-    query: Query,
-    Json(spec): Json<wire::ConfigSpec>,
-) -> ApiResult<()> {
-    let manager = engine.manager()?;
-    let version = query.version("config")?;
-    let state = manager.control.basis().await?;
-    let config = find::config(&state, &id)?;
-    only_labels(
-        &spec.name,
-        &config.name,
-        spec.data.is_empty() || spec.data == config.data,
-    )?;
-    manager
-        .control
-        .update_config(config.id, version, spec.labels)
-        .await?;
-    Ok(())
-}
-
-pub(crate) async fn remove_config(
-    State(engine): State<Engine>,
-    Path(id): Path<String>,
-) -> ApiResult<StatusCode> {
-    let manager = engine.manager()?;
-    let state = manager.control.basis().await?;
-    manager
-        .control
-        .remove_config(find::config(&state, &id)?.id)
-        .await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-fn only_labels(name: &str, current: &str, same_data: bool) -> ApiResult<()> {
-    if (name.is_empty() || name == current) && same_data {
-        return Ok(());
+    fn create(id: Id<K>, spec: wire::SecretSpec) -> ApiResult<Named<K>> {
+        if K::IS_SECRET {
+            convert::only_empty(&spec.driver, "Driver", "there are no secret drivers")?;
+        }
+        let templated = match spec.templating.unwrap_or_default().name.as_str() {
+            "" => false,
+            GOLANG => true,
+            other => {
+                let message = format!("there is no template driver {other:?}; use {GOLANG}");
+                return Err(SpecError::invalid("Templating.Name", message).into());
+            }
+        };
+        let data = spec.data;
+        let mut object = Named::<K>::new(id, spec.name, File { data, templated });
+        object.labels = spec.labels;
+        Ok(object)
     }
-    Err(ApiError::bad_request(
-        "rpc error: code = InvalidArgument desc = only updates to Labels are allowed",
-    ))
+
+    fn update(object: &mut Named<K>, spec: wire::SecretSpec) -> ApiResult<()> {
+        let keeps_name = spec.name.is_empty() || spec.name == object.name;
+        let keeps_data = spec.data.is_empty() || spec.data == object.body.data;
+        if !(keeps_name && keeps_data) {
+            return Err(ApiError::bad_request(
+                "rpc error: code = InvalidArgument desc = only updates to Labels are allowed",
+            ));
+        }
+        object.labels = spec.labels;
+        Ok(())
+    }
+
+    /// Omits the data of a secret.
+    fn inspect(object: &Named<K>) -> wire::Secret {
+        let File { data, templated } = &object.body;
+        wire::Secret {
+            id: object.id.to_string(),
+            version: convert::version(&object.meta),
+            created_at: convert::created(&object.meta),
+            updated_at: convert::updated(&object.meta),
+            spec: wire::SecretSpec {
+                name: object.name.clone(),
+                labels: object.labels.clone(),
+                data: if K::IS_SECRET {
+                    Vec::new()
+                } else {
+                    data.clone()
+                },
+                driver: None,
+                templating: templated.then(|| wire::DriverConfig {
+                    name: GOLANG.to_owned(),
+                    options: wire::Map::new(),
+                }),
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_from_the_docker_cli_is_stored_and_its_data_is_shown_only_for_a_config() {
+        let body = include_bytes!("../../../testdata/04_secrets_create.json");
+        let spec: wire::SecretSpec = wire::json::from_slice(body).unwrap();
+        let secret = kind::Secret::create(Id::from_random([1; 17]), spec.clone()).unwrap();
+        assert_eq!(secret.body, File::new("s\n"));
+        assert_eq!(kind::Secret::inspect(&secret).spec.data, b"");
+        let config = kind::Config::create(Id::from_random([1; 17]), spec).unwrap();
+        assert_eq!(kind::Config::inspect(&config).spec.data, b"s\n");
+    }
 }

@@ -1,13 +1,14 @@
 //! The route table: every endpoint of the API, with its scope and the permission that it requires.
 
 use http::Method;
+use shoal_types::object::kind;
 
 use super::{
     build,
     containers::{self, exec, files, inspect, life, stats, streams, websocket},
     dry_run,
     images::{self, transfer},
-    networks, nodes, secrets, services, swarm, system, tasks, volumes,
+    named, networks, nodes, services, swarm, system, tasks, volumes,
 };
 use crate::server::{
     Engine,
@@ -141,17 +142,17 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/tasks/{id}"                      Cluster,     Inspect => tasks::inspect;
         GET    "/tasks/{id}/logs"                 Leader,      Read    => logs::task;
 
-        GET    "/secrets"                         Cluster,     Inspect => secrets::list_secrets;
-        POST   "/secrets/create"                  Cluster,     Deploy  => secrets::create_secret;
-        GET    "/secrets/{id}"                    Cluster,     Inspect => secrets::inspect_secret;
-        DELETE "/secrets/{id}"                    Cluster,     Deploy  => secrets::remove_secret;
-        POST   "/secrets/{id}/update"             Cluster,     Deploy  => secrets::update_secret;
+        GET    "/secrets"                         Cluster,     Inspect => named::list::<kind::Secret>;
+        POST   "/secrets/create"                  Cluster,     Deploy  => named::create::<kind::Secret>;
+        GET    "/secrets/{id}"                    Cluster,     Inspect => named::inspect::<kind::Secret>;
+        DELETE "/secrets/{id}"                    Cluster,     Deploy  => named::remove::<kind::Secret>;
+        POST   "/secrets/{id}/update"             Cluster,     Deploy  => named::update::<kind::Secret>;
 
-        GET    "/configs"                         Cluster,     Read    => secrets::list_configs;
-        POST   "/configs/create"                  Cluster,     Deploy  => secrets::create_config;
-        GET    "/configs/{id}"                    Cluster,     Read    => secrets::inspect_config;
-        DELETE "/configs/{id}"                    Cluster,     Deploy  => secrets::remove_config;
-        POST   "/configs/{id}/update"             Cluster,     Deploy  => secrets::update_config;
+        GET    "/configs"                         Cluster,     Read    => named::list::<kind::Config>;
+        POST   "/configs/create"                  Cluster,     Deploy  => named::create::<kind::Config>;
+        GET    "/configs/{id}"                    Cluster,     Read    => named::inspect::<kind::Config>;
+        DELETE "/configs/{id}"                    Cluster,     Deploy  => named::remove::<kind::Config>;
+        POST   "/configs/{id}/update"             Cluster,     Deploy  => named::update::<kind::Config>;
     }
 }
 

@@ -174,10 +174,10 @@ fn syslog(driver: &LogDriver) -> Result<Destination> {
             (Some(certificate), Some(key)) => Some((certificate.into(), key.into())),
             (None, None) => None,
             (Some(_), None) => {
-                return Err(driver.bad("syslog-tls-cert", "it needs syslog-tls-key beside it"));
+                return Err(driver.bad("syslog-tls-cert", "requires syslog-tls-key"));
             }
             (None, Some(_)) => {
-                return Err(driver.bad("syslog-tls-key", "it needs syslog-tls-cert beside it"));
+                return Err(driver.bad("syslog-tls-key", "requires syslog-tls-cert"));
             }
         },
         // As in Docker: whatever is said, it means yes.
@@ -198,14 +198,15 @@ fn gelf(driver: &LogDriver) -> Result<Destination> {
     let tls = Tls::default();
     let to = driver.address(ADDRESS, &["udp", "tcp"], None, &tls)?;
     let to =
-        to.ok_or_else(|| driver.bad(ADDRESS, "it is needed, and looks like udp://HOST:12201"))?;
+        to.ok_or_else(|| driver.bad(ADDRESS, "an address is required, such as udp://HOST:12201"))?;
     let level = match driver.option("gelf-compression-level") {
         "" => Some(1),
         // -1 is the packer's own choice.
         "-1" => Some(6),
         text => text.parse().ok().filter(|level| *level <= 9),
     };
-    let level = level.ok_or_else(|| driver.bad("gelf-compression-level", "it is -1 to 9"))?;
+    let level =
+        level.ok_or_else(|| driver.bad("gelf-compression-level", "must be between -1 and 9"))?;
     let packing = match driver.option("gelf-compression-type") {
         _ if matches!(to, Address::Tcp(_)) => Packing::Plain,
         "" | "gzip" => Packing::Gzip(level),
@@ -219,7 +220,7 @@ fn gelf(driver: &LogDriver) -> Result<Destination> {
     for option in ["gelf-tcp-max-reconnect", "gelf-tcp-reconnect-delay"] {
         let told = driver.option(option);
         if !told.is_empty() && told.parse::<u32>().is_err() {
-            return Err(driver.bad(option, "it is a whole number, not below zero"));
+            return Err(driver.bad(option, "must be a non-negative integer"));
         }
     }
     Ok(Destination::Gelf { to, packing })
@@ -285,7 +286,7 @@ impl LogDriver {
         match self.option(option) {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
             "" | "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-            _ => Err(self.bad(option, "it is true or false")),
+            _ => Err(self.bad(option, "must be true or false")),
         }
     }
 
@@ -304,17 +305,17 @@ impl LogDriver {
         let bad = |reason| self.bad(option, reason);
         let (scheme, rest) = text
             .split_once("://")
-            .ok_or_else(|| bad("it must look like PROTOCOL://HOST:PORT"))?;
+            .ok_or_else(|| bad("must look like PROTOCOL://HOST:PORT"))?;
         if !schemes.contains(&scheme) {
             return Err(bad(match schemes {
-                ["udp", "tcp"] => "the protocol is udp or tcp",
-                ["tcp", "tls", "unix"] => "the protocol is tcp, tls or unix",
-                _ => "the protocol is udp, tcp, tcp+tls, unix or unixgram",
+                ["udp", "tcp"] => "the protocol must be udp or tcp",
+                ["tcp", "tls", "unix"] => "the protocol must be tcp, tls or unix",
+                _ => "the protocol must be udp, tcp, tcp+tls, unix or unixgram",
             }));
         }
         if scheme.starts_with("unix") {
             if !rest.starts_with('/') {
-                return Err(bad("a socket has an absolute path, as in unix:///dev/log"));
+                return Err(bad("a socket path must be absolute, as in unix:///dev/log"));
             }
             let path = PathBuf::from(rest);
             return Ok(Some(match scheme {
@@ -323,7 +324,7 @@ impl LogDriver {
             }));
         }
         let host = host(rest.strip_suffix('/').unwrap_or(rest), port);
-        let host = host.ok_or_else(|| bad("it must look like PROTOCOL://HOST:PORT"))?;
+        let host = host.ok_or_else(|| bad("must look like PROTOCOL://HOST:PORT"))?;
         Ok(Some(match scheme {
             "udp" => Address::Udp(host),
             "tcp" => Address::Tcp(host),

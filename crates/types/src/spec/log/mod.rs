@@ -35,7 +35,7 @@ pub enum LogDriverError {
     /// Docker's words, and no more: its clients compare them.
     #[error("logger: no log driver named '{name}' is registered")]
     Driver { name: String },
-    #[error("unknown log opt '{option}' for {driver} log driver: there are {known}")]
+    #[error("unknown log opt '{option}' for {driver} log driver: valid options are {known}")]
     Option {
         driver: String,
         option: String,
@@ -151,14 +151,14 @@ impl LogDriver {
     fn check_mode(&self) -> Result<(), LogDriverError> {
         let mode = self.option("mode");
         if !matches!(mode, "" | "blocking" | "non-blocking") {
-            return Err(self.bad("mode", "there are blocking and non-blocking"));
+            return Err(self.bad("mode", "must be blocking or non-blocking"));
         }
         if self.options.contains_key("max-buffer-size") {
             if mode != "non-blocking" {
-                return Err(self.bad("max-buffer-size", "it needs mode=non-blocking beside it"));
+                return Err(self.bad("max-buffer-size", "requires mode=non-blocking"));
             }
             if human_size(self.option("max-buffer-size")).is_none() {
-                return Err(self.bad("max-buffer-size", "it is a size, such as 4m"));
+                return Err(self.bad("max-buffer-size", "must be a size, such as 4m"));
             }
         }
         Ok(())
@@ -342,7 +342,7 @@ mod tests {
         );
         assert_eq!(
             refused("local", &[("tag", "x")]),
-            "unknown log opt 'tag' for local log driver: there are compress, max-buffer-size, max-file, max-size, mode"
+            "unknown log opt 'tag' for local log driver: valid options are compress, max-buffer-size, max-file, max-size, mode"
         );
         assert_eq!(
             refused("", &[("max-file", "0")]),

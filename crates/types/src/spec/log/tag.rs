@@ -42,7 +42,7 @@ impl<'a> TagPart<'a> {
 impl LogDriver {
     /// The option `tag` with what `value` gives for its parts; by default the container's short id.
     pub fn tag(&self, value: impl Fn(TagPart<'_>) -> String) -> Result<String, LogDriverError> {
-        const REASON: &str = "there are {{.ID}}, {{.FullID}}, {{.Name}}, {{.ImageID}}, {{.ImageFullID}}, {{.ImageName}}, \
+        const REASON: &str = "valid placeholders are {{.ID}}, {{.FullID}}, {{.Name}}, {{.ImageID}}, {{.ImageFullID}}, {{.ImageName}}, \
                               {{.Command}}, {{.DaemonName}} and {{index .ContainerLabels \"KEY\"}}";
         let text = match self.option("tag") {
             "" => "{{.ID}}",

@@ -1,11 +1,8 @@
-//! What a client wrote of a service and the stored spec has no place for.
+//! The difference between a service spec as the client sent it and as the API would show it.
 //!
-//! To the stored spec, an option that was left out and one that was written with its default are the same. Clients that keep services
-//! as text are not content with that: they compare what they read with what they sent, and send it again if it differs. So the
-//! difference is kept, and put back whenever the service is shown.
-//!
-//! It is kept among the service's labels, which every release stores without a look at them: a cluster can go back to the release
-//! before. No client sees that label, or can set it.
+//! The stored spec does not distinguish an omitted option from one set to its default. Declarative clients compare the
+//! spec that they read with the one that they sent, and update the service if the two differ. So the difference is stored
+//! in an extension field, and applied whenever the spec is shown.
 
 use serde_json::{Map, Value};
 use shoal_types::spec::ServiceSpec;
@@ -13,10 +10,7 @@ use shoal_types::spec::ServiceSpec;
 use super::service_out::service_spec_out;
 use crate::wire;
 
-const LABEL: &str = "shoal.wording";
-
-/// What Docker writes in a spec even if the client left it out: choices that were made by leaving them open, and the placement, without
-/// which its command line cannot show a service.
+/// Fields that Docker shows even if the client omitted them. Its CLI cannot show a service without `Placement`.
 const ALWAYS_SHOWN: &[&str] = &[
     "Condition",
     "FailureAction",
@@ -35,10 +29,10 @@ const ALWAYS_SHOWN: &[&str] = &[
     "Type",
 ];
 
-/// Keeps with `spec` in which words it was `sent`.
-pub(super) fn keep(spec: &mut ServiceSpec, mut sent: wire::ServiceSpec) {
-    spec.labels.remove(LABEL);
-    sent.labels.remove(LABEL);
+/// Stores in `spec` how it differs from the form in which it was `sent`.
+pub(super) fn record(spec: &mut ServiceSpec, mut sent: wire::ServiceSpec) {
+    spec.labels.remove(ServiceSpec::RESERVED_LABEL);
+    sent.labels.remove(ServiceSpec::RESERVED_LABEL);
     let shown = service_spec_out(spec, false);
     // Networks are shown by their ids, and in one place only: older clients have them at the top.
     let task = &mut sent.task_template;
@@ -58,20 +52,16 @@ pub(super) fn keep(spec: &mut ServiceSpec, mut sent: wire::ServiceSpec) {
         (Ok(shown), Ok(sent)) => difference(&shown, &sent),
         _ => None,
     };
-    if let Some(difference) = difference {
-        spec.labels.insert(LABEL.to_owned(), difference.to_string());
-    }
+    spec.extensions.client_diff = difference.map(|difference| difference.to_string());
 }
 
-/// Leaves only what `spec` means.
-pub(super) fn forget(spec: &mut ServiceSpec) {
-    spec.labels.remove(LABEL);
-}
-
-/// Puts `shown`, which has the labels as they are stored, into the words in which it was sent. With `defaults`, what the client left out
-/// stays.
-pub(super) fn restore(mut shown: wire::ServiceSpec, defaults: bool) -> wire::ServiceSpec {
-    let Some(text) = shown.labels.remove(LABEL) else {
+/// Returns `shown`, the API's form of `spec`, as the client sent it. With `defaults`, omitted options keep their defaults.
+pub(super) fn restore(
+    shown: wire::ServiceSpec,
+    spec: &ServiceSpec,
+    defaults: bool,
+) -> wire::ServiceSpec {
+    let Some(text) = &spec.extensions.client_diff else {
         return shown;
     };
     let restored = || {
@@ -83,8 +73,8 @@ pub(super) fn restore(mut shown: wire::ServiceSpec, defaults: bool) -> wire::Ser
     restored().unwrap_or(shown)
 }
 
-/// What makes `sent` out of `shown`: a JSON merge patch (RFC 7396), but for lists of one length, of which it has the places that
-/// differ.
+/// Returns the patch that turns `shown` into `sent`. It is a JSON merge patch (RFC 7396), except that lists of equal
+/// length are patched by index.
 fn difference(shown: &Value, sent: &Value) -> Option<Value> {
     let mut found = Map::new();
     match (shown, sent) {
@@ -298,7 +288,8 @@ mod tests {
             let again = service_spec(shown.clone(), None, &Anything).unwrap();
             assert_eq!(again.task, stored.task, "what was read changes no task");
             assert_eq!(service_spec_out(&again, false), shown);
-            assert!(!service_spec_out(&stored, true).labels.contains_key(LABEL));
+            let labels = service_spec_out(&stored, true).labels;
+            assert!(!labels.contains_key(ServiceSpec::RESERVED_LABEL));
         }
         assert!(taken > 300, "{taken} variants were taken");
     }

@@ -1,88 +1,12 @@
-//! One object before and after a commit: what watchers get, what a refused command is undone by, and
-//! the only way that tables and indices change.
+//! Keeps the tables and their indexes consistent. Every change of the state passes through [`State::set`].
 
-use std::sync::Arc;
-
-use serde::{Deserialize, Serialize};
-use shoal_types::{
-    object::{Cluster, Config, Network, Node, Secret, Service, Task},
-    spec::{PortConfig, PublishMode},
-};
+use shoal_types::spec::{PortConfig, PublishMode};
 
 use super::{AddressOwner, State};
-use crate::Table;
-
-/// What happened to one object: created (no `before`), updated, or removed (no `after`).
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum ObjectChange {
-    Cluster {
-        before: Option<Arc<Cluster>>,
-        after: Option<Arc<Cluster>>,
-    },
-    Node {
-        before: Option<Arc<Node>>,
-        after: Option<Arc<Node>>,
-    },
-    Service {
-        before: Option<Arc<Service>>,
-        after: Option<Arc<Service>>,
-    },
-    Task {
-        before: Option<Arc<Task>>,
-        after: Option<Arc<Task>>,
-    },
-    Network {
-        before: Option<Arc<Network>>,
-        after: Option<Arc<Network>>,
-    },
-    Secret {
-        before: Option<Arc<Secret>>,
-        after: Option<Arc<Secret>>,
-    },
-    Config {
-        before: Option<Arc<Config>>,
-        after: Option<Arc<Config>>,
-    },
-}
-
-macro_rules! constructors {
-    ($($name:ident => $variant:ident),+ $(,)?) => {$(
-        pub(crate) fn $name(
-            before: Option<Arc<$variant>>,
-            after: Option<Arc<$variant>>,
-        ) -> Self {
-            Self::$variant { before, after }
-        }
-    )+};
-}
-
-impl ObjectChange {
-    constructors! {
-        cluster => Cluster,
-        node => Node,
-        service => Service,
-        task => Task,
-        network => Network,
-        secret => Secret,
-        config => Config,
-    }
-
-    /// The change that takes this one back.
-    pub(crate) fn inverse(self) -> Self {
-        match self {
-            Self::Cluster { before, after } => Self::cluster(after, before),
-            Self::Node { before, after } => Self::node(after, before),
-            Self::Service { before, after } => Self::service(after, before),
-            Self::Task { before, after } => Self::task(after, before),
-            Self::Network { before, after } => Self::network(after, before),
-            Self::Secret { before, after } => Self::secret(after, before),
-            Self::Config { before, after } => Self::config(after, before),
-        }
-    }
-}
+use crate::{ObjectChange, Table};
 
 impl State {
-    /// Makes the tables and every index show `change`.
+    /// Applies `change` to the tables and all indexes.
     pub(super) fn set(&mut self, change: &ObjectChange) {
         match change {
             ObjectChange::Cluster { after, .. } => self.cluster.clone_from(after),
@@ -100,16 +24,10 @@ impl State {
                     [(n.spec.name.to_lowercase(), n.id)]
                 });
             }
-            ObjectChange::Secret { before, after } => {
-                replace(&mut self.secrets, before, after, |s| s.id);
-                reindex(&mut self.secret_names, before, after, |s| {
-                    [(s.name.to_lowercase(), s.id)]
-                });
-            }
-            ObjectChange::Config { before, after } => {
-                replace(&mut self.configs, before, after, |c| c.id);
-                reindex(&mut self.config_names, before, after, |c| {
-                    [(c.name.to_lowercase(), c.id)]
+            ObjectChange::Named { before, after } => {
+                replace(&mut self.named, before, after, |o| (o.kind(), o.id()));
+                reindex(&mut self.named_ids, before, after, |o| {
+                    [((o.kind(), o.name().to_lowercase()), o.id())]
                 });
             }
             ObjectChange::Service { before, after } => {
@@ -159,15 +77,15 @@ impl State {
     }
 }
 
-/// The ports that have a number.
-pub(super) fn numbered(ports: &[PortConfig]) -> impl Iterator<Item = &PortConfig> {
+/// Returns the ports whose published number is set.
+fn numbered(ports: &[PortConfig]) -> impl Iterator<Item = &PortConfig> {
     ports.iter().filter(|port| port.published != 0)
 }
 
-fn replace<K: Ord + Clone, V>(
-    table: &mut Table<K, Arc<V>>,
-    before: &Option<Arc<V>>,
-    after: &Option<Arc<V>>,
+fn replace<K: Ord + Clone, V: Clone>(
+    table: &mut Table<K, V>,
+    before: &Option<V>,
+    after: &Option<V>,
     key: impl Fn(&V) -> K,
 ) {
     match (before, after) {
@@ -181,15 +99,16 @@ fn replace<K: Ord + Clone, V>(
     }
 }
 
-/// Rows of `before` that `after` lacks go, rows that it has come. An object has few of them.
+/// Removes the index rows that only `before` has, and inserts those that only `after` has. This is quadratic, but an
+/// object has few rows.
 fn reindex<'a, K: Ord + Clone, V: Clone, T, R: IntoIterator<Item = (K, V)>>(
     index: &mut Table<K, V>,
-    before: &'a Option<Arc<T>>,
-    after: &'a Option<Arc<T>>,
+    before: &'a Option<T>,
+    after: &'a Option<T>,
     rows: impl Fn(&'a T) -> R,
 ) {
-    let old = || before.as_deref().into_iter().flat_map(&rows);
-    let new = || after.as_deref().into_iter().flat_map(&rows);
+    let old = || before.iter().flat_map(&rows);
+    let new = || after.iter().flat_map(&rows);
     for (key, _) in old() {
         if !new().any(|(k, _)| k == key) {
             index.remove(&key);

@@ -1,0 +1,97 @@
+//! Handlers that list, inspect, create, update and remove named objects of any kind.
+
+use axum::extract::{Path, State};
+use http::StatusCode;
+use serde::{Serialize, de::DeserializeOwned};
+use shoal_types::{
+    Id,
+    object::{AnyNamed, Named, NamedKind},
+};
+
+use crate::{
+    convert::SpecError,
+    server::{Engine, body::Json, error::ApiResult, find, query::Query},
+    wire,
+};
+
+/// The API's representation of a kind of named object.
+pub(crate) trait Resource: NamedKind {
+    /// The body of a create or update request.
+    type Spec: DeserializeOwned + Send;
+    /// The response to an inspect request, and an item of a list.
+    type Inspect: Serialize;
+    /// The filters that a list accepts, out of `names`, `name`, `id` and `label`.
+    const FILTERS: &'static [&'static str];
+
+    fn create(id: Id<Self>, spec: Self::Spec) -> ApiResult<Named<Self>>;
+    fn update(object: &mut Named<Self>, spec: Self::Spec) -> ApiResult<()>;
+    fn inspect(object: &Named<Self>) -> Self::Inspect;
+}
+
+pub(crate) async fn list<K: Resource>(
+    State(engine): State<Engine>,
+    query: Query,
+) -> ApiResult<Json<Vec<K::Inspect>>> {
+    let manager = engine.manager()?;
+    let filters = query.filters(K::FILTERS)?;
+    let state = manager.control.state().await?;
+    let objects = state.list::<K>().filter(|object| {
+        filters.exact("names", &object.name)
+            && filters.prefix("name", &object.name)
+            && filters.prefix("id", object.id.as_str())
+            && filters.labels("label", &object.labels)
+    });
+    Ok(Json(objects.map(|object| K::inspect(object)).collect()))
+}
+
+pub(crate) async fn inspect<K: Resource>(
+    State(engine): State<Engine>,
+    Path(id): Path<String>,
+) -> ApiResult<Json<K::Inspect>> {
+    let state = engine.manager()?.control.state().await?;
+    Ok(Json(K::inspect(find::named::<K>(&state, &id)?)))
+}
+
+pub(crate) async fn create<K: Resource>(
+    State(engine): State<Engine>,
+    Json(spec): Json<K::Spec>,
+) -> ApiResult<(StatusCode, Json<wire::Created>)> {
+    let manager = engine.manager()?;
+    let object = new_object::<K>(spec)?;
+    let id = object.id().to_string();
+    manager.control.create_named(object).await?;
+    Ok((StatusCode::CREATED, Json(wire::Created { id })))
+}
+
+/// Converts and validates the body of a create request.
+pub(super) fn new_object<K: Resource>(spec: K::Spec) -> ApiResult<AnyNamed> {
+    let object = AnyNamed::from(K::create(Id::from_random(rand::random()), spec)?);
+    let checked = object.validate();
+    checked.map_err(|error| SpecError::invalid(error.field, error.message))?;
+    Ok(object)
+}
+
+pub(crate) async fn update<K: Resource>(
+    State(engine): State<Engine>,
+    Path(id): Path<String>,
+    query: Query,
+    Json(spec): Json<K::Spec>,
+) -> ApiResult<()> {
+    let manager = engine.manager()?;
+    let version = query.version(K::KIND.as_str())?;
+    let state = manager.control.basis().await?;
+    let mut object = Named::clone(find::named::<K>(&state, &id)?);
+    K::update(&mut object, spec)?;
+    Ok(manager.control.update_named(version, object.into()).await?)
+}
+
+pub(crate) async fn remove<K: Resource>(
+    State(engine): State<Engine>,
+    Path(id): Path<String>,
+) -> ApiResult<StatusCode> {
+    let manager = engine.manager()?;
+    let state = manager.control.basis().await?;
+    let object = K::erase(find::named::<K>(&state, &id)?.clone());
+    manager.control.remove_named(object).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,115 @@
+//! The handle of the control API: reads the state and proposes commands. The sibling modules add the requests.
+
+use std::sync::Arc;
+
+use shoal_raft_store::{Applied, Change, Command, Commits, Leadership, ProposeError, State, Store};
+use shoal_types::{ClusterId, Version};
+use tokio::sync::watch;
+
+use super::{claims::Claims, error::ControlError};
+use crate::{clock::Clock, cluster::NoQuorum};
+
+/// The control API of a manager. Clones share one store.
+#[derive(Clone)]
+pub struct Control {
+    pub(crate) store: Store,
+    pub(crate) clock: Clock,
+    /// Set while too few managers are reachable to elect a leader.
+    pub(crate) quorum: watch::Receiver<Option<Arc<NoQuorum>>>,
+    pub(crate) claims: Claims,
+}
+
+impl Control {
+    /// Returns a state that includes every write acknowledged before this call. Without a quorum, returns the local
+    /// state.
+    pub async fn state(&self) -> Result<Arc<State>, ControlError> {
+        let state = tokio::select! {
+            biased;
+            _lost = self.quorum_lost() => self.store.state(),
+            read = self.store.read() => read?,
+        };
+        with_cluster(state)
+    }
+
+    /// Returns the state to validate a write against. The leader skips the round trip that confirms its leadership: if
+    /// it has lost it, the write fails anyway, and `apply` checks the preconditions again.
+    pub async fn basis(&self) -> Result<Arc<State>, ControlError> {
+        if !self.store.leadership().borrow().is_leader() {
+            return self.state().await;
+        }
+        with_cluster(self.store.state())
+    }
+
+    /// Returns this manager's state, which may lag behind the leader's.
+    pub fn local_state(&self) -> Arc<State> {
+        self.store.state()
+    }
+
+    /// Returns whether the local state includes everything that this manager had before it started. This needs a
+    /// leader.
+    pub fn is_caught_up(&self) -> bool {
+        self.store.is_caught_up()
+    }
+
+    /// Returns a receiver that changes after every commit.
+    pub fn watch(&self) -> watch::Receiver<Arc<State>> {
+        self.store.watch()
+    }
+
+    /// Returns a receiver that changes when the leader changes.
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.store.leadership()
+    }
+
+    /// Receives every commit from now on.
+    pub fn changes(&self) -> Commits {
+        self.store.changes()
+    }
+
+    /// Receives every commit after `version`.
+    pub fn changes_after(&self, version: Version) -> Commits {
+        self.store.changes_after(version)
+    }
+
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.store.state().cluster().map(|cluster| cluster.id)
+    }
+
+    pub(super) async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
+        let sent = self.send(vec![change]).await;
+        sent.map_err(|error| self.explained(error))
+    }
+
+    pub(super) async fn send(&self, changes: Vec<Change>) -> Result<Applied, ProposeError> {
+        let at = self.clock.wall();
+        // Fail at once if the quorum is known to be lost.
+        tokio::select! {
+            biased;
+            result = self.store.propose(Command { at, changes }) => result,
+            _lost = self.quorum_lost() => Err(ProposeError::Timeout),
+        }
+    }
+
+    /// Converts `error`, naming the unreachable managers if they are the cause.
+    pub(super) fn explained(&self, error: ProposeError) -> ControlError {
+        let lost = self.quorum.borrow().clone();
+        match (error, lost) {
+            (ProposeError::Timeout, Some(lost)) => ControlError::NoQuorum { lost },
+            (error, _) => error.into(),
+        }
+    }
+
+    /// Completes when too few managers are reachable to elect a leader.
+    async fn quorum_lost(&self) {
+        let mut quorum = self.quorum.clone();
+        if quorum.wait_for(Option::is_some).await.is_err() {
+            // The manager is stopping, which the store reports itself.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+fn with_cluster(state: Arc<State>) -> Result<Arc<State>, ControlError> {
+    state.cluster().ok_or(ControlError::NoCluster)?;
+    Ok(state)
+}

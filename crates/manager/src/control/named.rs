@@ -1,0 +1,41 @@
+//! Requests that create, update and remove named objects, such as secrets and configs.
+
+use shoal_raft_store::{Applied, Change, ProposeError, Rejection};
+use shoal_types::{Version, object::AnyNamed};
+
+use super::{error::ControlError, handle::Control};
+
+impl Control {
+    pub async fn create_named(&self, object: AnyNamed) -> Result<Applied, ControlError> {
+        self.basis().await?;
+        validate(&object)?;
+        self.propose(Change::create_named(object)).await
+    }
+
+    /// Replaces the object with the same id, if it is still at `version`. See [`Change::update_named`].
+    pub async fn update_named(
+        &self,
+        version: Version,
+        object: AnyNamed,
+    ) -> Result<Applied, ControlError> {
+        validate(&object)?;
+        self.propose(Change::update_named(version, object)).await
+    }
+
+    pub async fn remove_named(&self, object: AnyNamed) -> Result<Applied, ControlError> {
+        let change = Change::remove_named(object.kind(), object.id());
+        self.send(vec![change]).await.map_err(|error| match error {
+            // Docker's message.
+            ProposeError::Rejected(Rejection::InUse { kind, id, user, .. }) => {
+                let message = format!("{kind} {id} is in use by the following service: {user}");
+                ControlError::InUse { kind, message }
+            }
+            error => self.explained(error),
+        })
+    }
+}
+
+fn validate(object: &AnyNamed) -> Result<(), ControlError> {
+    let checked = object.validate();
+    checked.map_err(|error| ControlError::invalid(error.field, error.message))
+}

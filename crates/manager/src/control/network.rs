@@ -1,0 +1,188 @@
+//! Requests that create and remove networks.
+
+use std::{net::Ipv4Addr, sync::Arc};
+
+use rand::{RngExt, rng};
+use shoal_raft_store::{Applied, Change, ProposeError, Rejection, State};
+use shoal_types::{
+    NetworkId,
+    object::{Kind, Meta, Network, Node},
+    spec::{Ipv4Net, NetworkSpec},
+};
+
+use super::{
+    error::{ControlError, Unavailable},
+    handle::Control,
+    validate,
+};
+use crate::allocate::{self, Claim};
+
+/// How often to choose again when the chosen subnet or VXLAN id has been taken meanwhile.
+const ATTEMPTS: usize = 16;
+
+/// This release cannot read [`Change::RemoveIngress`], and would send the traffic of encrypted networks unencrypted. It
+/// predates feature levels, so it is recognised by its version.
+const FIRST_RELEASE: &str = "0.1.0";
+
+impl Control {
+    /// Creates a network. Without a subnet in `spec`, one is allocated from the cluster's pools.
+    pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId, ControlError> {
+        let id = NetworkId::from_random(rng().random());
+        for _ in 0..ATTEMPTS {
+            self.basis().await?;
+            // The state is read under the lock, so it contains every network whose claim was released.
+            let choose =
+                |claims: &[Claim]| checked_network(&self.store.state(), claims, id, spec.clone());
+            let (network, _guard) = self.claims.claim(choose)?;
+            let chosen = spec.ipam.subnet.is_none();
+            let changes = vec![Change::CreateNetwork(Box::new(network))];
+            match self.send(changes).await {
+                Ok(_applied) => return Ok(id),
+                // A previous leader has just allocated the same subnet or id.
+                Err(ProposeError::Rejected(Rejection::SubnetOverlap { .. })) if chosen => {}
+                Err(ProposeError::Rejected(Rejection::VniTaken { .. })) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(ControlError::Unavailable {
+            source: Unavailable::Contention,
+        })
+    }
+
+    pub async fn remove_network(&self, id: NetworkId) -> Result<Applied, ControlError> {
+        let state = self.basis().await?;
+        let network = state.network(&id);
+        if network.is_some_and(|network| network.spec.ingress) {
+            let mut services = state.services();
+            if let Some(service) =
+                services.find(|s| allocate::publishes_ingress(&s.spec.endpoint.ports))
+            {
+                return Err(ControlError::InUse {
+                    kind: Kind::Network,
+                    message: format!(
+                        "ingress network cannot be removed because service {} depends on it",
+                        service.spec.name
+                    ),
+                });
+            }
+        }
+        // Release 0.1.0 marked a cluster's first ingress network as predefined.
+        let is_first = network.is_some_and(|network| network.spec.ingress && network.predefined);
+        if is_first {
+            let is_manager = |node: &Node| node.manager.is_some();
+            check_upgraded(&state, is_manager, "remove the ingress network")?;
+        }
+        self.propose(if is_first {
+            Change::RemoveIngress { id }
+        } else {
+            Change::RemoveNetwork { id }
+        })
+        .await
+    }
+}
+
+/// Validates `spec`, and returns the change that creates the network.
+pub fn create_network(
+    state: &State,
+    id: NetworkId,
+    spec: NetworkSpec,
+) -> Result<Change, ControlError> {
+    let network = checked_network(state, &[], id, spec)?;
+    Ok(Change::CreateNetwork(Box::new(network)))
+}
+
+fn checked_network(
+    state: &State,
+    claims: &[Claim],
+    id: NetworkId,
+    spec: NetworkSpec,
+) -> Result<Network, ControlError> {
+    if spec.is_encrypted() {
+        check_upgraded(state, |_node| true, "encrypt networks")?;
+    }
+    if !spec.set_aside.is_empty() {
+        check_upgraded(state, |_node| true, "set addresses aside")?;
+    }
+    validate::network(state, &spec)?;
+    new_network(state, claims, id, spec)
+}
+
+/// Fails if an affected node still runs [`FIRST_RELEASE`].
+fn check_upgraded(
+    state: &State,
+    is_affected: impl Fn(&Node) -> bool,
+    action: &str,
+) -> Result<(), ControlError> {
+    let is_old =
+        |node: &&Arc<Node>| node.description.engine_version == FIRST_RELEASE && is_affected(node);
+    let Some(node) = state.nodes().find(is_old) else {
+        return Ok(());
+    };
+    let host = &node.description.hostname;
+    Err(ControlError::Precondition {
+        message: format!(
+            "node {host} runs release {FIRST_RELEASE}, which cannot {action}: upgrade it first"
+        ),
+    })
+}
+
+/// Returns the network for `spec`, with its subnet, gateway and VXLAN id allocated.
+pub(crate) fn new_network(
+    state: &State,
+    claims: &[Claim],
+    id: NetworkId,
+    mut spec: NetworkSpec,
+) -> Result<Network, ControlError> {
+    let subnet = if let Some(subnet) = spec.ipam.subnet {
+        subnet
+    } else {
+        let cluster = state.cluster().ok_or(ControlError::NoCluster)?;
+        allocate::free_subnet(state, cluster, claims)
+            .map_err(|message| ControlError::Precondition { message })?
+    };
+    let vni = match spec.driver_options.get(NetworkSpec::VXLAN_IDS) {
+        Some(text) => requested_vni(state, claims, text)?,
+        None => allocate::free_vni(state, claims).ok_or_else(|| ControlError::Precondition {
+            message: "all network identifiers are in use: remove unused networks".to_owned(),
+        })?,
+    };
+    if spec.driver.is_empty() {
+        "overlay".clone_into(&mut spec.driver);
+    }
+    Ok(Network {
+        id,
+        meta: Meta::default(),
+        gateway: spec.ipam.gateway.unwrap_or_else(|| first_host(subnet)),
+        spec,
+        subnet,
+        vni,
+        predefined: false,
+    })
+}
+
+/// Parses the VXLAN id that a user requested, and checks that it is free.
+fn requested_vni(state: &State, claims: &[Claim], text: &str) -> Result<u32, ControlError> {
+    let vni = text.trim().parse().ok();
+    let vni = vni.filter(|vni| (1..=allocate::LAST_VNI).contains(vni));
+    let vni = vni.ok_or_else(|| ControlError::Invalid {
+        field: format!("Options.{}", NetworkSpec::VXLAN_IDS),
+        message: format!(
+            "invalid vxlan id value {text:?}: use one number from 1 to {}",
+            allocate::LAST_VNI
+        ),
+    })?;
+    let user = state.networks().find(|network| network.vni == vni);
+    let claimed = claims.iter().any(|claim| claim.vni == vni);
+    if user.is_none() && !claimed {
+        return Ok(vni);
+    }
+    let name = user.map_or("another network", |network| network.spec.name.as_str());
+    Err(ControlError::Precondition {
+        message: format!("vxlan id {vni} is already used by {name}: choose another one"),
+    })
+}
+
+/// Returns the first host address of `subnet`.
+pub(crate) fn first_host(subnet: Ipv4Net) -> Ipv4Addr {
+    subnet.nth(1).unwrap_or_else(|| subnet.addr())
+}

@@ -1,0 +1,104 @@
+//! Requests that update and remove nodes.
+
+use std::{sync::Arc, time::Duration};
+
+use shoal_raft_store::{Applied, Change, MembershipError, State};
+use shoal_types::{
+    NodeId, RaftId, Version,
+    object::NodeState,
+    spec::{NodeSpec, Role},
+};
+use tokio::time::sleep;
+
+use super::{error::ControlError, handle::Control};
+
+/// How long to wait for a demoted manager to leave the Raft group. It takes far less, unless the quorum needs it.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Control {
+    pub async fn update_node(
+        &self,
+        id: NodeId,
+        version: Version,
+        spec: NodeSpec,
+    ) -> Result<Applied, ControlError> {
+        let state = self.basis().await?;
+        let node = state.existing_node(id)?;
+        if node.is_manager() && spec.role == Role::Worker {
+            let managers = state.nodes().filter(|node| node.is_manager()).count();
+            if managers == 1 {
+                return Err(ControlError::Precondition {
+                    message: "attempting to demote the last manager of the swarm".to_owned(),
+                });
+            }
+            if let Some(manager) = &node.manager {
+                self.check_demotion(manager.raft).await?;
+            }
+        }
+        self.propose(Change::UpdateNodeSpec { id, version, spec })
+            .await
+    }
+
+    /// Checks that the leader will be able to remove the manager from the Raft group after its demotion.
+    async fn check_demotion(&self, raft: RaftId) -> Result<(), ControlError> {
+        match self.store.check_removal(raft).await {
+            Ok(()) => Ok(()),
+            Err(MembershipError::NotLeader { leader }) => Err(ControlError::NoLeader { leader }),
+            Err(error) => Err(ControlError::Precondition {
+                message: error.to_string(),
+            }),
+        }
+    }
+
+    /// Removes a node. Without `force`, a node that is ready is refused.
+    pub async fn remove_node(&self, id: NodeId, force: bool) -> Result<Applied, ControlError> {
+        let state = self.basis().await?;
+        let node = state.existing_node(id)?;
+        match &node.manager {
+            Some(_) if node.spec.role == Role::Manager => {
+                return Err(ControlError::Precondition {
+                    message: format!(
+                        "node {id} is a cluster manager and is a member of the raft cluster. It must be \
+                         demoted to worker before removal: `docker node demote {id}`"
+                    ),
+                });
+            }
+            Some(manager) => self.wait_demoted(id, manager.raft).await?,
+            None => {}
+        }
+        if node.status.state == NodeState::Ready && !force {
+            return Err(ControlError::Precondition {
+                message: format!(
+                    "node {id} is not down and can't be removed: run `docker swarm leave` on it first, or use --force"
+                ),
+            });
+        }
+        self.propose(Change::RemoveNode { id }).await
+    }
+
+    /// Waits until the leader has removed a demoted manager from the Raft group.
+    async fn wait_demoted(&self, id: NodeId, raft: RaftId) -> Result<(), ControlError> {
+        let mut states = self.store.watch();
+        let mut leadership = self.store.leadership();
+        let has_left = |state: &Arc<State>| {
+            let node = state.node(&id);
+            node.is_none_or(|node| node.manager.is_none())
+        };
+        // Both waits also end when the store shuts down, which the following proposal reports.
+        let left = async { drop(states.wait_for(has_left).await) };
+        let lost = async { drop(leadership.wait_for(|now| !now.is_leader()).await) };
+        tokio::select! {
+            () = left => Ok(()),
+            // The leader itself was demoted or replaced. The next leader continues the removal.
+            () = lost => Err(ControlError::NoLeader { leader: None }),
+            () = sleep(DEMOTION_TIMEOUT) => {
+                self.check_demotion(raft).await?;
+                Err(ControlError::Precondition {
+                    message: format!(
+                        "node {id} is still being taken out of the raft group after its demotion; try again in a moment"
+                    ),
+                })
+            }
+        }
+    }
+}

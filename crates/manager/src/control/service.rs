@@ -1,0 +1,78 @@
+//! Requests that create, update and remove services.
+
+use rand::{RngExt, rng};
+use shoal_raft_store::{Applied, Change, State};
+use shoal_types::{
+    ServiceId, Version,
+    object::{UpdateState, UpdateStatus},
+    spec::ServiceSpec,
+};
+
+use super::{error::ControlError, handle::Control, validate};
+use crate::allocate;
+
+impl Control {
+    pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, ControlError> {
+        let state = self.basis().await?;
+        let id = ServiceId::from_random(rng().random());
+        self.propose(create_service(&state, id, spec)?).await?;
+        Ok(id)
+    }
+
+    /// Replaces the spec of the service if it is still at `version`.
+    pub async fn update_service(
+        &self,
+        id: ServiceId,
+        version: Version,
+        spec: ServiceSpec,
+    ) -> Result<Applied, ControlError> {
+        let state = self.basis().await?;
+        if spec.name != state.existing_service(id)?.spec.name {
+            return Err(ControlError::NotSupported {
+                message: "renaming services is not supported".to_owned(),
+            });
+        }
+        validate::service(&state, Some(id), &spec)?;
+        self.propose(Change::UpdateServiceSpec {
+            id,
+            version,
+            spec: Box::new(spec),
+        })
+        .await
+    }
+
+    /// Rolls the service back to its previous spec.
+    pub async fn rollback_service(
+        &self,
+        id: ServiceId,
+        version: Version,
+    ) -> Result<Applied, ControlError> {
+        self.basis().await?;
+        let update = UpdateStatus {
+            state: UpdateState::RollbackStarted,
+            started_at: self.clock.wall(),
+            completed_at: None,
+            message: "manually requested rollback".to_owned(),
+        };
+        self.propose(Change::RollbackService {
+            id,
+            version,
+            update,
+        })
+        .await
+    }
+
+    pub async fn remove_service(&self, id: ServiceId) -> Result<Applied, ControlError> {
+        self.propose(Change::RemoveService { id }).await
+    }
+}
+
+/// Validates `spec`, and returns the change that creates the service.
+pub fn create_service(
+    state: &State,
+    id: ServiceId,
+    spec: ServiceSpec,
+) -> Result<Change, ControlError> {
+    validate::service(state, None, &spec)?;
+    Ok(allocate::creation(id, spec))
+}

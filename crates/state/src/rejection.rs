@@ -1,0 +1,107 @@
+//! The reasons for which a command is rejected.
+
+use serde::{Deserialize, Serialize};
+use shoal_types::{
+    NetworkId, NodeId, ServiceId, Version, format::FeatureLevel, object::Kind, spec::Protocol,
+};
+
+/// Why a command was rejected. None of its changes took effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Rejection {
+    #[error("{kind} {id} not found")]
+    NotFound { kind: Kind, id: String },
+    #[error("{kind} {id} already exists")]
+    Exists { kind: Kind, id: String },
+    #[error("name conflicts with an existing object: {kind} {name} already exists")]
+    NameTaken { kind: Kind, name: String },
+    /// Docker's clients match the start of this message.
+    #[error("update out of sequence: {kind} {id} is at version {current}, not {named}")]
+    OutOfSequence {
+        kind: Kind,
+        id: String,
+        current: Version,
+        named: Version,
+    },
+    #[error("{kind} {id} is in use by {user_kind} {user}")]
+    InUse {
+        kind: Kind,
+        id: String,
+        user_kind: Kind,
+        user: String,
+    },
+    #[error("service {id} does not have a previous spec")]
+    NoPreviousSpec { id: ServiceId },
+    #[error("address {addr} of network {network} belongs to {owner}")]
+    AddressTaken {
+        network: NetworkId,
+        addr: std::net::Ipv4Addr,
+        owner: String,
+    },
+    #[error(
+        "port '{port}' is already in use by service '{service_name}' ({service}) as an ingress port"
+    )]
+    PortTaken {
+        protocol: Protocol,
+        port: u16,
+        service: ServiceId,
+        service_name: String,
+    },
+    #[error("subnet {subnet} overlaps network {other} ({other_subnet})")]
+    SubnetOverlap {
+        subnet: String,
+        other: String,
+        other_subnet: String,
+    },
+    #[error("service {id}: mode change is not allowed")]
+    ModeChange { id: ServiceId },
+    #[error("{kind} {id} is predefined and can't be removed")]
+    Predefined { kind: Kind, id: String },
+    #[error("network identifier {vni} belongs to network {other}")]
+    VniTaken { vni: u32, other: String },
+    /// Docker's message.
+    #[error("ingress network ({id}) is already present")]
+    IngressExists { id: NetworkId },
+    #[error(
+        "node {hostname} ({node}) runs a release that does not support feature level {required}: upgrade that node first"
+    )]
+    NodeTooOld {
+        node: NodeId,
+        hostname: String,
+        required: FeatureLevel,
+    },
+}
+
+impl Rejection {
+    pub(crate) fn not_found(kind: Kind, id: impl ToString) -> Self {
+        let id = id.to_string();
+        Self::NotFound { kind, id }
+    }
+
+    pub(crate) fn exists(kind: Kind, id: impl ToString) -> Self {
+        let id = id.to_string();
+        Self::Exists { kind, id }
+    }
+
+    pub(crate) fn name_taken(kind: Kind, name: &str) -> Self {
+        let name = name.to_owned();
+        Self::NameTaken { kind, name }
+    }
+}
+
+/// Rejects a change that names another version of an object than the current one.
+pub(crate) fn check_version(
+    kind: Kind,
+    id: impl ToString,
+    current: Version,
+    named: Version,
+) -> Result<(), Rejection> {
+    if current == named {
+        return Ok(());
+    }
+    Err(Rejection::OutOfSequence {
+        kind,
+        id: id.to_string(),
+        current,
+        named,
+    })
+}

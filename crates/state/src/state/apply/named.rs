@@ -1,0 +1,75 @@
+//! Changes of named objects, such as secrets and configs.
+
+use shoal_types::{
+    Id, ObjectId, Version,
+    object::{AnyNamed, Kind, NamedKind},
+};
+
+use super::transaction::Transaction;
+use crate::{ObjectChange, Rejection, State, rejection::check_version};
+
+pub(super) fn create(tx: &mut Transaction<'_>, mut object: AnyNamed) -> Result<(), Rejection> {
+    if tx.named.contains_key(&(object.kind(), object.id())) {
+        return Err(Rejection::exists(object.kind(), object.id()));
+    }
+    check_name(tx, &object)?;
+    *object.meta_mut() = tx.created();
+    tx.set(ObjectChange::named(None, Some(object)));
+    Ok(())
+}
+
+pub(super) fn update(
+    tx: &mut Transaction<'_>,
+    version: Version,
+    mut object: AnyNamed,
+) -> Result<(), Rejection> {
+    let before = existing(tx, object.kind(), object.id())?;
+    check_version(object.kind(), object.id(), before.meta().version, version)?;
+    check_name(tx, &object)?;
+    *object.meta_mut() = tx.updated(before.meta());
+    tx.set(ObjectChange::named(Some(before), Some(object)));
+    Ok(())
+}
+
+pub(super) fn set_labels<K: NamedKind>(
+    tx: &mut Transaction<'_>,
+    id: Id<K>,
+    version: Version,
+    labels: &[(String, String)],
+) -> Result<(), Rejection> {
+    let mut object = existing(tx, K::KIND, id.erase())?;
+    *object.labels_mut() = labels.iter().cloned().collect();
+    update(tx, version, object)
+}
+
+pub(super) fn remove(tx: &mut Transaction<'_>, kind: Kind, id: ObjectId) -> Result<(), Rejection> {
+    let object = existing(tx, kind, id)?;
+    let user = tx.services().find(|service| {
+        let mut references = service.spec.references();
+        references.any(|reference| reference.kind == kind && reference.id == id)
+    });
+    if let Some(service) = user {
+        return Err(Rejection::InUse {
+            kind,
+            id: object.name().to_owned(),
+            user_kind: Kind::Service,
+            user: service.spec.name.clone(),
+        });
+    }
+    tx.set(ObjectChange::named(Some(object), None));
+    Ok(())
+}
+
+fn existing(state: &State, kind: Kind, id: ObjectId) -> Result<AnyNamed, Rejection> {
+    let object = state.named.get(&(kind, id)).cloned();
+    object.ok_or_else(|| Rejection::not_found(kind, id))
+}
+
+/// Checks that no other object of the same kind has the name.
+fn check_name(state: &State, object: &AnyNamed) -> Result<(), Rejection> {
+    let key = (object.kind(), object.name().to_lowercase());
+    match state.named_ids.get(&key) {
+        Some(id) if *id != object.id() => Err(Rejection::name_taken(object.kind(), object.name())),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,165 @@
+//! Changes of services.
+
+use std::{mem, sync::Arc};
+
+use shoal_types::{
+    ServiceId, Version,
+    object::{Endpoint, Kind, PreviousSpec, Service, UpdateStatus},
+    spec::{PortConfig, PublishMode, ServiceSpec},
+};
+
+use super::transaction::Transaction;
+use crate::{AddressOwner, ObjectChange, Rejection, State, rejection::check_version};
+
+pub(super) fn create(
+    tx: &mut Transaction<'_>,
+    id: ServiceId,
+    spec: &ServiceSpec,
+    endpoint: Option<&Endpoint>,
+) -> Result<(), Rejection> {
+    if tx.service(&id).is_some() {
+        return Err(Rejection::exists(Kind::Service, id));
+    }
+    check_spec(tx, id, spec)?;
+    let endpoint = endpoint.filter(|endpoint| check_endpoint(tx, id, endpoint).is_ok());
+    let service = Service {
+        id,
+        meta: tx.created(),
+        spec: spec.clone(),
+        spec_version: tx.version(),
+        previous: None,
+        endpoint: endpoint.cloned(),
+        update: None,
+        err: String::new(),
+        extensions: Default::default(),
+    };
+    tx.set(ObjectChange::service(None, Some(Arc::new(service))));
+    Ok(())
+}
+
+pub(super) fn update_spec(
+    tx: &mut Transaction<'_>,
+    id: ServiceId,
+    version: Version,
+    spec: &ServiceSpec,
+) -> Result<(), Rejection> {
+    let service = tx.existing_service(id)?.clone();
+    check_version(Kind::Service, id, service.meta.version, version)?;
+    if mem::discriminant(&service.spec.mode) != mem::discriminant(&spec.mode) {
+        return Err(Rejection::ModeChange { id });
+    }
+    let spec_version = tx.version();
+    replace_spec(tx, service, spec.clone(), spec_version, None)
+}
+
+pub(super) fn roll_back(
+    tx: &mut Transaction<'_>,
+    id: ServiceId,
+    version: Version,
+    status: &UpdateStatus,
+) -> Result<(), Rejection> {
+    let service = tx.existing_service(id)?.clone();
+    check_version(Kind::Service, id, service.meta.version, version)?;
+    let previous = service.previous.clone();
+    let PreviousSpec { spec, version } = previous.ok_or(Rejection::NoPreviousSpec { id })?;
+    // With its old version, tasks that were created from the previous spec are up to date again.
+    replace_spec(tx, service, *spec, version, Some(status.clone()))
+}
+
+/// Makes `spec` the service's spec, and the current spec the previous one.
+fn replace_spec(
+    tx: &mut Transaction<'_>,
+    before: Arc<Service>,
+    spec: ServiceSpec,
+    spec_version: Version,
+    status: Option<UpdateStatus>,
+) -> Result<(), Rejection> {
+    check_spec(tx, before.id, &spec)?;
+    update(tx, before, |service| {
+        service.previous = Some(PreviousSpec {
+            spec: Box::new(mem::replace(&mut service.spec, spec)),
+            version: mem::replace(&mut service.spec_version, spec_version),
+        });
+        service.update = status;
+    });
+    Ok(())
+}
+
+pub(super) fn set_endpoint(
+    tx: &mut Transaction<'_>,
+    id: ServiceId,
+    spec_version: Version,
+    endpoint: &Option<Endpoint>,
+    err: &str,
+) -> Result<(), Rejection> {
+    let service = tx.service_at(id, spec_version)?.clone();
+    if let Some(endpoint) = endpoint {
+        check_endpoint(tx, id, endpoint)?;
+    }
+    update(tx, service, |service| {
+        service.endpoint.clone_from(endpoint);
+        err.clone_into(&mut service.err);
+    });
+    Ok(())
+}
+
+pub(super) fn set_update_status(
+    tx: &mut Transaction<'_>,
+    id: ServiceId,
+    spec_version: Version,
+    status: &Option<UpdateStatus>,
+) -> Result<(), Rejection> {
+    let service = tx.service_at(id, spec_version)?.clone();
+    update(tx, service, |service| service.update.clone_from(status));
+    Ok(())
+}
+
+pub(super) fn remove(tx: &mut Transaction<'_>, id: ServiceId) -> Result<(), Rejection> {
+    let service = tx.existing_service(id)?.clone();
+    tx.set(ObjectChange::service(Some(service), None));
+    Ok(())
+}
+
+fn update(tx: &mut Transaction<'_>, before: Arc<Service>, edit: impl FnOnce(&mut Service)) {
+    let mut after = (*before).clone();
+    edit(&mut after);
+    after.meta = tx.updated_if(after.spec_version != before.spec_version, &before.meta);
+    tx.set(ObjectChange::service(Some(before), Some(Arc::new(after))));
+}
+
+/// Checks that no other service has the name or the ports of `spec`, and that the objects it refers to exist.
+fn check_spec(state: &State, id: ServiceId, spec: &ServiceSpec) -> Result<(), Rejection> {
+    if state.service_named(&spec.name).is_some_and(|s| s.id != id) {
+        return Err(Rejection::name_taken(Kind::Service, &spec.name));
+    }
+    let mut networks = spec.task.networks.iter();
+    if let Some(missing) = networks.find(|n| state.network(&n.network).is_none()) {
+        return Err(Rejection::not_found(Kind::Network, missing.network));
+    }
+    state.check_references(spec)?;
+    check_ports(state, id, &spec.endpoint.ports)
+}
+
+fn check_endpoint(state: &State, id: ServiceId, endpoint: &Endpoint) -> Result<(), Rejection> {
+    for vip in &endpoint.virtual_ips {
+        state.check_address(vip.network, vip.addr, AddressOwner::Service(id))?;
+    }
+    check_ports(state, id, &endpoint.ports)
+}
+
+/// Checks that no other service has one of the ingress ports in `ports`.
+fn check_ports(state: &State, id: ServiceId, ports: &[PortConfig]) -> Result<(), Rejection> {
+    for port in ports.iter().filter(|p| p.mode == PublishMode::Ingress) {
+        let owner = state.port_owner(port.protocol, port.published);
+        if let Some(owner) = owner.filter(|owner| *owner != id) {
+            let name = state.service(&owner).map(|s| s.spec.name.clone());
+            return Err(Rejection::PortTaken {
+                protocol: port.protocol,
+                port: port.published,
+                service: owner,
+                service_name: name.unwrap_or_default(),
+            });
+        }
+    }
+    Ok(())
+}

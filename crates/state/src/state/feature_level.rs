@@ -1,0 +1,46 @@
+//! The cluster's feature level, which keeps data away from nodes that cannot handle it.
+
+use shoal_types::{NodeId, format::FeatureLevel, object::NodeDescription};
+
+use super::State;
+use crate::{Change, Rejection};
+
+impl State {
+    /// Returns the highest feature level that a write has needed.
+    pub fn feature_level(&self) -> FeatureLevel {
+        let cluster = self.cluster();
+        cluster.map_or(FeatureLevel::BASE, |c| c.extensions.feature_level)
+    }
+
+    /// Decides whether a command that needs `level` may be proposed, and returns the change to append to it, if any.
+    ///
+    /// This must precede the proposal: an older manager cannot read such a command, not even to reject it.
+    pub fn admit(&self, level: FeatureLevel) -> Result<Option<Change>, Rejection> {
+        if level <= self.feature_level() {
+            return Ok(None);
+        }
+        self.nodes()
+            .try_for_each(|node| check_support(node.id, &node.description, level))?;
+        Ok(Some(Change::RaiseFeatureLevel(level)))
+    }
+
+    /// Rejects a node that does not support the cluster's feature level.
+    pub fn admit_node(&self, node: NodeId, description: &NodeDescription) -> Result<(), Rejection> {
+        check_support(node, description, self.feature_level())
+    }
+}
+
+fn check_support(
+    node: NodeId,
+    description: &NodeDescription,
+    required: FeatureLevel,
+) -> Result<(), Rejection> {
+    if description.extensions.feature_level >= required {
+        return Ok(());
+    }
+    Err(Rejection::NodeTooOld {
+        node,
+        hostname: description.hostname.clone(),
+        required,
+    })
+}

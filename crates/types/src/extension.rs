@@ -1,0 +1,207 @@
+//! Extension fields: the place for every new stored or transmitted field.
+//!
+//! An extension field is encoded as a tag and a JSON value, and only if it differs from its default. A node preserves
+//! the fields whose tags it does not know. To add a field, add a line to one of the structs below:
+//!
+//! ```text
+//! 2 => routes: Vec<Route>, level ROUTES;
+//! ```
+//!
+//! - Take the next tag. Never reuse a tag or change its type. Fields added to a nested struct need `#[serde(default)]`.
+//! - Name the [`FeatureLevel`] that all nodes must support before the field is stored. The store enforces it.
+//!   `EXTENSIONS` suits a field that older nodes may ignore. A field that nodes must act on needs a new level, and so does
+//!   a field that users set: an older manager would drop it when it converts an updated spec from JSON.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, de::DeserializeOwned, ser};
+
+use crate::{
+    TunnelKey,
+    format::{self, FeatureLevel},
+};
+
+macro_rules! extensions {
+    ($(
+        $(#[$doc:meta])*
+        $vis:vis struct $name:ident {
+            $($(#[$field_doc:meta])* $tag:literal => $field:ident: $type:ty, level $level:ident;)*
+        }
+    )+) => {$(
+        $(#[$doc])*
+        #[derive(Debug, Clone, Default, PartialEq, Eq)]
+        $vis struct $name {
+            $($(#[$field_doc])* $vis $field: $type,)*
+            unknown: Fields,
+        }
+
+        const _: () = assert!(ascending(&[$($tag),*]), "tags must be unique and in order");
+
+        impl Extensions for $name {
+            fn to_fields(&self) -> serde_json::Result<Fields> {
+                Ok(self.unknown.clone()$(.with($tag, &self.$field, FeatureLevel::$level)?)*)
+            }
+
+            fn from_fields(fields: Fields) -> serde_json::Result<Self> {
+                Ok(Self {
+                    $($field: fields.get($tag)?,)*
+                    unknown: fields.without(&[$($tag),*]),
+                })
+            }
+        }
+
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                self.to_fields().map_err(ser::Error::custom)?.serialize(serializer)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                Self::from_fields(Fields::deserialize(deserializer)?).map_err(de::Error::custom)
+            }
+        }
+    )+};
+}
+
+extensions! {
+    /// Extension fields of a [`Cluster`](crate::object::Cluster).
+    pub struct ClusterExtensions {
+        /// The highest level that a write has needed. Nodes below it cannot join or connect.
+        1 => feature_level: FeatureLevel, level EXTENSIONS;
+    }
+
+    /// Extension fields of a [`Node`](crate::object::Node).
+    pub struct NodeExtensions {}
+
+    /// Extension fields of a [`NodeDescription`](crate::object::NodeDescription). Every format can hold them, so their
+    /// level is always `BASE`.
+    pub struct NodeDescriptionExtensions {
+        /// The node's public key in encrypted networks; `None` if its kernel has no WireGuard.
+        1 => tunnel_key: Option<TunnelKey>, level BASE;
+        /// The highest level that the node supports.
+        2 => feature_level: FeatureLevel, level BASE;
+    }
+
+    /// Extension fields of a [`Service`](crate::object::Service).
+    pub struct ServiceExtensions {}
+
+    /// Extension fields of a [`ServiceSpec`](crate::spec::ServiceSpec).
+    pub struct ServiceSpecExtensions {
+        /// A JSON patch that turns the API's form of this spec into the form that the client sent.
+        1 => client_diff: Option<String>, level BASE;
+    }
+
+    /// Extension fields of a [`Task`](crate::object::Task).
+    pub struct TaskExtensions {}
+
+    /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.
+    pub struct TaskSpecExtensions {}
+
+    /// Extension fields of a [`NetworkSpec`](crate::spec::NetworkSpec).
+    pub struct NetworkSpecExtensions {}
+
+    /// Extension fields of a [`Named`](crate::object::Named) object.
+    pub struct NamedExtensions {}
+
+    /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.
+    pub struct AssignmentsExtensions {}
+}
+
+/// Conversion between a struct of extension fields and its encoded form.
+pub(crate) trait Extensions: Sized {
+    fn to_fields(&self) -> serde_json::Result<Fields>;
+    fn from_fields(fields: Fields) -> serde_json::Result<Self>;
+}
+
+/// JSON values by tag.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fields(pub(crate) BTreeMap<u16, String>);
+
+impl Fields {
+    fn with<T: Serialize + Default + PartialEq>(
+        mut self,
+        tag: u16,
+        value: &T,
+        level: FeatureLevel,
+    ) -> serde_json::Result<Self> {
+        if *value != T::default() {
+            format::require_level(level);
+            self.0.insert(tag, serde_json::to_string(value)?);
+        }
+        Ok(self)
+    }
+
+    fn get<T: DeserializeOwned + Default>(&self, tag: u16) -> serde_json::Result<T> {
+        let json = self.0.get(&tag);
+        json.map_or_else(|| Ok(T::default()), |json| serde_json::from_str(json))
+    }
+
+    fn without(mut self, tags: &[u16]) -> Self {
+        self.0.retain(|tag, _| !tags.contains(tag));
+        self
+    }
+}
+
+/// Shows only the tags, because an unknown field may hold a secret.
+impl std::fmt::Debug for Fields {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
+}
+
+const fn ascending(tags: &[u16]) -> bool {
+    match tags {
+        [first, rest @ ..] if !rest.is_empty() => *first < rest[0] && ascending(rest),
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::Format;
+
+    extensions! {
+        struct Older {
+            1 => name: String, level BASE;
+        }
+        struct Newer {
+            1 => name: String, level BASE;
+            2 => ports: Vec<u16>, level EXTENSIONS;
+        }
+    }
+
+    #[test]
+    fn an_older_node_preserves_unknown_fields_when_it_changes_known_ones() {
+        let mut newer = Newer {
+            ports: vec![80, 443],
+            ..Newer::default()
+        };
+        let mut older = Older::from_fields(newer.to_fields().unwrap()).unwrap();
+        "web".clone_into(&mut older.name);
+        "web".clone_into(&mut newer.name);
+        assert_eq!(
+            Newer::from_fields(older.to_fields().unwrap()).unwrap(),
+            newer
+        );
+    }
+
+    #[test]
+    fn only_fields_that_are_set_are_encoded_and_need_their_level() {
+        let encode = |value: &Newer| {
+            let (fields, required) = format::scoped(Format::Six, || value.to_fields().unwrap());
+            (fields.0.into_iter().collect::<Vec<_>>(), required.level)
+        };
+        let mut value = Newer::default();
+        assert_eq!(encode(&value), (vec![], FeatureLevel::BASE));
+        value.ports.push(80);
+        let fields = vec![(2, "[80]".to_owned())];
+        assert_eq!(encode(&value), (fields, FeatureLevel::EXTENSIONS));
+    }
+
+    #[test]
+    fn a_known_tag_with_a_value_of_another_type_is_an_error() {
+        assert!(Older::from_fields(Fields([(1, "[80]".to_owned())].into())).is_err());
+    }
+}

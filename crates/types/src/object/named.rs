@@ -1,0 +1,283 @@
+//! Named objects: objects with an id, a unique name, labels and a body, such as secrets and configs.
+//!
+//! The state, its snapshots, the manager's control API and the events handle every kind of named object alike. To add a
+//! kind, define its body and append a line to `named_kinds!` below, with a new [`FeatureLevel`].
+
+use std::{collections::BTreeMap, fmt, hash::Hash, sync::Arc};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::meta::Meta;
+use crate::{
+    Id, ObjectId,
+    extension::NamedExtensions,
+    format::{self, FeatureLevel},
+};
+
+/// An object of kind `K`. Its name is unique among the objects of that kind, ignoring case.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub struct Named<K: NamedKind> {
+    #[serde(serialize_with = "serialize_id")]
+    pub id: Id<K>,
+    pub meta: Meta,
+    pub name: String,
+    pub labels: BTreeMap<String, String>,
+    pub body: K::Body,
+    #[serde(with = "format::since_6")]
+    pub extensions: NamedExtensions,
+}
+
+impl<K: NamedKind> Named<K> {
+    /// Returns an object without labels.
+    pub fn new(id: Id<K>, name: impl Into<String>, body: K::Body) -> Self {
+        Self {
+            id,
+            meta: Meta::default(),
+            name: name.into(),
+            labels: BTreeMap::new(),
+            body,
+            extensions: NamedExtensions::default(),
+        }
+    }
+}
+
+/// Serializes the id, and records that the object needs the feature level of its kind.
+fn serialize_id<K: NamedKind, S: serde::Serializer>(
+    id: &Id<K>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    format::require_level(K::LEVEL);
+    id.serialize(serializer)
+}
+
+/// A kind of named object. The marker types in [`kind`] implement it.
+pub trait NamedKind: Copy + Ord + Hash + fmt::Debug + Send + Sync + 'static {
+    const KIND: Kind;
+    /// The level that all nodes must support before an object of this kind is stored.
+    const LEVEL: FeatureLevel;
+    type Body: Clone + Eq + fmt::Debug + Serialize + DeserializeOwned + Send + Sync;
+
+    fn erase(object: Arc<Named<Self>>) -> AnyNamed;
+    /// Returns `object` with its type, if it is of this kind.
+    fn downcast(object: &AnyNamed) -> Option<&Arc<Named<Self>>>;
+}
+
+impl<K: NamedKind> From<Named<K>> for AnyNamed {
+    fn from(object: Named<K>) -> Self {
+        K::erase(Arc::new(object))
+    }
+}
+
+/// An invalid name or body. The message is Docker's, where Docker has one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct InvalidObject {
+    /// The field's name in the API.
+    pub field: &'static str,
+    pub message: String,
+}
+
+macro_rules! named_kinds {
+    ($($(#[$doc:meta])* $name:ident($body:ty): $word:literal, level $level:ident, check $check:path;)+) => {
+        /// The kind of a stored object. It is displayed as the word that users know.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum Kind { Cluster, Node, Service, Task, Network, $($name),+ }
+
+        impl Kind {
+            pub fn as_str(self) -> &'static str {
+                match self {
+                    Self::Cluster => "swarm",
+                    Self::Node => "node",
+                    Self::Service => "service",
+                    Self::Task => "task",
+                    Self::Network => "network",
+                    $(Self::$name => $word,)+
+                }
+            }
+        }
+
+        /// Marker types for the kinds of named objects.
+        pub mod kind {
+            $(
+                #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+                pub struct $name;
+            )+
+        }
+
+        $(
+            $(#[$doc])*
+            pub type $name = Named<kind::$name>;
+
+            impl NamedKind for kind::$name {
+                const KIND: Kind = Kind::$name;
+                const LEVEL: FeatureLevel = FeatureLevel::$level;
+                type Body = $body;
+
+                fn erase(object: Arc<$name>) -> AnyNamed {
+                    AnyNamed::$name(object)
+                }
+
+                fn downcast(object: &AnyNamed) -> Option<&Arc<$name>> {
+                    let AnyNamed::$name(object) = object else { return None };
+                    Some(object)
+                }
+            }
+        )+
+
+        /// A named object of any kind. Clones share the object.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum AnyNamed { $($name(Arc<$name>)),+ }
+
+        impl AnyNamed {
+            pub fn kind(&self) -> Kind {
+                match self { $(Self::$name(_) => Kind::$name),+ }
+            }
+
+            pub fn id(&self) -> ObjectId {
+                match self { $(Self::$name(object) => object.id.erase()),+ }
+            }
+
+            pub fn name(&self) -> &str {
+                match self { $(Self::$name(object) => &object.name),+ }
+            }
+
+            pub fn meta(&self) -> &Meta {
+                match self { $(Self::$name(object) => &object.meta),+ }
+            }
+
+            pub fn meta_mut(&mut self) -> &mut Meta {
+                match self { $(Self::$name(object) => &mut Arc::make_mut(object).meta),+ }
+            }
+
+            pub fn labels_mut(&mut self) -> &mut BTreeMap<String, String> {
+                match self { $(Self::$name(object) => &mut Arc::make_mut(object).labels),+ }
+            }
+
+            /// Checks the name and the body by the rules of the object's kind.
+            pub fn validate(&self) -> Result<(), InvalidObject> {
+                match self { $(Self::$name(object) => $check(object)),+ }
+            }
+        }
+    };
+}
+
+// The order is part of the stored format: only append.
+named_kinds! {
+    /// A secret. Its data is sent only to nodes that run a task which uses it.
+    Secret(File): "secret", level BASE, check check_secret;
+    /// A config: like a secret, but readable through the API.
+    Config(File): "config", level BASE, check check_config;
+}
+
+pub type SecretId = Id<kind::Secret>;
+pub type ConfigId = Id<kind::Config>;
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// The content of a secret or config.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct File {
+    pub data: Vec<u8>,
+    /// The data is a Go template, expanded for each task.
+    #[serde(with = "format::since_3")]
+    pub templated: bool,
+}
+
+impl File {
+    /// Returns content that is not a template.
+    pub fn new(data: impl Into<Vec<u8>>) -> Self {
+        Self {
+            data: data.into(),
+            templated: false,
+        }
+    }
+}
+
+/// Shows only the length of the data.
+impl fmt::Debug for File {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "File({} bytes)", self.data.len())
+    }
+}
+
+fn check_secret(secret: &Secret) -> Result<(), InvalidObject> {
+    const LIMIT: usize = 500 << 10;
+    check_file_name(&secret.name)?;
+    ensure((1..LIMIT).contains(&secret.body.data.len()), "Data", || {
+        format!("secret data must be larger than 0 and less than {LIMIT} bytes")
+    })
+}
+
+fn check_config(config: &Config) -> Result<(), InvalidObject> {
+    const LIMIT: usize = 1000 << 10;
+    check_file_name(&config.name)?;
+    ensure(config.body.data.len() <= LIMIT, "Data", || {
+        format!("config data must be at most {LIMIT} bytes")
+    })
+}
+
+fn check_file_name(name: &str) -> Result<(), InvalidObject> {
+    let bytes = name.as_bytes();
+    let is_end = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
+    let is_inner = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
+    let has_valid_ends = is_end(bytes.first()) && is_end(bytes.last());
+    let is_valid = bytes.len() <= 64 && has_valid_ends && bytes.iter().all(is_inner);
+    ensure(is_valid, "Name", || {
+        "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be \
+         [a-zA-Z0-9]"
+            .to_owned()
+    })
+}
+
+fn ensure(
+    is_valid: bool,
+    field: &'static str,
+    message: impl FnOnce() -> String,
+) -> Result<(), InvalidObject> {
+    is_valid.then_some(()).ok_or_else(|| InvalidObject {
+        field,
+        message: message(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn invalid_field<K: NamedKind<Body = File>>(name: &str, bytes: usize) -> Option<&'static str> {
+        let object = Named::<K>::new(Id::from_random([1; 17]), name, File::new(vec![0; bytes]));
+        let checked = AnyNamed::from(object).validate();
+        checked.err().map(|error| error.field)
+    }
+
+    #[test]
+    fn secrets_and_configs_have_dockers_limits() {
+        let (secret, config) = (invalid_field::<kind::Secret>, invalid_field::<kind::Config>);
+        let data = Some("Data");
+        assert_eq!(
+            [0, 1, 511_999, 512_000].map(|bytes| secret("a", bytes)),
+            [data, None, None, data]
+        );
+        assert_eq!(
+            [0, 1_024_000, 1_024_001].map(|bytes| config("a", bytes)),
+            [None, None, data]
+        );
+        for name in ["a", "A.b-c_1", &"x".repeat(64)] {
+            assert_eq!([secret(name, 1), config(name, 1)], [None; 2], "{name}");
+        }
+        for name in ["", ".a", "a-", "a b", "a/b", "ü", &"x".repeat(65)] {
+            let fields = [secret(name, 1), config(name, 1)];
+            assert_eq!(fields, [Some("Name"); 2], "{name}");
+        }
+    }
+
+    #[test]
+    fn debug_output_hides_the_data() {
+        assert_eq!(format!("{:?}", File::new("top secret")), "File(10 bytes)");
+    }
+}

@@ -49,9 +49,6 @@ const CERTIFICATE_LIFE: Duration = Duration::from_hours(24 * 90);
 
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// An agent that was asked for a task's output connects within this.
-const LOGS_TIMEOUT: Duration = Duration::from_secs(5);
-
 #[derive(Debug, Clone)]
 pub struct ManagerConfig {
     /// The store's own directory.
@@ -334,7 +331,7 @@ impl Manager {
         Box::pin(async move {
             let port = &self.0.port;
             match purpose {
-                Purpose::Reply { ticket } => port.hub.reply(self.0.node, ticket, stream),
+                Purpose::Reply { ticket } => port.hub.tickets.redeem(self.0.node, ticket, stream),
                 Purpose::Session => {
                     let caller = Caller {
                         node: self.0.node,
@@ -480,8 +477,9 @@ impl Manager {
                     hostname: hostname.unwrap_or_default(),
                 }
             };
-            let opening = port.hub.open(node, open).ok_or_else(silent)?;
-            opening.arrived(LOGS_TIMEOUT).await.ok_or_else(silent)
+            let session = port.hub.sessions.get(node).ok_or_else(silent)?;
+            let stream = port.hub.tickets.request(&session, open).await;
+            stream.ok_or_else(silent)
         })
     }
 
@@ -499,8 +497,9 @@ impl Manager {
             let silent = || ContainersError::Silent {
                 hostname: hostname.clone(),
             };
-            let opening = port.hub.open(node, Open::Containers).ok_or_else(silent)?;
-            opening.arrived(LOGS_TIMEOUT).await.ok_or_else(silent)
+            let session = port.hub.sessions.get(node).ok_or_else(silent)?;
+            let stream = port.hub.tickets.request(&session, Open::Containers).await;
+            stream.ok_or_else(silent)
         })
     }
 

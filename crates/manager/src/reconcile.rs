@@ -31,7 +31,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
             // Each arm only observes, except the term, which is over when another arm wins.
             tokio::select! {
                 () = lead(&store, hub) => {}
-                () = hub.pulse() => {}
+                () = hub.sessions.pulse() => {}
                 _ = leadership.changed() => {}
                 () = stop.cancelled() => return,
             }
@@ -74,7 +74,7 @@ async fn lead(store: &Store, hub: &Hub) {
             brain.resync(&state);
             resync_at = hub.clock.steady().after(RESYNC);
         }
-        let (first, alive_at) = hub.decide_liveness(&state);
+        let (first, alive_at) = hub.sessions.decide_liveness(&state);
         let now = pace.now(hub, &state);
         if pace.take_jump() {
             brain.forget_time();
@@ -117,7 +117,7 @@ async fn lead(store: &Store, hub: &Hub) {
                 Err(RecvError::Lagged { .. }) => brain = Brain::new(&store.state()),
                 Err(RecvError::Closed) => return,
             },
-            () = hub.contact.notified() => {}
+            () = hub.sessions.liveness_changed.notified() => {}
             () = tokio::time::sleep(pause.max(Duration::from_millis(1))) => {}
         }
     }

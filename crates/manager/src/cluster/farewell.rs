@@ -23,10 +23,8 @@ pub(super) async fn serve(
 ) -> Result<(), CallError> {
     let respond = async |farewell| {
         // A copy of the node's data root has its certificate, and is told to leave.
-        if port
-            .hub
-            .speaks_elsewhere(caller.node, &remote.ip().to_string())
-        {
+        let session = port.hub.sessions.get(caller.node);
+        if session.is_some_and(|session| session.addr != Some(remote.ip().to_string())) {
             return MemberAnswer::Refused {
                 reason: "another machine speaks for this node".to_owned(),
             };
@@ -45,7 +43,7 @@ pub(crate) async fn answer(port: &Port, node: NodeId, farewell: Farewell) -> Mem
         };
     }
     tracing::info!(node.id = %node, ?farewell, "a node takes its leave");
-    port.hub.farewell(node, farewell);
+    port.hub.sessions.farewell(node, farewell);
     let noted = states.wait_for(|state| {
         let known = state.node(&node);
         known.is_none_or(|node| liveness::is_noted(&node.status, farewell))

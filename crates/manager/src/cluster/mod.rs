@@ -102,7 +102,7 @@ impl Port {
                 Ok(())
             }
             (Purpose::Reply { ticket }, Some(caller)) => {
-                self.hub.reply(caller.node, ticket, stream);
+                self.hub.tickets.redeem(caller.node, ticket, stream);
                 Ok(())
             }
             (Purpose::Raft { to, lane }, Some(_)) => {

@@ -19,7 +19,7 @@ const GATHER: Duration = Duration::from_millis(100);
 /// Works while this manager leads, until `stop`.
 pub(crate) async fn run(port: Arc<Port>, stop: CancellationToken) {
     let mut states = port.store.watch();
-    let mut leading = port.hub.leading();
+    let mut leading = port.hub.sessions.leading();
     loop {
         let state = states.borrow_and_update().clone();
         let mut again = false;

@@ -1,11 +1,11 @@
-//! What agents are told and what they tell.
+//! The dispatcher: sends assignments to agents, and commits their reports.
 
-mod assignments;
+pub(crate) mod assignments;
 pub(crate) mod reports;
 mod session;
 mod stops;
 
 pub use assignments::assignments;
-pub(crate) use assignments::{Networks, assignments_with, managers};
+pub(crate) use assignments::managers;
 pub use session::news;
 pub(crate) use session::{SessionEnd, serve};

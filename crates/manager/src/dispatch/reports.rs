@@ -21,7 +21,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
     loop {
         // Cancel-safe: a notification that is not taken is kept, and reports stay where they are.
         tokio::select! {
-            () = hub.reported.notified() => {}
+            () = hub.reports.added.notified() => {}
             () = stop.cancelled() => return,
         }
         loop {
@@ -43,7 +43,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
 /// Commits one batch; tells whether there was anything to commit.
 async fn commit(store: &Store, hub: &Hub) -> Result<bool, ProposeError> {
     let described = commit_descriptions(store, hub).await?;
-    let reports = hub.take_reports(BATCH);
+    let reports = hub.reports.take_statuses(BATCH);
     if reports.is_empty() {
         return Ok(described);
     }
@@ -56,7 +56,7 @@ async fn commit(store: &Store, hub: &Hub) -> Result<bool, ProposeError> {
 }
 
 async fn commit_descriptions(store: &Store, hub: &Hub) -> Result<bool, ProposeError> {
-    let mut descriptions = hub.take_descriptions();
+    let mut descriptions = hub.reports.take_descriptions();
     // A node that was removed meanwhile needs none, and must not stand in the way of the others.
     let state = store.state();
     descriptions.retain(|node, _| state.node(node).is_some());
@@ -73,11 +73,11 @@ async fn commit_descriptions(store: &Store, hub: &Hub) -> Result<bool, ProposeEr
         Err(ProposeError::NotLeader { .. } | ProposeError::Stopped) => Ok(false),
         Err(ProposeError::Rejected(_)) => {
             // One of the nodes went just now; without it they are taken.
-            hub.give_back_descriptions(descriptions);
+            hub.reports.requeue_descriptions(descriptions);
             Ok(true)
         }
         Err(error) => {
-            hub.give_back_descriptions(descriptions);
+            hub.reports.requeue_descriptions(descriptions);
             Err(error)
         }
     }
@@ -118,9 +118,9 @@ async fn commit_statuses(
                 }
             }
             Err(error) => {
-                hub.give_back(reports);
+                hub.reports.requeue_statuses(reports);
                 for part in parts {
-                    hub.give_back(part);
+                    hub.reports.requeue_statuses(part);
                 }
                 return Err(error);
             }

@@ -84,7 +84,7 @@ where
     match welcome(store, hub, caller, &mut to_agent, &mut from_agent).await {
         Ok((session, period)) => {
             let end = converse(store, hub, &session, period, to_agent, from_agent).await;
-            hub.close_session(&session);
+            hub.sessions.close(&session);
             end
         }
         Err(SessionEnd::Refused { reason }) => {
@@ -130,9 +130,9 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     }
     must_lead(store, hub).await?;
     check_node(&store.state(), node, &description)?;
-    hub.heard(node);
-    let period = hub.config.in_cluster(&store.state()).heartbeat;
-    if let Some(rival) = hub.rival(node, period).await {
+    hub.sessions.heard(node);
+    let period = hub.sessions.heartbeat_period(&store.state());
+    if let Some(rival) = hub.sessions.rival(node, period).await {
         let state = store.state();
         // The agent of this process calls from nowhere.
         let known = || state.node(&node).map(|node| node.status.addr.clone());
@@ -146,13 +146,14 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let was_down = known.is_some_and(|known| known.status.state == NodeState::Down);
     // Not before: it may have been another machine's.
     if known.is_some_and(|known| known.description != description) {
-        hub.describe(node, description);
+        hub.reports.add_description(node, description);
     }
     let addr = caller.and_then(|caller| caller.addr);
     let session = hub
-        .open_session(node, addr, was_down)
+        .sessions
+        .open(node, addr, was_down)
         .ok_or(SessionEnd::Superseded)?;
-    let period = hub.config.in_cluster(&store.state()).heartbeat;
+    let period = hub.sessions.heartbeat_period(&store.state());
     to_agent.send(&welcome_for(period)).await?;
     Ok((session, period))
 }
@@ -165,7 +166,7 @@ fn welcome_for(period: Duration) -> ManagerMessage {
 
 /// A manager that has just started, or hears of no leader, waits a moment for it to be known.
 async fn must_lead(store: &Store, hub: &Hub) -> Result<(), SessionEnd> {
-    let mut leading = hub.leading();
+    let mut leading = hub.sessions.leading();
     let mut leadership = store.leadership();
     let outcome = timeout(LEADER_TIMEOUT, async {
         loop {
@@ -272,22 +273,22 @@ async fn listen<S: AsyncRead>(
             Err(error) => return error.into(),
         };
         session.note_heard();
-        hub.heard(session.node);
+        hub.sessions.heard(session.node);
         match message {
             // An agent of this process cannot outlive its manager, and needs no sign of life.
             AgentMessage::Heartbeat if session.addr.is_none() => {}
-            AgentMessage::Heartbeat => session.beaten.notify_one(),
+            AgentMessage::Heartbeat => session.heartbeat.notify_one(),
             AgentMessage::Hello { description, .. } | AgentMessage::Description(description) => {
-                hub.describe(session.node, description);
+                hub.reports.add_description(session.node, description);
             }
             AgentMessage::Status(mut statuses) => {
                 for (_, status) in &mut statuses {
                     clip(status.message.to_mut());
                     clip(&mut status.err);
                 }
-                hub.report(session, statuses);
+                hub.reports.add_statuses(session, statuses);
             }
-            AgentMessage::Applied(generation) => hub.note_applied(session, generation),
+            AgentMessage::Applied(generation) => hub.sessions.note_applied(session, generation),
         }
     }
 }
@@ -300,7 +301,7 @@ async fn tell<S: AsyncWrite>(
     mut to_agent: ToAgent<S>,
 ) -> SessionEnd {
     let mut states = store.watch();
-    let mut caught_up = hub.caught_up.subscribe();
+    let mut caught_up = hub.sessions.progressed.subscribe();
     let mut sent: Option<Assignments> = None;
     let mut stops = Stops::default();
     let mut looked = Instant::now();
@@ -309,13 +310,13 @@ async fn tell<S: AsyncWrite>(
     let mut look_at = Some(looked);
     loop {
         let mut messages = Vec::new();
-        let acknowledged = session.take_acknowledged();
-        if !acknowledged.is_empty() {
-            messages.push(ManagerMessage::StatusAccepted(acknowledged));
+        let outbox = session.take_outbox();
+        if !outbox.accepted.is_empty() {
+            messages.push(ManagerMessage::StatusAccepted(outbox.accepted));
         }
-        let openings = session.take_openings().into_iter();
-        messages.extend(openings.map(|(ticket, open)| ManagerMessage::Open { ticket, open }));
-        if session.take_probe() {
+        let streams = outbox.streams.into_iter();
+        messages.extend(streams.map(|(ticket, open)| ManagerMessage::Open { ticket, open }));
+        if outbox.probe {
             messages.push(welcome_for(period));
         }
         if look_at.is_some_and(|at| at <= Instant::now()) {
@@ -324,7 +325,7 @@ async fn tell<S: AsyncWrite>(
             if state.node(&session.node).is_none() {
                 return dismiss(store, session.node, &mut to_agent).await;
             }
-            let wanted = hub.config.in_cluster(&state).heartbeat;
+            let wanted = hub.sessions.heartbeat_period(&state);
             if wanted != period {
                 period = wanted;
                 messages.push(welcome_for(period));
@@ -333,11 +334,12 @@ async fn tell<S: AsyncWrite>(
             let generation = next.generation;
             caught_up.mark_unchanged();
             if sent.is_some() || !session.was_down {
-                let known = || hub.known_beside(session.node, &state);
+                let known = || hub.sessions.applied_by_others(session.node, &state);
                 stops.hold_back(sent.as_ref(), &mut next, looked, known);
             }
             let message = news(sent.as_ref(), &next);
-            hub.note_told(session, generation, message.is_some());
+            hub.sessions
+                .note_examined(session, generation, message.is_some());
             if let Some(message) = message {
                 messages.push(message);
                 sent = Some(next);
@@ -351,7 +353,7 @@ async fn tell<S: AsyncWrite>(
         }
         let last_call = stops.end().filter(|_| look_at.is_none());
         let next_look = || {
-            let share = (SHARE * hub.session_count()).max(took + took * REST);
+            let share = (SHARE * hub.sessions.count()).max(took + took * REST);
             Some((looked + share).max(Instant::now() + COALESCE))
         };
         // All arms only observe, so dropping one loses nothing: a notification that was not taken stays, and a state that
@@ -367,8 +369,8 @@ async fn tell<S: AsyncWrite>(
             // This one lives as long as the hub.
             _ = caught_up.changed(), if last_call.is_some() => look_at = next_look(),
             () = sleep_until(last_call.unwrap_or(looked)), if last_call.is_some() => look_at = last_call,
-            () = session.acknowledged.notified() => {}
-            () = session.beaten.notified() => {
+            () = session.outbox_filled.notified() => {}
+            () = session.heartbeat.notified() => {
                 // A kernel goes on to take what is sent to a process that stands still: only an answer
                 // tells an agent that it is heard.
                 let answer = ManagerMessage::StatusAccepted(Vec::new());

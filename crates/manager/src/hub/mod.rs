@@ -1,0 +1,59 @@
+//! The in-memory state that the leader's loop shares with the agents' sessions. None of it outlives a term.
+
+mod reports;
+mod session;
+mod sessions;
+mod tickets;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use shoal_raft_store::State;
+use shoal_types::{NodeId, wire::Assignments};
+
+pub(crate) use self::{reports::Report, session::Session};
+use self::{reports::Reports, sessions::Sessions, tickets::Tickets};
+use crate::{
+    clock::Clock,
+    dispatch::assignments::{Networks, assignments_with},
+    liveness::LivenessConfig,
+};
+
+pub(crate) struct Hub {
+    pub(crate) clock: Clock,
+    pub(crate) sessions: Sessions,
+    pub(crate) reports: Reports,
+    pub(crate) tickets: Tickets,
+    networks: Mutex<Networks>,
+}
+
+impl Hub {
+    pub(crate) fn new(clock: Clock, config: LivenessConfig) -> Self {
+        Self {
+            clock,
+            sessions: Sessions::new(clock, config),
+            reports: Reports::default(),
+            tickets: Tickets::default(),
+            networks: Mutex::default(),
+        }
+    }
+
+    /// Starts a term of leadership. Every node must connect again.
+    pub(crate) fn start_term(&self) {
+        self.end_term();
+        self.sessions.start();
+    }
+
+    pub(crate) fn end_term(&self) {
+        self.sessions.stop();
+        self.reports.clear();
+        *self.networks.lock() = Networks::default();
+    }
+
+    /// Returns the assignments of `node` in `state` or a newer state. All nodes' sets share their networks.
+    pub(crate) fn assignments(&self, state: &Arc<State>, node: NodeId) -> Assignments {
+        let mut networks = self.networks.lock();
+        let state = networks.newest(state);
+        assignments_with(&mut networks, &state, node)
+    }
+}

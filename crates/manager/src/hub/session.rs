@@ -1,0 +1,97 @@
+//! The shared state of one agent's session.
+
+use std::mem;
+
+use parking_lot::Mutex;
+use shoal_types::{Generation, NodeId, TaskId, TaskState, wire::Open};
+use tokio::{sync::Notify, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+/// One agent's session. A newer session of the same node ends it.
+pub(crate) struct Session {
+    pub(crate) id: u64,
+    pub(crate) node: NodeId,
+    /// The agent's address; `None` for the agent in this process.
+    pub(crate) addr: Option<String>,
+    /// The node was down when the session started, so no other node sends traffic to its tasks.
+    pub(crate) was_down: bool,
+    pub(crate) ended: CancellationToken,
+    /// Notified when the outbox has something to send.
+    pub(crate) outbox_filled: Notify,
+    /// Notified when a heartbeat needs an answer.
+    pub(crate) heartbeat: Notify,
+    outbox: Mutex<Outbox>,
+    /// Notified when the agent has sent any message.
+    pub(super) heard: Notify,
+    pub(super) heard_at: Mutex<Instant>,
+    pub(super) progress: Mutex<Progress>,
+}
+
+/// The messages that wait to be sent to an agent, other than assignments.
+#[derive(Default)]
+pub(crate) struct Outbox {
+    /// Task states whose reports were committed.
+    pub(crate) accepted: Vec<(TaskId, TaskState)>,
+    /// Streams that the agent should open, with their tickets.
+    pub(crate) streams: Vec<(u64, Open)>,
+    /// The agent should send a heartbeat now.
+    pub(crate) probe: bool,
+}
+
+/// The generations of an agent's assignments.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// The newest generation that was examined for changes to send.
+    pub(super) examined: Generation,
+    pub(super) sent: Generation,
+    pub(super) applied: Generation,
+}
+
+impl Progress {
+    /// Returns the generation up to which the agent has applied all changes that concern it.
+    pub(super) fn up_to_date(&self) -> Generation {
+        if self.applied >= self.sent {
+            self.examined
+        } else {
+            self.applied
+        }
+    }
+}
+
+impl Session {
+    pub(super) fn new(id: u64, node: NodeId, addr: Option<String>, was_down: bool) -> Self {
+        Self {
+            id,
+            node,
+            addr,
+            was_down,
+            ended: CancellationToken::new(),
+            outbox_filled: Notify::new(),
+            heartbeat: Notify::new(),
+            outbox: Mutex::default(),
+            heard: Notify::new(),
+            heard_at: Mutex::new(Instant::now()),
+            progress: Mutex::default(),
+        }
+    }
+
+    /// Tells the agent that its report of `task` in `state` is committed.
+    pub(crate) fn acknowledge(&self, task: TaskId, state: TaskState) {
+        self.enqueue(|outbox| outbox.accepted.push((task, state)));
+    }
+
+    pub(super) fn enqueue(&self, add: impl FnOnce(&mut Outbox)) {
+        add(&mut self.outbox.lock());
+        self.outbox_filled.notify_one();
+    }
+
+    pub(crate) fn take_outbox(&self) -> Outbox {
+        mem::take(&mut self.outbox.lock())
+    }
+
+    /// Records that the agent has sent a message.
+    pub(crate) fn note_heard(&self) {
+        *self.heard_at.lock() = Instant::now();
+        self.heard.notify_waiters();
+    }
+}

@@ -1,0 +1,318 @@
+//! The connected agents, and the liveness of their nodes.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use shoal_raft_store::{Change, State};
+use shoal_types::{
+    Generation, NodeId, Timestamp,
+    object::{Node, NodeState},
+    wire::Farewell,
+};
+use tokio::{
+    sync::{Notify, watch},
+    time::sleep,
+};
+
+use super::session::{Progress, Session};
+use crate::{
+    clock::Clock,
+    liveness::{Liveness, LivenessConfig},
+};
+
+/// The time to read the last messages and the end of a session that its agent has closed.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// A live agent answers a probe within this time. It is shorter than the connect timeout of an agent that waits.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The sessions of the current term, at most one per node.
+pub(crate) struct Sessions {
+    clock: Clock,
+    /// The timeouts for Docker's default heartbeat period.
+    config: LivenessConfig,
+    /// Whether this manager is in a term of leadership. Sessions open only during one.
+    leading: watch::Sender<bool>,
+    by_node: Mutex<HashMap<NodeId, Arc<Session>>>,
+    next_id: AtomicU64,
+    liveness: Mutex<Liveness>,
+    /// Notified when [`Self::decide_liveness`] may have a new result.
+    pub(crate) liveness_changed: Notify,
+    /// Changes when [`Self::applied_by_others`] may have risen.
+    pub(crate) progressed: watch::Sender<()>,
+}
+
+impl Sessions {
+    pub(super) fn new(clock: Clock, config: LivenessConfig) -> Self {
+        Self {
+            clock,
+            config,
+            leading: watch::Sender::new(false),
+            by_node: Mutex::default(),
+            next_id: AtomicU64::new(1),
+            liveness: Mutex::new(Liveness::new(config, clock.steady())),
+            liveness_changed: Notify::new(),
+            progressed: watch::Sender::new(()),
+        }
+    }
+
+    /// Starts to accept sessions, with no memory of earlier heartbeats.
+    pub(super) fn start(&self) {
+        *self.liveness.lock() = Liveness::new(self.config, self.clock.steady());
+        self.leading.send_replace(true);
+    }
+
+    /// Ends all sessions, and accepts no new ones.
+    pub(super) fn stop(&self) {
+        self.leading.send_replace(false);
+        for (_, session) in self.by_node.lock().drain() {
+            session.ended.cancel();
+        }
+    }
+
+    pub(crate) fn leading(&self) -> watch::Receiver<bool> {
+        self.leading.subscribe()
+    }
+
+    /// Returns the period at which agents must send heartbeats.
+    pub(crate) fn heartbeat_period(&self, state: &State) -> Duration {
+        self.config.in_cluster(state).heartbeat
+    }
+
+    pub(crate) fn get(&self, node: NodeId) -> Option<Arc<Session>> {
+        self.by_node.lock().get(&node).cloned()
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        u32::try_from(self.by_node.lock().len()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the session of another live agent with the identity of `node`.
+    ///
+    /// An agent reconnects only after it has given up its previous session. So a session that still answers belongs to
+    /// another machine. One that has missed two heartbeats of `period` is dead, and is not probed.
+    pub(crate) async fn rival(&self, node: NodeId, period: Duration) -> Option<Arc<Session>> {
+        let session = self.get(node)?;
+        // The agent in this process sends no heartbeats.
+        if session.addr.is_some() && session.heard_at.lock().elapsed() > 2 * period {
+            return None;
+        }
+        // If the other machine has dropped the connection, this write resets it.
+        session.enqueue(|outbox| outbox.probe = true);
+        tokio::select! {
+            () = session.ended.cancelled() => return None,
+            () = sleep(CLOSE_TIMEOUT) => {}
+        }
+        let heard = session.heard.notified();
+        session.enqueue(|outbox| outbox.probe = true);
+        tokio::select! {
+            () = session.ended.cancelled() => None,
+            () = heard => Some(session.clone()),
+            () = sleep(PROBE_TIMEOUT) => None,
+        }
+    }
+
+    /// Opens a session for `node` and ends its previous one. Returns `None` if the term is over.
+    pub(crate) fn open(
+        &self,
+        node: NodeId,
+        addr: Option<String>,
+        was_down: bool,
+    ) -> Option<Arc<Session>> {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let session = Arc::new(Session::new(id, node, addr.clone(), was_down));
+        let mut sessions = self.by_node.lock();
+        // `stop` clears the flag before it takes this lock, so no session survives it.
+        if !*self.leading.borrow() {
+            return None;
+        }
+        if let Some(previous) = sessions.insert(node, session.clone()) {
+            previous.ended.cancel();
+        }
+        self.update_liveness(|liveness, now| liveness.opened(node, id, addr, now));
+        Some(session)
+    }
+
+    pub(crate) fn close(&self, session: &Session) {
+        let (node, id) = (session.node, session.id);
+        let mut sessions = self.by_node.lock();
+        if sessions.get(&node).is_some_and(|current| current.id == id) {
+            sessions.remove(&node);
+        }
+        drop(sessions);
+        session.ended.cancel();
+        self.update_liveness(|liveness, now| liveness.closed(node, id, now));
+    }
+
+    /// Records that `generation` was examined for changes that concern the agent, and whether any were sent.
+    pub(crate) fn note_examined(&self, session: &Session, generation: Generation, is_sent: bool) {
+        self.update_progress(session, |progress| {
+            progress.examined = generation;
+            if is_sent {
+                progress.sent = generation;
+            }
+        });
+    }
+
+    /// Records that the agent has applied `generation`.
+    pub(crate) fn note_applied(&self, session: &Session, generation: Generation) {
+        self.update_progress(session, |progress| progress.applied = generation);
+    }
+
+    fn update_progress(&self, session: &Session, edit: impl FnOnce(&mut Progress)) {
+        let mut progress = session.progress.lock();
+        let before = progress.up_to_date();
+        edit(&mut progress);
+        if progress.up_to_date() > before {
+            self.progressed.send_replace(());
+        }
+    }
+
+    /// Returns the generation that all live nodes except `node` have applied. A live node without a session counts as
+    /// having applied nothing, because it may still be looking for the new leader.
+    pub(crate) fn applied_by_others(&self, node: NodeId, state: &State) -> Generation {
+        let sessions = self.by_node.lock();
+        let is_live = |other: &&Arc<Node>| other.status.state != NodeState::Down;
+        let others = state.nodes().filter(is_live).filter(|n| n.id != node);
+        let applied = others.map(|other| match sessions.get(&other.id) {
+            Some(session) => session.progress.lock().up_to_date(),
+            None => Generation::default(),
+        });
+        applied.min().unwrap_or(Generation(u64::MAX))
+    }
+
+    /// Records the node's notice that it is about to disconnect.
+    pub(crate) fn farewell(&self, node: NodeId, farewell: Farewell) {
+        self.update_liveness(|liveness, now| liveness.farewell(node, farewell, now));
+    }
+
+    /// Records a sign of life from `node`.
+    pub(crate) fn heard(&self, node: NodeId) {
+        let now = self.clock.steady();
+        if self.liveness.lock().heard(node, now) {
+            self.liveness_changed.notify_one();
+        }
+    }
+
+    fn update_liveness(&self, update: impl FnOnce(&mut Liveness, Timestamp)) {
+        let now = self.clock.steady();
+        update(&mut self.liveness.lock(), now);
+        self.liveness_changed.notify_one();
+    }
+
+    /// Periodically records that this process is running, so that its own stall is not taken for a failure of the nodes.
+    pub(crate) async fn pulse(&self) {
+        loop {
+            let period = self.liveness.lock().config().pulse();
+            sleep(period).await;
+            let now = self.clock.steady();
+            self.liveness.lock().pulse(now);
+        }
+    }
+
+    /// Returns the changes of node statuses that are due, and the time at which to decide again.
+    pub(crate) fn decide_liveness(&self, state: &State) -> (Vec<Change>, Option<Timestamp>) {
+        let (now, wall) = (self.clock.steady(), self.clock.wall());
+        let mut liveness = self.liveness.lock();
+        liveness.pulse(now);
+        liveness.configure(self.config.in_cluster(state), now);
+        liveness.decide(state, now, wall)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_types::Version;
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::testing::{self, node_id};
+
+    const PERIOD: Duration = Duration::from_secs(1);
+
+    /// Opens a session of an agent at `addr`, and waits for `silence`.
+    async fn silent(addr: Option<&str>, silence: Duration) -> (Sessions, Arc<Session>) {
+        let sessions = Sessions::new(Clock::start(), LivenessConfig::default());
+        sessions.start();
+        let session = sessions.open(node_id(1), addr.map(ToOwned::to_owned), false);
+        tokio::time::sleep(silence).await;
+        (sessions, session.expect("the term has begun"))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_live_node_without_a_session_has_applied_nothing() {
+        let (sessions, session) = silent(None, Duration::ZERO).await;
+        sessions.note_examined(&session, Generation(5), false);
+        let state = |there: NodeState| {
+            let mut changes = testing::cluster_changes();
+            changes.extend([1, 2].map(|n| {
+                let mut node = testing::node(n);
+                node.status.state = if n == 1 { NodeState::Ready } else { there };
+                Change::CreateNode(Box::new(node))
+            }));
+            let mut state = State::default();
+            let command = shoal_raft_store::Command {
+                at: Timestamp::EPOCH,
+                changes,
+            };
+            state.apply(Version(1), &command).expect("a new cluster");
+            state
+        };
+        let known = |node, there| sessions.applied_by_others(node_id(node), &state(there));
+        assert_eq!(known(2, NodeState::Ready), Generation(5));
+        assert_eq!(known(1, NodeState::Ready), Generation(0));
+        assert_eq!(known(1, NodeState::Disconnected), Generation(0));
+        assert_eq!(known(1, NodeState::Down), Generation(u64::MAX));
+    }
+
+    /// Returns whether a second agent of the node is refused while the first one answers probes.
+    async fn is_refused(sessions: &Sessions, session: &Session) -> bool {
+        let answers = async {
+            loop {
+                session.outbox_filled.notified().await;
+                if session.take_outbox().probe {
+                    session.note_heard();
+                }
+            }
+        };
+        tokio::select! {
+            rival = sessions.rival(session.node, PERIOD) => rival.is_some(),
+            () = answers => unreachable!("it answers for ever"),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_agent_is_accepted_at_once_after_a_partition() {
+        let (sessions, _) = silent(Some("192.0.2.1"), 3 * PERIOD).await;
+        let start = Instant::now();
+        assert!(sessions.rival(node_id(1), PERIOD).await.is_none());
+        assert_eq!(start.elapsed(), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quick_reconnect_waits_until_the_old_session_times_out() {
+        let (sessions, _) = silent(Some("192.0.2.1"), PERIOD).await;
+        let start = Instant::now();
+        assert!(sessions.rival(node_id(1), PERIOD).await.is_none());
+        assert_eq!(start.elapsed(), CLOSE_TIMEOUT + PROBE_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_of_a_node_does_not_get_the_session_of_one_that_answers() {
+        let (sessions, session) = silent(Some("192.0.2.1"), PERIOD).await;
+        assert!(is_refused(&sessions, &session).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_of_the_leader_does_not_get_the_session_of_its_own_agent() {
+        // An agent in the leader's process sends no heartbeats.
+        let (sessions, session) = silent(None, 600 * PERIOD).await;
+        assert!(is_refused(&sessions, &session).await);
+    }
+}

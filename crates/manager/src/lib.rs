@@ -27,8 +27,6 @@ mod propose;
 mod reconcile;
 mod schedule;
 #[cfg(test)]
-mod simulation;
-#[cfg(test)]
 mod testing;
 
 pub use cluster::{Missing, NoQuorum};

@@ -173,7 +173,10 @@ impl Witness {
                 );
                 let places = after.as_ref().and_then(|task| self.place_of(task));
                 let ports = after.as_ref().and_then(|task| self.host_ports_of(task));
-                own.or(addresses).or(places).or(ports)
+                let is_placed = before.as_ref().is_none_or(|task| task.node.is_none());
+                let placed = after.as_ref().filter(|_| is_placed);
+                let capacity = placed.and_then(|task| self.capacity_for(task));
+                own.or(addresses).or(places).or(ports).or(capacity)
             }
             ObjectChange::Service { before, after } => {
                 let addresses = self.give(
@@ -213,6 +216,11 @@ impl Witness {
             }
         }
         for at in after {
+            let network = self.state.network(&at.0);
+            if network.is_some_and(|n| !n.subnet.contains(at.1) || n.gateway == at.1) {
+                let text = format!("{owner} has {} in network {}", at.1, at.0);
+                return Some(("addresses are host addresses of their subnet", text));
+            }
             if let Some(other) = self.addresses.insert(at, owner.to_owned())
                 && other != owner
             {
@@ -250,6 +258,25 @@ impl Witness {
         (here && filling.len() > allowed).then(|| {
             let text = format!("{:?} of {}: {filling:?}", task.place, task.service_name);
             ("one task in each place", text)
+        })
+    }
+
+    /// A new task fits into its place and onto its node: at most two tasks are wanted in one place, including those that
+    /// wait to start, and a node's reservations stay within its CPUs.
+    fn capacity_for(&self, task: &Task) -> Option<Wrong> {
+        let is_wanted = |other: &&Arc<Task>| other.place == task.place && other.desired.wants_run();
+        let wanted = self.state.tasks_of(task.service).filter(is_wanted).count();
+        if wanted > 2 {
+            let text = format!("{wanted} in {:?} of {}", task.place, task.service_name);
+            return Some(("at most two wanted tasks in each place", text));
+        }
+        let node = self.state.node(&task.node?)?;
+        let tasks = self.state.tasks_on(node.id);
+        let unfinished = tasks.filter(|task| !task.status.state.is_terminal());
+        let reserved: u64 = unfinished.map(|t| t.spec.reservations.nano_cpus).sum();
+        (reserved > node.description.resources.nano_cpus).then(|| {
+            let text = format!("{reserved} nano-CPUs on {} with {}", node.id, task.name());
+            ("reservations fit their node", text)
         })
     }
 

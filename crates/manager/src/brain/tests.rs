@@ -52,6 +52,42 @@ fn one_command_takes_a_new_service_all_the_way_to_assigned_tasks() {
 }
 
 #[test]
+fn a_hundred_replicas_on_one_node_take_at_most_three_commands() {
+    let mut state = state(100);
+    let mut brain = Brain::new(&state);
+    let mut commands = 0;
+    let reports = [TaskState::Accepted, TaskState::Ready, TaskState::Running];
+    for reported in reports.into_iter().chain([TaskState::Running; 3]) {
+        for command in decide(&mut brain, &state).commands {
+            commands += 1;
+            commit(&mut state, &mut brain, &command);
+        }
+        let report = |task: &Arc<Task>| Change::SetTaskStatus {
+            id: task.id,
+            reporter: task.node,
+            status: TaskStatus {
+                state: reported,
+                ..task.status.clone()
+            },
+        };
+        let (at, changes) = (state.clock(), state.tasks().map(report).collect());
+        commit(&mut state, &mut brain, &Command { at, changes });
+    }
+    let is_running = |task: &&Arc<Task>| task.node.is_some() && task.desired.wants_run();
+    assert_eq!(state.tasks().filter(is_running).count(), 100);
+    assert!(commands <= 3, "{commands} commands");
+}
+
+/// Applies `command` and shows its effects to `brain`.
+fn commit(state: &mut State, brain: &mut Brain, command: &Command) {
+    let version = Version(state.version().0 + 1);
+    let (_, changes) = state.apply(version, command).expect("fits");
+    for change in &changes {
+        brain.observe(change);
+    }
+}
+
+#[test]
 fn a_plan_on_a_stale_state_is_refused_without_effect_and_made_again() {
     let mut state = state(3);
     let mut brain = Brain::new(&state);

@@ -272,7 +272,7 @@ impl Brain {
     fn push(&mut self, draft: &mut Draft, change: Change) -> bool {
         let pushed = self.try_push(draft, change);
         if let Err(rejection) = &pushed {
-            tracing::debug!(error = %rejection, "a decision does not fit the state");
+            tracing::debug!(error = %rejection, "dropped a planned change that the state rejects");
         }
         pushed.is_ok()
     }
@@ -465,7 +465,7 @@ impl Brain {
             state: UpdateState::Paused,
             started_at: service.update.as_ref().map_or(draft.now, |u| u.started_at),
             completed_at: None,
-            message: format!("update paused: it cannot be rolled back: {rejection}"),
+            message: format!("update paused: failed to roll back: {rejection}"),
         };
         let change = Change::SetServiceUpdate {
             id: service.id,

@@ -225,7 +225,7 @@ impl Liveness {
         }
         tracing::warn!(
             ?pause,
-            "this manager stood still: nodes get time to be heard again"
+            "this manager was stalled; extending the nodes' heartbeat deadlines"
         );
         if before < self.leader_since.after(self.config.grace()) {
             self.leader_since = now;

@@ -146,7 +146,7 @@ impl InitOptions {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("open the cluster state")]
+#[error("failed to open the cluster state")]
 pub struct OpenError(#[from] shoal_raft_store::OpenError);
 
 /// Why there is no new cluster.
@@ -157,13 +157,13 @@ pub enum InitError {
         field: &'static str,
         message: String,
     },
-    #[error("start the raft group")]
+    #[error("failed to start the raft group")]
     Bootstrap(#[from] BootstrapError),
-    #[error("store the new cluster")]
+    #[error("failed to store the new cluster")]
     Propose(#[source] ProposeError),
-    #[error("lay out the predefined networks")]
+    #[error("failed to allocate the predefined networks")]
     Networks(#[source] ControlError),
-    #[error("tell the raft group where this manager is reached")]
+    #[error("failed to set this manager's address in the raft group")]
     Address(#[source] MembershipError),
 }
 
@@ -344,7 +344,9 @@ impl Manager {
                     };
                     cluster::log_session(self.0.node, &end);
                 }
-                other => tracing::warn!(purpose = ?other, "nobody asks for this within a process"),
+                other => {
+                    tracing::warn!(purpose = ?other, "unexpected purpose of an in-process connection")
+                }
             }
         })
     }
@@ -515,7 +517,7 @@ impl Manager {
             self.0.port.hub.end_term();
             // The others then need not wait until they miss this one.
             if let Err(error) = self.0.port.store.hand_over().await {
-                tracing::warn!(%error, "leadership was not handed on");
+                tracing::warn!(%error, "failed to transfer the leadership");
             }
             self.0.tasks.close();
             self.0.tasks.wait().await;
@@ -587,11 +589,11 @@ pub enum Leader {
 pub enum TakeOverError {
     #[error("this manager did not become the leader of its own group")]
     NoLeader,
-    #[error("this manager has no state of the swarm to go on with")]
+    #[error("this manager has no swarm state to recover from")]
     NoCluster,
-    #[error("note where this manager is reached")]
+    #[error("failed to set this manager's address in the raft group")]
     Address(#[source] MembershipError),
-    #[error("note that this is the only manager")]
+    #[error("failed to record this manager as the only one")]
     Propose(#[source] ProposeError),
 }
 
@@ -618,7 +620,7 @@ pub enum ContainersError {
     #[error("node {hostname}, which has the container, does not answer")]
     Silent { hostname: String },
     #[error(
-        "node {hostname}, which has the container, runs Shoal {version}: upgrade it, or ask it directly"
+        "node {hostname}, which has the container, runs Shoal {version}: upgrade it, or run the command on that node"
     )]
     Old { hostname: String, version: String },
 }
@@ -648,7 +650,7 @@ fn check(options: &InitOptions) -> Result<(), InitError> {
         }
         if pool.overlaps(options.bridge_subnet) {
             let message = format!(
-                "pool {pool} overlaps {}, the subnet of the network for tasks without one",
+                "pool {pool} overlaps {}, the subnet of the default bridge network",
                 options.bridge_subnet
             );
             return invalid("DefaultAddrPool", message);

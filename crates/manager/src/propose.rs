@@ -16,7 +16,7 @@ pub(crate) async fn in_parts(store: &Store, command: Command) -> Result<(), Prop
                 parts.push(command);
             }
             Err(error @ ProposeError::TooLarge { .. }) => {
-                tracing::error!(%error, "a change is left out");
+                tracing::error!(%error, "failed to commit a change that is too large; dropping it");
             }
             Err(error) => return Err(error),
         }

@@ -27,7 +27,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
         let now = *leadership.borrow_and_update();
         if let Leadership::Leader { term } = now {
             hub.start_term();
-            tracing::info!(raft.term = term, "this manager leads");
+            tracing::info!(raft.term = term, "this manager is now the leader");
             // Each arm only observes, except the term, which is over when another arm wins.
             tokio::select! {
                 () = lead(&store, hub) => {}
@@ -87,12 +87,12 @@ async fn lead(store: &Store, hub: &Hub) {
                 Err(ProposeError::NotLeader { .. } | ProposeError::Stopped) => return,
                 Err(ProposeError::Rejected(rejection)) => {
                     // Somebody changed the object meanwhile: decide again from the newer state.
-                    tracing::debug!(error = %rejection, "a plan was refused");
+                    tracing::debug!(error = %rejection, "plan rejected; planning again");
                     brain.revert(&store.state());
                     break;
                 }
                 Err(error) => {
-                    tracing::warn!(error = %error, "a plan could not be committed");
+                    tracing::warn!(error = %error, "failed to commit a plan");
                     brain.revert(&store.state());
                     tokio::time::sleep(RETRY).await;
                     break;

@@ -585,7 +585,7 @@ async fn a_second_agent_of_a_node_is_refused_while_the_first_answers() {
     let Some(ManagerMessage::Refused { reason }) = answer else {
         panic!("{answer:?}");
     };
-    assert!(reason.contains("is another machine"), "{reason}");
+    assert!(reason.contains("is already connected as node"), "{reason}");
     assert!(!first.session.is_finished(), "the first one goes on");
 
     // One that says no more is taken for gone, although its stream is open.

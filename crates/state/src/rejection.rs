@@ -56,7 +56,7 @@ pub enum Rejection {
     ModeChange { id: ServiceId },
     #[error("{kind} {id} is predefined and can't be removed")]
     Predefined { kind: Kind, id: String },
-    #[error("network identifier {vni} belongs to network {other}")]
+    #[error("vxlan id {vni} belongs to network {other}")]
     VniTaken { vni: u32, other: String },
     /// Docker's message.
     #[error("ingress network ({id}) is already present")]

@@ -32,19 +32,19 @@ const POINT_BYTES: usize = 65;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    #[error("the cluster's root certificate cannot be read")]
+    #[error("failed to parse the cluster's root certificate")]
     RootCertificate,
-    #[error("the cluster's root key cannot be used")]
+    #[error("failed to load the cluster's root key")]
     RootKey(#[source] rcgen::Error),
-    #[error("the cluster's root key is not its root certificate's")]
+    #[error("the cluster's root key does not match its root certificate")]
     OtherRootKey,
-    #[error("the cluster's root certificate is valid from {validity}, and it is {now}", now = crate::clock::Utc(*now))]
+    #[error("the cluster's root certificate is valid from {validity}, but the current time is {now}", now = crate::clock::Utc(*now))]
     RootExpired { validity: Validity, now: Timestamp },
-    #[error("the signing request cannot be read, or is not signed by its own key")]
+    #[error("the signing request is malformed or has an invalid signature")]
     Request(#[source] rcgen::Error),
-    #[error("the signing request is not for a P-256 key, the only kind that a node may have")]
+    #[error("the signing request must be for a P-256 key")]
     RequestKey,
-    #[error("sign the certificate of node {node}")]
+    #[error("failed to sign the certificate of node {node}")]
     Sign {
         node: shoal_types::NodeId,
         #[source]

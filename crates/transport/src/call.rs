@@ -15,11 +15,11 @@ const MESSAGE_BYTES: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    #[error("send the question")]
+    #[error("failed to send the request")]
     Send(#[source] SendError),
-    #[error("receive the answer")]
+    #[error("failed to receive the response")]
     Receive(#[source] ReceiveError),
-    #[error("the other side closed the connection without an answer")]
+    #[error("the peer closed the connection without a response")]
     Closed,
     #[error("no answer within {} s", .0.as_secs_f32())]
     Timeout(Duration),
@@ -43,13 +43,13 @@ pub async fn ask<Q: Serialize, A: DeserializeOwned>(
 
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
-    #[error("receive the question")]
+    #[error("failed to receive the request")]
     Receive(#[source] ReceiveError),
-    #[error("the other side closed the connection without a question")]
+    #[error("the peer closed the connection without a request")]
     Closed,
-    #[error("send the answer")]
+    #[error("failed to send the response")]
     Send(#[source] SendError),
-    #[error("the other side was silent for {} s", .0.as_secs_f32())]
+    #[error("the peer was silent for {} s", .0.as_secs_f32())]
     Timeout(Duration),
 }
 

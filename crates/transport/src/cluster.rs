@@ -207,7 +207,7 @@ fn judge(addr: &str, admission: Admission, own: Option<&Credentials>) -> Result<
         }),
         (Admission::Clock { .. }, None) => Err(ConnectError::Refused {
             addr,
-            reason: "it sees a certificate where none was shown".to_owned(),
+            reason: "the manager reports a client certificate, but none was presented".to_owned(),
         }),
         (Admission::Refused { reason }, _) => Err(ConnectError::Refused { addr, reason }),
     }

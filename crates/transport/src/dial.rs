@@ -24,9 +24,9 @@ const BACKLOG: usize = 16;
 pub enum DialError {
     #[error("no manager runs on this node")]
     NoneHere,
-    #[error("no manager is known to this node")]
+    #[error("this node knows no manager address")]
     NoneKnown,
-    #[error("the session that asked for this has ended")]
+    #[error("the session that requested this stream has ended")]
     NoSession,
     #[error("no manager can be reached: {0}")]
     Unreachable(Failures),

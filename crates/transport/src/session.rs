@@ -20,7 +20,7 @@ const LOCAL_BUFFER_BYTES: usize = 256 << 10;
 pub enum SendError {
     #[error(transparent)]
     Encode(#[from] EncodeError),
-    #[error("send a message")]
+    #[error("failed to send a message")]
     Io(#[from] io::Error),
 }
 
@@ -28,11 +28,11 @@ pub enum SendError {
 pub enum ReceiveError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    #[error("receive a message")]
+    #[error("failed to receive a message")]
     Io(#[from] io::Error),
-    #[error("the other end went away, or the connection was cut")]
+    #[error("the connection was closed or interrupted")]
     Cut,
-    #[error("a message of {length} bytes where at most {limit} are expected")]
+    #[error("a message of {length} bytes exceeds the limit of {limit}")]
     TooLong { length: usize, limit: usize },
 }
 

@@ -590,7 +590,7 @@ fn clocks_that_jump_and_disks_that_are_full_restart_nothing() {
         .host(other)
         .try_shoal(&[&early[..], &["shoal/hello"]].concat());
     assert!(
-        early.status.success() || early.stderr.contains("Set the clocks right"),
+        early.status.success() || early.stderr.contains("Synchronise the clocks"),
         "{early:?}"
     );
     cluster.host(leader).set_clock(0);

@@ -396,7 +396,7 @@ fn a_node_that_was_removed_is_let_in_only_by_joining_again() {
 #[track_caller]
 fn wait_refused(cluster: &Cluster, id: &str) {
     let why = format!(
-        "the manager refused this node: node {id} is not a member of this swarm (any more); leave the \
+        "the manager refused this node: node {id} is not a member of this swarm; leave the \
          swarm and join it again"
     );
     wait_for(

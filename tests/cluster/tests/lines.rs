@@ -87,7 +87,7 @@ const SERVICES: &[Refused] = &[
     ),
     (
         "service create -d --network host -p 80:80 busybox:1",
-        "publish them with mode=host",
+        "publish ports only with mode=host",
     ),
     (
         "service create -d --network none busybox:1",

@@ -67,7 +67,7 @@ fn a_copied_data_root_is_refused_while_the_node_it_is_of_lives() {
     let before = identities(&cluster.wait_running(0, "hello", 2));
 
     start_as_copy(&mut cluster, 2, 1);
-    wait_doctor(cluster.host(2), "is another machine, at 10.200.7.2");
+    wait_doctor(cluster.host(2), "another machine, at 10.200.7.2");
     wait_doctor(cluster.host(2), "leave the swarm here with --force");
     cluster.wait_status(0, 1, "Ready");
     let during = identities(&cluster.wait_running(0, "hello", 2));

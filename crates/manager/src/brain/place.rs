@@ -47,7 +47,7 @@ impl Brain {
                 }
             }
             Err(rejection) => {
-                tracing::debug!(error = %rejection, "a new task does not fit the state");
+                tracing::debug!(error = %rejection, "dropped a planned task that the state rejects");
                 self.index.remove_task(id);
             }
         }

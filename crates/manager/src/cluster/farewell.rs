@@ -26,7 +26,7 @@ pub(super) async fn serve(
         let session = port.hub.sessions.get(caller.node);
         if session.is_some_and(|session| session.addr != Some(remote.ip().to_string())) {
             return MemberAnswer::Refused {
-                reason: "another machine speaks for this node".to_owned(),
+                reason: "another machine is connected as this node".to_owned(),
             };
         }
         answer(port, caller.node, farewell).await
@@ -42,7 +42,7 @@ pub(crate) async fn answer(port: &Port, node: NodeId, farewell: Farewell) -> Mem
             leader: port.leader(),
         };
     }
-    tracing::info!(node.id = %node, ?farewell, "a node takes its leave");
+    tracing::info!(node.id = %node, ?farewell, "node is disconnecting");
     port.hub.sessions.farewell(node, farewell);
     let noted = states.wait_for(|state| {
         let known = state.node(&node);
@@ -51,7 +51,7 @@ pub(crate) async fn answer(port: &Port, node: NodeId, farewell: Farewell) -> Mem
     match tokio::time::timeout(NOTED_WITHIN, noted).await {
         Ok(_noted) => MemberAnswer::Done,
         Err(_elapsed) => MemberAnswer::Refused {
-            reason: "it could not be noted in time".to_owned(),
+            reason: "timed out while storing the node's status".to_owned(),
         },
     }
 }

@@ -28,7 +28,7 @@ pub(super) async fn join(port: &Port, remote: SocketAddr, stream: Stream) -> Res
         let node = request.node;
         let answer = decide_join(port, remote, request).await;
         if let JoinAnswer::Refused { reason } = &answer {
-            tracing::warn!(%remote, node.id = %node, reason, "a node may not join");
+            tracing::warn!(%remote, node.id = %node, reason, "refused a node's request to join");
         }
         answer
     };
@@ -60,7 +60,7 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
             shoal_raft_store::ProposeError::Rejected(Rejection::Exists { .. }) => {
                 refused(in_use(request.node))
             }
-            other => refused(format!("the node cannot be added now: {other}")),
+            other => refused(format!("failed to add the node: {other}")),
         };
     }
     let answer = issue(
@@ -71,7 +71,7 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
         &request.signing_request,
     );
     if let JoinAnswer::Accepted(_) = &answer {
-        tracing::info!(%remote, node.id = %request.node, role = role.as_str(), "a node joined");
+        tracing::info!(%remote, node.id = %request.node, role = role.as_str(), "node joined the swarm");
     }
     answer
 }
@@ -84,7 +84,7 @@ fn check_join(state: &State, request: &JoinRequest, now: Timestamp) -> Result<Ro
     let difference = now.since(request.now).max(request.now.since(now));
     if difference > MAX_CLOCK_DIFFERENCE {
         return Err(format!(
-            "the clocks of this node ({}) and of the swarm ({}) are {} minutes apart; set them right, \
+            "the clocks of this node ({}) and of the swarm ({}) are {} minutes apart; synchronise them, \
              for example with an NTP client, and join again",
             Utc(request.now),
             Utc(now),
@@ -101,7 +101,7 @@ fn check_join(state: &State, request: &JoinRequest, now: Timestamp) -> Result<Ro
         if let Some(other) = taken {
             return Err(format!(
                 "node {} ({}) is already in this swarm with the address {data_addr}; \
-                 give this node one of its own with --advertise-addr or --data-path-addr",
+                 give this node another address with --advertise-addr or --data-path-addr",
                 other.id, other.description.hostname
             ));
         }
@@ -143,7 +143,7 @@ pub(super) async fn renew(port: &Port, caller: &Identity, stream: Stream) -> Res
                 &request.signing_request,
             ),
             None => refused(format!(
-                "node {} is not a member of this swarm (any more); leave the swarm and join it again",
+                "node {} is not a member of this swarm; leave the swarm and join it again",
                 caller.node
             )),
         }

@@ -90,7 +90,7 @@ pub(crate) async fn answer(
             }
         }
         Err(Refusal { reason, .. }) => {
-            tracing::warn!(node.id = %caller, reason, "the raft group stays as it was");
+            tracing::warn!(node.id = %caller, reason, "failed to change the raft group");
             MemberAnswer::Refused { reason }
         }
     }
@@ -122,7 +122,7 @@ async fn add(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), 
     }
     port.store.add_member(raft, reach.to_string()).await?;
     remember(port, node, raft, addr).await?;
-    tracing::info!(node.id = %node, %raft, addr, "a manager was added to the raft group");
+    tracing::info!(node.id = %node, %raft, addr, "added a manager to the raft group");
     Ok(())
 }
 
@@ -133,10 +133,10 @@ async fn relocate(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result
     };
     let members = port.store.members();
     let Some(member) = members.iter().find(|member| member.id == raft) else {
-        return Err(format!("raft member {raft} is not in the group (any more)").into());
+        return Err(format!("raft member {raft} is not in the raft group").into());
     };
     if Reach::parse(&member.addr).is_some_and(|known| known.node != node) {
-        return Err(format!("raft id {raft} is another manager's").into());
+        return Err(format!("raft id {raft} belongs to another manager").into());
     }
     if member.addr != reach.to_string() {
         check_reachable(port, &reach, raft).await?;
@@ -179,7 +179,7 @@ pub(super) async fn remove(port: &Port, node: NodeId) -> Result<(), MembershipEr
     };
     if let Err(error) = port.store.propose(command).await {
         // The roles are compared with the group again and again.
-        tracing::warn!(node.id = %node, %error, "not noted yet that the node is no manager any more");
+        tracing::warn!(node.id = %node, %error, "failed to record that the node is no longer a manager");
     }
     Ok(())
 }
@@ -191,7 +191,7 @@ async fn check_reachable(port: &Port, reach: &Reach, raft: RaftId) -> Result<(),
         lane: RaftLane::Heartbeat,
     };
     let Some(tls) = &port.tls else {
-        return Err("this swarm is local to its one node".to_owned());
+        return Err("this swarm is in local mode and has no cluster port".to_owned());
     };
     let call = tls.connect(&reach.addr, Some(reach.node), purpose);
     let reached = tokio::time::timeout(REACH_TIMEOUT, call).await;
@@ -202,7 +202,7 @@ async fn check_reachable(port: &Port, reach: &Reach, raft: RaftId) -> Result<(),
     };
     Err(format!(
         "the leader cannot reach this manager at {}: {why}. Choose an address that the other managers can \
-         reach with --advertise-addr, and let TCP port 2377 through firewalls",
+         reach with --advertise-addr, and allow TCP port 2377 in firewalls",
         reach.addr
     ))
 }

@@ -120,7 +120,7 @@ impl Port {
                 %remote,
                 ?purpose,
                 error = crate::error_chain(&error),
-                "a call on the cluster port failed"
+                "failed to serve a request on the cluster port"
             );
         }
     }
@@ -135,7 +135,7 @@ impl Port {
 }
 
 pub(crate) fn log_session(node: NodeId, end: &SessionEnd) {
-    tracing::debug!(node.id = %node, reason = %end, "a session with an agent ended");
+    tracing::debug!(node.id = %node, reason = %end, "agent session ended");
 }
 
 /// The node at the other end of a connection, as its certificate says.
@@ -149,9 +149,11 @@ pub(crate) struct Caller {
 /// Why a call got no answer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
-    #[error("the caller may not ask for this")]
+    #[error("the caller is not authorized for this request")]
     Unauthorised,
-    #[error("the manager's certificate of node {node} was revoked when it ceased to be one")]
+    #[error(
+        "the manager certificate of node {node} was revoked when the node was demoted or removed"
+    )]
     Revoked { node: NodeId },
     #[error("a message for raft member {to} reached member {me}")]
     OtherMember { to: RaftId, me: RaftId },
@@ -159,7 +161,7 @@ pub(crate) enum CallError {
     Io(#[from] std::io::Error),
     #[error(transparent)]
     Answer(#[from] shoal_transport::call::AnswerError),
-    #[error("answer a member of the raft group")]
+    #[error("failed to answer a member of the raft group")]
     Raft(#[from] shoal_raft_store::AnswerError),
 }
 

@@ -193,7 +193,7 @@ async fn connect(tls: ClusterTls, to: Peer) -> Result<Stream, PeerError> {
         source,
     };
     let reach = Reach::parse(&to.addr)
-        .ok_or_else(|| unreachable(io::Error::other("its address is not known")))?;
+        .ok_or_else(|| unreachable(io::Error::other("the manager's address is unknown")))?;
     let purpose = Purpose::Raft {
         to: to.id,
         lane: lane(to.lane),
@@ -372,7 +372,7 @@ async fn fill(stream: &mut Stream, read: &mut BytesMut, length: usize) -> io::Re
 }
 
 fn too_long(bytes: u64) -> io::Error {
-    let text = format!("a message of {bytes} bytes, at most {MAX_MESSAGE_BYTES} are allowed");
+    let text = format!("a message of {bytes} bytes exceeds the limit of {MAX_MESSAGE_BYTES}");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 

@@ -72,7 +72,7 @@ impl fmt::Display for NoQuorum {
         }
         write!(
             f,
-            "). Tasks run on, but nothing can be changed until {back}. For managers that are lost for good, see \
+            "). Tasks keep running, but nothing can be changed until {back}. For managers that are lost for good, see \
              \"Come back from the loss of the quorum\" in docs/operations.md"
         )
     }
@@ -140,7 +140,9 @@ fn show(port: &Port, lost: Option<NoQuorum>) {
         }
         match &lost {
             Some(lost) if shown.is_none() => tracing::warn!("{lost}"),
-            None => tracing::info!("enough managers answer again to elect a leader"),
+            None => {
+                tracing::info!("quorum restored: enough managers are reachable to elect a leader")
+            }
             Some(_) => {}
         }
         *shown = lost.map(Arc::new);
@@ -176,7 +178,7 @@ fn reason(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
         io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable => {
-            "no route to it".to_owned()
+            "no route to host".to_owned()
         }
         io::ErrorKind::TimedOut => "no answer".to_owned(),
         _ => error.to_string(),

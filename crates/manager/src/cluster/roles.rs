@@ -30,7 +30,7 @@ pub(crate) async fn run(port: Arc<Port>, stop: CancellationToken) {
                     tracing::warn!(
                         node.id = %node,
                         error = crate::error_chain(&error),
-                        "a node that is no manager any more is still in the raft group"
+                        "failed to remove a former manager from the raft group"
                     );
                 }
             }

@@ -35,13 +35,13 @@ pub enum ControlError {
     #[error("{}", no_leader(leader))]
     NoLeader { leader: Option<RaftId> },
     /// The change was sent to those that answer, so that it may be made when the others are back.
-    #[error("{lost}. The change may or may not take effect: look before you repeat it")]
+    #[error("{lost}. The change may or may not take effect: check before you retry")]
     NoQuorum { lost: Arc<NoQuorum> },
     #[error(
         "this node is not part of a swarm: run \"docker swarm init\" or \"docker swarm join\" first"
     )]
     NoCluster,
-    #[error("the cluster cannot take the change now")]
+    #[error("the cluster is unavailable")]
     Unavailable {
         #[source]
         source: Unavailable,
@@ -55,13 +55,15 @@ pub enum Unavailable {
     Write(ProposeError),
     #[error(transparent)]
     Read(ReadError),
-    #[error("other changes keep getting in between; try again")]
+    #[error("too many concurrent changes; try again")]
     Contention,
 }
 
 fn no_leader(leader: &Option<RaftId>) -> String {
     match leader {
-        Some(leader) => format!("this manager is not the leader, raft member {leader} is; ask it"),
+        Some(leader) => {
+            format!("this manager is not the leader; the leader is raft member {leader}")
+        }
         None => {
             "The swarm does not have a leader. It's possible that too few managers are online. \
                  Make sure more than half of the managers are online."
@@ -120,7 +122,7 @@ impl From<ProposeError> for ControlError {
             ProposeError::NotLeader { leader } => Self::NoLeader { leader },
             ProposeError::TooLarge { bytes, limit } => Self::invalid(
                 "",
-                format!("the request takes {bytes} bytes, at most {limit} are allowed"),
+                format!("the request is {bytes} bytes long, at most {limit} are allowed"),
             ),
             source => Self::Unavailable {
                 source: Unavailable::Write(source),

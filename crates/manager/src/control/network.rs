@@ -101,7 +101,7 @@ fn checked_network(
         check_upgraded(state, |_node| true, "encrypt networks")?;
     }
     if !spec.set_aside.is_empty() {
-        check_upgraded(state, |_node| true, "set addresses aside")?;
+        check_upgraded(state, |_node| true, "reserve auxiliary addresses")?;
     }
     validate::network(state, &spec)?;
     new_network(state, claims, id, spec)

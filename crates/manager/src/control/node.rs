@@ -95,7 +95,7 @@ impl Control {
                 self.check_demotion(raft).await?;
                 Err(ControlError::Precondition {
                     message: format!(
-                        "node {id} is still being taken out of the raft group after its demotion; try again in a moment"
+                        "node {id} is still being removed from the raft group after its demotion; try again in a moment"
                     ),
                 })
             }

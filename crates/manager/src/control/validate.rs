@@ -162,7 +162,7 @@ fn container(spec: &ContainerSpec) -> Checked {
     // What templates make of it is known when the task is there.
     if spec.hostname.len() > MAX_HOSTNAME && !spec.hostname.contains("{{") {
         let message = format!(
-            "a hostname of {} characters: at most {MAX_HOSTNAME} are allowed",
+            "the hostname has {} characters: at most {MAX_HOSTNAME} are allowed",
             spec.hostname.len()
         );
         return invalid("Hostname", message);
@@ -171,7 +171,7 @@ fn container(spec: &ContainerSpec) -> Checked {
         if let [kind] = health.test.as_slice()
             && kind != "NONE"
         {
-            let message = format!("the test {kind:?} names no command");
+            let message = format!("the health check {kind:?} has no command");
             return invalid("Healthcheck.Test", message);
         }
         for (name, value) in [
@@ -216,8 +216,7 @@ fn networks(state: &State, spec: &ServiceSpec) -> Checked {
     if spec.task.host_network && has_more {
         // Docker's words, which it says of the task.
         let message = "container cannot be disconnected from host network or connected to host network: a service in \
-                       it can be in no other, and its ports are its nodes' own (publish them with mode=host, or not at \
-                       all)";
+                       the host network cannot join other networks, and can publish ports only with mode=host";
         return Err(ControlError::invalid(FIELD, message));
     }
     let mut seen = BTreeSet::new();
@@ -233,7 +232,7 @@ fn networks(state: &State, spec: &ServiceSpec) -> Checked {
             return Err(ControlError::invalid(FIELD, message));
         }
         if !seen.insert(network.id) {
-            let message = format!("network {:?} is named more than once", network.spec.name);
+            let message = format!("network {:?} is listed more than once", network.spec.name);
             return Err(ControlError::invalid(FIELD, message));
         }
     }
@@ -260,7 +259,7 @@ fn targets<Id>(word: &str, field: &str, files: &[FileReference<Id>]) -> Checked 
         }
         for (owner, id) in [("UID", &file.uid), ("GID", &file.gid)] {
             if !id.is_empty() && id.parse::<u32>().is_err() {
-                let message = format!("{word} '{}': {owner} {id:?} is no number", file.name);
+                let message = format!("{word} '{}': {owner} {id:?} is not a number", file.name);
                 return Err(ControlError::invalid(field, message));
             }
         }
@@ -306,7 +305,7 @@ pub(super) fn network(state: &State, spec: &NetworkSpec) -> Checked {
     if !matches!(spec.driver.as_str(), "" | "overlay" | "bridge") {
         return Err(ControlError::invalid(
             "Driver",
-            format!("network driver {:?} is not known: use overlay", spec.driver),
+            format!("unknown network driver {:?}: use overlay", spec.driver),
         ));
     }
     let ipam = |field: &str, message: String| {
@@ -328,7 +327,7 @@ pub(super) fn network(state: &State, spec: &NetworkSpec) -> Checked {
         let mut nodes = state.nodes();
         if let Some(node) = nodes.find(|node| addresses(node).into_iter().any(is_inside)) {
             let message = format!(
-                "subnet {subnet} has the address of node {} ({}), which containers could not reach: choose another",
+                "subnet {subnet} contains the address of node {} ({}), which containers could then not reach: choose another subnet",
                 node.description.hostname, node.status.addr
             );
             return ipam("Subnet", message);

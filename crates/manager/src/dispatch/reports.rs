@@ -29,7 +29,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    tracing::warn!(error = %error, "reports of agents could not be committed");
+                    tracing::warn!(error = %error, "failed to commit the agents' reports");
                     tokio::select! {
                         () = tokio::time::sleep(RETRY) => {}
                         () = stop.cancelled() => return,
@@ -113,7 +113,7 @@ async fn commit_statuses(
             Err(error @ ProposeError::TooLarge { .. }) => {
                 // Repeating it would not help, and would hold up everybody else's.
                 for (task, report) in reports {
-                    tracing::warn!(%error, task.id = %task, "a report cannot be stored");
+                    tracing::warn!(%error, task.id = %task, "failed to store a task status; dropping it");
                     report.session.acknowledge(task, report.status.state);
                 }
             }

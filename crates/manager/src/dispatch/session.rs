@@ -46,17 +46,17 @@ const REST: u32 = 3;
 /// Why a session ended. Nobody has to do anything about any of these: the agent comes back.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SessionEnd {
-    #[error("the agent did not say who it is")]
+    #[error("the agent did not identify itself")]
     NoHello,
     #[error("refused: {reason}")]
     Refused { reason: String },
     #[error("refused: {}", unknown(*node))]
     Unknown { node: NodeId },
-    #[error("another manager leads")]
+    #[error("another manager is the leader")]
     Elsewhere { leader: Option<ManagerPeer> },
-    #[error("the agent left")]
+    #[error("the agent closed the session")]
     Left,
-    #[error("a newer session of the node took over, or this manager ceased to lead")]
+    #[error("the node opened a newer session, or this manager lost its leadership")]
     Superseded,
     #[error("the store is shut down")]
     Stopped,
@@ -229,15 +229,13 @@ async fn dismiss<S: AsyncWrite>(
 }
 
 fn unknown(node: NodeId) -> String {
-    format!(
-        "node {node} is not a member of this swarm (any more); leave the swarm and join it again"
-    )
+    format!("node {node} is not a member of this swarm; leave the swarm and join it again")
 }
 
 fn in_use(node: NodeId, addr: &str) -> String {
     format!(
-        "node {node} is another machine, at {addr}, which is connected; if this one's data root is a copy \
-         of that one's, leave the swarm here with --force and join it again"
+        "another machine, at {addr}, is already connected as node {node}; if this data root was copied \
+         from that machine, leave the swarm here with --force and join it again"
     )
 }
 

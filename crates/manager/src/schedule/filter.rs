@@ -195,7 +195,7 @@ pub(crate) fn unmet<'a>(
         has.saturating_sub(info.nano_cpus_used)
     };
     if cpus <= largest && !is_left(cpus, left_cpus) {
-        unmet.push("enough processors left".to_owned());
+        unmet.push("enough CPUs left".to_owned());
     }
     for resource in &asked.generic {
         let wanted = std::slice::from_ref(resource);
@@ -219,11 +219,7 @@ pub(crate) fn unmet<'a>(
     if cpus > largest {
         let whole =
             |nanos: u64| format!("{}.{:02}", nanos / 1_000_000_000, nanos / 10_000_000 % 100);
-        unmet.push(format!(
-            "{} processors (at most {})",
-            whole(cpus),
-            whole(largest)
-        ));
+        unmet.push(format!("{} CPUs (at most {})", whole(cpus), whole(largest)));
     }
     unmet
 }

@@ -429,7 +429,7 @@ mod tests {
         assert!(placed[0].is_ok() && placed[1].is_ok(), "{placed:?}");
         assert_eq!(
             placed[2],
-            Err("no suitable node (insufficient resources on 2 nodes): no node has enough processors left".to_owned())
+            Err("no suitable node (insufficient resources on 2 nodes): no node has enough CPUs left".to_owned())
         );
 
         let mut task = testing::task(1, 1);

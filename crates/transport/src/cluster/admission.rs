@@ -29,9 +29,9 @@ pub(super) enum Admission {
 /// Why a connection is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
-    #[error("no certificate was shown; only joining the swarm works without one")]
+    #[error("no certificate was presented; only a join request needs none")]
     NoCertificate,
-    #[error("the certificate is of swarm {theirs}, and this is {ours}")]
+    #[error("the certificate belongs to swarm {theirs}, but this is swarm {ours}")]
     OtherCluster { theirs: ClusterId, ours: ClusterId },
     #[error(
         "the certificate is valid from {validity}, and the clock here says {now}",
@@ -40,7 +40,7 @@ pub(super) enum Refusal {
     Clock { validity: Validity, now: Timestamp },
     #[error("node {node} is a worker, and only managers may do this")]
     Worker { node: NodeId },
-    #[error("this manager's release does not know what the connection is for; upgrade it")]
+    #[error("this manager's release does not support this type of connection; upgrade it")]
     Unknown,
 }
 

@@ -35,8 +35,8 @@ pub enum ConnectError {
     )]
     Fingerprint { addr: String, expected: [u8; 32] },
     #[error(
-        "the certificate that {addr} shows is signed by another CA than this node's: it is a \
-         manager of another swarm, or no manager"
+        "the certificate of {addr} is not signed by this node's CA: it is a \
+         manager of another swarm, or not a manager"
     )]
     ForeignCa {
         addr: String,
@@ -44,12 +44,12 @@ pub enum ConnectError {
         source: rustls::Error,
     },
     #[error(
-        "{addr} does not accept this node's certificate: it is signed by another CA than the one \
-         there. The swarm was made anew, or this node is of another one; to use it there, leave \
+        "{addr} does not accept this node's certificate: it is signed by a different \
+         CA. The swarm was recreated, or this node belongs to another swarm; leave \
          the swarm and join again"
     )]
     UnknownThere { addr: String },
-    #[error("{addr} is a manager of swarm {theirs}, and this node is of {ours}")]
+    #[error("{addr} is a manager of swarm {theirs}, but this node belongs to swarm {ours}")]
     ForeignCluster {
         addr: String,
         theirs: ClusterId,
@@ -79,7 +79,7 @@ pub enum ConnectError {
         theirs: Timestamp,
         ours: Timestamp,
     },
-    #[error("the certificate that {addr} shows is not a node's")]
+    #[error("the certificate of {addr} is not a node certificate")]
     Certificate {
         addr: String,
         #[source]
@@ -91,7 +91,7 @@ pub enum ConnectError {
         expected: NodeId,
         found: NodeId,
     },
-    #[error("{addr} is node {node}, which is a worker; only managers can be connected to")]
+    #[error("{addr} is node {node}, which is a worker; only managers accept connections")]
     Worker { addr: String, node: NodeId },
     #[error("{addr} refused the connection: {reason}")]
     Refused { addr: String, reason: String },
@@ -101,13 +101,13 @@ pub enum ConnectError {
         #[source]
         source: Option<io::Error>,
     },
-    #[error("{addr} answered in a way that this release does not understand")]
+    #[error("{addr} sent a response that this release cannot decode")]
     Answer {
         addr: String,
         #[source]
         source: ReceiveError,
     },
-    #[error("TLS with {addr}")]
+    #[error("failed to establish TLS with {addr}")]
     Tls {
         addr: String,
         #[source]
@@ -196,6 +196,6 @@ fn advice(validity: &Validity, here: Timestamp) -> &'static str {
     if here > validity.not_after {
         "Swarm certificates have expired. To replace them, leave the swarm and join again."
     } else {
-        "Set the clocks right: compare `date -u` on both machines."
+        "Synchronise the clocks: compare `date -u` on both machines."
     }
 }

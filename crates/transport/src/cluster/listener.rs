@@ -108,7 +108,7 @@ impl ClusterListener {
                         });
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept cluster connections");
+                        tracing::warn!(%error, "failed to accept a cluster connection");
                         time::sleep(ACCEPT_PAUSE).await;
                     }
                 },
@@ -120,21 +120,21 @@ impl ClusterListener {
 /// Why a connection came to nothing.
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
-    #[error("it was silent or slow for {} s", .0.as_secs_f32())]
+    #[error("the handshake timed out after {} s", .0.as_secs_f32())]
     Slow(Duration),
-    #[error("it closed before it said anything")]
+    #[error("the peer closed the connection without sending data")]
     Silent,
-    #[error("set up the connection: {0}")]
+    #[error("failed to set up the connection: {0}")]
     Socket(#[source] io::Error),
-    #[error("no TLS as nodes of this swarm speak it: {source}")]
+    #[error("the TLS handshake failed: {source}")]
     Tls { source: io::Error, tcp: TcpStream },
-    #[error("it does not speak the cluster port's protocol")]
+    #[error("the peer does not speak the cluster port's protocol")]
     Protocol,
-    #[error("its certificate is not a node's: {0}")]
+    #[error("the peer's certificate is not a node certificate: {0}")]
     Certificate(#[from] CertificateError),
-    #[error("it did not say what it wants: {0}")]
+    #[error("failed to read the connection's purpose: {0}")]
     Purpose(#[source] ReceiveError),
-    #[error("it closed before it was answered: {0}")]
+    #[error("failed to answer the peer: {0}")]
     Gone(#[source] SendError),
     #[error("{refusal}")]
     Refused {
@@ -148,10 +148,12 @@ impl Rejection {
     fn log(&self, remote: SocketAddr) {
         match self {
             // Port checks of load balancers and monitors do this all day.
-            Self::Silent => tracing::debug!(peer.addr = %remote, "port check"),
+            Self::Silent => {
+                tracing::debug!(peer.addr = %remote, "cluster connection closed without data, probably by a port check")
+            }
             // After this node stood still, all those who could not wait for it.
             Self::Tls { source, .. } if source.kind() == io::ErrorKind::UnexpectedEof => {
-                tracing::debug!(peer.addr = %remote, "it has hung up");
+                tracing::debug!(peer.addr = %remote, "the peer closed the cluster connection");
             }
             Self::Refused {
                 refusal,

@@ -63,7 +63,7 @@ pub(super) async fn connect(addr: &str) -> Result<TcpStream, ConnectError> {
         limit: CONNECT_LIMIT,
     };
     let Ok(found) = time::timeout(CONNECT_LIMIT, lookup_host(addr)).await else {
-        return Err(timeout("finding its address"));
+        return Err(timeout("resolving its name"));
     };
     let mut last = unreachable(io::Error::new(
         io::ErrorKind::NotFound,

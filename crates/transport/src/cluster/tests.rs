@@ -290,7 +290,7 @@ async fn nodes_of_another_ca_and_of_another_swarm_under_the_same_ca_are_told_apa
     let opened = open(&manager.addr, config, None, Purpose::Session, |_| Ok(())).await;
     let (_, admission, ()) = opened.expect("answered");
     let error = judge(&manager.addr, admission, Some(&neighbour)).expect_err("refused");
-    assert!(error.to_string().contains("is of swarm"), "{error}");
+    assert!(error.to_string().contains("belongs to swarm"), "{error}");
 }
 
 /// A client that trusts the manager, and shows a certificate that another root signed.
@@ -354,7 +354,7 @@ async fn clocks_hours_apart_are_named_with_both_clocks() {
     let manager = Manager::start(good(1)).await;
     for (credentials, advice) in [
         (expired(2), "leave the swarm and join again"),
-        (early(2), "Set the clocks right"),
+        (early(2), "Synchronise the clocks"),
     ] {
         let error = refused(&manager, &client(credentials.clone()), RAFT).await;
         assert!(matches!(error, ConnectError::ClockThere { .. }), "{error}");
@@ -697,8 +697,5 @@ async fn the_manager_logs_who_was_refused_and_why() {
         line.contains("only managers may do this") && line.contains("Raft"),
         "{line}"
     );
-    assert!(
-        text.contains("no TLS as nodes of this swarm speak it"),
-        "{text}"
-    );
+    assert!(text.contains("the TLS handshake failed"), "{text}");
 }

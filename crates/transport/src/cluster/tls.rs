@@ -115,7 +115,7 @@ pub(super) fn find_root<'c, 'd>(
 
 /// None of the server's certificates has the digest that the join token names.
 #[derive(Debug, thiserror::Error)]
-#[error("no certificate has the digest that the join token names")]
+#[error("no certificate matches the digest in the join token")]
 pub(super) struct OtherDigest;
 
 /// A root that cannot be used leaves the store empty, which trusts nobody.

@@ -16,9 +16,9 @@ const WORKER: &str = "swarm-worker";
 pub enum CertificateError {
     #[error("not an X.509 certificate")]
     Encoding,
-    #[error("the certificate's subject has no {0}, as a node's has")]
+    #[error("not a node certificate: its subject has no {0}")]
     Missing(&'static str),
-    #[error("the certificate's subject names {found:?} as {part}, which no node's does")]
+    #[error("not a node certificate: its subject has the invalid {part} {found:?}")]
     Foreign { part: &'static str, found: String },
 }
 

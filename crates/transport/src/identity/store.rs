@@ -37,13 +37,13 @@ const SEALED: &str = "SHOAL LOCKED KEY";
 pub enum CredentialsError {
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    #[error("the private key is not the certificate's")]
+    #[error("the private key does not match the certificate")]
     OtherKey,
     #[error("the certificate is not signed by the root certificate")]
     OtherRoot,
-    #[error("{path} is locked, and is read with the swarm's unlock key alone")]
+    #[error("{path} is locked; the swarm's unlock key is needed to read it")]
     Locked { path: PathBuf },
-    #[error("read {path}")]
+    #[error("failed to read {path}")]
     Read {
         path: PathBuf,
         #[source]
@@ -54,7 +54,7 @@ pub enum CredentialsError {
          certificates"
     )]
     Damaged { path: PathBuf, what: &'static str },
-    #[error("the credentials in {dir}")]
+    #[error("invalid credentials in {dir}")]
     Unfit {
         dir: PathBuf,
         #[source]
@@ -141,7 +141,7 @@ fn sweep(dir: &Path, keep: &str) {
             _ => fs::remove_file(entry.path()),
         };
         if let Err(error) = removed {
-            tracing::warn!(path = %entry.path().display(), %error, "old credentials stay behind");
+            tracing::warn!(path = %entry.path().display(), %error, "failed to remove old credentials");
         }
     }
 }
@@ -379,7 +379,7 @@ mod tests {
             );
         }
         for (file, text, expected) in [
-            (KEY, key, "not the certificate's"),
+            (KEY, key, "does not match the certificate"),
             (
                 CERTIFICATE,
                 pem(stranger.certificate()),

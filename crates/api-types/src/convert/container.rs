@@ -341,6 +341,8 @@ mod tests {
             "localhost:5000/x",
             "registry.example.com:443/a-b/c__d:x",
             "Host/x",
+            "library/nginx:latest",
+            &format!("ghcr.io/x/y-z_1@sha256:{digest}"),
             &format!("nginx:1.27@sha256:{digest}"),
             &format!("n@sha256:{digest}"),
         ] {
@@ -359,6 +361,7 @@ mod tests {
             "a..b",
             "a@sha256:1",
             "a@x",
+            "a@sha256:xyz",
             "a b",
             &digest,
             "a:b:c",

@@ -113,6 +113,11 @@ fn bad_services_are_refused_in_dockers_words_with_the_field() {
             "ContainerSpec: image reference must be provided (TaskTemplate.ContainerSpec.Image)",
         ),
         (
+            "TaskTemplate.Resources.Reservations.MemoryBytes".into(),
+            (1 << 20).into(),
+            "invalid memory value 1048576: Must be at least 4MiB (TaskTemplate.Resources.Reservations.MemoryBytes)",
+        ),
+        (
             "TaskTemplate.Resources.Limits.NanoCPUs".into(),
             1.into(),
             "invalid cpu value 0.000000001: Must be at least 0.001 (TaskTemplate.Resources.Limits.NanoCPUs)",

@@ -1,12 +1,11 @@
-//! The state as it will be once what has been decided so far is committed.
+//! A copy of the state with the changes that a planning pass has decided so far.
 
 use rand::{Rng, RngExt};
 use shoal_raft_store::{Change, Command, ObjectChange, Rejection, State};
 use shoal_types::{TaskId, Timestamp, Version, object::Task};
 
-/// A pass decides on this: each decision is applied at once by the same code that will apply the
-/// command, so what comes later in the pass sees what came earlier, and nothing is proposed that the
-/// state the pass began with refuses.
+/// Each change is applied at once, so later decisions of the pass see it, and a change that the state rejects is never
+/// proposed.
 pub(crate) struct Draft {
     pub(crate) state: State,
     pub(crate) now: Timestamp,
@@ -22,7 +21,7 @@ impl Draft {
         }
     }
 
-    /// Adds `change`; gives what it changes.
+    /// Adds `change`, and returns the changed objects.
     pub(crate) fn push(&mut self, change: Change) -> Result<Vec<ObjectChange>, Rejection> {
         let mut command = Command {
             at: self.now,
@@ -42,9 +41,8 @@ impl Draft {
         Ok(changed)
     }
 
-    /// Adds the creation of `task`, which nothing that is decided later in the pass depends on: it is
-    /// checked against the state, and not in it afterwards. No two of these may ask for the same
-    /// address.
+    /// Adds the creation of `task`. The task is checked but not inserted, so later decisions must not depend on it, and
+    /// no two such tasks may have the same address.
     pub(crate) fn create(&mut self, task: Box<Task>) -> Result<(), Rejection> {
         self.state.accepts(&task)?;
         self.changes.push(Change::CreateTask(task));

@@ -1,5 +1,5 @@
-//! The deciding parts of a manager for a simulation that brings its own time, log and network. It is
-//! no interface: it changes with what it shows.
+//! The manager's pure decision functions, for a simulation with its own clock, log and network. This is not a stable
+//! interface.
 
 use shoal_raft_store::State;
 use shoal_types::{ServiceId, spec::ServiceSpec};

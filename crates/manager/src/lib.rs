@@ -1,4 +1,4 @@
-//! The deciding half of a node.
+//! The manager: the part of a node that orchestrates the cluster.
 //!
 //! ```text
 //! Control ──────────────┐ commands          ┌──► Brain ──► commands
@@ -6,9 +6,8 @@
 //!              ▲        └──► store ──► state┤
 //!              └── assignments ◄────────────┘
 //! ```
-//! What it keeps true: every decision is a function of one state of the store and a time; only the
-//! leader decides; what is decided becomes real only as a committed command; a new leader goes on from
-//! the store alone. It knows no kernel and no HTTP.
+//! Every decision is a function of one state and a time. Only the leader decides, and a decision takes effect only as a
+//! committed command, so a new leader continues from the store alone. This crate knows neither the kernel nor HTTP.
 
 mod allocate;
 mod brain;
@@ -20,6 +19,7 @@ mod draft;
 #[doc(hidden)]
 pub mod for_simulation;
 mod hub;
+mod init;
 mod liveness;
 mod manager;
 mod orchestrate;
@@ -33,17 +33,17 @@ pub use cluster::{Missing, NoQuorum};
 pub use control::{
     ClusterSettings, Control, ControlError, DryRun, Rotation, Unavailable, new_unlock_key,
 };
+pub use init::{Founding, InitError, InitOptions};
 pub use liveness::LivenessConfig;
 pub use manager::{
-    ContainersError, Founding, InitError, InitOptions, Leader, LogsError, Manager, ManagerConfig,
-    OpenError, TakeOverError, Tuning,
+    ContainersError, Leader, LogsError, Manager, ManagerConfig, OpenError, TakeOverError, Tuning,
 };
-// What the answers of `Control` are made of, so that its users need not know the store.
+// The types in the results of `Control`, so that its users need not depend on the store.
 pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,
 };
 
-/// A map whose keys are ids. Managers draw those at random, so it takes no hash that withstands an attacker.
+/// A map keyed by ids. Managers generate those randomly, so a fast hash without collision resistance is safe.
 pub(crate) type IdMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
 /// An error with all its causes, in one line.

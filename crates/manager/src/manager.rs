@@ -1,51 +1,35 @@
-//! The manager half of a node: its store, its loops, and the handles on them.
+//! A running manager: its store, its background tasks, and the handle on them.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use rand::{RngExt, rng};
 use shoal_raft_store::{
-    BootstrapError, Change, Command, DataKey, MembershipError, ProposeError, RaftTuning, State,
-    StorageError, Store, StoreConfig,
+    Change, Command, DataKey, MembershipError, ProposeError, RaftTuning, StorageError, Store,
+    StoreConfig,
 };
 use shoal_transport::{
-    ca::{Authority, AuthorityError},
     cluster::{ClusterTls, Incoming},
-    identity::Identity,
     stream::Stream,
 };
 use shoal_types::{
-    ClusterId, NetworkId, NodeId, RaftId, TaskId,
-    object::{Cluster, ManagerStatus, Network, Node, NodeDescription, Trust},
-    spec::{Availability, Ipam, Ipv4Net, NetworkSpec, Role},
+    ClusterId, NodeId, RaftId, TaskId,
+    object::{Cluster, ManagerStatus},
     wire::{Farewell, LogOptions, ManagerPeer, MemberAnswer, MemberRequest, Open, Purpose},
 };
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    allocate::BRIDGE,
     clock::Clock,
     cluster::{self, Caller, NoQuorum, Port, Reach, TlsPeers},
-    control::{
-        Claims, Control, ControlError,
-        network::{first_host, new_network},
-    },
+    control::{Claims, Control},
     dispatch::{self, SessionEnd},
     hub::Hub,
+    init::{self, InitError, InitOptions},
     liveness::LivenessConfig,
     reconcile,
 };
-
-/// Address of the network that tasks without networks are in; the one Docker gives its bridge.
-const BRIDGE_SUBNET: &str = "172.17.0.0/16";
-
-/// Name of the network that published ports go through.
-const INGRESS: &str = "ingress";
-
-/// Docker's.
-const CERTIFICATE_LIFE: Duration = Duration::from_hours(24 * 90);
 
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -57,115 +41,27 @@ pub struct ManagerConfig {
     pub node: NodeId,
     /// This manager in the Raft group.
     pub raft: RaftId,
-    /// It has been opened before as this manager: if `dir` holds nothing, its state is lost.
+    /// This manager has run before, so an empty `dir` means that its state was lost.
     pub has_state: bool,
     pub tuning: Tuning,
-    /// What the state on disk is sealed under.
+    /// The key that encrypts the state on disk.
     pub key: DataKey,
-    /// How other managers are reached; `None` for one that stays alone (local mode).
+    /// The TLS configuration for connections to other managers; `None` in local mode.
     pub cluster: Option<ClusterTls>,
-    /// Goes on without the other members of a group that has lost its majority for good; see
-    /// [`Manager::take_over`].
+    /// Opens the store without the other members, to recover from a lost quorum. See [`Manager::take_over`].
     pub alone: bool,
 }
 
-/// What a new cluster begins with, before there is a manager.
-#[derive(Debug, Clone)]
-pub struct Founding {
-    pub cluster: ClusterId,
-    pub trust: Trust,
-    /// The first manager's own, X.509 DER.
-    pub certificate: Vec<u8>,
-}
-
-impl Founding {
-    /// Makes a certificate authority, and with it a manager's certificate for `node` with the key of
-    /// `signing_request`.
-    pub fn new(node: NodeId, signing_request: &[u8]) -> Result<Self, AuthorityError> {
-        let now = Clock::start().wall();
-        let cluster = ClusterId::from_random(rng().random());
-        let (root_certificate, root_key) = Authority::create(cluster, now);
-        let authority = Authority::open(&root_certificate, &root_key)?;
-        let identity = Identity {
-            node,
-            role: Role::Manager,
-            cluster,
-        };
-        let certificate = authority.issue(signing_request, &identity, now, CERTIFICATE_LIFE)?;
-        let trust = Trust {
-            root_certificate,
-            root_key,
-            worker_secret: rng().random(),
-            manager_secret: rng().random(),
-            certificate_life: CERTIFICATE_LIFE,
-            revoked: Vec::new(),
-        };
-        Ok(Self {
-            cluster,
-            trust,
-            certificate,
-        })
-    }
-}
-
-/// Times and sizes, with defaults that suit most clusters.
+/// Timeouts and sizes. The defaults suit most clusters.
 #[derive(Debug, Clone, Default)]
 pub struct Tuning {
     pub raft: RaftTuning,
     pub liveness: LivenessConfig,
 }
 
-/// How a new cluster is made.
-#[derive(Debug, Clone)]
-pub struct InitOptions {
-    /// Networks without a subnet take theirs from its pools; ingress takes the first.
-    pub cluster: Cluster,
-    /// This node, its first.
-    pub description: NodeDescription,
-    /// Address that other nodes see it at; empty in local mode.
-    pub addr: String,
-    /// `host:port` of its cluster listener; empty in local mode.
-    pub manager_addr: String,
-    pub availability: Availability,
-    /// Subnet of the network for tasks without one.
-    pub bridge_subnet: Ipv4Net,
-}
-
-impl InitOptions {
-    /// Docker's defaults for everything but the cluster and the node themselves.
-    pub fn new(founding: &Founding, description: NodeDescription) -> Self {
-        Self {
-            cluster: Cluster::new(founding.cluster, founding.trust.clone()),
-            description,
-            addr: String::new(),
-            manager_addr: String::new(),
-            availability: Availability::Active,
-            bridge_subnet: BRIDGE_SUBNET.parse().expect("written as a network"),
-        }
-    }
-}
-
 #[derive(Debug, thiserror::Error)]
 #[error("failed to open the cluster state")]
 pub struct OpenError(#[from] shoal_raft_store::OpenError);
-
-/// Why there is no new cluster.
-#[derive(Debug, thiserror::Error)]
-pub enum InitError {
-    #[error("{field}: {message}")]
-    Invalid {
-        field: &'static str,
-        message: String,
-    },
-    #[error("failed to start the raft group")]
-    Bootstrap(#[from] BootstrapError),
-    #[error("failed to store the new cluster")]
-    Propose(#[source] ProposeError),
-    #[error("failed to allocate the predefined networks")]
-    Networks(#[source] ControlError),
-    #[error("failed to set this manager's address in the raft group")]
-    Address(#[source] MembershipError),
-}
 
 /// A running manager. Copies share it.
 #[derive(Clone)]
@@ -233,10 +129,10 @@ impl Manager {
         })
     }
 
-    /// Makes a cluster of this one manager, or tells the id of the one it is in already.
+    /// Creates a cluster with this manager as its only node. If there is a cluster already, returns its id.
     pub fn init(&self, options: InitOptions) -> BoxFuture<'_, Result<ClusterId, InitError>> {
         Box::pin(async move {
-            check(&options)?;
+            init::check(&options)?;
             let store = &self.0.port.store;
             store.bootstrap().await?;
             if let Some(cluster) = store.state().cluster() {
@@ -251,8 +147,8 @@ impl Manager {
                 let told = store.set_address(self.0.raft, reach.to_string()).await;
                 told.map_err(InitError::Address)?;
             }
-            let changes = self.first_changes(options)?;
             let at = self.0.port.hub.clock.wall();
+            let changes = init::first_changes(options, self.0.node, self.0.raft, at)?;
             match store.propose(Command { at, changes }).await {
                 Ok(_applied) => Ok(id),
                 Err(error) => match store.state().cluster() {
@@ -264,8 +160,8 @@ impl Manager {
         })
     }
 
-    /// After it was opened alone: notes that this is the only manager, reached at `addr`, so that agents
-    /// come here and other managers ask for a place of their own when they come back.
+    /// Completes a recovery with [`ManagerConfig::alone`]: records this manager, at `addr`, as the only one. Agents
+    /// then connect here, and other managers must join the Raft group again.
     pub fn take_over<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, Result<(), TakeOverError>> {
         Box::pin(async move {
             let store = &self.0.port.store;
@@ -321,7 +217,7 @@ impl Manager {
         }
     }
 
-    /// The node that this manager is a half of.
+    /// Returns the id of this manager's node.
     pub fn node(&self) -> NodeId {
         self.0.node
     }
@@ -337,7 +233,7 @@ impl Manager {
                         node: self.0.node,
                         addr: None,
                     };
-                    // Dropping a session at any await is what a lost connection does, too.
+                    // A session may be dropped at any await, like one whose connection is lost.
                     let end = tokio::select! {
                         end = dispatch::serve(&port.store, &port.hub, Some(caller), stream) => end,
                         () = self.0.stop.cancelled() => SessionEnd::Stopped,
@@ -361,20 +257,20 @@ impl Manager {
         })
     }
 
-    /// Answers what this node itself asks for, without a connection: a leader whose address has changed
-    /// is not where the others would send it.
+    /// Handles this node's own membership request without a connection. A leader whose address has changed could not
+    /// reach itself at the stored one.
     pub fn answer_member(&self, request: MemberRequest) -> BoxFuture<'_, MemberAnswer> {
         Box::pin(
             async move { cluster::answer_member(&self.0.port, self.0.node, None, request).await },
         )
     }
 
-    /// Notes why this node is about to fall silent, if this manager leads.
+    /// Records that this node is about to disconnect, if this manager is the leader.
     pub fn answer_farewell(&self, farewell: Farewell) -> BoxFuture<'_, MemberAnswer> {
         Box::pin(async move { cluster::answer_farewell(&self.0.port, self.0.node, farewell).await })
     }
 
-    /// Whether there is another manager, which would lead after this one.
+    /// Returns whether the Raft group has other members.
     pub fn has_others(&self) -> bool {
         self.0.port.store.members().len() > 1
     }
@@ -387,7 +283,7 @@ impl Manager {
             && cluster::check_revoked(&state, incoming).is_ok()
     }
 
-    /// Who leads, as far as this manager knows.
+    /// Returns the leader, as far as this manager knows.
     pub fn leader(&self) -> Leader {
         let store = &self.0.port.store;
         if store.leadership().borrow().is_leader() {
@@ -396,13 +292,13 @@ impl Manager {
         cluster::leader(store).map_or(Leader::Unknown, Leader::At)
     }
 
-    /// What is known of the managers while too few of them answer to elect a leader.
+    /// Returns the unreachable managers while there is no quorum.
     pub fn no_quorum(&self) -> Option<Arc<NoQuorum>> {
         self.0.port.quorum.borrow().clone()
     }
 
-    /// Whether each manager answers, as the leader sees it, or this manager when there can be no leader; empty on managers
-    /// that do not lead.
+    /// Returns whether each manager is reachable, as seen by the leader, or by this manager if there is no quorum.
+    /// Empty on a follower.
     pub fn reachability(&self) -> BTreeMap<NodeId, bool> {
         let store = &self.0.port.store;
         if let Some(lost) = self.no_quorum() {
@@ -422,7 +318,7 @@ impl Manager {
         managers.collect()
     }
 
-    /// Waits until somebody leads, or for `limit`.
+    /// Waits until there is a leader, or for `limit`.
     pub fn wait_leader(&self, limit: Duration) -> BoxFuture<'_, Leader> {
         Box::pin(async move {
             let mut leadership = self.0.port.store.leadership();
@@ -440,7 +336,7 @@ impl Manager {
         })
     }
 
-    /// Waits until somebody else leads than `leader`, or nobody.
+    /// Waits until the leader is no longer `leader`.
     pub fn no_longer<'a>(&'a self, leader: &'a Leader) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let mut leadership = self.0.port.store.leadership();
@@ -453,8 +349,7 @@ impl Manager {
         })
     }
 
-    /// Output of a task, from the agent of the node it is on: [`shoal_types::wire::LogFrame`]s until the end of the
-    /// stream. Only the leader knows the agents.
+    /// Opens a stream of [`shoal_types::wire::LogFrame`]s from the task's node. Works only on the leader.
     pub fn task_logs<'a>(
         &'a self,
         task: &'a TaskId,
@@ -485,7 +380,7 @@ impl Manager {
         })
     }
 
-    /// A connection to a node's agent, over which that answers requests about its containers. Only the leader knows the agents.
+    /// Opens a connection to the container API of `node`. Works only on the leader.
     pub fn containers_of(&self, node: NodeId) -> BoxFuture<'_, Result<Stream, ContainersError>> {
         Box::pin(async move {
             let port = &self.0.port;
@@ -505,7 +400,7 @@ impl Manager {
         })
     }
 
-    /// Waits until this manager cannot go on because its disk failed, and gives the reason.
+    /// Waits until this manager's storage fails, and returns the error.
     pub fn failed(&self) -> BoxFuture<'_, StorageError> {
         self.0.port.store.failed()
     }
@@ -515,7 +410,7 @@ impl Manager {
         Box::pin(async move {
             self.0.stop.cancel();
             self.0.port.hub.end_term();
-            // The others then need not wait until they miss this one.
+            // This spares the other managers the election timeout.
             if let Err(error) = self.0.port.store.hand_over().await {
                 tracing::warn!(%error, "failed to transfer the leadership");
             }
@@ -524,59 +419,9 @@ impl Manager {
             self.0.port.store.shutdown().await;
         })
     }
-
-    /// The cluster, this node, and the predefined networks.
-    fn first_changes(&self, options: InitOptions) -> Result<Vec<Change>, InitError> {
-        let now = self.0.port.hub.clock.wall();
-        let mut node = Node::new(self.0.node, Role::Manager, options.description, now);
-        node.spec.availability = options.availability;
-        node.status.addr = options.addr;
-        node.manager = Some(ManagerStatus {
-            raft: self.0.raft,
-            addr: options.manager_addr,
-        });
-        let mut changes = vec![
-            Change::CreateCluster(Box::new(options.cluster)),
-            Change::CreateNode(Box::new(node)),
-        ];
-        // Each network is laid out on the state that the changes so far give.
-        let spec = |name: &str, driver: &str, subnet: Option<Ipv4Net>| NetworkSpec {
-            name: name.to_owned(),
-            driver: driver.to_owned(),
-            ingress: name == INGRESS,
-            ipam: Ipam {
-                subnet,
-                gateway: subnet.map(first_host),
-                range: None,
-            },
-            ..NetworkSpec::default()
-        };
-        for spec in [
-            spec(INGRESS, "overlay", None),
-            spec(BRIDGE, "bridge", Some(options.bridge_subnet)),
-        ] {
-            let mut draft = State::default();
-            let command = Command {
-                at: now,
-                changes: changes.clone(),
-            };
-            draft
-                .apply(shoal_types::Version(1), &command)
-                .map_err(|rejection| InitError::Networks(rejection.into()))?;
-            let network_id = NetworkId::from_random(rng().random());
-            let network =
-                new_network(&draft, &[], network_id, spec).map_err(InitError::Networks)?;
-            changes.push(Change::CreateNetwork(Box::new(Network {
-                // As in Docker, the ingress network may be replaced, for example by one with another subnet.
-                predefined: !network.spec.ingress,
-                ..network
-            })));
-        }
-        Ok(changes)
-    }
 }
 
-/// Who leads.
+/// The leader of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leader {
     Here,
@@ -584,7 +429,7 @@ pub enum Leader {
     Unknown,
 }
 
-/// Why a manager could not go on alone.
+/// Why a manager could not recover the cluster alone.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeOverError {
     #[error("this manager did not become the leader of its own group")]
@@ -597,7 +442,7 @@ pub enum TakeOverError {
     Propose(#[source] ProposeError),
 }
 
-/// Why there is no output of a task.
+/// Why a task's logs are unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum LogsError {
     #[error("task {task} not found")]
@@ -623,41 +468,4 @@ pub enum ContainersError {
         "node {hostname}, which has the container, runs Shoal {version}: upgrade it, or run the command on that node"
     )]
     Old { hostname: String, version: String },
-}
-
-fn check(options: &InitOptions) -> Result<(), InitError> {
-    let Cluster {
-        subnet_prefix,
-        address_pools: pools,
-        ..
-    } = &options.cluster;
-    let invalid = |field, message| Err(InitError::Invalid { field, message });
-    if !(1..=29).contains(subnet_prefix) {
-        let message = format!("subnets of /{subnet_prefix} cannot be used; choose 1 to 29");
-        return invalid("SubnetSize", message);
-    }
-    for (n, pool) in pools.iter().enumerate() {
-        if pool.prefix() > *subnet_prefix {
-            let message = format!("pool {pool} is smaller than one subnet of /{subnet_prefix}");
-            return invalid("DefaultAddrPool", message);
-        }
-        let earlier = &pools[..n];
-        if let Some(other) = earlier.iter().find(|other| other.overlaps(*pool)) {
-            return invalid(
-                "DefaultAddrPool",
-                format!("pools {other} and {pool} overlap"),
-            );
-        }
-        if pool.overlaps(options.bridge_subnet) {
-            let message = format!(
-                "pool {pool} overlaps {}, the subnet of the default bridge network",
-                options.bridge_subnet
-            );
-            return invalid("DefaultAddrPool", message);
-        }
-    }
-    if pools.is_empty() {
-        return invalid("DefaultAddrPool", "at least one pool is needed".to_owned());
-    }
-    Ok(())
 }

@@ -1,9 +1,9 @@
-//! Commands that may be too large for one entry of the log.
+//! Proposes commands that may exceed the size limit of a log entry.
 
 use shoal_raft_store::{Command, ProposeError, Store};
 
-/// Proposes `command`, in halves if it is too large for the log. A single change that is too large is
-/// left out: it would be so in every attempt, and everything else would wait for it for ever.
+/// Proposes `command`, and splits it if it is too large. A single change that is too large is dropped, because it would
+/// block all others forever.
 pub(crate) async fn in_parts(store: &Store, command: Command) -> Result<(), ProposeError> {
     let mut parts = vec![command];
     while let Some(mut command) = parts.pop() {

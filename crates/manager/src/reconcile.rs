@@ -14,10 +14,10 @@ use crate::{brain::Brain, hub::Hub, propose};
 
 /// A full pass repairs whatever a missed event left behind.
 pub const RESYNC: Duration = Duration::from_secs(30);
-/// Before trying again when the store could not take a command.
+/// The delay before a failed commit is retried.
 pub const RETRY: Duration = Duration::from_millis(200);
-/// Passes over what users changed begin at least so long after the one before, so that what many of
-/// them ask for at once shares a command. A pass that a task's end calls for does not wait.
+/// The minimum interval between passes, so that concurrent requests share a command. A pass after a task has started or
+/// ended does not wait.
 pub const GATHER: Duration = Duration::from_millis(4);
 
 /// Decides whenever this manager leads, until `stop`.
@@ -28,7 +28,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
         if let Leadership::Leader { term } = now {
             hub.start_term();
             tracing::info!(raft.term = term, "this manager is now the leader");
-            // Each arm only observes, except the term, which is over when another arm wins.
+            // The term ends when another arm completes. Those arms are cancel-safe.
             tokio::select! {
                 () = lead(&store, hub) => {}
                 () = hub.sessions.pulse() => {}
@@ -37,7 +37,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
             }
             hub.end_term();
             if *leadership.borrow() == now {
-                // The store refused to write; leadership will tell, or it will recover.
+                // The store refused a write. Wait for it to recover, or for the leadership to change.
                 tokio::select! {
                     () = tokio::time::sleep(RETRY) => {}
                     () = stop.cancelled() => return,
@@ -110,7 +110,7 @@ async fn lead(store: &Store, hub: &Hub) {
             Some(until(hub, resync_at)),
         ];
         let pause = pause.into_iter().flatten().min().unwrap_or(RESYNC);
-        // All arms only observe: what is not seen now is seen in the next round.
+        // All arms are cancel-safe: anything missed here is seen in the next iteration.
         tokio::select! {
             next = feed.recv() => match next {
                 Ok(commit) => observe(&mut brain, &commit, &mut hurry),
@@ -123,8 +123,8 @@ async fn lead(store: &Store, hub: &Hub) {
     }
 }
 
-/// The leader's time for decisions: the time of day, but never before what is dated already, and never
-/// slower than real time. Delays thus end even where clocks were set back.
+/// The leader's clock for decisions. It follows the wall clock, but is never behind the state's clock and never slower
+/// than real time, so delays expire even if the wall clock is set back.
 #[derive(Debug)]
 pub struct Pace {
     time: Timestamp,
@@ -149,7 +149,7 @@ impl Pace {
         self.advance(hub.clock.steady(), hub.clock.wall().max(state.clock()))
     }
 
-    /// The time of decisions at `steady`, on a state that dates nothing after `at_least`.
+    /// Returns the time for decisions at the monotonic time `steady`. The result is no earlier than `at_least`.
     pub fn advance(&mut self, steady: Timestamp, at_least: Timestamp) -> Timestamp {
         let passed = steady.since(self.steady);
         self.steady = steady;
@@ -169,7 +169,7 @@ fn until(hub: &Hub, at: Timestamp) -> Duration {
     at.since(hub.clock.steady())
 }
 
-/// Takes note of a commit, and of whether it leaves no time to wait for others.
+/// Passes a commit to `brain`, and sets `hurry` if the next pass should not wait.
 pub fn observe(brain: &mut Brain, commit: &Commit, hurry: &mut bool) {
     for change in &commit.changes {
         brain.observe(change);
@@ -184,7 +184,7 @@ pub fn observe(brain: &mut Brain, commit: &Commit, hurry: &mut bool) {
     }
 }
 
-/// Takes note of everything that is committed; false when the store is closed.
+/// Passes all pending commits to `brain`. Returns false if the store is closed.
 fn drain(feed: &mut Commits, brain: &mut Brain, store: &Store, hurry: &mut bool) -> bool {
     loop {
         match feed.try_recv() {

@@ -1,4 +1,4 @@
-//! Nodes that say why they are about to fall silent.
+//! Handles a node's notice that it is about to disconnect.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -12,8 +12,8 @@ use super::{CallError, Port};
 use crate::liveness;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Noting it takes one commit.
-const NOTED_WITHIN: Duration = Duration::from_millis(500);
+/// The time to wait for the node's new status to be committed.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn serve(
     port: &Port,
@@ -22,7 +22,8 @@ pub(super) async fn serve(
     stream: Stream,
 ) -> Result<(), CallError> {
     let respond = async |farewell| {
-        // A copy of the node's data root has its certificate, and is told to leave.
+        // A machine with a copy of the node's data root has its certificate, and must not affect the node's status when
+        // it leaves.
         let session = port.hub.sessions.get(caller.node);
         if session.is_some_and(|session| session.addr != Some(remote.ip().to_string())) {
             return MemberAnswer::Refused {
@@ -34,7 +35,8 @@ pub(super) async fn serve(
     Ok(cluster::answer(stream, REQUEST_TIMEOUT, respond).await?)
 }
 
-/// Answers when the state says it: this manager may be the one that ends, and the next leader has to know.
+/// Answers once the new status is committed, because this manager may be the one that stops, and the next leader must
+/// know.
 pub(crate) async fn answer(port: &Port, node: NodeId, farewell: Farewell) -> MemberAnswer {
     let mut states = port.store.watch();
     if !port.leads() {
@@ -48,7 +50,7 @@ pub(crate) async fn answer(port: &Port, node: NodeId, farewell: Farewell) -> Mem
         let known = state.node(&node);
         known.is_none_or(|node| liveness::is_noted(&node.status, farewell))
     });
-    match tokio::time::timeout(NOTED_WITHIN, noted).await {
+    match tokio::time::timeout(COMMIT_TIMEOUT, noted).await {
         Ok(_noted) => MemberAnswer::Done,
         Err(_elapsed) => MemberAnswer::Refused {
             reason: "timed out while storing the node's status".to_owned(),

@@ -1,4 +1,4 @@
-//! Nodes that want a certificate: new ones with a join token, known ones with the one they have.
+//! Issues certificates: to new nodes with a join token, and to members that renew theirs.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -16,11 +16,10 @@ use shoal_types::{
 use super::{CallError, Port, authority};
 use crate::dispatch;
 
-/// A node that asks says what at once.
+/// The time that a node has to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Certificates are good from an hour before they are made, and nothing of the cluster's depends on
-/// finer agreement than that.
+/// Certificates are backdated by an hour, and nothing else depends on closer agreement of the clocks.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_mins(30);
 
 pub(super) async fn join(port: &Port, remote: SocketAddr, stream: Stream) -> Result<(), CallError> {
@@ -54,7 +53,7 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
     });
     if let Err(error) = created.await {
         return match error {
-            // The node asks again, under another name.
+            // The node retries with a new id.
             shoal_raft_store::ProposeError::NotLeader { .. }
             | shoal_raft_store::ProposeError::Timeout => elsewhere(port),
             shoal_raft_store::ProposeError::Rejected(Rejection::Exists { .. }) => {
@@ -76,7 +75,7 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
     answer
 }
 
-/// The role that the request's secret gives, or why the node may not join.
+/// Returns the role for the request's secret, or the reason for refusing the node.
 fn check_join(state: &State, request: &JoinRequest, now: Timestamp) -> Result<Role, String> {
     let cluster = state.cluster().ok_or("the swarm is not initialised yet")?;
     let role = role_of(&cluster.trust, &request.secret)

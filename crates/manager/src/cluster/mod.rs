@@ -1,8 +1,7 @@
-//! What other nodes ask of a manager over the cluster port, and what it asks of other managers.
+//! Serves other nodes' requests on the cluster port, and connects to other managers.
 //!
-//! The transport has checked that the caller holds a certificate of this cluster, and a manager's for
-//! what only managers may ask. Whether the node still is what its certificate says is checked here,
-//! against the state.
+//! The transport has verified the caller's certificate and its role. This module checks against the state that the node
+//! still has that role.
 
 mod ended;
 mod farewell;
@@ -47,28 +46,28 @@ use crate::{
     hub::Hub,
 };
 
-/// What the cluster port needs of its manager.
+/// The parts of the manager that the cluster port uses.
 pub(crate) struct Port {
     pub(crate) store: Store,
     pub(crate) hub: Arc<Hub>,
     /// `None` in local mode.
     pub(crate) tls: Option<ClusterTls>,
-    /// Nodes that were managers and call as if they were, and when that was told last.
+    /// Former managers whose requests were refused, and when that was last logged.
     pub(crate) refused: Mutex<BTreeMap<NodeId, Instant>>,
     /// Set while too few managers answer to elect a leader.
     pub(crate) quorum: watch::Sender<Option<Arc<NoQuorum>>>,
     pub(crate) claims: Claims,
 }
 
-/// A node that has not heard yet that it is no manager any more calls several times a second.
-const TELL_AGAIN: Duration = Duration::from_mins(10);
+/// A demoted node that does not know it yet calls several times a second, so its refusals are logged only this often.
+const LOG_INTERVAL: Duration = Duration::from_mins(10);
 
 impl Port {
-    /// Whether a refusal of this node is worth telling.
+    /// Returns whether a refusal of this node should be logged.
     fn is_news(&self, node: Option<NodeId>) -> bool {
         let Some(node) = node else { return true };
         let mut refused = self.refused.lock();
-        refused.retain(|_, told| told.elapsed() < TELL_AGAIN);
+        refused.retain(|_, told| told.elapsed() < LOG_INTERVAL);
         let is_news = !refused.contains_key(&node);
         refused.entry(node).or_insert_with(Instant::now);
         is_news
@@ -112,7 +111,7 @@ impl Port {
             (Purpose::Farewell, Some(caller)) => {
                 farewell::serve(self, &caller, remote, stream).await
             }
-            // The API is served by whoever wired this manager.
+            // The daemon serves API connections itself.
             (Purpose::Api, _) | (_, None) => Err(CallError::Unauthorised),
         };
         if let Err(error) = result {
@@ -142,11 +141,11 @@ pub(crate) fn log_session(node: NodeId, end: &SessionEnd) {
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) node: NodeId,
-    /// Where it calls from; `None` within this process.
+    /// The node's address; `None` within this process.
     pub(crate) addr: Option<String>,
 }
 
-/// Why a call got no answer.
+/// Why a request was not answered.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("the caller is not authorized for this request")]
@@ -182,9 +181,8 @@ pub(crate) fn leader(store: &Store) -> Option<ManagerPeer> {
     })
 }
 
-/// What only managers may do is done by whoever holds a manager's certificate: a member of the Raft
-/// group that lags behind cannot ask its state who the managers are. But that somebody is no manager
-/// any more never ceases to be true for the certificates from before.
+/// Refuses a manager certificate that was revoked. The check cannot require the node to be a manager in the state,
+/// because this member may lag behind. A revocation, however, stays true for all earlier certificates.
 pub(crate) fn check_revoked(state: &State, incoming: &Incoming) -> Result<(), CallError> {
     let for_managers = matches!(
         incoming.purpose,
@@ -196,7 +194,7 @@ pub(crate) fn check_revoked(state: &State, incoming: &Incoming) -> Result<(), Ca
     };
     let revoked = state.cluster().is_some_and(|cluster| {
         let revoked = cluster.trust.revoked.iter();
-        // Certificates say their second only.
+        // Certificates have a resolution of one second.
         let is_before = |at: Timestamp| issued.0 < at.0 - at.0.rem_euclid(1_000_000_000);
         revoked
             .filter(|revoked| revoked.node == identity.node)

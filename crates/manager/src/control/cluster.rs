@@ -1,4 +1,4 @@
-//! What an operator changes of the cluster itself.
+//! Requests that change the cluster's settings and rotate its secrets.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,18 +11,18 @@ use shoal_types::{
 
 use super::{error::ControlError, handle::Control};
 
-/// For a cluster that is to be locked from now on.
+/// Generates an unlock key.
 pub fn new_unlock_key() -> UnlockKey {
     UnlockKey(rng().random())
 }
 
-/// What an operator may change of the cluster.
+/// The cluster settings that users can change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterSettings {
     pub labels: BTreeMap<String, String>,
-    /// Tasks kept for each slot, the running one included; negative: all.
+    /// See [`Cluster::task_history_limit`].
     pub task_history_limit: i64,
-    /// How long a node's certificate is good for.
+    /// The validity period of node certificates.
     pub certificate_life: Duration,
     /// See [`Cluster::HEARTBEAT_PERIOD`].
     pub heartbeat_period: Duration,
@@ -31,12 +31,12 @@ pub struct ClusterSettings {
     pub autolock: bool,
 }
 
-/// Which secrets of the cluster are to be new ones.
+/// Selects the secrets to rotate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rotation {
-    /// In the join token of workers.
+    /// The join token for workers.
     pub worker: bool,
-    /// In the join token of managers.
+    /// The join token for managers.
     pub manager: bool,
     /// The unlock key, if the cluster is locked.
     pub unlock_key: bool,
@@ -71,7 +71,7 @@ impl Control {
         .await
     }
 
-    /// Gives the cluster new secrets, if it is still at `version`.
+    /// Rotates the selected secrets, if the cluster is still at `version`.
     pub async fn rotate(&self, version: Version, which: Rotation) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
         let cluster = state.cluster().ok_or(ControlError::NoCluster)?;

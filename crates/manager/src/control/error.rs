@@ -1,4 +1,4 @@
-//! Why a request was not carried out, in Docker's words where Docker has some.
+//! The errors of the control API. The messages are Docker's, where Docker has one.
 
 use std::{fmt, sync::Arc};
 
@@ -9,7 +9,7 @@ use crate::cluster::NoQuorum;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// The request itself is wrong; `field` is the path of what has to change.
+    /// The request is invalid. `field` is the path of the offending field.
     #[error("{message}")]
     Invalid { field: String, message: String },
     #[error("{kind} {reference} not found")]
@@ -27,14 +27,14 @@ pub enum ControlError {
     /// The object has been written since the version that the request names.
     #[error("update out of sequence")]
     OutOfSequence { kind: Kind, id: String },
-    /// Not now: the object or the cluster would have to be in another state.
+    /// The request is not possible in the current state of the object or the cluster.
     #[error("{message}")]
     Precondition { message: String },
     #[error("{message}")]
     NotSupported { message: String },
     #[error("{}", no_leader(leader))]
     NoLeader { leader: Option<RaftId> },
-    /// The change was sent to those that answer, so that it may be made when the others are back.
+    /// There is no quorum. The change may still be committed when enough managers return.
     #[error("{lost}. The change may or may not take effect: check before you retry")]
     NoQuorum { lost: Arc<NoQuorum> },
     #[error(
@@ -48,7 +48,7 @@ pub enum ControlError {
     },
 }
 
-/// What is wrong with the store.
+/// Why the store cannot serve a request.
 #[derive(Debug, thiserror::Error)]
 pub enum Unavailable {
     #[error(transparent)]

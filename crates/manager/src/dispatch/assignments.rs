@@ -1,4 +1,4 @@
-//! What one node is to run and know, as a function of the state.
+//! Computes a node's assignments from the state.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
@@ -14,27 +14,27 @@ use shoal_types::{
     },
 };
 
-/// Bits of a generation that count versions; those above count epochs.
+/// The number of low bits of a generation that hold the version. The higher bits hold the epoch.
 const VERSION_BITS: u32 = 48;
 
-/// The state's version, which every leader goes on from, after the epoch, since the first of a new one
-/// may be an older version than the last of the one before.
+/// Returns the generation of `state`. The epoch takes precedence, because a recovered cluster may restart from an older
+/// version.
 fn generation(state: &State) -> Generation {
     let epoch = state.cluster().map_or(0, |cluster| cluster.epoch);
     Generation(u64::from(epoch) << VERSION_BITS | state.version().0)
 }
 
-/// Networks as nodes need to know them, made once for a state and shared by all nodes.
+/// A cache of network assignments, computed once per state and shared by all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Networks {
-    /// The newest state that anybody has asked for.
+    /// The newest state that was requested.
     newest: Option<Arc<State>>,
     made: BTreeMap<NetworkId, Arc<NetworkAssignment>>,
 }
 
 impl Networks {
-    /// `state`, or a newer one that another node's set was made from: going back and forth between the two would make
-    /// everything anew each time.
+    /// Returns `state`, or a newer one that is already cached. Alternating between two states would recompute
+    /// everything each time.
     pub(crate) fn newest(&mut self, state: &Arc<State>) -> Arc<State> {
         if let Some(known) = &self.newest
             && known.version() >= state.version()
@@ -45,7 +45,7 @@ impl Networks {
             let Some(network) = state.network(id) else {
                 return false;
             };
-            // One that is as it was before stays the same allocation.
+            // An unchanged network keeps its allocation, so that sets can be compared by pointer.
             let now = network_assignment(state, network);
             if **made != now {
                 *made = Arc::new(now);
@@ -55,7 +55,7 @@ impl Networks {
         self.newest.insert(state.clone()).clone()
     }
 
-    /// The network as it is in `state`, the newest.
+    /// Returns the assignment of `network`. `state` must be the newest state.
     fn get(&mut self, state: &State, network: &Network) -> Arc<NetworkAssignment> {
         let made = self.made.entry(network.id);
         made.or_insert_with(|| Arc::new(network_assignment(state, network)))
@@ -63,12 +63,13 @@ impl Networks {
     }
 }
 
-/// Everything `node` needs.
+/// Returns the assignments of `node`.
 pub fn assignments(state: &State, node: NodeId) -> Assignments {
     assignments_with(&mut Networks::default(), state, node)
 }
 
-/// What a node that was removed is to run: nothing. It may go on asking, and be told why it is refused.
+/// Returns the empty set for a removed node. It lists the managers, so that the node can reconnect and learn why it is
+/// refused.
 pub(super) fn nothing(state: &State) -> Assignments {
     Assignments {
         generation: generation(state),
@@ -77,7 +78,7 @@ pub(super) fn nothing(state: &State) -> Assignments {
     }
 }
 
-/// Everything `node` needs.
+/// Returns the assignments of `node`.
 pub(crate) fn assignments_with(shared: &mut Networks, state: &State, node: NodeId) -> Assignments {
     let tasks: Vec<Arc<Task>> = state
         .tasks_on(node)
@@ -148,9 +149,8 @@ pub(crate) fn managers(state: &State) -> Vec<ManagerPeer> {
     state.nodes().filter_map(peer).collect()
 }
 
-/// The other nodes that take part in cluster networks, until they are removed. Where only the daemon is down, connections that came
-/// in by the node go on, and so do its containers. Nodes of the release before could not read their keys, and have no encrypted
-/// networks.
+/// Returns the data path addresses of the other nodes. Nodes that are down are included, because their containers and
+/// connections may outlive their daemon. Keys are sent only `with_keys`, because release 0.1.0 cannot read them.
 fn peers(state: &State, node: NodeId, with_keys: bool) -> Vec<DataPeer> {
     let others = state.nodes().filter(|other| other.id != node);
     let peer = |other: &Arc<Node>| {
@@ -167,13 +167,13 @@ fn peers(state: &State, node: NodeId, with_keys: bool) -> Vec<DataPeer> {
     others.filter_map(peer).collect()
 }
 
-/// The node has something to do or to undo for the task, or keeps its output: an ended task stays in
-/// the set until its record is reaped.
+/// Returns whether the task belongs in its node's set. An ended task stays until it is reaped, so that the node keeps
+/// its logs.
 fn is_assigned(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned
 }
 
-/// A task that takes new connections. One on a node that is down does not, whatever it was told to do.
+/// Returns whether the task should receive new connections. A task on a node that is down does not.
 fn is_backend(state: &State, task: &Task, node: NodeId) -> bool {
     task.desired.wants_run() && is_up(state, task, node)
 }
@@ -186,7 +186,7 @@ fn is_up(state: &State, task: &Task, node: NodeId) -> bool {
 
 fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
     let mut endpoints = Vec::new();
-    // Also those without a task or an address: their names stay theirs.
+    // Services without a task or an address are included, so that their names stay reserved.
     let mut services: BTreeMap<ServiceId, NetworkService> = state
         .services_in(network.id)
         .filter(|service| is_member(network, service))
@@ -256,7 +256,7 @@ fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
     }
 }
 
-/// A user's container as others in the network find it.
+/// Returns the endpoint of a standalone container.
 fn container(node: NodeId, addr: Ipv4Addr, wish: &ContainerWish) -> NetworkEndpoint {
     let mut names = wish.names.iter().cloned();
     NetworkEndpoint {
@@ -268,7 +268,7 @@ fn container(node: NodeId, addr: Ipv4Addr, wish: &ContainerWish) -> NetworkEndpo
     }
 }
 
-/// What a task that names its host calls it. One whose template cannot be filled in gets no container.
+/// Returns the hostname from the task's spec, with templates expanded. If expansion fails, the task gets no container.
 fn hostname(state: &State, task: &Task) -> String {
     let named = &task.spec.container.hostname;
     let node = task.node.and_then(|node| state.node(&node));
@@ -278,7 +278,7 @@ fn hostname(state: &State, task: &Task) -> String {
     }
 }
 
-/// The service can be found in the network: it names it, or publishes ports through it.
+/// Returns whether the service is attached to the network, or publishes ports through it.
 fn is_member(network: &Network, service: &Service) -> bool {
     let named = service
         .spec

@@ -1,4 +1,4 @@
-//! Committing what agents report: one command for all that came in while the last one was committed.
+//! Commits the agents' reports. All reports that arrive during one commit share the next command.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,9 +11,9 @@ use crate::{
     propose,
 };
 
-/// Statuses in one command.
+/// The maximum number of statuses in one command.
 const BATCH: usize = 1000;
-/// Before trying again when the store could not take a command.
+/// The delay before a failed commit is retried.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Commits reports until `stop`.
@@ -40,7 +40,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
     }
 }
 
-/// Commits one batch; tells whether there was anything to commit.
+/// Commits one batch, and returns whether there was anything to commit.
 async fn commit(store: &Store, hub: &Hub) -> Result<bool, ProposeError> {
     let described = commit_descriptions(store, hub).await?;
     let reports = hub.reports.take_statuses(BATCH);
@@ -57,7 +57,7 @@ async fn commit(store: &Store, hub: &Hub) -> Result<bool, ProposeError> {
 
 async fn commit_descriptions(store: &Store, hub: &Hub) -> Result<bool, ProposeError> {
     let mut descriptions = hub.reports.take_descriptions();
-    // A node that was removed meanwhile needs none, and must not stand in the way of the others.
+    // The description of a removed node would make the whole command fail.
     let state = store.state();
     descriptions.retain(|node, _| state.node(node).is_some());
     if descriptions.is_empty() {
@@ -72,7 +72,7 @@ async fn commit_descriptions(store: &Store, hub: &Hub) -> Result<bool, ProposeEr
         Ok(()) => Ok(true),
         Err(ProposeError::NotLeader { .. } | ProposeError::Stopped) => Ok(false),
         Err(ProposeError::Rejected(_)) => {
-            // One of the nodes went just now; without it they are taken.
+            // A node was removed just now. The next attempt omits it.
             hub.reports.requeue_descriptions(descriptions);
             Ok(true)
         }
@@ -83,8 +83,7 @@ async fn commit_descriptions(store: &Store, hub: &Hub) -> Result<bool, ProposeEr
     }
 }
 
-/// Commits `reports`, in halves if they are too large for one command. What could not be committed is
-/// given back.
+/// Commits `reports`, and splits them if they are too large for one command. Requeues those that are not committed.
 async fn commit_statuses(
     store: &Store,
     hub: &Hub,
@@ -111,7 +110,7 @@ async fn commit_statuses(
                 parts.push(reports);
             }
             Err(error @ ProposeError::TooLarge { .. }) => {
-                // Repeating it would not help, and would hold up everybody else's.
+                // A retry would fail again, and block all other reports.
                 for (task, report) in reports {
                     tracing::warn!(%error, task.id = %task, "failed to store a task status; dropping it");
                     report.session.acknowledge(task, report.status.state);

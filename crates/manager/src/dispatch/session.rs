@@ -1,7 +1,7 @@
-//! One agent's session: its checks, its assignments, its reports.
+//! Serves one agent's session: admits the agent, sends its assignments and receives its reports.
 //!
-//! Assignments are made from the newest state when there is room to send them, so a slow agent gets
-//! fewer sets, never a queue of old ones.
+//! Assignments are computed from the newest state when the connection can take them, so a slow agent gets fewer sets
+//! and never a backlog.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,22 +28,22 @@ use crate::{
     hub::{Hub, Session},
 };
 
-/// An agent says who it is at once.
+/// The time that an agent has to send its first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// A manager that has just started needs a moment to know whether it leads.
+/// The time that a starting manager has to learn whether it is the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer explanations are cut: they are for people, and every one of them is replicated.
+/// Longer status messages are truncated, because every one of them is replicated.
 const MAX_TEXT_BYTES: usize = 4096;
-/// Commits come in groups; a set for each would tell the agent the same thing many times.
+/// Commits come in bursts. This delay lets one set cover a burst.
 const COALESCE: Duration = Duration::from_millis(2);
-/// Between two looks at what a node is to know, for each node that there is: one takes about so long, and however many nodes
-/// there are, the leader has time for other things.
-const SHARE: Duration = Duration::from_micros(50);
-/// The same for one node, in measures of what the last look took: with ten times as many tasks, each of which is news, there are
-/// not ten times as many looks that take ten times as long.
-const REST: u32 = 3;
+/// The pause between two computations of a node's assignments, per connected node. One takes about this long, so the
+/// leader's load stays bounded as the cluster grows.
+const PAUSE_PER_NODE: Duration = Duration::from_micros(50);
+/// The pause is also at least this multiple of the last computation's duration, so that the load does not grow
+/// quadratically with a node's tasks.
+const PAUSE_FACTOR: u32 = 3;
 
-/// Why a session ended. Nobody has to do anything about any of these: the agent comes back.
+/// Why a session ended. None of these needs action, because the agent reconnects.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SessionEnd {
     #[error("the agent did not identify itself")]
@@ -69,8 +69,7 @@ pub(crate) enum SessionEnd {
 type ToAgent<S> = Sender<ManagerMessage, S>;
 type FromAgent<S> = Receiver<AgentMessage, S>;
 
-/// Serves one agent until either side has enough. `caller` is what its certificate says; an agent of
-/// this process has none.
+/// Serves one agent until either side ends the session. `caller` is the identity in its certificate.
 pub(crate) async fn serve<S>(
     store: &Store,
     hub: &Hub,
@@ -134,7 +133,7 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let period = hub.sessions.heartbeat_period(&store.state());
     if let Some(rival) = hub.sessions.rival(node, period).await {
         let state = store.state();
-        // The agent of this process calls from nowhere.
+        // The agent in this process has no address, so use the node's.
         let known = || state.node(&node).map(|node| node.status.addr.clone());
         let addr = rival.addr.clone().or_else(known).unwrap_or_default();
         return Err(SessionEnd::Refused {
@@ -144,7 +143,7 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let state = store.state();
     let known = state.node(&node);
     let was_down = known.is_some_and(|known| known.status.state == NodeState::Down);
-    // Not before: it may have been another machine's.
+    // Stored only now, because a refused agent's description may be another machine's.
     if known.is_some_and(|known| known.description != description) {
         hub.reports.add_description(node, description);
     }
@@ -158,20 +157,20 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     Ok((session, period))
 }
 
-/// Asks for heartbeats, spread out so that a thousand agents do not speak in the same instant.
+/// Returns a request for heartbeats. The period has jitter, so that agents do not all send at once.
 fn welcome_for(period: Duration) -> ManagerMessage {
     let heartbeat = period.mul_f64(rng().random_range(0.9..=1.0));
     ManagerMessage::Welcome { heartbeat }
 }
 
-/// A manager that has just started, or hears of no leader, waits a moment for it to be known.
+/// Fails unless this manager is the leader. Waits briefly if no leader is known yet.
 async fn must_lead(store: &Store, hub: &Hub) -> Result<(), SessionEnd> {
     let mut leading = hub.sessions.leading();
     let mut leadership = store.leadership();
     let outcome = timeout(LEADER_TIMEOUT, async {
         loop {
             if *leading.borrow_and_update() {
-                // In a swarm that is being made, nobody is a member yet.
+                // While the swarm is being created, it has no members yet.
                 let mut states = store.watch();
                 let made = states.wait_for(|state| state.cluster().is_some()).await;
                 return made.map(drop).map_err(|_| SessionEnd::Stopped);
@@ -182,7 +181,7 @@ async fn must_lead(store: &Store, hub: &Hub) -> Result<(), SessionEnd> {
                     leader: Some(leader),
                 });
             }
-            // Both only observe.
+            // Both arms are cancel-safe.
             tokio::select! {
                 changed = leading.changed() => changed.map_err(|_| SessionEnd::Stopped)?,
                 changed = leadership.changed() => changed.map_err(|_| SessionEnd::Stopped)?,
@@ -207,8 +206,8 @@ fn check_node(
     })
 }
 
-/// Ends what a node still runs that is not a member any more, and tells it why. By the generation, a node
-/// that knows a newer state than this manager, where it is a member, takes no notice.
+/// Sends a removed node an empty set, which stops its tasks, and the reason. A node that has seen a newer state than
+/// this manager ignores the set because of its generation.
 async fn dismiss<S: AsyncWrite>(
     store: &Store,
     node: NodeId,
@@ -250,16 +249,16 @@ async fn converse<S>(
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    // Whichever ends first ends the session; the other half is dropped with its stream, so nothing
-    // that it was in the middle of can be taken for whole.
+    // The first half to finish ends the session. The other is dropped with its stream, so no partial message is ever
+    // processed.
     tokio::select! {
-        end = listen(hub, session, from_agent) => end,
-        end = tell(store, hub, session, period, to_agent) => end,
+        end = receive_messages(hub, session, from_agent) => end,
+        end = send_messages(store, hub, session, period, to_agent) => end,
         () = session.ended.cancelled() => SessionEnd::Superseded,
     }
 }
 
-async fn listen<S: AsyncRead>(
+async fn receive_messages<S: AsyncRead>(
     hub: &Hub,
     session: &Arc<Session>,
     mut from_agent: FromAgent<S>,
@@ -273,7 +272,7 @@ async fn listen<S: AsyncRead>(
         session.note_heard();
         hub.sessions.heard(session.node);
         match message {
-            // An agent of this process cannot outlive its manager, and needs no sign of life.
+            // The agent in this process cannot outlive its manager, so it needs no answer.
             AgentMessage::Heartbeat if session.addr.is_none() => {}
             AgentMessage::Heartbeat => session.heartbeat.notify_one(),
             AgentMessage::Hello { description, .. } | AgentMessage::Description(description) => {
@@ -291,7 +290,7 @@ async fn listen<S: AsyncRead>(
     }
 }
 
-async fn tell<S: AsyncWrite>(
+async fn send_messages<S: AsyncWrite>(
     store: &Store,
     hub: &Hub,
     session: &Arc<Session>,
@@ -304,7 +303,7 @@ async fn tell<S: AsyncWrite>(
     let mut stops = Stops::default();
     let mut looked = Instant::now();
     let mut took = Duration::ZERO;
-    // When to look at the newest state, if there is one that was not looked at.
+    // When to compute the assignments next, if the state has changed.
     let mut look_at = Some(looked);
     loop {
         let mut messages = Vec::new();
@@ -351,11 +350,10 @@ async fn tell<S: AsyncWrite>(
         }
         let last_call = stops.end().filter(|_| look_at.is_none());
         let next_look = || {
-            let share = (SHARE * hub.sessions.count()).max(took + took * REST);
+            let share = (PAUSE_PER_NODE * hub.sessions.count()).max(took + took * PAUSE_FACTOR);
             Some((looked + share).max(Instant::now() + COALESCE))
         };
-        // All arms only observe, so dropping one loses nothing: a notification that was not taken stays, and a state that
-        // was not seen is seen next time.
+        // All arms are cancel-safe: notifications and unseen states are kept for the next iteration.
         tokio::select! {
             changed = states.changed(), if look_at.is_none() => {
                 if changed.is_err() {
@@ -364,13 +362,13 @@ async fn tell<S: AsyncWrite>(
                 look_at = next_look();
             }
             () = sleep_until(look_at.unwrap_or(looked)), if look_at.is_some() => {}
-            // This one lives as long as the hub.
+            // The sender lives as long as the hub, so this cannot fail.
             _ = caught_up.changed(), if last_call.is_some() => look_at = next_look(),
             () = sleep_until(last_call.unwrap_or(looked)), if last_call.is_some() => look_at = last_call,
             () = session.outbox_filled.notified() => {}
             () = session.heartbeat.notified() => {
-                // A kernel goes on to take what is sent to a process that stands still: only an answer
-                // tells an agent that it is heard.
+                // The kernel of a stalled process still accepts data, so only an answer shows the agent that the
+                // manager is alive.
                 let answer = ManagerMessage::StatusAccepted(Vec::new());
                 if let Err(error) = to_agent.send(&answer).await {
                     return error.into();
@@ -380,7 +378,7 @@ async fn tell<S: AsyncWrite>(
     }
 }
 
-/// What to tell a node that was sent `last` in this session, when `next` is what it is to run and know.
+/// Returns the message that brings a node from `last`, the previous set of this session, to `next`.
 pub fn news(last: Option<&Assignments>, next: &Assignments) -> Option<ManagerMessage> {
     match last {
         None => Some(ManagerMessage::Assignments(next.clone())),
@@ -392,8 +390,8 @@ pub fn news(last: Option<&Assignments>, next: &Assignments) -> Option<ManagerMes
     }
 }
 
-/// Whether the sets differ in nothing that the node acts on: neither the generation nor what became
-/// of a task, which the node knows best, is worth sending everything again.
+/// Returns whether the sets are equal in everything that the node acts on. This ignores the generation and the tasks'
+/// statuses.
 fn same_content(a: &Assignments, b: &Assignments) -> bool {
     let Assignments {
         generation: Generation(_),
@@ -420,13 +418,14 @@ fn same_content(a: &Assignments, b: &Assignments) -> bool {
         && *extensions == b.extensions
 }
 
-/// Objects that did not change are not compared: their places in memory are the same.
+/// Compares pointers first, because unchanged objects are shared.
 fn all_alike<T>(a: &[Arc<T>], b: &[Arc<T>], alike: fn(&T, &T) -> bool) -> bool {
     let alike = |(a, b): (&Arc<T>, &Arc<T>)| Arc::ptr_eq(a, b) || alike(a, b);
     a.len() == b.len() && a.iter().zip(b).all(alike)
 }
 
-/// A task's spec never changes. Its host ports go when it has ended.
+/// Returns whether two versions of a task are the same to its node. The spec never changes, and host ports are released
+/// when the task ends.
 fn same_orders(a: &Task, b: &Task) -> bool {
     let has_ended = |task: &Task| task.status.state.is_terminal();
     let on_host = |port: &PortConfig| port.mode == PublishMode::Host;

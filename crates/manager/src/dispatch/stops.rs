@@ -1,30 +1,29 @@
-//! When a task is told to stop: once no other node sends it new connections.
+//! Delays the order to stop a task until no other node sends it new connections.
 //!
-//! Every node balances on its own, and learns of a change when it gets to it. A task that stopped in the meantime would refuse
-//! what is still sent to it.
+//! Each node balances connections itself, and applies changes at its own pace. A task that stopped earlier would refuse
+//! connections that are still sent to it.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use shoal_types::{Desired, Generation, TaskId, TaskState, object::Task, wire::Assignments};
 use tokio::time::Instant;
 
-/// For how long a node that does not get to it may keep others' tasks from stopping. Docker's tasks wait for as long in any
-/// case.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The longest time that a slow node can delay a stop. Docker always waits this long.
+const MAX_DELAY: Duration = Duration::from_secs(2);
 
-/// A node's tasks that are to stop and have not been told.
+/// The tasks of one node whose stop order is being delayed.
 #[derive(Debug, Default)]
 pub(super) struct Stops {
-    /// The first generation that says so, and when that was seen.
+    /// The generation that first stopped each task, and when it was seen.
     waiting: BTreeMap<TaskId, (Generation, Instant)>,
 }
 
 impl Stops {
-    /// Leaves tasks that are to stop by `next` as they are in `sent`, until every other node has taken over the generation that
-    /// first stopped them; `known` gives the newest that all of them have.
+    /// Keeps tasks that `next` stops as they are in `sent`, until all other nodes have applied the generation that
+    /// first stopped them. `known` returns the newest generation that all of them have applied.
     ///
-    /// Without `sent`, the session has just begun, and nobody here knows whether they were told: then they are left as running.
-    /// A node does not take that for an order to go on with what it is stopping.
+    /// Without `sent`, the session is new and it is unknown whether the node has the order. The tasks are then sent as
+    /// running, which does not cancel a stop in progress.
     pub(super) fn hold_back(
         &mut self,
         sent: Option<&Assignments>,
@@ -37,7 +36,7 @@ impl Stops {
         let mut leaving = next
             .tasks
             .iter_mut()
-            .filter(|task| takes_leave(task))
+            .filter(|task| may_get_connections(task))
             .peekable();
         if leaving.peek().is_none() {
             return;
@@ -56,22 +55,22 @@ impl Stops {
                 None => continue,
             };
             let first = *before.get(&task.id).unwrap_or(&(generation, now));
-            if now < first.1 + PATIENCE && known < first.0 {
+            if now < first.1 + MAX_DELAY && known < first.0 {
                 self.waiting.insert(task.id, first);
                 *task = last;
             }
         }
     }
 
-    /// When to look again, whatever other nodes do; `None` when nothing waits.
+    /// Returns the time at which the next delay expires, if there is one.
     pub(super) fn end(&self) -> Option<Instant> {
         let since = self.waiting.values().map(|(_, since)| *since);
-        since.min().map(|since| since + PATIENCE)
+        since.min().map(|since| since + MAX_DELAY)
     }
 }
 
-/// Whether others may be connecting to a task that is to stop. Nobody expects an answer of a service that was removed.
-fn takes_leave(task: &Task) -> bool {
+/// Returns whether other nodes may still connect to a task that should stop. Tasks of a removed service stop at once.
+fn may_get_connections(task: &Task) -> bool {
     task.desired == Desired::Shutdown
         && task.status.state == TaskState::Running
         && !task.attachments.is_empty()
@@ -113,7 +112,7 @@ mod tests {
         let mut next = stopped(2);
         stops.hold_back(Some(&sent), &mut next, now, || Generation(1));
         assert_eq!((next.generation, &next.tasks), (Generation(2), &sent.tasks));
-        assert_eq!(stops.end(), Some(now + PATIENCE));
+        assert_eq!(stops.end(), Some(now + MAX_DELAY));
         // A later state does not begin the wait anew.
         let mut next = stopped(3);
         stops.hold_back(Some(&sent), &mut next, now, || Generation(2));
@@ -127,7 +126,7 @@ mod tests {
         let sent = set(1, |_| {});
         stops.hold_back(Some(&sent), &mut stopped(2), now, || Generation(1));
         let mut next = stopped(2);
-        stops.hold_back(Some(&sent), &mut next, now + PATIENCE, || Generation(1));
+        stops.hold_back(Some(&sent), &mut next, now + MAX_DELAY, || Generation(1));
         assert_eq!(next, stopped(2));
         assert_eq!(stops.end(), None);
     }

@@ -37,6 +37,10 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ),
     ("shoal-build", &["shoal-engine", "shoal-types"]),
     (
+        "shoal-buildkit",
+        &["shoal-build", "shoal-engine", "shoal-types"],
+    ),
+    (
         "shoal-node-agent",
         &["shoal-engine", "shoal-transport", "shoal-types"],
     ),
@@ -45,6 +49,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         "shoal-engine-api",
         &[
             "shoal-build",
+            "shoal-buildkit",
             "shoal-api-types",
             "shoal-engine",
             "shoal-manager",
@@ -54,9 +59,9 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     (
         "shoal-commands",
         &[
-            "shoal-build",
+            "shoal-buildkit",
             "shoal-api-types",
-            "shoal-engine",
+            "shoal-image",
             "shoal-types",
         ],
     ),

@@ -12,7 +12,6 @@
     reason = "Docker's JSON has maps of empty objects where it means sets"
 )]
 
-pub mod buildkit;
 pub mod client;
 pub mod convert;
 mod keys;

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use crate::{
-    BuildError,
+    BuildError, Credentials,
     builder::{Begun, Build},
     mounts::Mounted,
     parse::Mount,
@@ -30,15 +30,15 @@ pub(crate) const VARIABLE: &str = "SSH_AUTH_SOCK";
 pub(crate) const SOCKET_MODE: u32 = 0o600;
 
 /// Connects a program to an SSH agent of the client, until either side closes.
-pub type Agent = Arc<dyn Fn(UnixStream) -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type Agent = Arc<dyn Fn(UnixStream) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// Returns the client's agent `id`.
+pub(crate) fn forwarded(credentials: &Arc<dyn Credentials>, id: &str) -> Agent {
+    let (credentials, id) = (credentials.clone(), id.to_owned());
+    Arc::new(move |program| credentials.forward_agent(&id, program))
+}
 
 impl Build {
-    /// The client's agent of this name.
-    pub(crate) fn agent_of_client(&self, id: &str) -> Agent {
-        let (client, id) = (self.client.clone(), id.to_owned());
-        Arc::new(move |program| client.agent(id.clone(), program))
-    }
-
     pub(crate) async fn agent(
         &self,
         mounted: &mut Mounted,
@@ -50,7 +50,7 @@ impl Build {
         } else {
             &mount.id
         };
-        if let Err(problem) = self.client.has_agent(id).await {
+        if let Err(problem) = self.credentials.check_agent(id).await {
             if mount.required {
                 return Err(begun.error(problem));
             }
@@ -73,7 +73,7 @@ impl Build {
         }
         mounted
             .agents
-            .push(serve(listener, self.agent_of_client(id)));
+            .push(serve(listener, forwarded(&self.credentials, id)));
         Ok(())
     }
 }

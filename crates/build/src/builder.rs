@@ -15,7 +15,7 @@ use shoal_types::spec::{Resources, Ulimit};
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::{
-    BuildError, Built, Checked, Client, Context, Contexts, Event, check,
+    BuildError, Built, Checked, Client, Context, Contexts, Credentials, Event, GitAccess, check,
     client::StepId,
     context::{named, replace_stages},
     parse::{Dockerfile, Kind, Lines},
@@ -88,6 +88,14 @@ pub struct Request {
     pub is_classic: bool,
 }
 
+impl Request {
+    /// Whether the build arguments ask to keep `.git` in a context that is a repository.
+    pub fn keeps_git_dir(&self) -> bool {
+        let value = self.args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR");
+        value.is_some_and(|value| matches!(value.as_str(), "1" | "true"))
+    }
+}
+
 /// Steps that are done again although they were done before.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum NoCache {
@@ -123,6 +131,7 @@ pub async fn build(
     engine: &Engine,
     request: Request,
     client: Arc<dyn Client>,
+    credentials: Arc<dyn Credentials>,
 ) -> Result<Built, BuildError> {
     let request = Arc::new(request);
     let asked = request.clone();
@@ -156,13 +165,14 @@ pub async fn build(
         keeps_more: AtomicBool::new(false),
         request,
         client,
+        credentials,
         file,
         plan,
     };
     let state = build.run_stages(requested).await;
     // The images have been pulled, so that more is known.
     for warning in check_for(engine, build.request.clone()).await?.warnings {
-        build.client.tell(Event::Warning(&warning));
+        build.client.report(Event::Warning(&warning));
     }
     let state = state?;
     let (state, configuration) = build.finish(&state).await?;
@@ -189,6 +199,7 @@ pub(crate) struct Build {
     pub(crate) workshop: Workshop,
     pub(crate) request: Arc<Request>,
     pub(crate) client: Arc<dyn Client>,
+    pub(crate) credentials: Arc<dyn Credentials>,
     pub(crate) file: Dockerfile,
     pub(crate) plan: Plan,
     pub(crate) stages: Stages,
@@ -280,17 +291,17 @@ impl Build {
             Context::Image(image) => {
                 let image = self.image(image, &self.plan.platform, begun).await?;
                 let files = self.engine.tree(&image.lower);
-                files.map(Arc::new).map_err(|error| error.to_string())
+                files.map(Arc::new).map_err(BuildError::request)
             }
             Context::Built(built) => {
                 let files = built.files();
-                files.map(Arc::new).map_err(|error| error.to_string())
+                files.map(Arc::new).map_err(BuildError::request)
             }
             Context::Remote(url) => {
-                let access = self.git_access(url, false).await;
+                let access = GitAccess::new(&self.credentials, url, false).await;
                 remote::named(images, url, &access).await.map(Arc::new)
             }
-            Context::Lent => self.client.named_context(name).await,
+            Context::Client => self.client.named_context(name).await,
         };
         let files = files.map_err(|error| begun.error(error))?;
         known.insert(name.to_owned(), files.clone());

@@ -1,4 +1,4 @@
-//! What a build has come to: an image that is not yet one of the node's.
+//! The result of a build: an image that is not yet in the node's store.
 
 use std::{
     fmt,
@@ -19,11 +19,11 @@ use crate::{
     state::State,
 };
 
-/// Its files stay for as long as this lives.
+/// A built image. Its layers are kept until it is dropped.
 pub struct Built {
-    /// That of the image, once it is kept.
+    /// The ID that the image has once it is stored.
     pub id: ImageId,
-    /// Arguments that no `ARG` names.
+    /// The build arguments that no `ARG` declares.
     pub unused_args: Vec<String>,
     pub(crate) configuration: Vec<u8>,
     pub(crate) state: State,
@@ -40,11 +40,11 @@ impl fmt::Debug for Built {
 }
 
 impl Built {
-    /// Makes it an image of the node, with these names.
-    pub async fn keep(&self, names: &[String]) -> Result<(), BuildError> {
-        let made = self.workshop.assemble(self.configuration.clone(), names);
-        let made = made.await;
-        made.map_err(|error| BuildError::Failed(shoal_engine::error_chain(&error)))?;
+    /// Stores the image on the node with `tags`.
+    pub async fn store(&self, tags: &[String]) -> Result<(), BuildError> {
+        let stored = self.workshop.assemble(self.configuration.clone(), tags);
+        let stored = stored.await;
+        stored.map_err(|error| BuildError::Failed(shoal_engine::error_chain(&error)))?;
         Ok(())
     }
 

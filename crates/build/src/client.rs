@@ -1,74 +1,87 @@
-//! Who wants something built: what a build needs of them, and what it tells them.
+//! The interfaces through which a build reaches its client.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use shoal_engine::{Tree, image::RegistryAuth};
 use tokio::net::UnixStream;
 
-use crate::{Warning, parse::Lines};
+use crate::{BuildError, Warning, parse::Lines};
 
-/// One end of a build. The other knows neither HTTP nor a protocol.
+/// Provides the files of a build and receives its progress.
 pub trait Client: Send + Sync + 'static {
-    /// The files that a build may copy, but for those that the `ignored` lines of a `.dockerignore` leave out. With `paths`, these
-    /// and what their links lead to are enough. Asked for only if something is copied.
+    /// Returns the context, without the files that the `.dockerignore` lines in `ignored` exclude. If `paths` is not empty, only
+    /// these paths and their link targets are needed. Called only if the build copies something.
     fn context<'a>(
         &'a self,
         paths: &'a [&'a str],
         ignored: &'a [String],
-    ) -> BoxFuture<'a, Result<Arc<Tree>, String>>;
+    ) -> BoxFuture<'a, Result<Arc<Tree>, BuildError>>;
 
-    /// The files of a [`Context::Lent`](crate::Context::Lent). Asked for once.
-    fn named_context<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<Tree>, String>> {
-        let problem = format!("the client lends no context {name}");
-        Box::pin(std::future::ready(Err(problem)))
+    /// Returns the files of a [`Context::Client`](crate::Context::Client). Called at most once per name.
+    fn named_context<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<Tree>, BuildError>> {
+        let message = format!("the client has no context named {name}");
+        Box::pin(ready(Err(BuildError::Request(message))))
     }
 
-    /// `None`: there is no secret of that name.
-    fn secret<'a>(&'a self, _id: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, String>> {
-        Box::pin(std::future::ready(Ok(None)))
-    }
-
-    /// Says why there is no SSH agent of this name, if there is none.
-    fn has_agent<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), String>> {
-        let problem = format!("no SSH key {id:?} forwarded from the client");
-        Box::pin(std::future::ready(Err(problem)))
-    }
-
-    /// Brings what a program says to the SSH agent of this name, and its answers back, until one of them ends.
-    fn agent(&self, _id: String, _program: UnixStream) -> BoxFuture<'static, ()> {
-        Box::pin(std::future::ready(()))
-    }
-
-    /// What a registry is to be told.
-    fn login<'a>(&'a self, _host: &'a str) -> BoxFuture<'a, Option<RegistryAuth>> {
-        Box::pin(std::future::ready(None))
-    }
-
-    /// Must not wait.
-    fn tell(&self, event: Event<'_>);
+    /// Must not block.
+    fn report(&self, event: Event<'_>);
 }
 
-/// Names a step within its build.
+/// The secrets, SSH agents and registry logins that a client grants to its build. By default there are none.
+pub trait Credentials: Send + Sync + 'static {
+    /// Returns `None` if there is no such secret.
+    fn secret<'a>(&'a self, _id: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, BuildError>> {
+        Box::pin(ready(Ok(None)))
+    }
+
+    /// Fails if there is no such SSH agent.
+    fn check_agent<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), BuildError>> {
+        Box::pin(ready(Err(missing_agent(id))))
+    }
+
+    /// Connects a program to an SSH agent until either side closes.
+    fn forward_agent(&self, _id: &str, _program: UnixStream) -> BoxFuture<'static, ()> {
+        Box::pin(ready(()))
+    }
+
+    fn registry_login<'a>(&'a self, _host: &'a str) -> BoxFuture<'a, Option<RegistryAuth>> {
+        Box::pin(ready(None))
+    }
+}
+
+/// The credentials of a client that grants none.
+pub struct NoCredentials;
+
+impl Credentials for NoCredentials {}
+
+/// The error for an SSH agent that the client does not forward.
+pub fn missing_agent(id: &str) -> BuildError {
+    BuildError::Request(format!(
+        "no SSH key {id:?} forwarded from the client: build with --ssh {id}"
+    ))
+}
+
+/// Identifies a step within its build.
 pub type StepId = u32;
 
-/// What happens while something is built.
+/// The progress of a build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event<'a> {
-    Begun {
-        /// From 1.
+    Started {
+        /// Counted from 1.
         step: StepId,
-        /// Instructions of all stages that are needed.
+        /// The number of instructions in all needed stages.
         total: u32,
-        /// `RUN make`.
+        /// The instruction, such as `RUN make`.
         source: &'a str,
-        /// `build 2/4`: its stage, if there are several, and its place in it.
+        /// The stage, if there are several, and the position in it, such as `build 2/4`.
         place: &'a str,
-        /// It changes the image's configuration alone, which takes no time.
+        /// The step only changes the image's configuration.
         is_setting: bool,
         lines: Lines,
     },
-    /// Something that takes time within a step, such as a layer that is pulled.
+    /// A long operation within a step, such as pulling a layer.
     Progress {
         step: StepId,
         what: &'a str,
@@ -78,15 +91,14 @@ pub enum Event<'a> {
     },
     Output {
         step: StepId,
-        /// 1 or 2.
+        /// 1 for standard output, 2 for standard error.
         stream: u8,
         bytes: &'a [u8],
     },
-    Ended {
+    Finished {
         step: StepId,
-        /// Nothing had to be done.
         is_cached: bool,
-        /// Id of what there is now; empty: nothing that has one.
+        /// The ID of the step's result; empty if it has none.
         image: &'a str,
         error: Option<&'a str>,
     },

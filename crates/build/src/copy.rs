@@ -263,11 +263,20 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Se
     })
 }
 
+/// A source does not exist in `origin`, a stage or an image, or else in the context.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "file not found in {}: stat {path}: file does not exist",
+    origin.as_deref().unwrap_or("build context or excluded by .dockerignore")
+)]
+pub(crate) struct MissingSource {
+    path: String,
+    pub(crate) origin: Option<String>,
+}
+
 fn missing(source: &str) -> io::Error {
-    let text = format!(
-        "file not found in build context or excluded by .dockerignore: stat {source}: file does not exist"
-    );
-    io::Error::new(io::ErrorKind::NotFound, text)
+    let (path, origin) = (source.to_owned(), None);
+    io::Error::new(io::ErrorKind::NotFound, MissingSource { path, origin })
 }
 
 fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {

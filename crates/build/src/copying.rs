@@ -8,13 +8,13 @@ use std::{
 use rustix::fs::FileType;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
-use shoal_engine::Tree;
+use shoal_engine::{Tree, image::dockerfile::is_remote};
 
 use crate::{
     BuildError,
     builder::{Begun, Build},
     chmod::chmod,
-    copy::{self, Changes, Selection, Wish},
+    copy::{self, Changes, MissingSource, Selection, Wish},
     layer::LayerWriter,
     parse::Copy,
     pattern::Ignored,
@@ -99,7 +99,15 @@ impl Build {
         }
         let lent = self.sources(copy, stage, begun).await?;
         let listed = blocking(move || placing.list(lent)).await;
-        let (parts, digest) = listed.map_err(|error| failed(copy, &error.to_string(), begun))?;
+        let (parts, digest) = listed.map_err(|mut error| {
+            if let Some(missing) = error
+                .get_mut()
+                .and_then(|e| e.downcast_mut::<MissingSource>())
+            {
+                missing.origin.clone_from(&copy.from);
+            }
+            failed(copy, &error.to_string(), begun)
+        })?;
         let kind = if by_checksum.is_some() {
             "file"
         } else {
@@ -211,17 +219,12 @@ fn kind_of(parts: &[Listed]) -> &'static str {
 
 /// That of the one file which the instruction downloads.
 fn checksum(copy: &Copy) -> Option<&str> {
-    let is_download = matches!(&copy.sources[..], [source] if crate::is_remote(source));
+    let is_download = matches!(&copy.sources[..], [source] if is_remote(source));
     let sum = copy.checksum.as_deref();
     sum.filter(|sum| is_download && sum.starts_with("sha256:") && !copy.link)
 }
 
 fn failed(copy: &Copy, problem: &str, begun: &Begun) -> BuildError {
     let name = if copy.add { "ADD" } else { "COPY" };
-    let in_context = "file not found in build context or excluded by .dockerignore";
-    let problem = match &copy.from {
-        Some(from) => problem.replace(in_context, &format!("file not found in {from}")),
-        None => problem.to_owned(),
-    };
     begun.error(format!("{name} failed: {problem}"))
 }

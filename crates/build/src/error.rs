@@ -1,4 +1,4 @@
-//! Why nothing was built.
+//! The error of a build.
 
 use crate::parse::{Lines, ParseError};
 
@@ -6,25 +6,30 @@ use crate::parse::{Lines, ParseError};
 pub enum BuildError {
     #[error(transparent)]
     Parse(#[from] ParseError),
-    /// The program of a step has failed.
+    /// A step's command exited with an error.
     #[error("process {command:?} did not complete successfully: exit code: {code}")]
     Command {
         command: String,
         code: i32,
         lines: Lines,
     },
-    /// A step could not be done.
+    /// A step failed for another reason.
     #[error("{problem}")]
     Step { problem: String, lines: Lines },
-    /// What the user asks for cannot be.
+    /// The request is invalid, or one of its inputs is unavailable.
     #[error("{0}")]
     Request(String),
+    /// An internal error of the daemon.
     #[error("{0}")]
     Failed(String),
 }
 
 impl BuildError {
-    /// Where in the Dockerfile the reason is.
+    pub fn request(message: impl ToString) -> Self {
+        Self::Request(message.to_string())
+    }
+
+    /// Returns the lines of the Dockerfile that caused the error.
     pub fn lines(&self) -> Option<Lines> {
         match self {
             Self::Parse(error) => Some(error.lines).filter(|lines| lines.first > 0),

@@ -7,16 +7,19 @@ use std::{
 
 use shoal_engine::{
     Bundle, NewFile, Tree,
-    image::archive::{TarReader, plain},
+    image::{
+        archive::{TarReader, plain},
+        dockerfile::is_remote,
+    },
 };
 
 use crate::{
-    BuildError,
+    BuildError, GitAccess,
     builder::{Begun, Build},
     copy::{self, Changes},
     copying::Part,
     parse::Copy,
-    remote::{self, is_remote, without_login},
+    remote::{self, without_login},
     work::blocking,
 };
 
@@ -51,7 +54,7 @@ impl Build {
                 let part = self.written(&heredoc.name, &heredoc.content);
                 parts.push(part.map_err(|error| begun.error(error))?);
             } else if copy.add && is_remote(source) {
-                let access = self.git_access(source, copy.keep_git_dir).await;
+                let access = GitAccess::new(&self.credentials, source, copy.keep_git_dir).await;
                 let added = remote::added(self.engine.images(), copy, source, &access).await;
                 let (tree, name) = added.map_err(|problem| {
                     begun.error(without_login(&format!("ADD {source}: {problem}")))
@@ -74,7 +77,7 @@ impl Build {
             let mut left = Vec::new();
             for source in plain {
                 let unpacked = self.unpacked(context.clone(), &source).await;
-                match unpacked.map_err(|problem| begun.error(problem))? {
+                match unpacked.map_err(|error| begun.error(format!("ADD failed: {error}")))? {
                     Some(archives) => parts.extend(archives),
                     None => left.push(source),
                 }
@@ -102,10 +105,10 @@ impl Build {
     }
 
     /// What a source names, with archives unpacked; `None`: it names no archive.
-    async fn unpacked(&self, tree: Arc<Tree>, source: &str) -> Result<Option<Vec<Part>>, String> {
+    async fn unpacked(&self, tree: Arc<Tree>, source: &str) -> io::Result<Option<Vec<Part>>> {
         let source = source.to_owned();
         let images = self.engine.images().clone();
-        let unpacked = blocking(move || {
+        blocking(move || {
             let mut parts = Vec::new();
             for name in copy::names(&tree, &source)? {
                 let open = || tree.resolve(&name).and_then(|real| tree.open(&real));
@@ -121,11 +124,9 @@ impl Build {
                 parts.push((files, vec![".".to_owned()], OF_ARCHIVE));
             }
             let has_archive = parts.iter().any(|(.., changes)| *changes == OF_ARCHIVE);
-            Ok::<_, io::Error>(has_archive.then_some(parts))
-        });
-        unpacked
-            .await
-            .map_err(|error| format!("ADD failed: {error}"))
+            Ok(has_archive.then_some(parts))
+        })
+        .await
     }
 }
 

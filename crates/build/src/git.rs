@@ -6,22 +6,27 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::Stdio,
+    sync::Arc,
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use futures_util::{FutureExt as _, future::BoxFuture};
-use shoal_engine::{Bundle, image::ImageStore};
+use shoal_engine::{
+    Bundle,
+    image::{ImageStore, dockerfile::GitUrl},
+};
 use tempfile::TempDir;
 use tokio::{process::Command, task::JoinSet};
 
 use crate::{
-    Agent, agent,
-    builder::{Build, PROXIES},
+    BuildError,
+    agent::{self, Agent},
+    builder::PROXIES,
+    client::Credentials,
     remote::without_login,
     work::blocking,
 };
 
-/// A server that sends less than a thousand bytes a second for half a minute has gone; and nothing of a repository is run.
+/// Times out a transfer below 1000 bytes per second for 30 seconds, and prevents a repository from running code or reading local files.
 const SETTINGS: [&str; 8] = [
     "-c",
     "http.lowSpeedLimit=1000",
@@ -60,73 +65,54 @@ const ISOLATION: [(&str, &str); 8] = [
     ),
 ];
 
-/// Asks a build's client for a secret.
-type Secrets<'a, 'b> = &'a (dyn Fn(String) -> BoxFuture<'b, Option<Vec<u8>>> + Sync);
-
-/// How a repository is fetched.
+/// The settings and credentials for fetching one repository.
 pub struct GitAccess {
     keeps_history: bool,
-    /// Settings of git with the login. They go by the environment, which other users cannot see.
+    /// git settings that contain the login. They are passed in the environment, which other users cannot read.
     settings: Vec<(String, String)>,
+    /// Authenticates SSH connections, including those of submodules.
     agent: Option<Agent>,
 }
 
-impl Build {
-    /// The client's credentials for a source that may be a repository.
-    pub(crate) async fn git_access(&self, url: &str, keeps_history: bool) -> GitAccess {
-        let secret =
-            |id: String| async move { self.client.secret(&id).await.ok().flatten() }.boxed();
-        let access = GitAccess::of(url, keeps_history, &secret).await;
-        if Repository::parse(url).is_some() && self.client.has_agent(agent::DEFAULT).await.is_ok() {
-            return access.with_agent(self.agent_of_client(agent::DEFAULT));
+impl GitAccess {
+    /// Requests the client's credentials for `url`, if it is a repository. The login comes from the same secrets as in BuildKit,
+    /// and is sent only to the server of `url`.
+    pub async fn new(credentials: &Arc<dyn Credentials>, url: &str, keeps_history: bool) -> Self {
+        let mut access = Self {
+            keeps_history,
+            settings: Vec::new(),
+            agent: None,
+        };
+        if GitUrl::parse(url).is_none() {
+            return access;
+        }
+        if let Some((scheme @ ("http" | "https"), rest)) = without_login(url).split_once("://")
+            && let Some((host, _)) = rest.split_once('/')
+            && let Some(login) = login(host, credentials.as_ref()).await
+        {
+            let key = |name: &str| format!("http.{scheme}://{host}/.{name}");
+            access.settings = vec![
+                (key("extraHeader"), format!("Authorization: {login}")),
+                (key("followRedirects"), "false".to_owned()),
+            ];
+        }
+        if credentials.check_agent(agent::DEFAULT).await.is_ok() {
+            access.agent = Some(agent::forwarded(credentials, agent::DEFAULT));
         }
         access
     }
 }
 
-impl GitAccess {
-    /// The login is in the secrets that BuildKit takes it from, and goes to the server of `url` alone.
-    pub async fn of(url: &str, keeps_history: bool, secrets: Secrets<'_, '_>) -> Self {
-        let mut settings = Vec::new();
-        if let Some((scheme @ ("http" | "https"), rest)) = without_login(url).split_once("://")
-            && Repository::parse(url).is_some()
-            && let Some((host, _)) = rest.split_once('/')
-            && let Some(login) = login(host, secrets).await
-        {
-            let key = |name: &str| format!("http.{scheme}://{host}/.{name}");
-            settings.push((key("extraHeader"), format!("Authorization: {login}")));
-            settings.push((key("followRedirects"), "false".to_owned()));
-        }
-        Self {
-            keeps_history,
-            settings,
-            agent: None,
-        }
-    }
-
-    /// Authenticates SSH connections, also those of submodules, with this agent.
-    #[must_use]
-    pub fn with_agent(self, agent: Agent) -> Self {
-        Self {
-            agent: Some(agent),
-            ..self
-        }
-    }
-
-    /// Whether the arguments of a build ask for `.git` in its context.
-    pub fn is_history_asked(args: &std::collections::BTreeMap<String, String>) -> bool {
-        let value = args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR");
-        value.is_some_and(|value| matches!(value.as_str(), "1" | "true"))
-    }
-}
-
-async fn login(host: &str, secrets: Secrets<'_, '_>) -> Option<String> {
+async fn login(host: &str, credentials: &dyn Credentials) -> Option<String> {
     let line = |secret: Vec<u8>| String::from_utf8_lossy(&secret).replace(char::is_control, "");
-    for ending in [format!(".{host}"), String::new()] {
-        if let Some(header) = secrets(format!("GIT_AUTH_HEADER{ending}")).await {
+    for suffix in [format!(".{host}"), String::new()] {
+        if let Ok(Some(header)) = credentials
+            .secret(&format!("GIT_AUTH_HEADER{suffix}"))
+            .await
+        {
             return Some(line(header));
         }
-        if let Some(token) = secrets(format!("GIT_AUTH_TOKEN{ending}")).await {
+        if let Ok(Some(token)) = credentials.secret(&format!("GIT_AUTH_TOKEN{suffix}")).await {
             let pair = format!("x-access-token:{}", line(token));
             return Some(format!("Basic {}", BASE64_STANDARD.encode(pair)));
         }
@@ -134,56 +120,39 @@ async fn login(host: &str, secrets: Secrets<'_, '_>) -> Option<String> {
     None
 }
 
-/// `URL#REFERENCE:DIRECTORY`, of which the last two may be left out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Repository<'a> {
-    url: &'a str,
-    /// A branch, a tag or a commit; empty: what the server shows first.
-    reference: &'a str,
-    /// Only what is in it.
-    directory: &'a str,
-}
+/// A repository to fetch.
+pub(crate) struct Repository<'a>(pub(crate) GitUrl<'a>);
 
-impl<'a> Repository<'a> {
-    /// `None`: something else.
-    pub(crate) fn parse(text: &'a str) -> Option<Self> {
-        let (url, rest) = text.split_once('#').unwrap_or((text, ""));
-        let (reference, directory) = rest.split_once(':').unwrap_or((rest, ""));
-        let begins = |words: &[&str]| words.iter().any(|word| url.starts_with(word));
-        let path = url.split('?').next().unwrap_or_default();
-        let is_git = begins(&["git@", "git://", "ssh://"])
-            || begins(&["http://", "https://"])
-                && path.trim_end_matches('/').strip_suffix(".git").is_some();
-        is_git.then_some(Self {
-            url,
-            reference,
-            directory,
-        })
-    }
-
-    /// Its files, and the commit that they are of.
+impl Repository<'_> {
+    /// Returns the files and their commit.
     pub(crate) async fn fetch(
         &self,
         images: &ImageStore,
         access: &GitAccess,
-    ) -> Result<(Bundle, String), String> {
-        if self.reference.starts_with('-') {
-            return Err(format!("invalid reference {:?}", self.reference));
+    ) -> Result<(Bundle, String), BuildError> {
+        if self.0.reference.starts_with('-') {
+            return Err(BuildError::request(format!(
+                "invalid reference {:?}",
+                self.0.reference
+            )));
         }
-        if self.url.contains('?') {
-            return Err("a query in a git URL (?ref=) is not supported by shoal yet: write URL#REFERENCE:DIRECTORY".to_owned());
+        if self.0.url.contains('?') {
+            return Err(BuildError::request(
+                "a query in a git URL (?ref=) is not supported by shoal yet: write URL#REFERENCE:DIRECTORY",
+            ));
         }
         let place = Checkout::new(access);
-        let place =
-            place.map_err(|error| format!("failed to create a directory for git: {error}"))?;
+        let place = place.map_err(|error| {
+            BuildError::request(format!("failed to create a directory for git: {error}"))
+        })?;
         let at = &place;
-        let wanted = if self.reference.is_empty() {
+        let wanted = if self.0.reference.is_empty() {
             "HEAD"
         } else {
-            self.reference
+            self.0.reference
         };
         self.git(access, at, &["init", "--quiet"]).await?;
-        self.git(access, at, &["remote", "add", "--", "origin", self.url])
+        self.git(access, at, &["remote", "add", "--", "origin", self.0.url])
             .await?;
         let fetch = ["fetch", "--quiet", "--no-tags", "origin", wanted];
         let shallow = [
@@ -195,7 +164,7 @@ impl<'a> Repository<'a> {
             wanted,
         ];
         let mut found = "FETCH_HEAD";
-        // Some servers send whole branches only, and some only what has a name.
+        // Some servers do not support shallow fetches, and some do not serve commits by ID.
         if self.git(access, at, &shallow).await.is_err()
             && self.git(access, at, &fetch).await.is_err()
         {
@@ -205,9 +174,9 @@ impl<'a> Repository<'a> {
             found = wanted;
             let known = ["rev-parse", "--verify", "--quiet", wanted];
             if self.git(access, at, &known).await.is_err() {
-                return Err(format!(
+                return Err(BuildError::request(format!(
                     "the repository has no branch, tag or commit {wanted}"
-                ));
+                )));
             }
         }
         self.git(
@@ -221,11 +190,11 @@ impl<'a> Repository<'a> {
             self.git(access, at, &modules).await?;
         }
         let commit = self.git(access, at, &["rev-parse", "HEAD"]).await?;
-        let (images, directory) = (images.clone(), self.directory.to_owned());
+        let (images, directory) = (images.clone(), self.0.directory.to_owned());
         let keeps_history = access.keeps_history;
         let bundle = blocking(move || {
             let bundle = pack(&images, &place.repository(), &directory, keeps_history);
-            bundle.map_err(|error| format!("{directory}: {error}"))
+            bundle.map_err(|error| BuildError::request(format!("{directory}: {error}")))
         });
         Ok((bundle.await?, commit.trim().to_owned()))
     }
@@ -235,7 +204,7 @@ impl<'a> Repository<'a> {
         access: &GitAccess,
         at: &Checkout,
         args: &[&str],
-    ) -> Result<String, String> {
+    ) -> Result<String, BuildError> {
         let mut command = Command::new("git");
         command.arg("-C").arg(at.repository()).args(SETTINGS);
         let inherited = INHERITED.into_iter().chain(PROXIES);
@@ -249,32 +218,32 @@ impl<'a> Repository<'a> {
             command.env(format!("GIT_CONFIG_KEY_{number}"), key);
             command.env(format!("GIT_CONFIG_VALUE_{number}"), value);
         }
-        // As for other requests of this program.
+        // Loopback addresses bypass the proxy, as for the daemon's other requests.
         if ["//127.", "//localhost", "//[::1]"]
             .iter()
-            .any(|own| self.url.contains(own))
+            .any(|own| self.0.url.contains(own))
         {
             command.args(["-c", "http.proxy="]);
         }
         command.args(args).stdin(Stdio::null()).kill_on_drop(true);
         let output = command.output().await.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => {
-                "git repositories need git, which is not installed on this node".to_owned()
-            }
-            _ => format!("run git: {error}"),
+            io::ErrorKind::NotFound => BuildError::request(
+                "git repositories need git, which is not installed on this node",
+            ),
+            _ => BuildError::request(format!("failed to run git: {error}")),
         })?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        let said = String::from_utf8_lossy(&output.stderr);
-        let said = said.replace(self.url, &without_login(self.url));
-        let is_ssh = self.url.starts_with("git@") || self.url.starts_with("ssh://");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let stderr = stderr.replace(self.0.url, &without_login(self.0.url));
+        let is_ssh = self.0.url.starts_with("git@") || self.0.url.starts_with("ssh://");
         let hint = if is_ssh && at.agent.is_none() {
             " (the node's SSH keys are not used: forward your agent with --ssh default)"
         } else {
             ""
         };
-        Err(said.trim().replace('\n', " ") + hint)
+        Err(BuildError::Request(stderr.trim().replace('\n', " ") + hint))
     }
 }
 
@@ -333,30 +302,22 @@ fn pack(
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::BoxFuture;
+
     use super::*;
 
-    #[test]
-    fn repositories_are_told_from_files() {
-        let found = Repository::parse("https://x/y.git#v1:docs/a");
-        let expected = Repository {
-            url: "https://x/y.git",
-            reference: "v1",
-            directory: "docs/a",
-        };
-        assert_eq!(found, Some(expected));
-        for text in ["git@x:y/z", "ssh://x/y", "http://x/y.git/", "git://x/y#:z"] {
-            assert!(Repository::parse(text).is_some(), "{text}");
-        }
-        for text in ["https://x/y.tar.gz", "y.git", "https://x/y#z.git", "/git@x"] {
-            assert!(Repository::parse(text).is_none(), "{text}");
+    struct Token;
+
+    impl Credentials for Token {
+        fn secret<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, BuildError>> {
+            Box::pin(async move { Ok((id == "GIT_AUTH_TOKEN.a.test").then(|| b"t\n".to_vec())) })
         }
     }
 
     #[tokio::test]
     async fn a_token_is_for_the_server_of_its_repository() {
-        let secrets: Secrets<'_, '_> =
-            &|id| Box::pin(async move { (id == "GIT_AUTH_TOKEN.a.test").then(|| b"t\n".to_vec()) });
-        let found = GitAccess::of("https://me@a.test/r.git#main", false, secrets).await;
+        let secrets: Arc<dyn Credentials> = Arc::new(Token);
+        let found = GitAccess::new(&secrets, "https://me@a.test/r.git#main", false).await;
         let (key, value) = &found.settings[0];
         assert_eq!(key, "http.https://a.test/.extraHeader");
         assert_eq!(value, "Authorization: Basic eC1hY2Nlc3MtdG9rZW46dA==");
@@ -366,7 +327,7 @@ mod tests {
             "git://a.test/r",
         ] {
             assert!(
-                GitAccess::of(other, false, secrets)
+                GitAccess::new(&secrets, other, false)
                     .await
                     .settings
                     .is_empty()

@@ -33,10 +33,10 @@ impl Build {
         let reference = Reference::parse(name).map_err(|error| {
             begun.error(format!("failed to parse stage name {name:?}: {error}"))
         })?;
-        let auth = self.client.login(reference.domain()).await;
+        let auth = self.credentials.registry_login(reference.domain()).await;
         let (client, step) = (self.client.clone(), begun.id);
         let progress = ProgressSink::new(move |line| {
-            client.tell(Event::Progress {
+            client.report(Event::Progress {
                 step,
                 what: &line.status,
                 id: line.id.as_deref().unwrap_or_default(),

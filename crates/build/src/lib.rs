@@ -1,13 +1,13 @@
-//! Images from Dockerfiles.
+//! Builds images from Dockerfiles.
 //!
-//! A Dockerfile is read ([`parse`]), its stages are chosen (`plan`), and each step is done by the engine: `RUN` as a container,
-//! `COPY` and `ADD` as an archive that becomes a layer. What this crate keeps true:
+//! [`parse`] reads a Dockerfile, `plan` selects its stages, and the engine runs each step: `RUN` as a container, `COPY` and `ADD`
+//! as an archive that becomes a layer. Invariants:
 //!
-//! - What a step left is kept under a key made of everything that went into it, and used again wherever the key is the same.
-//! - A build that is dropped ends at once. What it made in vain goes with it, or with the next start of the daemon.
-//! - Paths of a context or an image lead nowhere else: they are followed by [`shoal_engine::Tree`].
+//! - The result of a step is cached under a key that covers all its inputs.
+//! - Dropping a build stops it at once. Its temporary files are removed then, or when the daemon next starts.
+//! - Paths cannot escape from a context or an image, because [`shoal_engine::Tree`] resolves them.
 //!
-//! It knows no HTTP and no gRPC: files, secrets and progress pass through a [`Client`].
+//! The crate does not use HTTP or gRPC. It reaches the client through [`Client`] and [`Credentials`].
 
 mod agent;
 mod builder;
@@ -27,6 +27,7 @@ mod images;
 mod layer;
 mod limits;
 mod mounts;
+mod options;
 pub mod parse;
 mod plan;
 mod prune;
@@ -44,17 +45,17 @@ pub use shoal_engine::image::pattern;
 use shoal_engine::image::words;
 
 pub use self::{
-    agent::Agent,
     builder::{NoCache, Request, build, check_for},
     built::Built,
-    check::{Checked, Rule, VariablesOf, Warning, check, excerpt},
-    client::{Client, Event, StepId},
+    check::{Checked, Rule, VariablesOf, Warning, check},
+    client::{Client, Credentials, Event, NoCredentials, StepId, missing_agent},
     context::{Context, Contexts},
     definition::{IGNORE_FILE, read_dockerfile, read_ignored, read_ignored_for},
     error::BuildError,
     git::GitAccess,
     limits::DOCKERFILE_MAX,
+    options::{parse_extra_host, parse_network, parse_tags},
     parse::Lines,
-    prune::{Choice, Kept, Pruned, Room, kept, prune},
-    remote::{is_remote, leave_out, remote_context, remote_files, without_login},
+    prune::{CacheEntry, CacheFilter, Pruned, SpaceLimits, cache_entries, prune},
+    remote::{receive_context, remote_context, remote_files, without_ignored, without_login},
 };

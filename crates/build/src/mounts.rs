@@ -186,7 +186,7 @@ impl Build {
         mount: &Mount,
         begun: &Begun,
     ) -> Result<(), BuildError> {
-        let found = self.client.secret(&mount.id).await;
+        let found = self.credentials.secret(&mount.id).await;
         let Some(data) = found.map_err(|error| begun.error(error))? else {
             if mount.required {
                 let id = &mount.id;

@@ -290,7 +290,7 @@ mod tests {
             target: target.to_owned(),
             platform: platform.to_owned(),
             args: BTreeMap::from([("v".to_owned(), "2".to_owned())]),
-            contexts: Contexts::from([("lib:1".to_owned(), crate::Context::Lent)]),
+            contexts: Contexts::from([("lib:1".to_owned(), crate::Context::Client)]),
             ..Request::default()
         };
         let machine = "linux/amd64".parse().unwrap();

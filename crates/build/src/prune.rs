@@ -1,4 +1,4 @@
-//! Removes what builds keep for later ones.
+//! Lists and prunes the build cache.
 
 use std::{collections::BTreeSet, fs, io, path::Path};
 
@@ -12,10 +12,10 @@ use crate::{BuildError, work::blocking};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pruned {
-    /// Ids of the steps that are forgotten.
+    /// The IDs of the removed steps.
     pub steps: Vec<String>,
-    /// These and the caches that were chosen, as they were.
-    pub gone: Vec<Kept>,
+    /// The selected steps and cache mounts.
+    pub removed: Vec<CacheEntry>,
     pub bytes: u64,
 }
 
@@ -25,19 +25,19 @@ const CACHE: &str = "exec.cachemount";
 
 /// A step, or the directory of a cache mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept {
+pub struct CacheEntry {
     pub id: String,
-    /// By BuildKit's name.
+    /// BuildKit's name for the type of entry.
     pub kind: &'static str,
     pub bytes: u64,
-    /// An image has its files too.
+    /// An image uses the same layer.
     pub is_shared: bool,
-    /// When a build last made or used it.
+    /// When a build last created or used the entry.
     pub used: jiff::Timestamp,
 }
 
-/// All that is kept for later builds. Each layer counts once.
-pub async fn kept(engine: &Engine) -> Vec<Kept> {
+/// Lists the build cache. The size of a layer is counted once.
+pub async fn cache_entries(engine: &Engine) -> Vec<CacheEntry> {
     let images = engine.images().clone();
     blocking(move || {
         let (of_images, mut counted) = (layers_of_images(&images), BTreeSet::new());
@@ -45,7 +45,7 @@ pub async fn kept(engine: &Engine) -> Vec<Kept> {
         for step in images.steps().into_iter().rev() {
             let top = step.diff_ids().last().zip(step.layer_sizes.last());
             let own = top.filter(|(layer, _)| counted.insert((*layer).clone()));
-            all.push(Kept {
+            all.push(CacheEntry {
                 id: step.id.short().to_owned(),
                 kind: STEP,
                 bytes: own.map_or(0, |(_, bytes)| *bytes),
@@ -62,7 +62,7 @@ pub async fn kept(engine: &Engine) -> Vec<Kept> {
                 .metadata()
                 .and_then(|metadata| metadata.modified())
                 .ok();
-            all.push(Kept {
+            all.push(CacheEntry {
                 id: entry
                     .file_name()
                     .to_string_lossy()
@@ -88,49 +88,48 @@ fn layers_of_images(images: &ImageStore) -> BTreeSet<Digest> {
     all.flat_map(|image| image.diff_ids().to_vec()).collect()
 }
 
-/// Which steps and caches go.
+/// Selects the cache entries to remove.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Choice {
-    /// How the ids begin of those that may go; empty: all.
+pub struct CacheFilter {
+    /// ID prefixes. Empty matches all.
     pub ids: Vec<String>,
-    /// The same of [`Kept::kind`].
+    /// Values of [`CacheEntry::kind`]. Empty matches all.
     pub kinds: Vec<String>,
-    /// Kinds that stay.
-    pub other_than: Vec<String>,
-    /// Also those whose files an image has, which take no room of their own.
+    pub excluded_kinds: Vec<String>,
+    /// Include the entries that share their layer with an image, and so free no space.
     pub all: bool,
-    /// Only those that were last used earlier.
+    /// Match only entries that were last used before this time.
     pub before: Option<jiff::Timestamp>,
-    pub room: Room,
+    pub space: SpaceLimits,
 }
 
-/// How many bytes may stay in use; without any of these, none. The newest steps stay.
+/// Limits in bytes for the cache that remains, which is the newest entries. If all are 0, nothing remains.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Room {
-    /// So many may stay in any case.
+pub struct SpaceLimits {
+    /// The cache may always use this much.
     pub reserved: u64,
-    /// No more than these.
-    pub most: u64,
-    /// So many are to be free on the disk.
-    pub free: u64,
+    /// The cache may use at most this much.
+    pub max_used: u64,
+    /// The disk must have this much free space.
+    pub min_free: u64,
 }
 
-impl Room {
-    /// What may stay of `used` bytes where `free` are left.
+impl SpaceLimits {
+    /// Returns how many of the `used` bytes may remain on a disk with `free` bytes.
     fn stays(self, used: u64, free: u64) -> u64 {
-        let most = match self.most {
-            // Only what is missing on the disk has to go.
-            0 if self.free > 0 => used,
+        let most = match self.max_used {
+            // Only the shortfall of free space is removed.
+            0 if self.min_free > 0 => used,
             most => most,
         };
-        let missing = self.free.saturating_sub(free);
+        let missing = self.min_free.saturating_sub(free);
         most.min(used.saturating_sub(missing)).max(self.reserved)
     }
 }
 
-impl Choice {
-    /// Whether something has the id, the kind and the age that are asked for.
-    pub fn names(&self, one: &Kept) -> bool {
+impl CacheFilter {
+    /// Whether an entry matches the ID, kind and age filters.
+    pub fn matches(&self, one: &CacheEntry) -> bool {
         let is_named = |id: &String| {
             let id = id.trim_start_matches("sha256:");
             one.id.starts_with(id) || id.starts_with(&one.id)
@@ -138,32 +137,34 @@ impl Choice {
         self.before.is_none_or(|before| one.used < before)
             && (self.ids.is_empty() || self.ids.iter().any(is_named))
             && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == one.kind))
-            && self.other_than.iter().all(|kind| kind != one.kind)
+            && self.excluded_kinds.iter().all(|kind| kind != one.kind)
     }
 
-    /// The ids of what goes, where the disk has `free` bytes.
-    fn among(&self, mut kept: Vec<Kept>, free: u64) -> Vec<String> {
-        let own = |one: &Kept| if one.is_shared { 0 } else { one.bytes };
-        let stays = self.room.stays(kept.iter().map(own).sum(), free);
+    /// Returns the IDs of the entries to remove from a disk with `free` bytes.
+    fn among(&self, mut kept: Vec<CacheEntry>, free: u64) -> Vec<String> {
+        let own = |one: &CacheEntry| if one.is_shared { 0 } else { one.bytes };
+        let stays = self.space.stays(kept.iter().map(own).sum(), free);
         kept.sort_by_key(|one| one.used);
         let mut newer = 0;
         let gone = kept.into_iter().rev().filter(|one| {
             newer += own(one);
             (self.all || !one.is_shared)
-                && (self.room == Room::default() || newer > stays)
-                && self.names(one)
+                && (self.space == SpaceLimits::default() || newer > stays)
+                && self.matches(one)
         });
         gone.map(|one| one.id).collect()
     }
 }
 
-/// Forgets kept steps and empties caches that no step has mounted.
-pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError> {
+/// Removes cached steps, and cache mounts that are not in use.
+pub async fn prune(engine: &Engine, filter: CacheFilter) -> Result<Pruned, BuildError> {
     let images = engine.images();
     let free = free(&images.caches_dir());
-    let free = free.map_err(|error| BuildError::Failed(format!("look at the disk: {error}")))?;
-    let mut chosen = kept(engine).await;
-    let ids = BTreeSet::from_iter(choice.among(chosen.clone(), free));
+    let free = free.map_err(|error| {
+        BuildError::Failed(format!("failed to read the free disk space: {error}"))
+    })?;
+    let mut chosen = cache_entries(engine).await;
+    let ids = BTreeSet::from_iter(filter.among(chosen.clone(), free));
     chosen.retain(|one| ids.contains(&one.id));
     let (gone, left): (Vec<_>, Vec<_>) = images
         .steps()
@@ -184,16 +185,17 @@ pub async fn prune(engine: &Engine, choice: Choice) -> Result<Pruned, BuildError
     forgotten.map_err(|error| BuildError::Failed(error_chain(&error)))?;
     let (caches, images) = (images.caches_dir(), images.clone());
     let emptied = blocking(move || empty(&caches, &ids, || images.scratch())).await;
-    bytes += emptied.map_err(|error| BuildError::Failed(format!("empty caches: {error}")))?;
+    bytes += emptied
+        .map_err(|error| BuildError::Failed(format!("failed to remove cache mounts: {error}")))?;
     Ok(Pruned {
         steps: gone.iter().map(|step| step.id.to_string()).collect(),
-        gone: chosen,
+        removed: chosen,
         bytes,
     })
 }
 
-/// Forgets the steps that were used longest ago, as long as all together take more than `most` bytes beside the files of images. It is tried after each
-/// build, and what fails then is done after the next.
+/// Removes the least recently used steps until the rest take at most `most` bytes, not counting the layers of images. Runs after
+/// each build, so a failure is retried after the next.
 pub(crate) async fn trim(engine: &Engine, most: u64) {
     let images = engine.images().clone();
     let all = images.clone();
@@ -203,12 +205,12 @@ pub(crate) async fn trim(engine: &Engine, most: u64) {
     {
         tracing::warn!(
             error = error_chain(&error),
-            "steps of old builds not removed"
+            "failed to trim the build cache"
         );
     }
 }
 
-/// The kept steps, the newest first, each with the bytes that it and all newer ones take beside the files of images.
+/// Returns the cached steps, newest first, with their cumulative size, not counting the layers of images.
 fn usage(images: &ImageStore) -> Vec<(ImageId, u64)> {
     let mut needed = layers_of_images(images);
     let mut bytes = 0;
@@ -225,13 +227,13 @@ fn usage(images: &ImageStore) -> Vec<(ImageId, u64)> {
         .collect()
 }
 
-/// The steps that have no room in `most` bytes.
+/// Returns the steps that do not fit into `most` bytes.
 fn surplus(usage: Vec<(ImageId, u64)>, most: u64) -> BTreeSet<ImageId> {
     let surplus = usage.into_iter().filter(|(_, bytes)| *bytes > most);
     surplus.map(|(step, _)| step).collect()
 }
 
-/// Bytes that are free on the disk of `directory`, which may not be there yet.
+/// Returns the free bytes on the filesystem of `directory`, which may not exist yet.
 fn free(directory: &Path) -> io::Result<u64> {
     let mut there = directory;
     while let (false, Some(parent)) = (there.exists(), there.parent()) {
@@ -288,10 +290,10 @@ mod tests {
 
     #[test]
     fn what_stays_is_what_there_is_room_for_and_what_is_reserved() {
-        let room = |reserved, most, free| Room {
+        let room = |reserved, max_used, min_free| SpaceLimits {
             reserved,
-            most,
-            free,
+            max_used,
+            min_free,
         };
         for (room, stays) in [
             (room(0, 0, 0), 0),
@@ -314,45 +316,46 @@ mod tests {
     #[test]
     fn steps_and_caches_go_alike_by_their_last_use() {
         let at = |second| jiff::Timestamp::from_second(second).unwrap();
-        let gone = |choice: Choice| {
-            let all =
-                [("a", CACHE, 1), ("b", STEP, 2), ("c", CACHE, 3)].map(|(id, kind, used)| Kept {
+        let gone = |filter: CacheFilter| {
+            let all = [("a", CACHE, 1), ("b", STEP, 2), ("c", CACHE, 3)].map(|(id, kind, used)| {
+                CacheEntry {
                     id: id.to_owned(),
                     kind,
                     bytes: 10,
                     is_shared: false,
                     used: at(used),
-                });
-            choice.among(all.into(), 0).concat()
+                }
+            });
+            filter.among(all.into(), 0).concat()
         };
-        let room = Room {
+        let room = SpaceLimits {
             reserved: 15,
-            ..Room::default()
+            ..SpaceLimits::default()
         };
         assert_eq!(
-            gone(Choice {
-                room,
-                ..Choice::default()
+            gone(CacheFilter {
+                space: room,
+                ..CacheFilter::default()
             }),
             "ba"
         );
         assert_eq!(
-            gone(Choice {
+            gone(CacheFilter {
                 before: Some(at(2)),
-                ..Choice::default()
+                ..CacheFilter::default()
             }),
             "a"
         );
         assert_eq!(
-            gone(Choice {
+            gone(CacheFilter {
                 kinds: vec![CACHE.to_owned()],
-                ..Choice::default()
+                ..CacheFilter::default()
             }),
             "ca"
         );
-        let steps = gone(Choice {
-            other_than: vec![CACHE.to_owned()],
-            ..Choice::default()
+        let steps = gone(CacheFilter {
+            excluded_kinds: vec![CACHE.to_owned()],
+            ..CacheFilter::default()
         });
         assert_eq!(steps, "b");
     }

@@ -1,4 +1,4 @@
-//! Files that are fetched for a build: what `ADD` names by a URL, and contexts that are elsewhere.
+//! Fetches files for a build: the URLs of `ADD`, remote contexts, and contexts that arrive as an archive.
 
 use std::{
     fs::File,
@@ -8,10 +8,15 @@ use std::{
 use rustix::fs::FileType;
 use shoal_engine::{
     Bundle, NewFile, Tree, error_chain,
-    image::{Download, ImageStore},
+    image::{
+        Download, ImageStore,
+        dockerfile::{GitUrl, is_http},
+    },
 };
+use tokio::io::AsyncRead;
 
 use crate::{
+    BuildError,
     definition::{IGNORE_FILE, read_ignored_for},
     fetch::is_archive,
     git::{GitAccess, Repository},
@@ -20,19 +25,14 @@ use crate::{
     work::{blocking, check_cancelled},
 };
 
-/// As Docker's builder has it: who copies secrets by mistake shows them to no other user.
+/// The mode of a downloaded file, as in Docker: a secret that is added by mistake is not readable by other users.
 const FILE_MODE: u32 = 0o600;
-/// A URL without a name in it, in Docker's words.
+/// Docker's name for a download whose URL has no file name.
 const UNNAMED: &str = "__unnamed__";
 const DOCKERFILE_MODE: u32 = 0o644;
-const PIECE: usize = 128 << 10;
+const CHUNK_SIZE: usize = 128 << 10;
 
-/// Whether `text` leads to another machine, whatever files are here.
-pub fn is_remote(text: &str) -> bool {
-    Repository::parse(text).is_some() || is_web(text)
-}
-
-/// A text without the names and passwords that are in its URLs.
+/// Removes user names and passwords from the URLs in `text`.
 pub fn without_login(text: &str) -> String {
     let mut parts = text.split("://");
     let mut shown = parts.next().unwrap_or_default().to_owned();
@@ -45,28 +45,29 @@ pub fn without_login(text: &str) -> String {
     shown
 }
 
-fn is_web(text: &str) -> bool {
-    text.starts_with("http://") || text.starts_with("https://")
-}
-
-/// What `ADD` names: the files, and which of them it is.
+/// Fetches the source of an `ADD`. Returns the files and the path to copy from them.
 pub(crate) async fn added(
     images: &ImageStore,
     copy: &Copy,
     source: &str,
     access: &GitAccess,
-) -> Result<(Tree, String), String> {
+) -> Result<(Tree, String), BuildError> {
     let wanted = copy.checksum.as_deref();
-    if let Some(repository) = Repository::parse(source) {
+    if let Some(repository) = GitUrl::parse(source).map(Repository) {
         let (bundle, commit) = repository.fetch(images, access).await?;
         if let Some(wanted) = wanted.filter(|wanted| !commit.starts_with(wanted)) {
-            return Err(format!("expected commit {wanted}, and it is {commit}"));
+            return Err(BuildError::request(format!(
+                "checksum mismatch: expected commit {wanted}, got {commit}"
+            )));
         }
         return Ok((Tree::bundle(bundle), ".".to_owned()));
     }
     let file = download(images, source).await?;
     if let Some(wanted) = wanted.filter(|wanted| *wanted != file.digest.as_str()) {
-        return Err(format!("expected {wanted}, and it is {}", file.digest));
+        return Err(BuildError::request(format!(
+            "checksum mismatch: expected {wanted}, got {}",
+            file.digest
+        )));
     }
     let unpacks = copy.unpack == Some(true);
     let images = images.clone();
@@ -81,101 +82,130 @@ pub(crate) async fn added(
             bundle.add_archive(file.content)?;
             return Ok((Tree::bundle(bundle), ".".to_owned()));
         }
-        let look = NewFile {
+        let file_info = NewFile {
             mode: FILE_MODE,
             modified: file.modified.unwrap_or(0),
             ..NewFile::default()
         };
-        add(&mut bundle, name, look, file.content)?;
+        add(&mut bundle, name, file_info, file.content)?;
         Ok((Tree::bundle(bundle), literal(name)))
     });
-    kept.await.map_err(|error: io::Error| error.to_string())
+    kept.await
+        .map_err(|error: io::Error| BuildError::request(error))
 }
 
-/// All files of a context that is elsewhere: a git repository, an archive, or a Dockerfile alone.
+/// Unpacks a context that the client sends as a tar archive.
+pub async fn receive_context(
+    images: &ImageStore,
+    archive: impl AsyncRead + Unpin + Send + 'static,
+) -> Result<Tree, BuildError> {
+    let spool = images.spool();
+    let spool = spool.map_err(|error| {
+        BuildError::Failed(format!("failed to store the build context: {error}"))
+    })?;
+    match Bundle::receive(spool, archive).await {
+        Ok(bundle) => Ok(Tree::bundle(bundle)),
+        Err(error) => Err(BuildError::request(format!(
+            "Error processing tar file: {error}"
+        ))),
+    }
+}
+
+/// Fetches all files of a remote context: a git repository, an archive, or a single Dockerfile.
 pub async fn remote_files(
     images: &ImageStore,
     url: &str,
     dockerfile: &str,
     access: &GitAccess,
-) -> Result<Tree, String> {
-    let failed = |problem: String| format!("build from {}: {problem}", without_login(url));
-    let bundle = if let Some(repository) = Repository::parse(url) {
-        repository.fetch(images, access).await.map_err(failed)?.0
-    } else if is_web(url) {
-        let file = download(images, url).await.map_err(failed)?;
+) -> Result<Tree, BuildError> {
+    let bundle = if let Some(repository) = GitUrl::parse(url).map(Repository) {
+        repository
+            .fetch(images, access)
+            .await
+            .map_err(context_error(url))?
+            .0
+    } else if is_http(url) {
+        let file = download(images, url).await.map_err(context_error(url))?;
         let (images, name) = (images.clone(), dockerfile.to_owned());
-        let kept = blocking(move || whole(&images, file.content, &name));
-        kept.await.map_err(|error| failed(error.to_string()))?
+        let kept = blocking(move || unpack(&images, file.content, &name));
+        kept.await.map_err(context_error(url))?
     } else {
-        return Err(failed("it is no URL".to_owned()));
+        return Err(context_error(url)("not a URL"));
     };
     Ok(Tree::bundle(bundle))
 }
 
-/// The same without what its `.dockerignore` names.
+/// Like [`remote_files`], without the files that its `.dockerignore` excludes.
 pub async fn remote_context(
     images: &ImageStore,
     url: &str,
     dockerfile: &str,
     access: &GitAccess,
-) -> Result<Tree, String> {
-    let failed = |problem: String| format!("build from {}: {problem}", without_login(url));
+) -> Result<Tree, BuildError> {
     let tree = remote_files(images, url, dockerfile, access).await?;
-    let ignored = read_ignored_for(&tree, dockerfile).map_err(failed)?;
+    let ignored = read_ignored_for(&tree, dockerfile).map_err(context_error(url))?;
     let own = format!("{dockerfile}{IGNORE_FILE}");
     let mut always = vec![dockerfile.to_owned(), own, IGNORE_FILE.to_owned()];
     if dockerfile == "Dockerfile" {
         always.push("dockerfile".to_owned());
     }
-    let left = leave_out(tree, ignored, always).await;
-    left.map_err(|error| failed(error.to_string()))
+    let left = without_ignored(tree, ignored, always).await;
+    left.map_err(context_error(url))
 }
 
-/// The files of a context that has a name. One that is a file alone keeps its own.
+/// Fetches a named context. A single file keeps the name that it has in the URL.
 pub(crate) async fn named(
     images: &ImageStore,
     url: &str,
     access: &GitAccess,
-) -> Result<Tree, String> {
+) -> Result<Tree, BuildError> {
     let path = url.split(['?', '#']).next().unwrap_or_default();
     let name = path.rsplit('/').next().filter(|name| !name.is_empty());
     remote_context(images, url, name.unwrap_or(UNNAMED), access).await
 }
 
-async fn download(images: &ImageStore, url: &str) -> Result<Download, String> {
-    let file = images.download(url).await;
-    file.map_err(|error| error_chain(&error))
+fn context_error<E: std::fmt::Display>(url: &str) -> impl FnOnce(E) -> BuildError {
+    move |error| {
+        BuildError::request(format!(
+            "failed to load the context {}: {error}",
+            without_login(url)
+        ))
+    }
 }
 
-fn whole(images: &ImageStore, mut content: File, dockerfile: &str) -> io::Result<Bundle> {
+async fn download(images: &ImageStore, url: &str) -> Result<Download, BuildError> {
+    let file = images.download(url).await;
+    file.map_err(|error| BuildError::Request(error_chain(&error)))
+}
+
+fn unpack(images: &ImageStore, mut content: File, dockerfile: &str) -> io::Result<Bundle> {
     let mut bundle = Bundle::new(images.spool()?);
     let is_archive = is_archive(&content)?;
     content.rewind()?;
     if is_archive {
         bundle.add_archive(content)?;
     } else {
-        let look = NewFile {
+        let file_info = NewFile {
             mode: DOCKERFILE_MODE,
             ..NewFile::default()
         };
-        add(&mut bundle, dockerfile, look, content)?;
+        add(&mut bundle, dockerfile, file_info, content)?;
     }
     Ok(bundle)
 }
 
-fn add(bundle: &mut Bundle, name: &str, look: NewFile, mut content: File) -> io::Result<()> {
-    let file = bundle.add_file(name.as_bytes(), look)?;
-    let mut piece = vec![0; PIECE];
+fn add(bundle: &mut Bundle, name: &str, file_info: NewFile, mut content: File) -> io::Result<()> {
+    let file = bundle.add_file(name.as_bytes(), file_info)?;
+    let mut chunk = vec![0; CHUNK_SIZE];
     loop {
-        match content.read(&mut piece)? {
+        match content.read(&mut chunk)? {
             0 => return Ok(()),
-            count => bundle.append(file, &piece[..count])?,
+            count => bundle.append(file, &chunk[..count])?,
         }
     }
 }
 
-/// A name as a source, where some characters mean others.
+/// Escapes the wildcards in a file name, for use as a source pattern.
 pub(crate) fn literal(name: &str) -> String {
     let mut out = String::with_capacity(name.len());
     for letter in name.chars() {
@@ -187,8 +217,12 @@ pub(crate) fn literal(name: &str) -> String {
     out
 }
 
-/// Takes what is ignored out of a context, but for the files `always`.
-pub async fn leave_out(mut tree: Tree, ignored: Ignored, always: Vec<String>) -> io::Result<Tree> {
+/// Removes the ignored files from a context, except those in `always`.
+pub async fn without_ignored(
+    mut tree: Tree,
+    ignored: Ignored,
+    always: Vec<String>,
+) -> io::Result<Tree> {
     blocking(move || remove_ignored(&mut tree, &ignored, &always).map(|()| tree)).await
 }
 
@@ -217,7 +251,7 @@ fn remove_ignored(tree: &mut Tree, ignored: &Ignored, always: &[String]) -> io::
             }
         }
     }
-    // What is in a directory comes after it, and may have been taken back.
+    // In reverse, so that a directory is removed only if no entry was re-included.
     for (path, is_directory) in left_out.into_iter().rev() {
         if !is_directory || tree.names(&path)?.is_empty() {
             tree.forget(&path);

@@ -74,7 +74,7 @@ impl Build {
             };
             match found {
                 Ok(image) => all.extend(steps_of(&image).unwrap_or_default()),
-                Err(error) => self.client.tell(Event::Output {
+                Err(error) => self.client.report(Event::Output {
                     step: begun.id,
                     stream: 1,
                     bytes: format!("no cache from {name}: {error}\n").as_bytes(),

@@ -175,7 +175,7 @@ impl Build {
             network,
         };
         let output = |stream: u8, bytes: &[u8]| {
-            self.client.tell(Event::Output {
+            self.client.report(Event::Output {
                 step: begun.id,
                 stream,
                 bytes,

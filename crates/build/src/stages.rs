@@ -101,7 +101,7 @@ impl Build {
         // Closes the directories of its layers.
         state.files = None;
         if number != self.plan.target {
-            self.client.tell(Event::StageBuilt {
+            self.client.report(Event::StageBuilt {
                 image: &state.image,
             });
         }
@@ -186,7 +186,7 @@ impl Build {
             id: self.stages.next_step.fetch_add(1, Ordering::Relaxed),
             lines: step.lines,
         };
-        self.client.tell(Event::Begun {
+        self.client.report(Event::Started {
             step: begun.id,
             total: self.stages.total,
             source: &step.source,
@@ -198,7 +198,7 @@ impl Build {
     }
 
     fn end(&self, begun: &Begun, is_cached: bool, image: &str) {
-        self.client.tell(Event::Ended {
+        self.client.report(Event::Finished {
             step: begun.id,
             is_cached,
             image,
@@ -207,7 +207,7 @@ impl Build {
     }
 
     fn failed(&self, begun: &Begun, error: BuildError) -> BuildError {
-        self.client.tell(Event::Ended {
+        self.client.report(Event::Finished {
             step: begun.id,
             is_cached: false,
             image: "",
@@ -227,7 +227,7 @@ impl Build {
                 Context::Image(image) if image == "scratch" => return Ok(State::scratch(platform)),
                 Context::Image(image) => image,
                 Context::Built(built) => return Ok(built.state.inherited()),
-                Context::Remote(_) | Context::Lent => {
+                Context::Remote(_) | Context::Client => {
                     let all = Copy {
                         from: Some(name.clone()),
                         sources: vec!["/".to_owned()],

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use shoal_engine::Tree;
 
+use shoal_engine::image::dockerfile::is_remote;
+
 use crate::{
-    is_remote,
     parse::{Instruction, Kind, MountKind},
     pattern::clean,
 };

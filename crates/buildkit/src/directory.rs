@@ -1,18 +1,18 @@
-//! Sends a directory (tonistiigi/fsutil:send.go): a list of all entries, then the files that the other end asks for. Clients send
-//! contexts this way, and the daemon the files that were built.
+//! Sends a directory (tonistiigi/fsutil:send.go): first a list of all entries, then the files that the receiver requests. Clients send
+//! build contexts this way, and the daemon sends local outputs.
 
 use std::io::{self, Read};
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 
-use super::{
+use crate::{
     grpc::{Call, Status, append, encode},
     messages::{Packet, Stat},
 };
 
-/// Bytes of a file in one packet, and of the packets that are sent together.
-const PIECE: usize = 32 << 10;
+/// The most file data in one packet, and the size at which a batch of packets is sent.
+const CHUNK_SIZE: usize = 32 << 10;
 
 /// The bits of Go's `os.FileMode` for each type of file in stat(2).
 const KINDS: [(u32, u32); 6] = [
@@ -24,10 +24,10 @@ const KINDS: [(u32, u32); 6] = [
     (0o140_000, 1 << 24),
 ];
 const DEVICE: u32 = 1 << 26;
-/// Go's bit for a file of no known type.
+/// Go's bit for a file of unknown type.
 const IRREGULAR: u32 = 1 << 19;
-/// And its bits for set-user-id, set-group-id and sticky.
-const HIGH: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
+/// Go's bits for setuid, setgid and sticky.
+const SPECIAL: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 
 impl Stat {
     pub const DIRECTORY: u32 = 1 << 31;
@@ -36,17 +36,17 @@ impl Stat {
     /// Converts `st_mode` to the form of [`Stat::mode`].
     pub fn mode_of(unix: u32) -> u32 {
         let kind = KINDS.iter().filter(|(kind, _)| unix & 0o170_000 == *kind);
-        let high = HIGH.iter().filter(|(bit, _)| unix & bit != 0);
-        unix & 0o777 | kind.chain(high).map(|(_, go)| go).sum::<u32>()
+        let special = SPECIAL.iter().filter(|(bit, _)| unix & bit != 0);
+        unix & 0o777 | kind.chain(special).map(|(_, go)| go).sum::<u32>()
     }
 
-    /// The mode as chmod(2) takes it.
+    /// Returns the mode for chmod(2).
     pub fn permissions(&self) -> u32 {
-        let high = HIGH.iter().filter(|(_, go)| self.mode & go != 0);
-        self.mode & 0o777 | high.map(|(bit, _)| bit).sum::<u32>()
+        let special = SPECIAL.iter().filter(|(_, go)| self.mode & go != 0);
+        self.mode & 0o777 | special.map(|(bit, _)| bit).sum::<u32>()
     }
 
-    /// A regular file, or another name of one.
+    /// Whether this is a regular file or a hard link to one.
     pub fn is_file(&self) -> bool {
         self.mode & IRREGULAR == 0 && KINDS.iter().all(|(_, go)| self.mode & go == 0)
     }
@@ -54,45 +54,47 @@ impl Stat {
 
 /// Files that can be sent. Both methods may block.
 pub trait Directory: Send + 'static {
-    /// Names every entry, sorted by name, each directory before its entries.
+    /// Calls `each` for every entry, sorted by name, with a directory before its entries.
     fn list(&self, each: &mut dyn FnMut(Stat) -> io::Result<()>) -> io::Result<()>;
 
     /// Opens a regular file that was listed.
     fn open(&self, path: &[u8]) -> io::Result<Box<dyn Read + '_>>;
 }
 
-/// Serves `directory` until the other end has all it wants. A file that cannot be read is an error at both ends.
-pub async fn send(call: Call, directory: Box<dyn Directory>) -> Result<(), Status> {
+/// Serves `directory` until the receiver finishes. An unreadable file fails the call at both ends.
+pub(crate) async fn send(call: Call, directory: Box<dyn Directory>) -> Result<(), Status> {
     let Call {
         sender,
         mut messages,
     } = call;
-    // Numbers of files: as many at most as were listed.
-    let (wanted, orders) = mpsc::unbounded_channel();
+    // The IDs of requested files. The number of listed entries bounds the queue.
+    let (requests, requested) = mpsc::unbounded_channel();
     let mut outbox = Outbox {
         sender: sender.clone(),
-        waiting: BytesMut::new(),
+        batch: BytesMut::new(),
     };
-    let mut sending = tokio::task::spawn_blocking(move || serve(&*directory, &mut outbox, orders));
-    let hearing = async {
+    let mut sending =
+        tokio::task::spawn_blocking(move || serve(&*directory, &mut outbox, requested));
+    let receiving = async {
         loop {
-            let ended = || Status::new(Status::UNAVAILABLE, "the other end took no files");
+            let ended =
+                || Status::new(Status::UNAVAILABLE, "the receiver closed the file transfer");
             let packet = messages.next::<Packet>().await?.ok_or_else(ended)?;
             match packet.kind {
-                // If the sender has failed, it says why.
-                Packet::REQUEST => drop(wanted.send(packet.id)),
+                // If the sending thread has failed, it returns the cause.
+                Packet::REQUEST => drop(requests.send(packet.id)),
                 Packet::FINISH => return Ok(()),
                 Packet::ERROR => {
                     let text = String::from_utf8_lossy(&packet.data);
-                    return Err(Status::new(Status::UNKNOWN, text));
+                    return Err(Status::unknown(text));
                 }
                 _ => {}
             }
         }
     };
-    // Whichever ends first ends the other. The sender ends by itself only with an error.
+    // The sending thread finishes first only if it fails.
     tokio::select! {
-        heard = hearing => heard?,
+        received = receiving => received?,
         sent = &mut sending => {
             let sent = sent.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
             let text = sent.err().map(|error| error.to_string()).unwrap_or_default();
@@ -102,14 +104,14 @@ pub async fn send(call: Call, directory: Box<dyn Directory>) -> Result<(), Statu
             };
             if sender.send(encode(&failure)).await.is_ok() {
                 drop(sender);
-                // To end the call now could take the reason with it.
+                // Ending the call now could discard the error message.
                 while let Ok(Some(_)) = messages.next::<Packet>().await {}
             }
-            return Err(Status::new(Status::UNKNOWN, text));
+            return Err(Status::unknown(text));
         }
     }
-    drop(wanted);
-    // The other end may have ended the call by itself.
+    drop(requests);
+    // The receiver may have ended the call already.
     let _ = sender.send(encode(&Packet::of(Packet::FINISH, 0))).await;
     drop(sender);
     while messages.next::<Packet>().await?.is_some() {}
@@ -119,9 +121,9 @@ pub async fn send(call: Call, directory: Box<dyn Directory>) -> Result<(), Statu
 fn serve(
     directory: &dyn Directory,
     outbox: &mut Outbox,
-    mut orders: mpsc::UnboundedReceiver<u32>,
+    mut requested: mpsc::UnboundedReceiver<u32>,
 ) -> io::Result<()> {
-    // The place of a path is its number.
+    // An entry's ID is its index.
     let mut paths = Vec::new();
     directory.list(&mut |stat| {
         paths.push((stat.is_file() && stat.link.is_empty()).then(|| stat.path.clone()));
@@ -131,16 +133,17 @@ fn serve(
         })
     })?;
     outbox.add(&Packet::of(Packet::STAT, 0))?;
-    let mut buffer = vec![0; PIECE];
+    let mut buffer = vec![0; CHUNK_SIZE];
     loop {
-        if orders.is_empty() {
+        if requested.is_empty() {
             outbox.flush()?;
         }
-        let Some(id) = orders.blocking_recv() else {
+        let Some(id) = requested.blocking_recv() else {
             return Ok(());
         };
         let path = paths.get(id as usize).and_then(Option::as_ref);
-        let path = path.ok_or_else(|| io::Error::other(format!("entry {id} is no file")))?;
+        let path =
+            path.ok_or_else(|| io::Error::other(format!("entry {id} is not a regular file")))?;
         let mut file = directory.open(path)?;
         loop {
             let count = file.read(&mut buffer)?;
@@ -155,27 +158,27 @@ fn serve(
     }
 }
 
-/// Gathers small packets.
+/// Batches small packets.
 struct Outbox {
     sender: mpsc::Sender<Bytes>,
-    waiting: BytesMut,
+    batch: BytesMut,
 }
 
 impl Outbox {
     fn add(&mut self, packet: &Packet) -> io::Result<()> {
-        append(packet, &mut self.waiting);
-        if self.waiting.len() < PIECE {
+        append(packet, &mut self.batch);
+        if self.batch.len() < CHUNK_SIZE {
             return Ok(());
         }
         self.flush()
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.waiting.is_empty() {
+        if self.batch.is_empty() {
             return Ok(());
         }
-        let sent = self.sender.blocking_send(self.waiting.split().freeze());
-        sent.map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the other end has gone"))
+        let sent = self.sender.blocking_send(self.batch.split().freeze());
+        sent.map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the receiver has disconnected"))
     }
 }
 
@@ -184,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modes_are_those_of_go() {
+    fn modes_convert_to_and_from_go() {
         for (unix, go, is_file) in [
             (0o104_755, 1 << 23 | 0o755, true),
             (0o041_777, 1 << 31 | 1 << 20 | 0o777, false),

@@ -1,48 +1,72 @@
-//! gRPC over HTTP/2, both ends of it: messages with their lengths before them, and a status at the end
+//! A minimal gRPC client and server over HTTP/2: length-prefixed messages followed by a status
 //! (grpc/grpc:doc/PROTOCOL-HTTP2.md).
 
-use std::convert::Infallible;
+use std::{convert::Infallible, fmt::Display, io};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use http_body_util::{BodyExt, StreamBody, combinators::UnsyncBoxBody};
 use hyper::{
     body::{Frame, Incoming},
     client::conn::http2::SendRequest,
+    service::service_fn,
 };
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use shoal_types::text::without_error_numbers;
-use tokio::sync::mpsc;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    sync::mpsc,
+};
 
-use super::messages::RpcStatus;
+use crate::{
+    messages::{BytesMessage, RpcStatus},
+    metadata::{escape, is_printable, unescape},
+};
 
-pub type Body = UnsyncBoxBody<Bytes, Infallible>;
+type Body = UnsyncBoxBody<Bytes, Infallible>;
+pub(crate) type Response = http::Response<Body>;
 
-/// What may be on its way to us by one call.
-pub const STREAM_WINDOW: u32 = 4 << 20;
-/// The same by all calls of a connection. Against peers who send nothing but tiny frames, h2 ends a connection on which too many
-/// of them wait to be read: as many as this would hold. A context of thousands of small files comes as such frames.
-pub const CONNECTION_WINDOW: u32 = 1 << 30;
-/// Before each message: whether it is compressed, and its length.
+/// The flow-control window of one call.
+const STREAM_WINDOW: u32 = 4 << 20;
+/// The flow-control window of a connection. h2 closes a connection with too many unread small frames, and derives that limit from
+/// this window. A context of thousands of small files arrives in such frames.
+const CONNECTION_WINDOW: u32 = 1 << 30;
+/// The length of a message's prefix: a compression flag and the message's length.
 const PREFIX: usize = 5;
-/// The largest message that is taken.
+/// The size limit of a received message.
 const MESSAGE_MAX: usize = 16 << 20;
-const KIND: HeaderValue = HeaderValue::from_static("application/grpc");
+/// The most data in a [`BytesMessage`] that is sent.
+const CHUNK_SIZE: usize = 64 << 10;
+/// The number of messages of a call that are buffered for sending.
+const SEND_QUEUE: usize = 16;
+const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
-/// Messages that wait to be sent.
-const WAITING: usize = 16;
 
-/// Why a call failed, with gRPC's code.
+/// A connection that gRPC can run on.
+pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Transport for T {}
+
+/// The error of a failed call.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Status {
     pub code: i32,
     pub message: String,
-    /// A whole [`RpcStatus`], for clients that read it.
+    /// An encoded [`RpcStatus`] with error details.
     pub details: Option<Vec<u8>>,
+    /// The connection was lost: this status was not sent by the peer.
+    pub is_disconnect: bool,
+}
+
+impl Display for Status {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.message)
+    }
 }
 
 impl Status {
@@ -53,17 +77,43 @@ impl Status {
     pub const UNIMPLEMENTED: i32 = 12;
     pub const UNAVAILABLE: i32 = 14;
 
-    pub fn new(code: i32, message: impl Into<String>) -> Self {
+    pub fn new(code: i32, message: impl Display) -> Self {
         Self {
             code,
-            message: without_error_numbers(&message.into()),
+            message: without_error_numbers(&message.to_string()),
             details: None,
+            is_disconnect: false,
+        }
+    }
+
+    pub fn unknown(message: impl Display) -> Self {
+        Self::new(Self::UNKNOWN, message)
+    }
+
+    pub fn invalid(message: impl Display) -> Self {
+        Self::new(Self::INVALID, message)
+    }
+
+    pub fn not_found(message: impl Display) -> Self {
+        Self::new(Self::NOT_FOUND, message)
+    }
+
+    pub fn unsupported(feature: impl Display) -> Self {
+        let message = format!("{feature} is not supported by shoal yet");
+        Self::new(Self::UNIMPLEMENTED, message)
+    }
+
+    fn disconnected(error: hyper::Error) -> Self {
+        Self {
+            is_disconnect: true,
+            ..Self::new(Self::UNAVAILABLE, format!("connection lost: {error}"))
         }
     }
 
     fn trailers(&self) -> HeaderMap {
         let mut trailers = HeaderMap::from_iter([(STATUS, HeaderValue::from(self.code))]);
-        if let Ok(message) = HeaderValue::from_str(&escape(&self.message)) {
+        let message = escape(&self.message, |byte| is_printable(byte) && byte != b'%');
+        if let Ok(message) = HeaderValue::try_from(message) {
             trailers.insert(MESSAGE, message);
         }
         let details = self
@@ -76,8 +126,8 @@ impl Status {
         trailers
     }
 
-    /// `None`: these headers say nothing, or that all is well.
-    fn of(headers: &HeaderMap) -> Option<Self> {
+    /// Returns `None` if the headers have no status, or report success.
+    fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let code = text(STATUS)?.parse().unwrap_or(Self::UNKNOWN);
         let message = unescape(text(MESSAGE).unwrap_or_default());
@@ -96,51 +146,20 @@ impl From<RpcStatus> for Status {
             code: status.code,
             message: status.message.clone(),
             details: Some(status.encode_to_vec()),
+            is_disconnect: false,
         }
     }
 }
 
-/// Percent signs before what a header cannot hold.
-fn escape(text: &str) -> String {
-    use std::fmt::Write as _;
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if matches!(byte, b' '..=b'~') && byte != b'%' {
-            out.push(char::from(byte));
-        } else {
-            let _ = write!(out, "%{byte:02X}");
-        }
-    }
-    out
-}
-
-pub(crate) fn unescape(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let code = bytes.get(at + 1..at + 3).filter(|_| bytes[at] == b'%');
-        let code = code.and_then(|code| std::str::from_utf8(code).ok());
-        if let Some(byte) = code.and_then(|code| u8::from_str_radix(code, 16).ok()) {
-            out.push(byte);
-            at += 3;
-        } else {
-            out.push(bytes[at]);
-            at += 1;
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
-}
-
-/// A message with its prefix.
-pub fn encode(message: &impl Message) -> Bytes {
+/// Encodes a message with its prefix.
+pub(crate) fn encode(message: &impl Message) -> Bytes {
     let mut out = BytesMut::new();
     append(message, &mut out);
     out.freeze()
 }
 
-/// Adds a message to others that are sent together: a frame of HTTP/2 costs more than a small message does.
-pub fn append(message: &impl Message, out: &mut BytesMut) {
+/// Appends an encoded message to a batch. An HTTP/2 frame costs more than a small message.
+pub(crate) fn append(message: &impl Message, out: &mut BytesMut) {
     let length = message.encoded_len();
     out.reserve(PREFIX + length);
     out.put_u8(0);
@@ -148,68 +167,59 @@ pub fn append(message: &impl Message, out: &mut BytesMut) {
     message.encode(out).expect("the buffer grows");
 }
 
-/// The messages of a body.
+/// The incoming messages of a call.
 pub struct Messages {
     body: Source,
     buffer: BytesMut,
-    is_over: bool,
+    is_finished: bool,
 }
 
 enum Source {
-    /// The other end answers when it has something to say, which may be after it has heard all.
-    Coming(BoxFuture<'static, hyper::Result<Response<Incoming>>>),
-    Here(Incoming),
+    /// The peer may not send the response head until it has read the whole request.
+    Pending(BoxFuture<'static, hyper::Result<http::Response<Incoming>>>),
+    Ready(Incoming),
 }
 
 impl Messages {
-    pub fn new(body: Incoming) -> Self {
-        Self::of(Source::Here(body))
-    }
-
-    fn of(body: Source) -> Self {
+    fn new(body: Source) -> Self {
         Self {
             body,
             buffer: BytesMut::new(),
-            is_over: false,
+            is_finished: false,
         }
     }
 
     async fn frame(&mut self) -> Result<Option<Frame<Bytes>>, Status> {
-        let lost = |error: hyper::Error| {
-            Status::new(Status::UNAVAILABLE, format!("the client has gone: {error}"))
-        };
-        if let Source::Coming(response) = &mut self.body {
-            let response = response.await.map_err(lost)?;
-            let status = Status::of(response.headers());
-            self.body = Source::Here(response.into_body());
+        if let Source::Pending(response) = &mut self.body {
+            let response = response.await.map_err(Status::disconnected)?;
+            let status = Status::from_headers(response.headers());
+            self.body = Source::Ready(response.into_body());
             if let Some(status) = status {
                 return Err(status);
             }
         }
         match &mut self.body {
-            Source::Here(body) => body.frame().await.transpose().map_err(lost),
-            Source::Coming(_) => unreachable!("it has come"),
+            Source::Ready(body) => body.frame().await.transpose().map_err(Status::disconnected),
+            Source::Pending(_) => unreachable!("the response has arrived"),
         }
     }
 
-    /// `None` after the last one. Cancel-safe: what was read stays in the buffer.
+    /// Returns the next message, or `None` after the last. Cancel-safe.
     pub async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
         loop {
-            if let Some(message) = self.cut()? {
-                let decoded = M::decode(message);
-                let decoded = decoded.map_err(|e| Status::new(Status::INVALID, e.to_string()));
-                return decoded.map(Some);
+            if let Some(message) = self.take_message()? {
+                return M::decode(message).map(Some).map_err(Status::invalid);
             }
-            if self.is_over {
+            if self.is_finished {
                 return Ok(None);
             }
             match self.frame().await? {
-                None => self.is_over = true,
+                None => self.is_finished = true,
                 Some(frame) => match frame.into_data() {
                     Ok(data) => self.buffer.extend_from_slice(&data),
                     Err(frame) => {
                         let trailers = frame.into_trailers().unwrap_or_default();
-                        if let Some(status) = Status::of(&trailers) {
+                        if let Some(status) = Status::from_headers(&trailers) {
                             return Err(status);
                         }
                     }
@@ -218,18 +228,18 @@ impl Messages {
         }
     }
 
-    fn cut(&mut self) -> Result<Option<Bytes>, Status> {
+    fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(prefix) = self.buffer.get(..PREFIX) else {
             return Ok(None);
         };
         let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
         if prefix[0] != 0 {
-            let text = "compressed messages are not understood";
+            let text = "compressed messages are not supported";
             return Err(Status::new(Status::UNIMPLEMENTED, text));
         }
         if length > MESSAGE_MAX {
             let text = format!("a message of {length} bytes is too large");
-            return Err(Status::new(Status::INVALID, text));
+            return Err(Status::invalid(text));
         }
         if self.buffer.len() < PREFIX + length {
             return Ok(None);
@@ -238,101 +248,180 @@ impl Messages {
         Ok(Some(self.buffer.split_to(length).freeze()))
     }
 
-    /// Of a call that takes one.
-    pub async fn one<M: Message + Default>(mut self) -> Result<M, Status> {
+    /// Returns the only message of a unary call.
+    pub(crate) async fn one<M: Message + Default>(mut self) -> Result<M, Status> {
         Ok(self.next().await?.unwrap_or_default())
+    }
+
+    /// Writes the data of all [`BytesMessage`]s to `writer`. Stops without an error if `writer` is closed: its reader has the cause.
+    pub(crate) async fn copy_to(
+        &mut self,
+        mut writer: impl AsyncWrite + Unpin,
+    ) -> Result<(), Status> {
+        while let Some(BytesMessage { data }) = self.next().await? {
+            if writer.write_all(&data).await.is_err() {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 
-/// The answer to a call: some messages, and how it went.
-pub fn answer(
+/// Reads `reader` as a stream of encoded [`BytesMessage`]s.
+pub(crate) fn chunks(reader: impl AsyncRead + Unpin) -> impl Stream<Item = Result<Bytes, Status>> {
+    stream::try_unfold(reader, |mut reader| async {
+        let mut data = BytesMut::with_capacity(CHUNK_SIZE);
+        let count = reader.read_buf(&mut data).await?;
+        let data = data.freeze();
+        Ok((count > 0).then(|| (encode(&BytesMessage { data }), reader)))
+    })
+}
+
+impl From<io::Error> for Status {
+    fn from(error: io::Error) -> Self {
+        Self::unknown(error)
+    }
+}
+
+/// An incoming call.
+pub(crate) struct Request {
+    pub(crate) method: String,
+    pub(crate) metadata: HeaderMap,
+    pub(crate) messages: Messages,
+}
+
+/// Serves calls with `handler` until the connection closes. `max_metadata` limits the size of a call's headers.
+pub(crate) async fn serve<F>(
+    transport: impl Transport,
+    max_metadata: u32,
+    handler: impl Fn(Request) -> F,
+) -> hyper::Result<()>
+where
+    F: Future<Output = Result<Response, Status>> + Send + 'static,
+{
+    let service = service_fn(move |request: http::Request<Incoming>| {
+        let (head, body) = request.into_parts();
+        let response = handler(Request {
+            method: head.uri.path().to_owned(),
+            metadata: head.headers,
+            messages: Messages::new(Source::Ready(body)),
+        });
+        async {
+            let failure = |status| respond_stream(stream::iter([Err(status)]));
+            Ok::<_, Infallible>(response.await.unwrap_or_else(failure))
+        }
+    });
+    hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .max_header_list_size(max_metadata)
+        .serve_connection(TokioIo::new(transport), service)
+        .await
+}
+
+/// Responds with encoded messages. The first error ends the call.
+pub(crate) fn respond_stream(
     messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
-) -> Response<Body> {
-    // An error is the last thing, and its trailers come instead of those of success.
-    let frames = stream::unfold(Some(Box::pin(messages)), |messages| async {
+) -> Response {
+    let frames = stream::unfold(Some(messages.boxed()), |messages| async {
         let mut messages = messages?;
         let (frame, rest) = match messages.next().await {
             Some(Ok(message)) => (Frame::data(message), Some(messages)),
             Some(Err(status)) => (Frame::trailers(status.trailers()), None),
             None => {
-                let well = HeaderMap::from_iter([(STATUS, HeaderValue::from(0))]);
-                (Frame::trailers(well), None)
+                let success = HeaderMap::from_iter([(STATUS, HeaderValue::from(0))]);
+                (Frame::trailers(success), None)
             }
         };
         Some((Ok::<_, Infallible>(frame), rest))
     });
     let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
-    response.headers_mut().insert(header::CONTENT_TYPE, KIND);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, CONTENT_TYPE);
     response
 }
 
-/// The answer to a call that gives one message.
-pub fn answer_one<M: Message>(result: Result<M, Status>) -> Response<Body> {
-    answer(stream::iter([result.map(|message| encode(&message))]))
+/// Responds with one message.
+pub(crate) fn respond(message: &impl Message) -> Response {
+    respond_stream(stream::iter([Ok(encode(message))]))
 }
 
-/// A call to the other end, while it goes on.
-pub struct Call {
-    /// Dropping it says that there is nothing more to come.
-    pub sender: mpsc::Sender<Bytes>,
-    pub messages: Messages,
+/// Returns a bounded queue whose receiver is a stream.
+pub(crate) fn queue<T>() -> (mpsc::Sender<T>, impl Stream<Item = T>) {
+    let (sender, mut receiver) = mpsc::channel(SEND_QUEUE);
+    (sender, stream::poll_fn(move |cx| receiver.poll_recv(cx)))
+}
+
+/// A call that streams in both directions.
+pub(crate) struct Call {
+    /// Takes encoded messages. Dropping it ends the outgoing direction.
+    pub(crate) sender: mpsc::Sender<Bytes>,
+    pub(crate) messages: Messages,
 }
 
 impl Call {
-    /// Takes a call of the other end, with the answer that carries what is sent on it.
-    pub fn accept(messages: Messages) -> (Self, Response<Body>) {
-        let (sender, receiver) = mpsc::channel(WAITING);
-        let sent = stream::unfold(receiver, |mut receiver| async {
-            Some((Ok(receiver.recv().await?), receiver))
-        });
-        (Self { sender, messages }, answer(sent))
+    /// Accepts an incoming call. The returned response carries the messages that are sent.
+    pub(crate) fn accept(messages: Messages) -> (Self, Response) {
+        let (sender, outgoing) = queue();
+        (Self { sender, messages }, respond_stream(outgoing.map(Ok)))
+    }
+}
+
+/// The calling end of a connection. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Channel(SendRequest<Body>);
+
+impl Channel {
+    /// Returns the channel and the future that drives its connection. `max_metadata` limits the size of a response's headers.
+    pub(crate) async fn connect(
+        transport: impl Transport,
+        max_metadata: u32,
+    ) -> hyper::Result<(Self, BoxFuture<'static, hyper::Result<()>>)> {
+        let (sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .max_header_list_size(max_metadata)
+            .handshake(TokioIo::new(transport))
+            .await?;
+        Ok((Self(sender), connection.boxed()))
     }
 
-    /// Calls a method, with metadata, and with a first message if there is one.
-    pub async fn begin(
-        mut connection: SendRequest<Body>,
-        method: &str,
-        metadata: HeaderMap,
-        first: Option<Bytes>,
-    ) -> Result<Self, Status> {
-        let (sender, receiver) = mpsc::channel(WAITING);
-        if let Some(first) = first {
-            // There is room for it.
-            let _ = sender.try_send(first);
-        }
-        let body = stream::unfold(receiver, |mut receiver: mpsc::Receiver<Bytes>| async {
-            let message = receiver.recv().await?;
-            Some((Ok::<_, Infallible>(Frame::data(message)), receiver))
-        });
-        let mut request = Request::post(format!("http://localhost{method}"))
-            .body(StreamBody::new(body).boxed_unsync())
-            .map_err(|error| Status::new(Status::INVALID, error.to_string()))?;
-        let headers = request.headers_mut();
-        headers.extend(metadata);
-        headers.insert(header::CONTENT_TYPE, KIND);
-        headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        let ready = connection.ready().await;
-        ready.map_err(|error| {
-            Status::new(Status::UNAVAILABLE, format!("the client has gone: {error}"))
-        })?;
-        let response = connection.send_request(request).boxed();
-        Ok(Self {
-            sender,
-            messages: Messages::of(Source::Coming(response)),
-        })
+    /// Starts a streaming call.
+    pub(crate) async fn call(&self, method: &str, mut metadata: HeaderMap) -> Result<Call, Status> {
+        let (sender, outgoing) = queue();
+        let frames = outgoing.map(|message| Ok::<_, Infallible>(Frame::data(message)));
+        let mut request = http::Request::post(format!("http://localhost{method}"))
+            .body(StreamBody::new(frames).boxed_unsync())
+            .map_err(Status::invalid)?;
+        metadata.insert(header::CONTENT_TYPE, CONTENT_TYPE);
+        metadata.insert(header::TE, HeaderValue::from_static("trailers"));
+        *request.headers_mut() = metadata;
+        let mut connection = self.0.clone();
+        connection.ready().await.map_err(Status::disconnected)?;
+        let messages = Messages::new(Source::Pending(connection.send_request(request).boxed()));
+        Ok(Call { sender, messages })
     }
 
-    /// Sends one message and waits for the one that answers it.
-    pub async fn ask<M: Message + Default>(
-        connection: SendRequest<Body>,
+    /// Sends one message and returns the messages of the response.
+    pub(crate) async fn request(
+        &self,
         method: &str,
-        question: &impl Message,
+        message: &impl Message,
+    ) -> Result<Messages, Status> {
+        let call = self.call(method, HeaderMap::new()).await?;
+        // If the call has failed, reading the response returns the cause.
+        let _ = call.sender.send(encode(message)).await;
+        Ok(call.messages)
+    }
+
+    /// Sends one message and returns the one that the peer responds with.
+    pub(crate) async fn unary<M: Message + Default>(
+        &self,
+        method: &str,
+        message: &impl Message,
     ) -> Result<M, Status> {
-        let first = Some(encode(question));
-        let Self { sender, messages } =
-            Self::begin(connection, method, HeaderMap::new(), first).await?;
-        drop(sender);
-        messages.one().await
+        self.request(method, message).await?.one().await
     }
 }
 
@@ -341,12 +430,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_of_errors_pass_headers() {
+    fn a_status_survives_a_round_trip() {
         let text = "100 %\nüber";
-        assert_eq!(escape(text), "100 %25%0A%C3%BCber");
-        assert_eq!(unescape(&escape(text)), text);
-        let status = Status::new(Status::UNKNOWN, text);
-        assert_eq!(Status::of(&status.trailers()), Some(status));
-        assert_eq!(Status::of(&HeaderMap::new()), None);
+        let status = Status::unknown(text);
+        assert_eq!(status.trailers()[MESSAGE], "100 %25%0A%C3%BCber");
+        assert_eq!(Status::from_headers(&status.trailers()), Some(status));
+        assert_eq!(Status::from_headers(&HeaderMap::new()), None);
     }
 }

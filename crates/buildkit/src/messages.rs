@@ -1,6 +1,6 @@
-//! The messages of BuildKit's services, as far as they are read and written here. Names and numbers are those of
+//! The protobuf messages of BuildKit's services, with only the fields that Shoal uses. Field numbers are those of
 //! moby/buildkit (`api/services/control/control.proto`, `frontend/gateway/pb/gateway.proto`), tonistiigi/fsutil (`types/*.proto`)
-//! and the protocols of a session (`session/*/*.proto`).
+//! and the session protocols (`session/*/*.proto`).
 
 use std::collections::HashMap;
 
@@ -33,7 +33,7 @@ pub struct SolveRequest {
     pub exporters: Vec<TypedAttributes>,
 }
 
-/// An exporter, or a place of a cache.
+/// An exporter or a cache location.
 #[derive(Clone, PartialEq, Message)]
 pub struct TypedAttributes {
     #[prost(string, tag = "1")]
@@ -124,15 +124,20 @@ pub struct Timestamp {
 
 impl Timestamp {
     pub fn now() -> Self {
-        let now = jiff::Timestamp::now();
+        jiff::Timestamp::now().into()
+    }
+}
+
+impl From<jiff::Timestamp> for Timestamp {
+    fn from(time: jiff::Timestamp) -> Self {
         Self {
-            seconds: now.as_second(),
-            nanos: now.subsec_nanosecond(),
+            seconds: time.as_second(),
+            nanos: time.subsec_nanosecond(),
         }
     }
 }
 
-/// A step.
+/// A build step.
 #[derive(Clone, PartialEq, Message)]
 pub struct Vertex {
     #[prost(string, tag = "1")]
@@ -199,7 +204,7 @@ pub struct VertexWarning {
     pub ranges: Vec<Range>,
 }
 
-/// The text that something is said of.
+/// The source file that a warning refers to.
 #[derive(Clone, PartialEq, Message)]
 pub struct SourceInfo {
     #[prost(string, tag = "1")]
@@ -226,7 +231,7 @@ pub struct Position {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct PruneRequest {
-    /// Each has conditions such as `type==regular`, with commas between them.
+    /// Comma-separated conditions such as `type==regular`.
     #[prost(string, repeated, tag = "1")]
     pub filters: Vec<String>,
     #[prost(bool, tag = "2")]
@@ -275,7 +280,7 @@ pub struct DiskUsageResponse {
     pub records: Vec<UsageRecord>,
 }
 
-/// Bytes of a connection within another one, or of a file.
+/// A chunk of a tunnelled connection or of a file.
 #[derive(Clone, PartialEq, Message)]
 pub struct BytesMessage {
     #[prost(bytes = "bytes", tag = "1")]
@@ -334,10 +339,10 @@ pub struct Reference {
     pub definition: Option<Definition>,
 }
 
-/// A graph of a build (`solver/pb/ops.proto`). Clients carry ours from one build to another, and do not read it.
+/// An LLB build graph (`solver/pb/ops.proto`). Clients pass ours from one build to another without reading it.
 #[derive(Clone, PartialEq, Message)]
 pub struct Definition {
-    /// Each an [`Operation`].
+    /// Encoded [`Operation`]s.
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub operations: Vec<Vec<u8>>,
     #[prost(map = "string, message", tag = "2")]
@@ -368,7 +373,7 @@ pub struct Origin {
     pub attributes: HashMap<String, String>,
 }
 
-/// Of `StatFile` and `ReadFile`.
+/// The request of `StatFile` and `ReadFile`.
 #[derive(Clone, PartialEq, Message)]
 pub struct FileRequest {
     #[prost(string, tag = "1")]
@@ -410,7 +415,7 @@ pub struct Any {
     pub value: Vec<u8>,
 }
 
-// What the program on the other end of a session offers.
+// The services of a session.
 
 /// `fsutil.types.Packet`.
 #[derive(Clone, PartialEq, Message)]
@@ -443,10 +448,10 @@ impl Packet {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Stat {
-    /// A string in the protocol, but Go puts any bytes into one, as file names do.
+    /// A string in the protocol, but Go strings and file names can hold any bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub path: Vec<u8>,
-    /// Of Go's `os.FileMode`.
+    /// A Go `os.FileMode`.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
     #[prost(uint32, tag = "3")]
@@ -464,7 +469,7 @@ pub struct Stat {
     pub device_major: i64,
     #[prost(int64, tag = "9")]
     pub device_minor: i64,
-    /// Shoal's own field: the same only as long as the file is. 0: the sender cannot tell.
+    /// A Shoal extension: changes whenever the file changes. 0 if unknown.
     #[prost(fixed64, tag = "100")]
     pub version: u64,
 }
@@ -500,7 +505,7 @@ pub struct CredentialsResponse {
     pub username: String,
     #[prost(string, tag = "2")]
     pub secret: String,
-    /// Shoal's own field: a bearer token that is sent to the registry as it is.
+    /// A Shoal extension: a bearer token that is sent to the registry unchanged.
     #[prost(string, tag = "100")]
     pub registry_token: String,
 }

@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
-use shoal_engine::image::{Manifests, RegistryAuth, RegistryConfig};
+use shoal_image::{Manifests, RegistryAuth, RegistryConfig};
 
 use crate::{
     error::{CliError, Result},

@@ -16,7 +16,7 @@ pub mod engine;
 mod node_info;
 mod server;
 
-use shoal_api_types::{buildkit, wire};
+use shoal_api_types::wire;
 
 pub use node_info::NodeInfo;
 pub use server::{Api, Engine, Listener, Permission, serve, serve_stream};

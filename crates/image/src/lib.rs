@@ -36,6 +36,7 @@ mod changes;
 mod commit;
 mod cover;
 mod digest;
+pub mod dockerfile;
 mod document;
 mod hello;
 mod image;

@@ -94,7 +94,7 @@ where
 
 /// A connection that is no longer HTTP: bytes go both ways, and shutting down the writer leaves the reader open.
 #[derive(Debug)]
-pub struct Hijacked(pub(super) TokioIo<Upgraded>);
+pub struct Hijacked(TokioIo<Upgraded>);
 
 impl Hijacked {
     /// Takes over the connection of an answer. `None`: the engine did not agree to that.
@@ -104,6 +104,10 @@ impl Hijacked {
         }
         let upgraded = hyper::upgrade::on(response).await;
         Some(upgraded.map(|upgraded| Self(TokioIo::new(upgraded))))
+    }
+
+    pub fn into_inner(self) -> TokioIo<Upgraded> {
+        self.0
     }
 
     pub fn split(self) -> (HijackedReader, HijackedWriter) {

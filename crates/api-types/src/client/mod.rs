@@ -3,11 +3,9 @@
 //! Each call opens its own connection: a call is rare beside what it does, a stream then never holds
 //! up another call, and dropping a stream closes the connection, which is how the engine learns of it.
 
-mod builder;
 mod calls;
 mod connection;
 mod endpoint;
-mod lend;
 mod options;
 mod stream;
 mod tls;
@@ -20,10 +18,8 @@ use hyper::body::{Frame, Incoming};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
-    builder::Builder,
     connection::{Connection, Hijacked, HijackedReader, HijackedWriter, exchange},
     endpoint::{Endpoint, ParseEndpointError},
-    lend::{Directories, Lent, Logins, Receiver, Selection},
     options::{EventOptions, Filters, LogOptions, ServiceUpdate},
     stream::{ByteStream, JsonStream, LogFrames},
     tls::TlsFiles,

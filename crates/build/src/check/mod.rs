@@ -8,6 +8,8 @@ use std::{
     fmt::{self, Write as _},
 };
 
+use shoal_engine::image::dockerfile::{EXCERPT_CONTEXT, excerpt};
+
 pub use self::rules::Rule;
 use self::{
     rules::{AS_CASING, CASING, GAP, LEGACY, MAINTAINER, STAGE_CASING},
@@ -16,18 +18,10 @@ use self::{
 use crate::{
     limits::WARNINGS_MAX,
     parse::{Dockerfile, Lines, ParseError, Statement, Text, cut, raw_words},
-    words::abbreviated,
 };
 
 /// Names what is not to be checked, as the directive `check` does.
 const ARGUMENT: &str = "BUILDKIT_DOCKERFILE_CHECK";
-
-/// Above and below the lines that a warning is about.
-const EDGE: &str = "--------------------";
-/// Lines that are shown around them.
-const NEAR: u32 = 2;
-/// The most lines in an excerpt.
-const EXCERPT_MAX: usize = 200;
 
 /// Something in a Dockerfile that may not be meant.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,25 +36,6 @@ impl fmt::Display for Warning {
         let line = self.lines.first;
         write!(f, "{}: {} (line {line})", self.rule.name, self.text)
     }
-}
-
-/// Some lines of the Dockerfile `name`, marked, among their neighbours.
-pub fn excerpt(name: &str, text: &str, lines: Lines) -> String {
-    let numbered = (1..).zip(text.lines());
-    excerpt_of(name, numbered, lines)
-}
-
-fn excerpt_of<'a>(name: &str, text: impl Iterator<Item = (u32, &'a str)>, lines: Lines) -> String {
-    let mut out = format!("{name}:{}\n{EDGE}\n", lines.first);
-    let near = text
-        .skip_while(|(number, _)| number + NEAR < lines.first)
-        .take_while(|(number, _)| *number <= lines.last.saturating_add(NEAR));
-    for (number, line) in near.take(EXCERPT_MAX) {
-        let is_meant = (lines.first..=lines.last).contains(&number);
-        let mark = if is_meant { ">>>" } else { "   " };
-        let _ = writeln!(out, "{number:4} | {mark} {}", abbreviated(line));
-    }
-    out + EDGE + "\n"
 }
 
 /// What was found, in the order of lines.
@@ -83,10 +58,10 @@ impl Checked {
         } in &self.warnings
         {
             while rest
-                .next_if(|(number, _)| number + NEAR < lines.first)
+                .next_if(|(number, _)| number + EXCERPT_CONTEXT < lines.first)
                 .is_some()
             {}
-            let (url, excerpt) = (rule.url(), excerpt_of(name, rest.clone(), *lines));
+            let (url, excerpt) = (rule.url(), excerpt(name, rest.clone(), *lines));
             let _ = writeln!(out, "WARNING: {} - {url}\n{found}\n{excerpt}", rule.name);
         }
         let found = match self.warnings.len() {

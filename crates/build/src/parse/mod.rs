@@ -7,6 +7,8 @@ mod options;
 
 use std::fmt;
 
+pub use shoal_engine::image::dockerfile::Lines;
+
 pub use self::{
     instruction::{
         Command, Copy, Healthcheck, Instruction, Kind, Mount, MountKind, Run, Sharing, parse_one,
@@ -18,13 +20,6 @@ pub(crate) use self::{
     lines::{Statement, Text, cut, raw_words, with_heredocs},
 };
 use crate::limits::{STAGES_MAX, check_count};
-
-/// First and last line of something in a Dockerfile, from 1.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Lines {
-    pub first: u32,
-    pub last: u32,
-}
 
 /// A Dockerfile that cannot be used, in Docker's words.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,44 +1,35 @@
-//! Calls the builder of a daemon (`moby.buildkit.v1.Control`).
+//! Calls a daemon's builder (`moby.buildkit.v1.Control`).
 
-use http::HeaderMap;
-use hyper::client::conn::http2::{self, SendRequest};
-use hyper_util::rt::TokioExecutor;
-
-use super::Hijacked;
-use crate::buildkit::{
-    grpc::{self, Body, Call, Messages, Status, encode},
+use crate::{
+    grpc::{Channel, Messages, Status, Transport},
     messages::{SolveRequest, SolveResponse, StatusRequest},
+    protocol,
 };
 
-/// A connection of `POST /grpc`. Closing it cancels its builds.
-pub struct Builder(SendRequest<Body>);
+/// An error's details quote the whole Dockerfile.
+const METADATA_MAX: u32 = 32 << 20;
+
+/// A connection to `POST /grpc`. Closing it cancels its builds.
+pub struct Builder(Channel);
 
 impl Builder {
-    pub async fn over(connection: Hijacked) -> hyper::Result<Self> {
-        let mut settings = http2::Builder::new(TokioExecutor::new());
-        settings
-            .initial_connection_window_size(grpc::CONNECTION_WINDOW)
-            .initial_stream_window_size(grpc::STREAM_WINDOW)
-            // An error comes with the text of the Dockerfile.
-            .max_header_list_size(32 << 20);
-        let (calls, driver) = settings.handshake(connection.0.into_inner()).await?;
-        // Calls say when the connection is lost.
-        tokio::spawn(driver);
-        Ok(Self(calls))
+    pub async fn connect(transport: impl Transport) -> hyper::Result<Self> {
+        let (channel, connection) = Channel::connect(transport, METADATA_MAX).await?;
+        // Calls report a lost connection.
+        tokio::spawn(connection);
+        Ok(Self(channel))
     }
 
-    /// Builds, and returns when the result is where the request wants it.
+    /// Runs a build. Returns when the result has been exported.
     pub async fn solve(&self, request: &SolveRequest) -> Result<SolveResponse, Status> {
-        Call::ask(self.0.clone(), "/moby.buildkit.v1.Control/Solve", request).await
+        self.0.unary(protocol::SOLVE, request).await
     }
 
-    /// The progress of a build, as `StatusResponse`s. They end with the build.
+    /// Returns the progress of a build as `StatusResponse`s, which end with the build.
     pub async fn status(&self, reference: &str) -> Result<Messages, Status> {
-        let first = encode(&StatusRequest {
-            reference: reference.to_owned(),
-        });
-        let method = "/moby.buildkit.v1.Control/Status";
-        let call = Call::begin(self.0.clone(), method, HeaderMap::new(), Some(first));
-        Ok(call.await?.messages)
+        let reference = reference.to_owned();
+        self.0
+            .request(protocol::STATUS, &StatusRequest { reference })
+            .await
     }
 }

@@ -1,4 +1,4 @@
-//! Builds between the calls that belong to them, which come in any order.
+//! The state of running builds. The calls that belong to one build can arrive in any order.
 
 use std::{
     collections::HashMap,
@@ -14,126 +14,132 @@ use tokio::{
     time,
 };
 
-use super::{
+use super::progress::Progress;
+use crate::{
     grpc::Status,
     messages::{ReturnRequest, SolveRequest},
-    progress::Progress,
 };
 
-/// A call may come before the one that begins its build.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How much earlier or later than `Control/Solve` another call for the same build may arrive.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One build, from the first call that names it to the end of `Control/Solve`.
-pub(super) struct Running {
+/// One build, from the first call that names it until `Control/Solve` returns.
+pub(super) struct Build {
     pub(super) progress: Arc<Progress>,
-    asked: watch::Sender<Option<Arc<SolveRequest>>>,
-    returned: watch::Sender<Option<ReturnRequest>>,
-    /// What its front end has built, until it was given to the client.
-    built: Mutex<Vec<Arc<Built>>>,
-    /// Contexts that were fetched for the client to read.
-    files: Mutex<Vec<Arc<Tree>>>,
+    request: watch::Sender<Option<Arc<SolveRequest>>>,
+    gateway_result: watch::Sender<Option<ReturnRequest>>,
+    /// The images that the frontend has built, until they are exported.
+    results: Mutex<Vec<Arc<Built>>>,
+    /// The remote contexts that were fetched for the client to read.
+    contexts: Mutex<Vec<Arc<Tree>>>,
     cancelled: Notify,
 }
 
-impl Running {
-    /// Clients may ask how a build goes after it has ended.
-    pub(super) fn linger(self: Arc<Self>) {
+/// Finishes a build when `Control/Solve` returns or its client disconnects.
+pub(super) struct FinishOnDrop(Arc<Build>);
+
+impl Drop for FinishOnDrop {
+    fn drop(&mut self) {
+        let build = self.0.clone();
+        build.contexts.lock().clear();
+        build.results.lock().clear();
+        build.progress.finish();
+        // A client may request the progress of a build that has finished.
         tokio::spawn(async move {
-            time::sleep(PATIENCE).await;
-            drop(self);
+            time::sleep(CALL_TIMEOUT).await;
+            drop(build);
         });
     }
+}
 
-    /// Returns when the client wants no more of it.
+impl Build {
+    /// Records the request of `Control/Solve`.
+    pub(super) fn start(self: &Arc<Self>, request: Arc<SolveRequest>) -> FinishOnDrop {
+        self.request.send_replace(Some(request));
+        FinishOnDrop(self.clone())
+    }
+
+    /// Waits for the request of `Control/Solve`.
+    pub(super) async fn request(&self) -> Result<Arc<SolveRequest>, Status> {
+        let mut request = self.request.subscribe();
+        let found = time::timeout(CALL_TIMEOUT, request.wait_for(Option::is_some)).await;
+        let found = found.ok().and_then(|found| found.ok()?.clone());
+        found.ok_or_else(|| Status::not_found("no such build"))
+    }
+
     pub(super) async fn cancelled(&self) {
         self.cancelled.notified().await;
     }
 
-    pub(super) fn keep(&self, built: Arc<Built>) {
-        self.built.lock().push(built);
+    pub(super) fn add_result(&self, built: Built) {
+        self.results.lock().push(Arc::new(built));
     }
 
-    /// Returns the name by which the client asks for them.
-    pub(super) fn keep_files(&self, files: Arc<Tree>) -> String {
-        let mut all = self.files.lock();
-        all.push(files);
-        (all.len() - 1).to_string()
+    /// Returns the ID by which the client refers to the context.
+    pub(super) fn add_context(&self, files: Tree) -> String {
+        let mut contexts = self.contexts.lock();
+        contexts.push(Arc::new(files));
+        (contexts.len() - 1).to_string()
     }
 
-    pub(super) fn files(&self, name: &str) -> Option<Arc<Tree>> {
-        self.files.lock().get(name.parse::<usize>().ok()?).cloned()
+    pub(super) fn context(&self, id: &str) -> Option<Arc<Tree>> {
+        self.contexts.lock().get(id.parse::<usize>().ok()?).cloned()
     }
 
-    pub(super) fn forget(&self) {
-        self.files.lock().clear();
-        self.built.lock().clear();
+    pub(super) fn set_gateway_result(&self, result: ReturnRequest) {
+        self.gateway_result.send_replace(Some(result));
     }
 
-    fn built(&self, id: &str) -> Option<Arc<Built>> {
-        let built = self.built.lock();
-        built.iter().find(|built| built.id.as_str() == id).cloned()
-    }
-
-    pub(super) fn begin(&self, request: Arc<SolveRequest>) {
-        self.asked.send_replace(Some(request));
-    }
-
-    /// What the client wants of this build as a whole.
-    pub(super) async fn asked(&self) -> Result<Arc<SolveRequest>, Status> {
-        let mut asked = self.asked.subscribe();
-        let found = time::timeout(PATIENCE, asked.wait_for(Option::is_some)).await;
-        let found = found
+    /// Waits for the result of a client that drives the frontend itself.
+    pub(super) async fn gateway_result(&self) -> ReturnRequest {
+        let mut result = self.gateway_result.subscribe();
+        let found = result.wait_for(Option::is_some).await;
+        found
             .ok()
-            .and_then(Result::ok)
-            .and_then(|asked| asked.clone());
-        found.ok_or_else(|| Status::new(Status::NOT_FOUND, "no such build"))
-    }
-
-    pub(super) fn give_back(&self, result: ReturnRequest) {
-        self.returned.send_replace(Some(result));
-    }
-
-    /// What the client makes of the results of its front end.
-    pub(super) async fn returned(&self) -> ReturnRequest {
-        let mut returned = self.returned.subscribe();
-        let found = returned.wait_for(Option::is_some).await;
-        let found = found.map(|found| found.clone());
-        found.ok().flatten().unwrap_or_default()
+            .and_then(|found| found.clone())
+            .unwrap_or_default()
     }
 }
 
-/// By the references that clients give them. A build is there for as long as a call holds it.
+/// Builds by the reference that their client chose. A build exists as long as a call holds it.
 #[derive(Clone, Default)]
-pub(super) struct Builds(Arc<Mutex<HashMap<String, Weak<Running>>>>);
+pub(super) struct Builds(Arc<Mutex<HashMap<String, Weak<Build>>>>);
 
 impl Builds {
-    /// What one of them has built: a build may begin with what another has come to.
-    pub(super) fn built(&self, id: &str) -> Option<Arc<Built>> {
+    /// Finds a result of any running build: one build can use another's result as a context.
+    pub(super) fn result(&self, id: &str) -> Option<Arc<Built>> {
         let all: Vec<_> = self.0.lock().values().filter_map(Weak::upgrade).collect();
-        all.iter().find_map(|running| running.built(id))
+        all.iter().find_map(|build| {
+            let results = build.results.lock();
+            results
+                .iter()
+                .find(|built| built.id.as_str() == id)
+                .cloned()
+        })
     }
 
     pub(super) fn cancel(&self, reference: &str) {
-        if let Some(running) = self.0.lock().get(reference).and_then(Weak::upgrade) {
-            running.cancelled.notify_one();
+        if let Some(build) = self.0.lock().get(reference).and_then(Weak::upgrade) {
+            build.cancelled.notify_one();
         }
     }
 
-    pub(super) fn get(&self, reference: &str) -> Arc<Running> {
+    /// Returns the build, creating it if this is its first call.
+    pub(super) fn get(&self, reference: &str) -> Arc<Build> {
         let mut all = self.0.lock();
-        if let Some(running) = all.get(reference).and_then(Weak::upgrade) {
-            return running;
+        if let Some(build) = all.get(reference).and_then(Weak::upgrade) {
+            return build;
         }
-        all.retain(|_, running| running.strong_count() > 0);
-        let running = Arc::new(Running {
+        all.retain(|_, build| build.strong_count() > 0);
+        let build = Arc::new(Build {
             progress: Arc::new(Progress::new(reference)),
-            asked: watch::Sender::new(None),
-            returned: watch::Sender::new(None),
-            built: Mutex::default(),
-            files: Mutex::default(),
+            request: watch::Sender::default(),
+            gateway_result: watch::Sender::default(),
+            results: Mutex::default(),
+            contexts: Mutex::default(),
             cancelled: Notify::new(),
         });
-        all.insert(reference.to_owned(), Arc::downgrade(&running));
-        running
+        all.insert(reference.to_owned(), Arc::downgrade(&build));
+        build
     }
 }

@@ -1,4 +1,4 @@
-//! Directories of clients as their latest builds have had them: what has not changed since is not sent again.
+//! Caches the directories that clients have sent, so that the next build transfers only the changed files.
 
 use std::{
     collections::HashSet,
@@ -11,36 +11,35 @@ use parking_lot::{Mutex, MutexGuard};
 use shoal_engine::Tree;
 use tokio::time;
 
-use super::messages::Stat;
+use crate::messages::Stat;
 
-/// How long a directory is remembered after a build.
-const KEPT: Duration = Duration::from_mins(10);
-/// How many are.
-const MOST: usize = 16;
-/// And how many files, each of some 500 bytes of memory. The latest directory may have more.
-const FILES: usize = 50_000;
-/// Each build that was sent something adds a file with it. After so many, the client sends everything again, and the old files go.
-const GENERATIONS: u32 = 16;
-/// A file that was changed so shortly before it was listed may have been changed again without a sign.
-const SETTLED: u128 = 2_000_000_000;
+/// How long a directory is cached after a build.
+const TTL: Duration = Duration::from_mins(10);
+/// The most directories in the cache.
+const ENTRIES_MAX: usize = 16;
+/// The most files in the cache, at about 500 bytes of memory each. The newest directory may exceed it.
+const FILES_MAX: usize = 50_000;
+/// Each transfer with changes adds a spool file. After this many, the client sends everything again and the old files are freed.
+const GENERATIONS_MAX: u32 = 16;
+/// A file modified less than this many nanoseconds before it was listed may change again within the same timestamp.
+const MIN_AGE: u128 = 2_000_000_000;
 const SECOND: i64 = 1_000_000_000;
 
-/// One directory.
-pub(super) struct Known {
+pub(super) struct CachedContext {
     pub(super) tree: Arc<Tree>,
-    /// Of the files that are certainly the same as long as the same is said of them.
+    /// The stamps of the files that can be reused.
     stamps: HashSet<Stamp>,
-    /// Of all its files.
+    /// The number of files.
     count: usize,
     generation: u32,
 }
 
-/// A hash of all that a client says of a file, its path included, by a key that no client knows.
+/// A hash of a file's path and metadata, with a key that clients do not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Stamp(u64);
 
 impl Stamp {
-    /// `None`: what is said would not tell a later version of the file from this one.
+    /// Returns `None` if the metadata cannot distinguish this version of the file from a later one.
     pub(super) fn of(stat: &Stat, now: SystemTime) -> Option<Self> {
         static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         let now = now
@@ -48,39 +47,39 @@ impl Stamp {
             .unwrap_or_default()
             .as_nanos();
         let age = now.saturating_sub(u128::try_from(stat.modified).unwrap_or(u128::MAX));
-        // Archives and tools set times of whole seconds, the same for every version of a file.
-        let is_certain = stat.version != 0 || stat.modified % SECOND != 0 && age > SETTLED;
-        let said = (
+        // Archives and tools set whole-second times that are the same for every version of a file.
+        let is_certain = stat.version != 0 || stat.modified % SECOND != 0 && age > MIN_AGE;
+        let metadata = (
             &stat.path,
             stat.mode,
             stat.size,
             stat.modified,
             stat.version,
         );
-        is_certain.then(|| Self(KEY.hash_one(said)))
+        is_certain.then(|| Self(KEY.hash_one(metadata)))
     }
 }
 
 /// The regular files that a client has listed.
 #[derive(Default)]
-pub(super) struct Listed {
-    /// Of those that are here whole.
+pub(super) struct Listing {
+    /// The stamps of the files that were received completely.
     pub(super) stamps: HashSet<Stamp>,
     pub(super) count: usize,
-    /// How many of them were sent.
+    /// The number of files that were transferred.
     pub(super) sent: usize,
 }
 
-impl Known {
-    pub(super) fn new(tree: Arc<Tree>, listed: Listed, earlier: Option<&Self>) -> Self {
-        let generation = earlier.map_or(0, |earlier| {
-            let is_same = listed.count > 0 && listed.sent == 0;
-            earlier.generation + u32::from(!is_same)
+impl CachedContext {
+    pub(super) fn new(tree: Arc<Tree>, listing: Listing, previous: Option<&Self>) -> Self {
+        let generation = previous.map_or(0, |previous| {
+            let is_same = listing.count > 0 && listing.sent == 0;
+            previous.generation + u32::from(!is_same)
         });
         Self {
             tree,
-            stamps: listed.stamps,
-            count: listed.count,
+            stamps: listing.stamps,
+            count: listing.count,
             generation,
         }
     }
@@ -90,43 +89,43 @@ impl Known {
     }
 }
 
-/// The latest is the last.
-type All = Vec<(String, Arc<Known>)>;
+/// Oldest first.
+type Entries = Vec<(String, Arc<CachedContext>)>;
 
-/// By the client's name for a directory.
+/// Directories by a key that identifies the client, the directory and the selected paths.
 #[derive(Clone, Default)]
-pub(super) struct Contexts(Arc<Mutex<All>>);
+pub(super) struct ContextCache(Arc<Mutex<Entries>>);
 
-impl Contexts {
-    fn all(&self) -> MutexGuard<'_, All> {
+impl ContextCache {
+    fn all(&self) -> MutexGuard<'_, Entries> {
         // What is behind it is changed in one go.
         self.0.lock()
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<Arc<Known>> {
+    pub(super) fn get(&self, name: &str) -> Option<Arc<CachedContext>> {
         let all = self.all();
-        let (_, known) = all.iter().find(|(known, _)| known == name)?;
-        Some(known.clone()).filter(|known| known.generation < GENERATIONS)
+        let (_, cached) = all.iter().find(|(cached, _)| cached == name)?;
+        Some(cached.clone()).filter(|cached| cached.generation < GENERATIONS_MAX)
     }
 
-    pub(super) fn keep(&self, name: String, known: Arc<Known>) {
+    pub(super) fn insert(&self, name: String, cached: Arc<CachedContext>) {
         let mut all = self.all();
-        let earlier = all.iter().position(|(other, _)| *other == name);
-        if let Some(earlier) = earlier.map(|at| all.remove(at)) {
-            // The build need not wait until its many files are freed.
-            tokio::task::spawn_blocking(move || drop(earlier));
+        let previous = all.iter().position(|(other, _)| *other == name);
+        if let Some(previous) = previous.map(|at| all.remove(at)) {
+            // Freeing many files is slow, and the build need not wait for it.
+            tokio::task::spawn_blocking(move || drop(previous));
         }
-        all.push((name, known.clone()));
-        let files = |all: &All| all.iter().map(|(_, known)| known.count).sum::<usize>();
-        while all.len() > MOST || all.len() > 1 && files(&all) > FILES {
+        all.push((name, cached.clone()));
+        let files = |all: &Entries| all.iter().map(|(_, cached)| cached.count).sum::<usize>();
+        while all.len() > ENTRIES_MAX || all.len() > 1 && files(&all) > FILES_MAX {
             all.remove(0);
         }
         drop(all);
-        let (contexts, known) = (self.clone(), Arc::downgrade(&known));
+        let (contexts, cached) = (self.clone(), Arc::downgrade(&cached));
         tokio::spawn(async move {
-            time::sleep(KEPT).await;
-            let is_it = |other: &Arc<Known>| Arc::as_ptr(other) == known.as_ptr();
-            contexts.all().retain(|(_, other)| !is_it(other));
+            time::sleep(TTL).await;
+            let is_expired = |other: &Arc<CachedContext>| Arc::as_ptr(other) == cached.as_ptr();
+            contexts.all().retain(|(_, other)| !is_expired(other));
         });
     }
 }
@@ -136,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_certainly_the_same_has_the_same_stamp() {
+    fn a_stamp_changes_whenever_the_file_may_have() {
         let stamp = |path: &str, size: i64, modified: i64| {
             let stat = Stat {
                 path: path.into(),
@@ -146,32 +145,36 @@ mod tests {
             };
             Stamp::of(&stat, UNIX_EPOCH + Duration::from_secs(10))
         };
-        let known = stamp("a", 3, 7).unwrap();
-        assert_eq!(stamp("a", 3, 7), Some(known));
+        let cached = stamp("a", 3, 7).unwrap();
+        assert_eq!(stamp("a", 3, 7), Some(cached));
         for other in [stamp("b", 3, 7), stamp("a", 4, 7), stamp("a", 3, 8)] {
-            assert_ne!(other.unwrap(), known);
+            assert_ne!(other.unwrap(), cached);
         }
         assert_eq!(stamp("whole second", 3, SECOND), None);
         assert_eq!(stamp("just changed", 3, 9 * SECOND + 1), None);
     }
 
     #[tokio::test]
-    async fn the_latest_few_are_kept_and_none_for_ever() {
-        let contexts = Contexts::default();
+    async fn old_entries_and_generations_are_evicted() {
+        let contexts = ContextCache::default();
         let tree = Arc::new(Tree::nothing());
-        for number in 0..MOST + 2 {
-            let known = Known::new(tree.clone(), Listed::default(), None);
-            contexts.keep(number.to_string(), Arc::new(known));
+        for number in 0..ENTRIES_MAX + 2 {
+            let cached = CachedContext::new(tree.clone(), Listing::default(), None);
+            contexts.insert(number.to_string(), Arc::new(cached));
         }
         assert!(contexts.get("1").is_none() && contexts.get("2").is_some());
         let mut last = contexts.get("5").unwrap();
-        for _ in 0..GENERATIONS {
-            last = Arc::new(Known::new(tree.clone(), Listed::default(), Some(&last)));
+        for _ in 0..GENERATIONS_MAX {
+            last = Arc::new(CachedContext::new(
+                tree.clone(),
+                Listing::default(),
+                Some(&last),
+            ));
         }
-        contexts.keep("5".to_owned(), last);
+        contexts.insert("5".to_owned(), last);
         assert!(
             contexts.get("5").is_none(),
-            "everything is to be sent again"
+            "the client must send everything again"
         );
     }
 }

@@ -1,95 +1,189 @@
-//! Gives clients what was built as files, instead of keeping it as an image.
+//! Exports the result of a build: into the node's image store, or to the client.
 
-use std::{os::unix::net::UnixStream, sync::Arc};
+use std::{collections::HashMap, io::BufWriter, os::unix::net::UnixStream, sync::Arc};
 
-use shoal_build::Built;
+use shoal_build::{Built, parse_tags};
 use shoal_engine::{
     error_chain,
-    image::{ImageStore, Removal},
+    image::{ImageStore, Reference, Removal},
 };
 
-use super::kit::send;
-use crate::buildkit::grpc::{Call, Status};
-
-/// What is on its way from the store to the client.
-const WAITING: usize = 256 << 10;
+use super::{
+    progress::{InternalStep, Progress},
+    send,
+    session::PIPE_SIZE,
+    state::Server,
+};
+use crate::{
+    grpc::{Call, Status},
+    messages::{BuildResult, SolveRequest, SolveResponse},
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Output {
-    /// The files, one by one.
-    Files,
-    /// The files in an archive.
+pub(super) enum Exporter {
+    /// Stores an image on the node.
+    Store,
+    /// Sends the root filesystem as a directory.
+    Directory,
+    /// Sends the root filesystem as a tar archive.
     Tar,
-    /// The image as `docker load` and OCI tools read it.
-    Image,
+    /// Sends an archive that `docker load` and OCI tools can read.
+    ImageArchive,
 }
 
-impl Output {
-    /// By BuildKit's names of exporters; `None`: another.
-    pub(super) fn parse(kind: &str) -> Option<Self> {
+impl Exporter {
+    pub(super) fn parse(kind: &str) -> Result<Self, Status> {
         match kind {
-            "local" => Some(Self::Files),
-            "tar" => Some(Self::Tar),
-            "docker" | "oci" => Some(Self::Image),
-            _ => None,
+            "moby" => Ok(Self::Store),
+            "local" => Ok(Self::Directory),
+            "tar" => Ok(Self::Tar),
+            "docker" | "oci" => Ok(Self::ImageArchive),
+            other => Err(Status::unsupported(format!("output of type {other}"))),
         }
     }
 
-    /// `call` is one that the client takes outputs by. An image has these names in its archive.
-    pub(super) async fn send(
-        self,
-        built: &Arc<Built>,
-        images: &ImageStore,
-        names: &[String],
-        call: Call,
-    ) -> Result<(), Status> {
+    fn step_name(self) -> &'static str {
         match self {
-            Self::Files => {
-                let files = built
-                    .files()
-                    .map_err(|error| failed("open the files", error))?;
-                send::files(call, files).await
-            }
-            Self::Tar => {
-                let pair = UnixStream::pair().and_then(|(ours, theirs)| {
-                    theirs.set_nonblocking(true)?;
-                    Ok((ours, tokio::net::UnixStream::from_std(theirs)?))
-                });
-                let (ours, theirs) = pair.map_err(|error| failed("open a pipe", error))?;
-                let built = built.clone();
-                let packing = tokio::task::spawn_blocking(move || {
-                    built.archive(std::io::BufWriter::with_capacity(WAITING, ours))
-                });
-                let sent = send::archive(call, theirs).await;
-                let packed = packing.await;
-                let packed =
-                    packed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-                // Without a reader, packing fails as well.
-                sent?;
-                packed.map_err(|error| failed("pack the files", error))
-            }
-            Self::Image => {
-                let is_known = images.get(built.id.as_str()).is_ok();
-                let kept = built.keep(&[]).await;
-                kept.map_err(|error| Status::new(Status::UNKNOWN, error.to_string()))?;
-                let (ours, theirs) = tokio::io::duplex(WAITING);
-                let saving = images.save_as(&built.id, names, theirs);
-                let (saved, sent) = tokio::join!(saving, send::archive(call, ours));
-                if !is_known {
-                    let how = Removal {
-                        force: true,
-                        keep_parents: true,
-                    };
-                    let removed = images.remove(built.id.as_str(), how, &|_| Vec::new()).await;
-                    removed.map_err(|error| failed("remove the image", error))?;
-                }
-                sent?;
-                saved.map_err(|error| failed("save the image", error))
-            }
+            Self::Store => "exporting to image",
+            Self::Directory => "exporting to client directory",
+            Self::Tar | Self::ImageArchive => "exporting to client tarball",
         }
     }
 }
 
-fn failed(what: &str, error: impl std::error::Error) -> Status {
-    Status::new(Status::UNKNOWN, format!("{what}: {}", error_chain(&error)))
+/// Runs every exporter of the request.
+pub(super) async fn export(
+    server: &Server,
+    progress: &Arc<Progress>,
+    request: &SolveRequest,
+    result: BuildResult,
+) -> Result<SolveResponse, Status> {
+    let mut response = SolveResponse::default();
+    // The result of a check, for clients that do not call the frontend themselves.
+    for (key, value) in result.metadata {
+        if matches!(key.as_str(), "result.txt" | "result.statuscode") {
+            let value = String::from_utf8_lossy(&value).into_owned();
+            response.exporter.insert(key, value);
+        }
+    }
+    let caches = request.cache.iter().flat_map(|cache| &cache.exports);
+    for cache in caches.filter(|cache| cache.kind != "inline") {
+        let warning = format!(
+            "WARNING: no cache of type {} is written; name the image itself in --cache-from",
+            cache.kind
+        );
+        progress.start(&warning).finish(Ok(()))?;
+    }
+    let id = result.reference.unwrap_or_default().id;
+    // A check or a query for capabilities has no image.
+    if id.is_empty() {
+        return Ok(response);
+    }
+    for (index, exporter) in request.exporters.iter().enumerate() {
+        let built = server.builds.result(&id);
+        let built =
+            built.ok_or_else(|| Status::not_found(format!("no such build result: {id}")))?;
+        let tags = exporter.attributes.get("name").map_or("", String::as_str);
+        let tags = parse_tags(tags.split(',')).map_err(Status::invalid)?;
+        let exporter = Exporter::parse(&exporter.kind)?;
+        let step = progress.start(exporter.step_name());
+        let output = || async {
+            server
+                .sessions
+                .get(&request.session)
+                .await?
+                .output(index)
+                .await
+        };
+        let exported = match exporter {
+            Exporter::Store => store(server, &built, &tags, &step, &mut response.exporter).await,
+            Exporter::Directory => send_directory(&built, output().await?).await,
+            Exporter::Tar => send_tar(built, output().await?).await,
+            Exporter::ImageArchive => {
+                send_image(&built, server.engine.images(), &tags, output().await?).await
+            }
+        };
+        step.finish(exported)?;
+    }
+    Ok(response)
+}
+
+/// Stores the image, and adds its ID and names to `response`.
+async fn store(
+    server: &Server,
+    built: &Built,
+    tags: &[String],
+    step: &InternalStep,
+    response: &mut HashMap<String, String>,
+) -> Result<(), Status> {
+    built.store(tags).await.map_err(Status::unknown)?;
+    let id = built.id.to_string();
+    server.events.image_stored(&id, tags);
+    let full_name = |tag: &String| {
+        let reference = Reference::parse(tag).ok()?;
+        let tag = reference.tag().unwrap_or("latest");
+        Some(format!("{}/{}:{tag}", reference.domain(), reference.path()))
+    };
+    let names: Vec<_> = tags.iter().filter_map(full_name).collect();
+    // Scripts and tools parse these lines.
+    step.add_status(&format!("writing image {id}"));
+    for name in &names {
+        step.add_status(&format!("naming to {name}"));
+    }
+    if !names.is_empty() {
+        response.insert("image.name".to_owned(), names.join(","));
+    }
+    response.insert("containerimage.digest".to_owned(), id.clone());
+    response.insert("containerimage.config.digest".to_owned(), id);
+    Ok(())
+}
+
+async fn send_directory(built: &Built, call: Call) -> Result<(), Status> {
+    send::files(call, built.files().map_err(failed("open the built files"))?).await
+}
+
+async fn send_tar(built: Arc<Built>, call: Call) -> Result<(), Status> {
+    let pipe = UnixStream::pair().and_then(|(writer, reader)| {
+        reader.set_nonblocking(true)?;
+        Ok((writer, tokio::net::UnixStream::from_std(reader)?))
+    });
+    let (writer, reader) = pipe.map_err(failed("create a pipe"))?;
+    let writer = BufWriter::with_capacity(PIPE_SIZE, writer);
+    let packing = tokio::task::spawn_blocking(move || built.archive(writer));
+    let sent = send::archive(call, reader).await;
+    let packed = packing.await;
+    let packed = packed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+    // If sending fails, packing fails too, so the first error is the cause.
+    sent?;
+    packed.map_err(failed("archive the built files"))
+}
+
+/// Stores the image for as long as it takes to save it.
+async fn send_image(
+    built: &Built,
+    images: &ImageStore,
+    tags: &[String],
+    call: Call,
+) -> Result<(), Status> {
+    let existed = images.get(built.id.as_str()).is_ok();
+    built.store(&[]).await.map_err(Status::unknown)?;
+    let (reader, writer) = tokio::io::duplex(PIPE_SIZE);
+    let saving = images.save_as(&built.id, tags, writer);
+    let (saved, sent) = tokio::join!(saving, send::archive(call, reader));
+    if !existed {
+        let removal = Removal {
+            force: true,
+            keep_parents: true,
+        };
+        let removed = images
+            .remove(built.id.as_str(), removal, &|_| Vec::new())
+            .await;
+        removed.map_err(failed("remove the temporary image"))?;
+    }
+    sent?;
+    saved.map_err(failed("save the image"))
+}
+
+fn failed<E: std::error::Error>(action: &str) -> impl FnOnce(E) -> Status {
+    move |error| Status::unknown(format!("failed to {action}: {}", error_chain(&error)))
 }

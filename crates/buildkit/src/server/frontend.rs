@@ -1,38 +1,41 @@
-//! `moby.buildkit.v1.frontend.LLBBridge`: reads the Dockerfile and builds what it says.
+//! `moby.buildkit.v1.frontend.LLBBridge`: the Dockerfile frontend. Loads the Dockerfile and the context, and runs the build.
 
 use std::{collections::HashMap, sync::Arc};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use prost::Message as _;
-use serde_json::json;
-use sha2::{Digest as _, Sha256};
+use serde_json::{Value, json};
 use shoal_build::{
-    BuildError, Checked, Context, IGNORE_FILE, Request, parse::is_own_syntax, pattern::Ignored,
-    read_dockerfile, read_ignored,
+    BuildError, Checked, Context, Credentials, GitAccess, IGNORE_FILE, Lines, NoCredentials,
+    Request, parse::is_own_syntax, pattern::Ignored, read_dockerfile, read_ignored,
 };
-use shoal_engine::image::Platform;
+use shoal_engine::{
+    Tree,
+    image::{Digest, Platform},
+};
 
 use super::{
-    control::HOST_NETWORK,
+    build_client::BuildClient,
+    builds::Build,
+    options::{HOST_NETWORK, Options},
+    progress::QUOTED_MAX,
+    remote,
+    state::Server,
+    uploads::UPLOAD_PREFIX,
+};
+use crate::{
     grpc::Status,
-    lent::{UPLOADS, git_access},
     messages::{
         self, Any, BuildResult, Capability, Definition, Empty, FrontendRequest, FrontendResponse,
-        Input, Operation, Origin, PongResponse, Reference, RpcStatus,
+        Input, Operation, Origin, PongResponse, Reference, RpcStatus, SolveRequest,
     },
-    older::UPLOAD,
-    options::{LINT, Options, refused},
-    progress::QUOTED_MAX,
-    session::Lender,
+    protocol,
 };
-use crate::server::{Engine, routes::build::own};
 
-/// The front end for Dockerfiles.
-const DOCKERFILE: &str = "dockerfile.v0";
-/// Before the id of something that was built.
+/// The scheme of an LLB source that refers to the result of a build.
 const RESULT: &str = "shoal-result://";
-/// Without `return`, clients end a build in an older way and wait for ever.
-const CAPABILITIES: [&str; 6] = [
+/// Without `return`, clients use an older way to end a build, and hang.
+const FRONTEND_CAPABILITIES: [&str; 6] = [
     "readfile",
     "statfile",
     "return",
@@ -41,8 +44,8 @@ const CAPABILITIES: [&str; 6] = [
     "reference.output",
 ];
 
-/// Pruning by free space, several outputs, and what clients put into the graph of a context that is elsewhere (see `remote`).
-const OF_SOLVER: [&str; 15] = [
+/// Pruning by free space, multiple outputs, and the operations in the graph of a remote context (see [`remote`]).
+const SOLVER_CAPABILITIES: [&str; 15] = [
     "gc.freespacefilter",
     "exporter.multiple",
     "constraints",
@@ -60,119 +63,64 @@ const OF_SOLVER: [&str; 15] = [
     "source.git.checksum",
 ];
 
-pub(super) fn pong() -> PongResponse {
+pub(super) fn capabilities() -> PongResponse {
     let capability = |id: &str| Capability {
         id: id.to_owned(),
         enabled: true,
     };
     PongResponse {
-        frontend: CAPABILITIES.into_iter().map(capability).collect(),
-        solver: OF_SOLVER.into_iter().map(capability).collect(),
+        frontend: FRONTEND_CAPABILITIES.into_iter().map(capability).collect(),
+        solver: SOLVER_CAPABILITIES.into_iter().map(capability).collect(),
     }
 }
 
 pub(super) async fn solve(
-    engine: &Engine,
-    build: &str,
+    server: &Server,
+    build: &Build,
     request: FrontendRequest,
 ) -> Result<FrontendResponse, Status> {
     if request.frontend.is_empty()
         && let Some(graph) = request.definition
     {
-        return super::remote::solve(engine, build, graph).await;
+        return remote::solve(server, build, graph).await;
     }
-    // With `BUILDKIT_SYNTAX`, clients ask for the image that reads Dockerfiles.
-    let image = request.options.get("source");
-    if request.frontend != DOCKERFILE && !image.is_some_and(|image| is_own_syntax(image)) {
-        return Err(refused(&format!("the front end {:?}", request.frontend)));
-    }
-    let own = own(engine).map_err(|error| Status::new(Status::UNAVAILABLE, error.message))?;
-    let mut options = Options::read(&request.options)?;
-    for (name, input) in options.inputs.drain() {
-        let found = request.inputs.get(&input).and_then(result_of);
-        let found = found.and_then(|id| engine.kit.builds.built(&id));
-        let missing = || {
-            let text =
-                format!("the build that the context {name} stands for is not there any more");
-            Status::new(Status::NOT_FOUND, text)
-        };
-        let context = Context::Built(found.ok_or_else(missing)?);
-        options.request.contexts.insert(name, context);
-    }
-    if request.inputs.contains_key("context") && options.remote.is_empty() {
-        return Err(refused(
-            "bake from a URL with a context below its top (clone it first)",
-        ));
-    }
-    let running = engine.kit.builds.get(build);
-    let asked = running.asked().await?;
+    let options = parse_options(server, &request)?;
+    let solve = build.request().await?;
     for name in &options.unknown {
-        running
+        build
             .progress
             .warn(&format!("the build option {name} has no effect"));
     }
-    let sessions = &engine.kit.sessions;
-    let mut shared = HashMap::new();
+    let mut shared_sessions = HashMap::new();
     for (directory, session) in &options.sessions {
-        shared.insert(directory.clone(), sessions.get(session).await?);
+        shared_sessions.insert(directory.clone(), server.sessions.get(session).await?);
     }
-    let lent = match asked.session.as_str() {
+    let session = match solve.session.as_str() {
         "" => None,
-        session => Some(sessions.get(session).await?),
+        id => Some(server.sessions.get(id).await?),
     };
-    let images = own.images();
-    let uploads = format!("http://{UPLOADS}/");
-    let mut is_filtered = options.filters_archive;
-    let remote = match options.remote.as_str() {
-        "" => None,
-        url if url.starts_with(&uploads) => {
-            let step = "[internal] load remote build context from client";
-            let step = running.progress.internal(step);
-            let lent = sessions.get(&asked.session).await?;
-            let files = lent.files(&url[uploads.len()..], images).await;
-            step.end(files.as_ref().err().map(String::as_str));
-            let files = files.map_err(|problem| Status::new(Status::UNKNOWN, problem));
-            Some(Arc::new(files?))
-        }
-        uploaded if uploaded.starts_with(UPLOAD) => {
-            let step = "[internal] load remote build context from client";
-            let step = running.progress.internal(step);
-            let files = engine.kit.uploads.take(build).await;
-            step.end(files.as_ref().err().map(String::as_str));
-            Some(files.map_err(|problem| Status::new(Status::UNKNOWN, problem))?)
-        }
-        url => {
-            is_filtered = true;
-            let shown = shoal_build::without_login(url);
-            let step = running
-                .progress
-                .internal(&format!("[internal] load remote build context {shown}"));
-            let access = git_access(lent.as_ref(), url, &options.request.args).await;
-            let files =
-                shoal_build::remote_context(images, url, &options.dockerfile, &access).await;
-            step.end(files.as_ref().err().map(String::as_str));
-            let files = files.map_err(|problem| Status::new(Status::UNKNOWN, problem));
-            Some(Arc::new(files?))
-        }
+    let credentials: Arc<dyn Credentials> = match &session {
+        Some(session) => session.clone(),
+        None => Arc::new(NoCredentials),
     };
-    let mut lender = Lender {
+    let (remote, needs_filter) = load_remote(server, build, &solve, &options, &credentials).await?;
+    let mut client = BuildClient {
+        session,
+        shared_sessions,
+        images: server.engine.images().clone(),
+        progress: build.progress.clone(),
+        named_contexts: options.directories,
         remote,
-        lends_dockerfile: options.lends_dockerfile,
-        lent,
-        shared,
-        images: images.clone(),
-        progress: running.progress.clone(),
-        contexts: options.directories,
-        known: engine.kit.contexts.clone(),
+        has_local_dockerfile: options.has_local_dockerfile,
+        cache: server.contexts.clone(),
     };
     let name = options.dockerfile;
-    let (text, ignored) = read(&lender, &name).await?;
-    // The Dockerfile and the list itself were spared until they were read.
-    if is_filtered && let Some(files) = lender.remote.take() {
-        lender.remote = Some(match Arc::try_unwrap(files) {
+    let (text, ignored) = load_dockerfile(&client, &name).await?;
+    // The Dockerfile and the ignore file had to stay in the context until they were read.
+    if needs_filter && let Some(files) = client.remote.take() {
+        client.remote = Some(match Arc::try_unwrap(files) {
             Ok(files) => {
-                let left = shoal_build::leave_out(files, ignored.clone(), Vec::new()).await;
-                Arc::new(left.map_err(|error| Status::new(Status::UNKNOWN, error.to_string()))?)
+                Arc::new(shoal_build::without_ignored(files, ignored.clone(), Vec::new()).await?)
             }
             Err(shared) => shared,
         });
@@ -180,29 +128,29 @@ pub(super) async fn solve(
     let request = Request {
         dockerfile: text.clone(),
         ignored,
-        allows_host_network: asked.entitlements.iter().any(|name| name == HOST_NETWORK),
-        rewrites_times: asked.exporters.iter().any(|exporter| {
-            let wish = exporter.attributes.get("rewrite-timestamp");
-            wish.is_some_and(|wish| matches!(wish.as_str(), "" | "1" | "true"))
+        allows_host_network: solve.entitlements.iter().any(|name| name == HOST_NETWORK),
+        rewrites_times: solve.exporters.iter().any(|exporter| {
+            let value = exporter.attributes.get("rewrite-timestamp");
+            value.is_some_and(|value| matches!(value.as_str(), "" | "1" | "true"))
         }),
         ..options.request
     };
-    if options.question == LINT {
-        let checked = shoal_build::check_for(&own, Arc::new(request)).await;
-        let checked = checked.map_err(|error| located(&error, &name, &text))?;
-        return Ok(told(&checked, &name, &text));
+    let failed = |error| error_with_source(&error, &name, &text);
+    if options.is_lint {
+        let checked = shoal_build::check_for(&server.engine, Arc::new(request)).await;
+        return Ok(lint_response(&checked.map_err(failed)?, &name, &text));
     }
-    let built = shoal_build::build(&own, request, Arc::new(lender)).await;
-    let built = built.map_err(|error| located(&error, &name, &text))?;
+    let built = shoal_build::build(&server.engine, request, Arc::new(client), credentials).await;
+    let built = built.map_err(failed)?;
     if !built.unused_args.is_empty() {
         let names = built.unused_args.join(" ");
-        running.progress.warn(&format!(
+        build.progress.warn(&format!(
             "One or more build-args [{names}] were not consumed"
         ));
     }
     let id = built.id.to_string();
     let configuration = built.configuration().to_vec();
-    running.keep(Arc::new(built));
+    build.add_result(built);
     Ok(FrontendResponse {
         result: Some(BuildResult {
             reference: Some(Reference {
@@ -214,19 +162,82 @@ pub(super) async fn solve(
     })
 }
 
-/// Warnings as the answer to a question (`frontend/subrequests/lint`).
-fn told(checked: &Checked, name: &str, text: &str) -> FrontendResponse {
+/// Parses and checks the options, and resolves the contexts that are results of other builds.
+fn parse_options(server: &Server, request: &FrontendRequest) -> Result<Options, Status> {
+    // With `BUILDKIT_SYNTAX`, clients name the frontend's image instead.
+    let image = request.options.get("source");
+    if request.frontend != protocol::DOCKERFILE_FRONTEND
+        && !image.is_some_and(|image| is_own_syntax(image))
+    {
+        return Err(Status::unsupported(format!(
+            "the frontend {:?}",
+            request.frontend
+        )));
+    }
+    let mut options = Options::parse(&request.options)?;
+    (server.check_limits)(&options.request).map_err(Status::invalid)?;
+    for (name, input) in options.inputs.drain() {
+        let id = request.inputs.get(&input).and_then(result_of);
+        let Some(built) = id.and_then(|id| server.builds.result(&id)) else {
+            let message = format!("the build result for the context {name} no longer exists");
+            return Err(Status::not_found(message));
+        };
+        options.request.contexts.insert(name, Context::Built(built));
+    }
+    if request.inputs.contains_key("context") && options.remote.is_empty() {
+        let feature = "bake from a URL with a context in a subdirectory (clone it first)";
+        return Err(Status::unsupported(feature));
+    }
+    Ok(options)
+}
+
+/// Loads a context that is not a directory of the client. Also returns whether `.dockerignore` applies to it.
+async fn load_remote(
+    server: &Server,
+    build: &Build,
+    solve: &SolveRequest,
+    options: &Options,
+    credentials: &Arc<dyn Credentials>,
+) -> Result<(Option<Arc<Tree>>, bool), Status> {
+    const FROM_CLIENT: &str = "[internal] load remote build context from client";
+    let (url, images) = (options.remote.as_str(), server.engine.images());
+    if url.is_empty() {
+        return Ok((None, false));
+    }
+    if let Some(name) = url.strip_prefix(&format!("http://{}/", protocol::SESSION_HOST)) {
+        let session = server.sessions.get(&solve.session).await?;
+        let files = build
+            .progress
+            .start(FROM_CLIENT)
+            .run(session.archive(name, images));
+        return Ok((Some(Arc::new(files.await?)), options.filters_archive));
+    }
+    if url.starts_with(UPLOAD_PREFIX) {
+        let files = build
+            .progress
+            .start(FROM_CLIENT)
+            .run(server.uploads.take(&solve.reference));
+        return Ok((Some(files.await?), options.filters_archive));
+    }
+    let shown = shoal_build::without_login(url);
+    let step = build
+        .progress
+        .start(&format!("[internal] load remote build context {shown}"));
+    let access = GitAccess::new(credentials, url, options.request.keeps_git_dir()).await;
+    let files = shoal_build::remote_context(images, url, &options.dockerfile, &access).await;
+    let files = step.finish(files.map_err(Status::unknown))?;
+    Ok((Some(Arc::new(files)), true))
+}
+
+/// Returns the warnings in the format of `frontend/subrequests/lint`.
+fn lint_response(checked: &Checked, name: &str, text: &str) -> FrontendResponse {
     let warnings = checked.warnings.iter().map(|warning| {
-        let range = json!({
-            "start": {"line": warning.lines.first},
-            "end": {"line": warning.lines.last},
-        });
         json!({
             "ruleName": warning.rule.name,
             "description": warning.rule.about,
             "url": warning.rule.url(),
             "detail": warning.text,
-            "location": {"ranges": [range]},
+            "location": {"ranges": [range(warning.lines)]},
         })
     });
     let source = json!({
@@ -234,10 +245,10 @@ fn told(checked: &Checked, name: &str, text: &str) -> FrontendResponse {
         "language": "Dockerfile",
         "data": BASE64_STANDARD.encode(text),
     });
-    let whole = json!({"warnings": warnings.collect::<Vec<_>>(), "sources": [source]});
+    let report = json!({"warnings": warnings.collect::<Vec<_>>(), "sources": [source]});
     let status = u8::from(!checked.warnings.is_empty());
     let metadata = [
-        ("result.json", whole.to_string()),
+        ("result.json", report.to_string()),
         ("result.txt", checked.explained(name, text)),
         ("result.statuscode", status.to_string()),
         ("version", "1.0.0".to_owned()),
@@ -251,23 +262,27 @@ fn told(checked: &Checked, name: &str, text: &str) -> FrontendResponse {
     }
 }
 
-/// A result as a graph of a build, as which clients carry it into the next one.
-fn definition(id: &str) -> Definition {
+pub(super) fn host_platform() -> messages::Platform {
     let platform = Platform::host();
+    messages::Platform {
+        architecture: platform.architecture,
+        os: platform.os,
+        variant: platform.variant.unwrap_or_default(),
+    }
+}
+
+/// Returns an LLB definition that refers to a result, so that clients can pass it to another build.
+fn definition(id: &str) -> Definition {
     let origin = Operation {
         source: Some(Origin {
             identifier: format!("{RESULT}{id}"),
             ..Origin::default()
         }),
-        platform: Some(messages::Platform {
-            architecture: platform.architecture,
-            os: platform.os,
-            variant: platform.variant.unwrap_or_default(),
-        }),
+        platform: Some(host_platform()),
         ..Operation::default()
     };
     let origin = origin.encode_to_vec();
-    let digest = |operation: &[u8]| format!("sha256:{}", hex::encode(Sha256::digest(operation)));
+    let digest = |operation: &[u8]| Digest::of(operation).to_string();
     let last = Operation {
         inputs: vec![Input {
             digest: digest(&origin),
@@ -281,7 +296,7 @@ fn definition(id: &str) -> Definition {
     }
 }
 
-/// The result that a graph stands for; `None`: it is none of ours.
+/// Returns the ID of the result that a graph from [`definition`] refers to.
 fn result_of(definition: &Definition) -> Option<String> {
     let mut operations = definition.operations.iter();
     operations.find_map(|operation| {
@@ -290,42 +305,52 @@ fn result_of(definition: &Definition) -> Option<String> {
     })
 }
 
-/// The Dockerfile, and what is not to be copied.
-async fn read(lender: &Lender, name: &str) -> Result<(String, Ignored), Status> {
-    let step = format!("[internal] load build definition from {name}");
-    let step = lender.progress.internal(&step);
-    let own = format!("{name}.dockerignore");
-    let follow = [name, &own, "dockerfile"];
-    let directory = lender.files("dockerfile", &follow, &[]).await;
-    let invalid = |problem: String| Status::new(Status::INVALID, problem);
-    let found = directory.and_then(|directory| {
-        let missing = format!("failed to read dockerfile: open {name}: no such file or directory");
-        let text = read_dockerfile(&directory, name).map_err(invalid)?;
-        let text = text.ok_or_else(|| Status::new(Status::NOT_FOUND, missing))?;
-        lender.progress.define(&step, name, &text);
-        Ok((text, read_ignored(&directory, &own).map_err(invalid)?))
-    });
-    step.end(found.as_ref().err().map(|status| status.message.as_str()));
-    let (text, mut ignored) = found?;
+/// Loads the Dockerfile and the ignore file that applies to it.
+async fn load_dockerfile(client: &BuildClient, name: &str) -> Result<(String, Ignored), Status> {
+    let step = client
+        .progress
+        .start(&format!("[internal] load build definition from {name}"));
+    let ignore_file = format!("{name}{IGNORE_FILE}");
+    let paths = [name, &ignore_file, "dockerfile"];
+    let loaded = client
+        .files("dockerfile", &paths, &[])
+        .await
+        .and_then(|files| {
+            let missing =
+                format!("failed to read dockerfile: open {name}: no such file or directory");
+            let text = read_dockerfile(&files, name).map_err(Status::invalid)?;
+            let text = text.ok_or_else(|| Status::not_found(missing))?;
+            client.progress.set_dockerfile(&step, name, &text);
+            Ok((
+                text,
+                read_ignored(&files, &ignore_file).map_err(Status::invalid)?,
+            ))
+        });
+    let (text, mut ignored) = step.finish(loaded)?;
     if ignored.is_none() {
-        let step = lender.progress.internal("[internal] load .dockerignore");
-        let context = lender.files("context", &[IGNORE_FILE], &[]).await;
-        step.end(context.as_ref().err().map(|status| status.message.as_str()));
-        ignored = read_ignored(&*context?, IGNORE_FILE).map_err(invalid)?;
+        let step = client.progress.start("[internal] load .dockerignore");
+        let context = step
+            .run(client.files("context", &[IGNORE_FILE], &[]))
+            .await?;
+        ignored = read_ignored(&context, IGNORE_FILE).map_err(Status::invalid)?;
     }
     Ok((text, ignored.unwrap_or_default()))
 }
 
-/// The error with the lines of the Dockerfile, which clients show.
-fn located(error: &BuildError, name: &str, text: &str) -> Status {
+fn range(lines: Lines) -> Value {
+    json!({"start": {"line": lines.first}, "end": {"line": lines.last}})
+}
+
+/// Attaches the Dockerfile and the failing lines to an error, for clients to show.
+fn error_with_source(error: &BuildError, name: &str, text: &str) -> Status {
     let lines = error.lines().filter(|_| text.len() <= QUOTED_MAX);
     let details = lines.map(|lines| {
         let source = json!({
             "info": {"filename": name, "data": BASE64_STANDARD.encode(text)},
-            "ranges": [{"start": {"line": lines.first}, "end": {"line": lines.last}}],
+            "ranges": [range(lines)],
         });
         Any {
-            type_url: "github.com/moby/buildkit/errdefs.Source+json".to_owned(),
+            type_url: protocol::SOURCE_DETAIL.to_owned(),
             value: source.to_string().into_bytes(),
         }
     });

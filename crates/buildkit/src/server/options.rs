@@ -1,71 +1,69 @@
-//! What the options of BuildKit's front end for Dockerfiles ask for. Clients add options from release to release, and BuildKit passes over
-//! those that it does not know; here they get a warning. What must not be passed over, clients name in `frontend.caps`.
+//! Parses the options of BuildKit's Dockerfile frontend.
+//!
+//! Clients add options from release to release. BuildKit ignores unknown ones, and Shoal warns about them. Clients list the
+//! features that must not be ignored in `frontend.caps`.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 
-use shoal_build::{Context, NoCache, Request, parse::is_own_syntax};
-use shoal_engine::blueprint::{HostLimits, HostOptions};
-use shoal_types::spec::{Resources, Ulimit};
-
-use super::grpc::Status;
-use crate::server::{
-    error::ApiError,
-    routes::build::request::{host, network},
+use shoal_build::{
+    Context, NoCache, Request, parse::is_own_syntax, parse_extra_host, parse_network,
 };
+use shoal_engine::image::dockerfile::context_name;
+use shoal_types::spec::Ulimit;
 
-/// Asks for what is wrong with a Dockerfile, and for nothing else.
-pub(super) const LINT: &str = "frontend.lint";
+use crate::{grpc::Status, protocol::LINT_REQUEST};
 
-/// How options begin that clients send by themselves: notes for attestations, and what comes with a result in any case.
-const UNASKED: [&str; 4] = ["attest:", "vcs:", "sharedkey:", "input-metadata:"];
+/// The entitlement that permits `RUN --network=host`.
+pub(super) const HOST_NETWORK: &str = "network.host";
 
-/// A build as the client describes it.
+/// Prefixes of options that clients add without the user asking. They are ignored without a warning.
+const IGNORED_PREFIXES: [&str; 4] = ["attest:", "vcs:", "sharedkey:", "input-metadata:"];
+
 #[derive(Debug, Default)]
 pub(super) struct Options {
     pub(super) request: Request,
-    /// Name of the Dockerfile in its directory.
+    /// The name of the Dockerfile in its directory.
     pub(super) dockerfile: String,
-    /// Directories of the client by the names that a Dockerfile has for them.
+    /// The client's directory name for each named context that is a directory.
     pub(super) directories: HashMap<String, String>,
-    /// And what other builds have come to, by the client's names for that.
+    /// The client's input name for each named context that is the result of another build.
     pub(super) inputs: HashMap<String, String>,
-    /// What is asked instead of an image: `frontend.lint`.
-    pub(super) question: String,
-    /// Sessions that lend a directory instead of the build's own.
+    /// Check the Dockerfile instead of building it.
+    pub(super) is_lint: bool,
+    /// The IDs of other sessions, by the name of the directory that they provide.
     pub(super) sessions: HashMap<String, String>,
-    /// URL of a context that is elsewhere.
+    /// The URL of a remote context, or empty.
     pub(super) remote: String,
-    /// The client lends the Dockerfile all the same.
-    pub(super) lends_dockerfile: bool,
-    /// An archive that it sends is to be without what its `.dockerignore` names, as only `shoal build` has it.
+    /// The client provides the Dockerfile even if the context is remote.
+    pub(super) has_local_dockerfile: bool,
+    /// Apply `.dockerignore` to an uploaded archive. Only `shoal build` sets this.
     pub(super) filters_archive: bool,
-    /// Names of options that have no effect.
+    /// The names of unknown options.
     pub(super) unknown: Vec<String>,
 }
 
 impl Options {
-    pub(super) fn read(options: &HashMap<String, String>) -> Result<Self, Status> {
-        let mut read = Self {
+    pub(super) fn parse(options: &HashMap<String, String>) -> Result<Self, Status> {
+        let mut parsed = Self {
             dockerfile: "Dockerfile".to_owned(),
-            lends_dockerfile: options.contains_key("dockerfilekey"),
+            has_local_dockerfile: options.contains_key("dockerfilekey"),
             ..Self::default()
         };
-        let (mut limits, mut host_limits) = (Resources::default(), HostLimits::default());
-        let mut shm_bytes = 0;
-        let is_question = options.contains_key("requestid");
-        let request = &mut read.request;
-        let mut args = BTreeMap::new();
+        let is_subrequest = options.contains_key("requestid");
+        let request = &mut parsed.request;
         for (key, value) in options {
             let number = || {
                 let number = value.parse::<i64>();
-                number.map_err(|_| invalid(format!("invalid value for {key}: {value:?}")))
+                number.map_err(|_| Status::invalid(format!("invalid value for {key}: {value:?}")))
             };
             let count = || number().map(|number| u64::try_from(number).unwrap_or(0));
             if let Some(name) = key.strip_prefix("build-arg:") {
                 if name == "BUILDKIT_SYNTAX" && !is_own_syntax(value) {
-                    return Err(refused(&format!("another syntax of Dockerfiles ({value})")));
+                    return Err(Status::unsupported(format!(
+                        "another syntax of Dockerfiles ({value})"
+                    )));
                 }
-                args.insert(name.to_owned(), value.clone());
+                request.args.insert(name.to_owned(), value.clone());
                 continue;
             }
             if let Some(name) = key.strip_prefix("label:") {
@@ -73,57 +71,62 @@ impl Options {
                 continue;
             }
             if let Some(name) = key.strip_prefix("context:") {
-                // With the platform after it, if the client names one.
+                // The client may append `::PLATFORM`.
                 let name = name.split("::").next().unwrap_or(name);
-                let name = Context::name(name).map_err(invalid)?;
+                let name = context_name(name).map_err(Status::invalid)?;
                 let context = if let Some(directory) = value.strip_prefix("local:") {
-                    read.directories.insert(name.clone(), directory.to_owned());
-                    Context::Lent
+                    parsed
+                        .directories
+                        .insert(name.clone(), directory.to_owned());
+                    Context::Client
                 } else if let Some(input) = value.strip_prefix("input:") {
-                    read.inputs.insert(name, input.to_owned());
+                    parsed.inputs.insert(name, input.to_owned());
                     continue;
-                } else if is_question && value.starts_with("target:") {
-                    // Bake builds no target for a check, which needs the name alone.
-                    Context::Lent
+                } else if is_subrequest && value.starts_with("target:") {
+                    // For a check, bake does not build the target; only the name is needed.
+                    Context::Client
                 } else {
                     let context = Context::parse(value);
-                    context.ok_or_else(|| refused(&format!("the context {name}={value}")))?
+                    context
+                        .ok_or_else(|| Status::unsupported(format!("the context {name}={value}")))?
                 };
                 request.contexts.insert(name, context);
                 continue;
             }
             if let Some(directory) = key.strip_prefix("local-sessionid:") {
-                read.sessions.insert(directory.to_owned(), value.clone());
+                parsed.sessions.insert(directory.to_owned(), value.clone());
                 continue;
             }
             match key.as_str() {
-                "filename" => read.dockerfile.clone_from(value),
+                "filename" => parsed.dockerfile.clone_from(value),
                 "target" => request.target.clone_from(value),
                 "platform" => request.platform.clone_from(value),
                 "image-resolve-mode" => request.pull = value == "pull",
                 "no-cache" if value.is_empty() => request.no_cache = NoCache::All,
                 "no-cache" => {
                     let names = value.split(',').map(str::to_ascii_lowercase);
-                    request.no_cache = NoCache::Stages(names.collect::<BTreeSet<_>>());
+                    request.no_cache = NoCache::Stages(names.collect());
                 }
-                "force-network-mode" => request.network = network(value).map_err(of_api)?,
+                "force-network-mode" => {
+                    request.network = parse_network(value).map_err(Status::invalid)?
+                }
                 "add-hosts" => {
                     let hosts = value.split(',').filter(|host| !host.is_empty());
-                    let hosts = hosts.map(host).collect::<Result<_, _>>();
-                    request.hosts = hosts.map_err(of_api)?;
+                    let hosts = hosts.map(parse_extra_host).collect::<Result<_, _>>();
+                    request.hosts = hosts.map_err(Status::invalid)?;
                 }
                 "ulimit" => {
                     let all = value.split(',').filter(|limit| !limit.is_empty());
                     request.ulimits = all.map(ulimit).collect::<Result<_, _>>()?;
                 }
-                "shm-size" => shm_bytes = count()?,
-                "memory" => limits.memory_bytes = count()?,
-                "memswap" => host_limits.memory_and_swap = number()?,
-                "cpushares" => host_limits.cpu_shares = count()?,
-                "cpuperiod" => host_limits.cpu_period = count()?,
-                "cpuquota" => host_limits.cpu_quota = number()?,
-                "cpusetcpus" => host_limits.cpuset_cpus.clone_from(value),
-                "cpusetmems" => host_limits.cpuset_mems.clone_from(value),
+                "shm-size" => request.host.shm_bytes = count()?,
+                "memory" => request.limits.memory_bytes = count()?,
+                "memswap" => request.host.limits.memory_and_swap = number()?,
+                "cpushares" => request.host.limits.cpu_shares = count()?,
+                "cpuperiod" => request.host.limits.cpu_period = count()?,
+                "cpuquota" => request.host.limits.cpu_quota = number()?,
+                "cpusetcpus" => request.host.limits.cpuset_cpus.clone_from(value),
+                "cpusetmems" => request.host.limits.cpuset_mems.clone_from(value),
                 "frontend.caps" => {
                     let is_known = |cap: &str| {
                         let name = cap.trim_start_matches("moby.buildkit.frontend.");
@@ -134,38 +137,30 @@ impl Options {
                     };
                     let unknown = value.split(',').find(|cap| !is_known(cap));
                     if let Some(unknown) = unknown {
-                        return Err(refused(unknown));
+                        return Err(Status::unsupported(unknown));
                     }
                 }
                 "cache-from" => request
                     .cache_from
                     .extend(value.split(',').map(str::to_owned)),
                 "cache-imports" => request.cache_from.extend(cache_images(value)),
-                // They say what is so in any case.
+                // These only restate the default behaviour.
                 "dockerfilekey" | "contextkey" | "multi-platform" | "source" | "cmdline" => {}
-                "shoal.filter-archive" => read.filters_archive = true,
-                "context" => read.remote.clone_from(value),
-                "requestid" if value == LINT => read.question.clone_from(value),
-                "requestid" => return Err(refused(&format!("{value} (--call)"))),
+                "shoal.filter-archive" => parsed.filters_archive = true,
+                "context" => parsed.remote.clone_from(value),
+                "requestid" if value == LINT_REQUEST => parsed.is_lint = true,
+                "requestid" => return Err(Status::unsupported(format!("{value} (--call)"))),
                 "cgroup-parent" if value.is_empty() => {}
-                "cgroup-parent" => return Err(refused("a cgroup parent of builds")),
-                _ if UNASKED.iter().any(|start| key.starts_with(start)) => {}
-                _ => read.unknown.push(key.clone()),
+                "cgroup-parent" => return Err(Status::unsupported("a cgroup parent of builds")),
+                _ if IGNORED_PREFIXES.iter().any(|start| key.starts_with(start)) => {}
+                _ => parsed.unknown.push(key.clone()),
             }
         }
-        request.args = args;
-        request.limits = limits;
-        request.host = HostOptions {
-            shm_bytes,
-            limits: host_limits,
-            ..HostOptions::default()
-        };
-        super::super::request::check_limits(request).map_err(of_api)?;
-        Ok(read)
+        Ok(parsed)
     }
 }
 
-/// The images among the caches that a client names. Other kinds are misses, which are no error.
+/// Returns the images among the cache imports. Other cache types are treated as misses.
 fn cache_images(json: &str) -> Vec<String> {
     let all: Vec<serde_json::Value> = serde_json::from_str(json).unwrap_or_default();
     let images = all.iter().filter(|cache| cache["Type"] == "registry");
@@ -174,20 +169,7 @@ fn cache_images(json: &str) -> Vec<String> {
         .collect()
 }
 
-pub(super) fn refused(what: &str) -> Status {
-    let text = format!("{what} is not supported by shoal yet");
-    Status::new(Status::UNIMPLEMENTED, text)
-}
-
-fn invalid(text: String) -> Status {
-    Status::new(Status::INVALID, text)
-}
-
-fn of_api(error: ApiError) -> Status {
-    invalid(error.message)
-}
-
-/// `nofile=2000:3000`.
+/// Parses `nofile=2000:3000`.
 fn ulimit(text: &str) -> Result<Ulimit, Status> {
     let parsed = || {
         let (name, limits) = text.split_once('=')?;
@@ -198,7 +180,7 @@ fn ulimit(text: &str) -> Result<Ulimit, Status> {
             hard: hard.parse().ok()?,
         })
     };
-    parsed().ok_or_else(|| invalid(format!("invalid ulimit: {text}")))
+    parsed().ok_or_else(|| Status::invalid(format!("invalid ulimit: {text}")))
 }
 
 #[cfg(test)]
@@ -209,11 +191,11 @@ mod tests {
         let pairs = pairs
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
-        Options::read(&pairs.collect())
+        Options::parse(&pairs.collect())
     }
 
     #[test]
-    fn options_are_buildkits() {
+    fn buildkit_options_are_parsed() {
         let found = read(&[
             ("filename", "My.dockerfile"),
             ("build-arg:a", "b=c"),
@@ -242,21 +224,21 @@ mod tests {
         assert_eq!(found.directories["lib"], "lib2");
         assert_eq!(found.inputs["base"], "0-base");
         let contexts = &found.request.contexts;
-        assert!(matches!(contexts["lib"], Context::Lent));
+        assert!(matches!(contexts["lib"], Context::Client));
         assert!(matches!(&contexts["go"], Context::Image(image) if image == "golang:1"));
         assert_eq!(found.request.limits.memory_bytes, 32 << 20);
     }
 
     #[test]
-    fn another_target_is_a_context_for_checks_alone() {
+    fn a_target_context_is_accepted_only_for_checks() {
         let context = ("context:base", "target:base");
         assert!(read(&[context]).is_err());
-        let found = read(&[context, ("requestid", LINT)]).unwrap();
+        let found = read(&[context, ("requestid", LINT_REQUEST)]).unwrap();
         assert!(found.request.contexts.contains_key("base"));
     }
 
     #[test]
-    fn what_is_not_known_is_refused_by_name() {
+    fn unsupported_features_are_rejected() {
         for (key, value) in [
             ("requestid", "frontend.outline"),
             ("frontend.caps", "moby.buildkit.frontend.new"),

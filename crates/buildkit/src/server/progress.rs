@@ -1,4 +1,4 @@
-//! What a build tells, in the form in which BuildKit's clients show it.
+//! Converts the events of a build to BuildKit's status messages, and queues them for the client.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -11,27 +11,31 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use shoal_build::{Event, Lines};
+use shoal_engine::image::Digest;
 use shoal_types::text::without_error_numbers;
 use tokio::sync::Notify;
 
-use super::messages::{
-    Position, Range, SourceInfo, StatusResponse, Timestamp, Vertex, VertexLog, VertexStatus,
-    VertexWarning,
+use crate::{
+    grpc::Status,
+    messages::{
+        Position, Range, SourceInfo, StatusResponse, Timestamp, Vertex, VertexLog, VertexStatus,
+        VertexWarning,
+    },
 };
 
-/// Output that waits for a client who does not read; the oldest is dropped.
+/// The most bytes of output that are queued for a slow client. The oldest output is dropped first.
 const UNREAD_MAX: usize = 16 << 20;
-/// The largest Dockerfile that is sent along with an error or a warning.
+/// The largest Dockerfile that is quoted in an error or a warning.
 pub(super) const QUOTED_MAX: usize = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct Progress {
     unread: Mutex<Unread>,
     changed: Notify,
-    /// Makes the steps of this build differ from those of others.
+    /// The build's reference, which makes the digests of its steps unique.
     build: String,
     internal: AtomicU32,
-    /// The step that has read the Dockerfile, and what it has read.
+    /// The digest of the step that loaded the Dockerfile, and the Dockerfile.
     definition: OnceLock<(String, SourceInfo)>,
 }
 
@@ -39,9 +43,9 @@ pub(super) struct Progress {
 struct Unread {
     messages: VecDeque<StatusResponse>,
     bytes: usize,
-    /// Steps that have begun and not ended.
-    open: HashMap<String, Vertex>,
-    is_over: bool,
+    /// The running steps, by digest.
+    running: HashMap<String, Vertex>,
+    is_finished: bool,
 }
 
 impl Progress {
@@ -57,18 +61,18 @@ impl Progress {
         self.unread.lock()
     }
 
-    /// The next thing to tell; `None`: the build is over. Cancel-safe.
+    /// Returns the next message, or `None` once the build has finished. Cancel-safe.
     pub(super) async fn next(&self) -> Option<StatusResponse> {
         loop {
-            // Told of what comes between the look and the wait.
+            // Created first, so that no notification is missed after the check.
             let changed = self.changed.notified();
             {
                 let mut unread = self.unread();
                 if let Some(message) = unread.messages.pop_front() {
-                    unread.bytes -= bytes(&message);
+                    unread.bytes -= log_size(&message);
                     return Some(message);
                 }
-                if unread.is_over {
+                if unread.is_finished {
                     return None;
                 }
             }
@@ -78,33 +82,31 @@ impl Progress {
 
     fn send(&self, message: StatusResponse) {
         let mut unread = self.unread();
-        unread.bytes += bytes(&message);
+        unread.bytes += log_size(&message);
         unread.messages.push_back(message);
         while unread.bytes > UNREAD_MAX
-            && let Some(oldest) = unread.messages.iter().position(|m| bytes(m) > 0)
+            && let Some(oldest) = unread.messages.iter().position(|m| log_size(m) > 0)
         {
             if let Some(dropped) = unread.messages.remove(oldest) {
-                unread.bytes -= bytes(&dropped);
+                unread.bytes -= log_size(&dropped);
             }
         }
         drop(unread);
         self.changed.notify_waiters();
     }
 
-    /// Nothing follows. What has not ended was cut off.
+    /// Ends the progress, and reports the running steps as cancelled.
     pub(super) fn finish(&self) {
-        let open: Vec<String> = self.unread().open.keys().cloned().collect();
-        for digest in open {
+        let running: Vec<String> = self.unread().running.keys().cloned().collect();
+        for digest in running {
             self.end(digest, false, Some("context canceled"));
         }
-        self.unread().is_over = true;
+        self.unread().is_finished = true;
         self.changed.notify_waiters();
     }
 
     fn digest(&self, kind: &str, number: u32) -> String {
-        use sha2::{Digest, Sha256};
-        let digest = Sha256::digest(format!("{} {kind} {number}", self.build));
-        format!("sha256:{}", hex::encode(digest))
+        Digest::of(format!("{} {kind} {number}", self.build).as_bytes()).to_string()
     }
 
     fn begin(&self, digest: String, name: String) {
@@ -114,7 +116,7 @@ impl Progress {
             started: Some(Timestamp::now()),
             ..Vertex::default()
         };
-        self.unread().open.insert(digest, vertex.clone());
+        self.unread().running.insert(digest, vertex.clone());
         self.send(StatusResponse {
             vertexes: vec![vertex],
             ..StatusResponse::default()
@@ -122,7 +124,7 @@ impl Progress {
     }
 
     fn end(&self, digest: String, cached: bool, error: Option<&str>) {
-        let Some(vertex) = self.unread().open.remove(&digest) else {
+        let Some(vertex) = self.unread().running.remove(&digest) else {
             return;
         };
         self.send(StatusResponse {
@@ -136,19 +138,19 @@ impl Progress {
         });
     }
 
-    /// Something that no instruction asks for.
-    pub(super) fn internal(self: &Arc<Self>, what: &str) -> Internal {
+    /// Starts a step that is not an instruction of the Dockerfile.
+    pub(super) fn start(self: &Arc<Self>, name: &str) -> InternalStep {
         let digest = self.digest("internal", self.internal.fetch_add(1, Ordering::Relaxed));
-        self.begin(digest.clone(), what.to_owned());
-        Internal {
+        self.begin(digest.clone(), name.to_owned());
+        InternalStep {
             progress: self.clone(),
             digest,
         }
     }
 
-    pub(super) fn tell(&self, event: &Event<'_>) {
+    pub(super) fn report(&self, event: &Event<'_>) {
         match *event {
-            Event::Begun {
+            Event::Started {
                 step,
                 source,
                 place,
@@ -159,7 +161,7 @@ impl Progress {
                     self.begin(self.digest("step", step), format!("[{place}] {source}"));
                 }
             }
-            Event::Ended {
+            Event::Finished {
                 step,
                 is_cached,
                 error,
@@ -187,7 +189,7 @@ impl Progress {
             } => {
                 let number = |bytes: Option<u64>| i64::try_from(bytes.unwrap_or(0)).unwrap_or(0);
                 let now = Timestamp::now();
-                let is_over = current == total;
+                let is_complete = current == total;
                 self.send(StatusResponse {
                     statuses: vec![VertexStatus {
                         id: format!("{id} {what}"),
@@ -197,13 +199,13 @@ impl Progress {
                         total: number(total),
                         timestamp: Some(now),
                         started: Some(now),
-                        completed: is_over.then_some(now),
+                        completed: is_complete.then_some(now),
                     }],
                     ..StatusResponse::default()
                 });
             }
             Event::StageBuilt { .. } => {}
-            Event::Warning(warning) => self.warn_of(VertexWarning {
+            Event::Warning(warning) => self.send_warning(VertexWarning {
                 short: warning.to_string().into(),
                 detail: vec![warning.rule.about.into()],
                 url: warning.rule.url(),
@@ -214,14 +216,14 @@ impl Progress {
     }
 
     pub(super) fn warn(&self, text: &str) {
-        self.warn_of(VertexWarning {
+        self.send_warning(VertexWarning {
             short: Bytes::copy_from_slice(text.as_bytes()),
             ..VertexWarning::default()
         });
     }
 
-    /// Clients show warnings with a step that they know, and there is one only after it has begun.
-    fn warn_of(&self, warning: VertexWarning) {
+    /// Clients show a warning only with a step that has started, so it is attached to the step that loaded the Dockerfile.
+    fn send_warning(&self, warning: VertexWarning) {
         let (vertex, source) = match self.definition.get() {
             Some((digest, source)) => (digest.clone(), Some(source.clone())),
             None => (self.digest("warning", 0), None),
@@ -245,14 +247,14 @@ impl Progress {
         });
     }
 
-    /// `step` has read the Dockerfile.
-    pub(super) fn define(&self, step: &Internal, filename: &str, text: &str) {
+    /// Records that `step` has loaded the Dockerfile.
+    pub(super) fn set_dockerfile(&self, step: &InternalStep, filename: &str, text: &str) {
         let source = SourceInfo {
             filename: filename.to_owned(),
             data: Bytes::copy_from_slice(text.as_bytes()),
             language: "Dockerfile".to_owned(),
         };
-        // One build reads one.
+        // A build has only one Dockerfile.
         let _ = self.definition.set((step.digest.clone(), source));
     }
 }
@@ -268,22 +270,22 @@ fn range(lines: Lines) -> Range {
     }
 }
 
-fn bytes(message: &StatusResponse) -> usize {
+fn log_size(message: &StatusResponse) -> usize {
     message.logs.iter().map(|log| log.text.len()).sum()
 }
 
-pub(super) struct Internal {
+pub(super) struct InternalStep {
     progress: Arc<Progress>,
     digest: String,
 }
 
-impl Internal {
-    /// Adds a line below the step, of something that is done.
-    pub(super) fn did(&self, what: &str) {
+impl InternalStep {
+    /// Adds a completed status line below the step.
+    pub(super) fn add_status(&self, text: &str) {
         let now = Some(Timestamp::now());
         self.progress.send(StatusResponse {
             statuses: vec![VertexStatus {
-                id: what.to_owned(),
+                id: text.to_owned(),
                 vertex: self.digest.clone(),
                 timestamp: now,
                 started: now,
@@ -294,8 +296,18 @@ impl Internal {
         });
     }
 
-    pub(super) fn end(self, error: Option<&str>) {
-        let digest = self.digest;
-        self.progress.end(digest, false, error);
+    /// Finishes the step with the error of `result`, if any, and returns `result`.
+    pub(super) fn finish<T>(self, result: Result<T, Status>) -> Result<T, Status> {
+        let error = result.as_ref().err().map(|status| status.message.as_str());
+        self.progress.end(self.digest, false, error);
+        result
+    }
+
+    /// Runs `work` and finishes the step with its result.
+    pub(super) async fn run<T>(
+        self,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        self.finish(work.await)
     }
 }

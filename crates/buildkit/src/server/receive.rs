@@ -1,4 +1,4 @@
-//! Takes over a directory of the client (tonistiigi/fsutil:receive.go). Every path is taken for hostile.
+//! Receives a directory from the client (tonistiigi/fsutil:receive.go). Paths are untrusted.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -12,94 +12,84 @@ use bytes::{Bytes, BytesMut};
 use shoal_engine::{Bundle, ContentId, NewFile, Tree};
 use tokio::sync::mpsc;
 
-use super::{
-    contexts::{Known, Listed, Stamp},
+use super::context_cache::{CachedContext, Listing, Stamp};
+use crate::{
     grpc::{Call, Status, append, encode},
     messages::{Packet, Stat},
 };
 
-/// Files that are asked for at once.
+/// The most files that are requested at a time.
 const OPEN_MAX: usize = 256;
-/// Orders go to the writer together, once they stand for this many bytes: waking it costs more than most of them do.
+/// Writes are batched up to this many bytes: waking the writer thread costs more than most writes.
 const BATCH: usize = 256 << 10;
-/// What an order counts beside its data.
-const ORDER: usize = 1 << 10;
-/// Batches that wait to be written.
-const WAITING: usize = 4;
+/// The bytes that a write counts towards a batch, in addition to its data.
+const WRITE_OVERHEAD: usize = 1 << 10;
+/// The most batches that wait for the writer.
+const QUEUE_LENGTH: usize = 4;
 
-enum Order {
+enum Write {
     Entry(u32, Stat),
-    /// The same as in the directory before.
-    Known(Stat),
+    /// A file that is taken from the cache.
+    Unchanged(Stat),
     Data(u32, Bytes),
 }
 
-/// Receives all that the client lists.
-pub(super) async fn receive(call: Call, spool: File) -> Result<Bundle, Status> {
-    let received = receive_changes(call, spool, None).await;
-    received.map(|(bundle, _)| bundle)
-}
-
-/// The same, but for what has not changed since `earlier`; with what the client has said of the files.
-pub(super) async fn receive_changes(
+/// Receives a directory into `spool`. Files that are unchanged since `previous` are not transferred.
+pub(super) async fn receive(
     call: Call,
     spool: File,
-    earlier: Option<Arc<Known>>,
-) -> Result<(Bundle, Listed), Status> {
-    let (orders, mut receiver) = mpsc::channel::<Vec<Order>>(WAITING);
-    let before = earlier.clone();
+    previous: Option<Arc<CachedContext>>,
+) -> Result<(Tree, Listing), Status> {
+    let (writes, mut receiver) = mpsc::channel::<Vec<Write>>(QUEUE_LENGTH);
+    let before = previous.clone();
     let writing = tokio::task::spawn_blocking(move || {
         let mut writer = Writer {
             bundle: Bundle::new(spool),
             files: HashMap::new(),
         };
-        for order in std::iter::from_fn(|| receiver.blocking_recv()).flatten() {
-            match order {
-                Order::Entry(id, stat) => writer.entry(id, &stat)?,
-                Order::Known(stat) => {
-                    let earlier = before.as_ref().map(|known| &*known.tree);
-                    writer.keep(&stat, earlier)?;
+        for write in std::iter::from_fn(|| receiver.blocking_recv()).flatten() {
+            match write {
+                Write::Entry(id, stat) => writer.entry(id, &stat)?,
+                Write::Unchanged(stat) => {
+                    let previous = before.as_ref().map(|cached| &*cached.tree);
+                    writer.keep(&stat, previous)?;
                 }
-                Order::Data(id, data) => writer.data(id, &data)?,
+                Write::Data(id, data) => writer.data(id, &data)?,
             }
         }
         Ok::<_, io::Error>(writer.bundle)
     });
-    let taken = take(call, &orders, earlier.as_deref()).await;
-    drop(orders);
+    let listing = transfer(call, &writes, previous.as_deref()).await;
+    drop(writes);
     let written = writing.await;
     let written = written.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-    // The reason is with the writer when it has stopped to listen.
-    let bundle = written.map_err(|error| {
-        Status::new(
-            Status::INVALID,
-            format!("keep files of the client: {error}"),
-        )
-    })?;
-    taken.map(|listed| (bundle, listed))
+    // If the writer has failed, its error is the cause of any other.
+    let bundle = written
+        .map_err(|error| Status::invalid(format!("failed to store the client's files: {error}")))?;
+    Ok((Tree::bundle(bundle), listing?))
 }
 
-/// Asks for the files that are not known; what is said of all of them.
-async fn take(
+/// Requests the files that are not cached, and passes all entries to the writer.
+async fn transfer(
     call: Call,
-    orders: &mpsc::Sender<Vec<Order>>,
-    earlier: Option<&Known>,
-) -> Result<Listed, Status> {
+    writes: &mpsc::Sender<Vec<Write>>,
+    previous: Option<&CachedContext>,
+) -> Result<Listing, Status> {
     let Call {
         sender,
         mut messages,
     } = call;
-    let gone = || Status::new(Status::UNAVAILABLE, "the client has stopped sending files");
+    let gone = || Status::new(Status::UNAVAILABLE, "the client stopped sending files");
     let mut next_id = 0;
-    // The time from before any file is read.
-    let (mut listed, now) = (Listed::default(), SystemTime::now());
-    // Files that are on their way, each with the bytes that it still lacks.
-    let mut coming: HashMap<u32, (Stamp, i64)> = HashMap::new();
+    // Taken before any file is read.
+    let (mut listing, now) = (Listing::default(), SystemTime::now());
+    // The files in transit, with the number of bytes still missing.
+    let mut in_transit: HashMap<u32, (Stamp, i64)> = HashMap::new();
     let (mut wanted, mut open) = (VecDeque::new(), 0);
     let mut is_listed = false;
     let (mut batch, mut bytes) = (Vec::new(), 0);
     loop {
-        // Many at once: each frame wakes the client.
+        // Requests are batched, because each frame wakes the client.
         if !wanted.is_empty() && open <= OPEN_MAX / 2 && (is_listed || wanted.len() >= OPEN_MAX / 2)
         {
             let mut requests = BytesMut::new();
@@ -110,39 +100,39 @@ async fn take(
             sender.send(requests.freeze()).await.map_err(|_| gone())?;
         }
         if is_listed && open == 0 {
-            // A writer that has failed says why.
-            let _ = orders.send(batch).await;
+            // If the writer has failed, it returns the cause.
+            let _ = writes.send(batch).await;
             let finish = encode(&Packet::of(Packet::FINISH, 0));
             sender.send(finish).await.map_err(|_| gone())?;
-            // The same comes back, and the end of the stream.
+            // The client echoes the packet and ends the stream.
             while messages
                 .next::<Packet>()
                 .await?
                 .is_some_and(|p| p.kind != Packet::FINISH)
             {}
-            return Ok(listed);
+            return Ok(listing);
         }
         let packet = messages.next::<Packet>().await?.ok_or_else(gone)?;
-        bytes += ORDER + packet.data.len();
-        let order = match (packet.kind, packet.stat) {
+        bytes += WRITE_OVERHEAD + packet.data.len();
+        let write = match (packet.kind, packet.stat) {
             (Packet::STAT, Some(stat)) => {
                 let id = next_id;
                 next_id += 1;
                 let is_file = stat.is_file();
                 if !is_file || !stat.link.is_empty() {
-                    Order::Entry(id, stat)
+                    Write::Entry(id, stat)
                 } else {
-                    listed.count += 1;
+                    listing.count += 1;
                     match Stamp::of(&stat, now) {
-                        Some(stamp) if earlier.is_some_and(|earlier| earlier.has(stamp)) => {
-                            listed.stamps.insert(stamp);
-                            Order::Known(stat)
+                        Some(stamp) if previous.is_some_and(|previous| previous.has(stamp)) => {
+                            listing.stamps.insert(stamp);
+                            Write::Unchanged(stat)
                         }
                         stamp => {
-                            listed.sent += 1;
-                            coming.extend(stamp.map(|stamp| (id, (stamp, stat.size))));
+                            listing.sent += 1;
+                            in_transit.extend(stamp.map(|stamp| (id, (stamp, stat.size))));
                             wanted.push_back(id);
-                            Order::Entry(id, stat)
+                            Write::Entry(id, stat)
                         }
                     }
                 }
@@ -154,49 +144,49 @@ async fn take(
             (Packet::DATA, _) => {
                 if packet.data.is_empty() {
                     open = open.saturating_sub(1);
-                    // A file that the client could not read comes as an empty one.
-                    let whole = coming.remove(&packet.id).filter(|(_, left)| *left == 0);
-                    listed.stamps.extend(whole.map(|(stamp, _)| stamp));
-                } else if let Some((_, left)) = coming.get_mut(&packet.id) {
+                    // A file that the client could not read arrives empty.
+                    let complete = in_transit.remove(&packet.id).filter(|(_, left)| *left == 0);
+                    listing.stamps.extend(complete.map(|(stamp, _)| stamp));
+                } else if let Some((_, left)) = in_transit.get_mut(&packet.id) {
                     *left = left.saturating_sub_unsigned(packet.data.len() as u64);
                 }
-                Order::Data(packet.id, packet.data)
+                Write::Data(packet.id, packet.data)
             }
             (Packet::ERROR, _) => {
                 let text = String::from_utf8_lossy(&packet.data).into_owned();
-                return Err(Status::new(Status::UNKNOWN, text));
+                return Err(Status::unknown(text));
             }
             _ => continue,
         };
-        batch.push(order);
+        batch.push(write);
         if bytes < BATCH {
             continue;
         }
         bytes = 0;
-        if orders.send(std::mem::take(&mut batch)).await.is_err() {
-            // It has failed, and says why.
-            return Ok(listed);
+        if writes.send(std::mem::take(&mut batch)).await.is_err() {
+            // The writer has failed, and returns the cause.
+            return Ok(listing);
         }
     }
 }
 
-/// Puts what comes into a bundle.
+/// Writes received entries into a bundle.
 struct Writer {
     bundle: Bundle,
-    /// Files that were announced, by their numbers.
+    /// The files whose content is expected, by ID.
     files: HashMap<u32, ContentId>,
 }
 
 impl Writer {
     fn entry(&mut self, id: u32, stat: &Stat) -> io::Result<()> {
         let path = &stat.path;
-        let file = look(stat);
+        let file = new_file(stat);
         if stat.mode & Stat::DIRECTORY != 0 {
             self.bundle.add_directory(path, file)
         } else if stat.mode & Stat::SYMLINK != 0 {
             self.bundle.add_link(path, file, &stat.link)
         } else if !stat.is_file() {
-            // Devices and sockets mean nothing elsewhere.
+            // Devices and sockets are skipped.
             Ok(())
         } else if stat.link.is_empty() {
             let content = self.bundle.add_file(path, file)?;
@@ -207,15 +197,15 @@ impl Writer {
         }
     }
 
-    /// Takes a file over from the directory as it was.
-    fn keep(&mut self, stat: &Stat, earlier: Option<&Tree>) -> io::Result<()> {
-        let earlier = earlier.ok_or(io::ErrorKind::NotFound)?;
-        self.bundle.keep(&stat.path, look(stat), earlier)
+    /// Reuses a file of the cached directory.
+    fn keep(&mut self, stat: &Stat, previous: Option<&Tree>) -> io::Result<()> {
+        let previous = previous.ok_or(io::ErrorKind::NotFound)?;
+        self.bundle.keep(&stat.path, new_file(stat), previous)
     }
 
     fn data(&mut self, id: u32, data: &[u8]) -> io::Result<()> {
         let Some(content) = self.files.get(&id) else {
-            let text = "content came that nobody asked for";
+            let text = "received content that was not requested";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         };
         if data.is_empty() {
@@ -226,7 +216,7 @@ impl Writer {
     }
 }
 
-fn look(stat: &Stat) -> NewFile {
+fn new_file(stat: &Stat) -> NewFile {
     NewFile {
         mode: stat.permissions(),
         uid: stat.uid,
@@ -241,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_come_as_they_are_sent() {
+    fn received_entries_are_written_to_the_bundle() {
         let stat = |path: &str, mode: u32, link: &str| Stat {
             path: path.into(),
             mode,

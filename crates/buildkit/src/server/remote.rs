@@ -1,44 +1,35 @@
-//! Lets a client read single files of a context that is elsewhere: buildx looks there for policies and for the files of `bake`.
+//! Lets a client read files of a remote context. buildx looks there for policies and `bake` files.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use shoal_build::DOCKERFILE_MAX;
-use shoal_engine::{FileStatus, Tree};
+use shoal_build::{Credentials, DOCKERFILE_MAX, GitAccess};
+use shoal_engine::{FileStatus, Tree, image::dockerfile::is_remote};
 
-use super::{
+use super::{builds::Build, send, state::Server};
+use crate::{
     grpc::Status,
     messages::{
         BuildResult, BytesMessage, Definition, FileRequest, FrontendResponse, Operation, Reference,
         StatResponse,
     },
-    options::refused,
-    send,
 };
-use crate::server::{Engine, routes::build::own};
 
-/// Fetches the files, which stay until the build ends.
+/// Fetches the context that an LLB definition names, and keeps it until the build ends.
 pub(super) async fn solve(
-    engine: &Engine,
-    build: &str,
+    server: &Server,
+    build: &Build,
     graph: Bytes,
 ) -> Result<FrontendResponse, Status> {
     let graph = Definition::decode(graph).unwrap_or_default();
-    let url = url_of(&graph)
-        .ok_or_else(|| refused("building another graph than that of a Dockerfile"))?;
-    let own = own(engine).map_err(|error| Status::new(Status::UNAVAILABLE, error.message))?;
-    let running = engine.kit.builds.get(build);
-    let lent = engine
-        .kit
-        .sessions
-        .get(&running.asked().await?.session)
-        .await?;
-    let access = super::git_access(Some(&lent), &url, &Default::default()).await;
-    let files = shoal_build::remote_files(own.images(), &url, "context", &access).await;
-    let files = files.map_err(|problem| Status::new(Status::UNKNOWN, problem))?;
+    let url = url_of(&graph).ok_or_else(|| Status::unsupported("building an LLB definition"))?;
+    let session: Arc<dyn Credentials> =
+        server.sessions.get(&build.request().await?.session).await?;
+    let access = GitAccess::new(&session, &url, false).await;
+    let files = shoal_build::remote_files(server.engine.images(), &url, "context", &access).await;
     let reference = Reference {
-        id: running.keep_files(Arc::new(files)),
+        id: build.add_context(files.map_err(Status::unknown)?),
         definition: Some(graph),
     };
     Ok(FrontendResponse {
@@ -49,7 +40,7 @@ pub(super) async fn solve(
     })
 }
 
-/// Of a graph that has a source, perhaps a step that unpacks it, and its end.
+/// Returns the URL of a graph that consists of a source, optionally a step that unpacks it, and the terminal operation.
 fn url_of(graph: &Definition) -> Option<String> {
     let ([first, _] | [first, _, _]) = &graph.operations[..] else {
         return None;
@@ -63,57 +54,37 @@ fn url_of(graph: &Definition) -> Option<String> {
         (Some(url), None) => url.clone(),
         (None, _) => source.identifier,
     };
-    Some(url).filter(|url| shoal_build::is_remote(url))
+    Some(url).filter(|url| is_remote(url))
 }
 
-fn find(
-    engine: &Engine,
-    build: &str,
-    request: &FileRequest,
-) -> Result<(Arc<Tree>, FileStatus), Status> {
-    let files = engine.kit.builds.get(build).files(&request.reference);
-    let files = files.ok_or_else(|| refused("reading the files of a result"))?;
-    let status = files
-        .resolve(request.path.as_bytes())
-        .and_then(|real| files.status(&real));
-    // Clients know this case by its words.
-    let missing = || {
-        Status::new(
-            Status::NOT_FOUND,
-            format!("{}: no such file or directory", request.path),
-        )
-    };
-    Ok((files, status.ok().flatten().ok_or_else(missing)?))
+fn find(build: &Build, request: &FileRequest) -> Result<(Arc<Tree>, FileStatus), Status> {
+    let files = build.context(&request.reference);
+    let files = files.ok_or_else(|| Status::unsupported("reading the files of a result"))?;
+    let path = files.resolve(request.path.as_bytes());
+    let status = path.and_then(|path| files.status(&path)).ok().flatten();
+    // Clients match this text.
+    let missing = || Status::not_found(format!("{}: no such file or directory", request.path));
+    Ok((files, status.ok_or_else(missing)?))
 }
 
-pub(super) fn stat(
-    engine: &Engine,
-    build: &str,
-    request: &FileRequest,
-) -> Result<StatResponse, Status> {
-    let (_, status) = find(engine, build, request)?;
-    Ok(StatResponse {
-        stat: Some(send::stat(request.path.as_bytes(), &status)),
-    })
+pub(super) fn stat(build: &Build, request: &FileRequest) -> Result<StatResponse, Status> {
+    let (_, status) = find(build, request)?;
+    let stat = Some(send::stat(request.path.as_bytes(), &status));
+    Ok(StatResponse { stat })
 }
 
-pub(super) fn read(
-    engine: &Engine,
-    build: &str,
-    request: &FileRequest,
-) -> Result<BytesMessage, Status> {
-    let (files, _) = find(engine, build, request)?;
+pub(super) fn read(build: &Build, request: &FileRequest) -> Result<BytesMessage, Status> {
+    let (files, _) = find(build, request)?;
     let data = files.read(request.path.as_bytes(), DOCKERFILE_MAX);
-    let data =
-        data.map_err(|error| Status::new(Status::UNKNOWN, format!("{}: {error}", request.path)))?;
-    Ok(BytesMessage {
-        data: data.unwrap_or_default().into(),
-    })
+    let data = data.map_err(|error| Status::unknown(format!("{}: {error}", request.path)))?;
+    let data = data.unwrap_or_default().into();
+    Ok(BytesMessage { data })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::messages::Origin, *};
+    use super::*;
+    use crate::messages::Origin;
 
     #[test]
     fn a_graph_names_its_repository_or_archive() {

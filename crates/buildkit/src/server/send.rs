@@ -1,25 +1,31 @@
-//! Gives the client what was built: its files one by one, or as one archive.
+//! Sends the result of a build to the client, as a directory or as an archive.
 
 use std::{
     collections::HashMap,
     io::{self, Read},
 };
 
-use bytes::Bytes;
 use rustix::fs::FileType;
 use shoal_engine::{FileStatus, Tree};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::AsyncRead;
 
-use super::{
-    PIECE,
-    grpc::{Call, Status, encode},
-    messages::{BytesMessage, Empty, Stat},
+use super::session::send_all;
+use crate::{
+    directory::{self, Directory},
+    grpc::{Call, Status},
+    messages::{Empty, Stat},
 };
-use crate::buildkit::directory::{self, Directory};
 
-/// Lists all files, and sends those that the client asks for.
-pub(in crate::server::routes::build) async fn files(call: Call, tree: Tree) -> Result<(), Status> {
+/// Lists all files, and sends those that the client requests.
+pub(super) async fn files(call: Call, tree: Tree) -> Result<(), Status> {
     directory::send(call, Box::new(Files(tree))).await
+}
+
+/// Sends an archive, and waits until the client has stored it.
+pub(super) async fn archive(mut call: Call, archive: impl AsyncRead + Unpin) -> Result<(), Status> {
+    send_all(archive, call.sender).await?;
+    while call.messages.next::<Empty>().await?.is_some() {}
+    Ok(())
 }
 
 struct Files(Tree);
@@ -27,17 +33,17 @@ struct Files(Tree);
 impl Directory for Files {
     fn list(&self, each: &mut dyn FnMut(Stat) -> io::Result<()>) -> io::Result<()> {
         let (tree, mut first) = (&self.0, HashMap::new());
-        let below = |directory: &[u8]| -> io::Result<Vec<Vec<u8>>> {
-            // The last is taken first.
+        let children = |directory: &[u8]| -> io::Result<Vec<Vec<u8>>> {
+            // Reversed, because the stack pops the last name first.
             let names = tree.names(directory)?.into_iter().rev();
-            let whole = names.map(|name| match directory {
+            let paths = names.map(|name| match directory {
                 b"" => name,
                 directory => [directory, b"/", &name].concat(),
             });
-            Ok(whole.collect())
+            Ok(paths.collect())
         };
-        let mut open = below(b"")?;
-        while let Some(path) = open.pop() {
+        let mut stack = children(b"")?;
+        while let Some(path) = stack.pop() {
             let Some(status) = tree.status(&path)? else {
                 continue;
             };
@@ -46,10 +52,10 @@ impl Directory for Files {
             }
             let mut stat = stat(&path, &status);
             match status.kind {
-                FileType::Directory => open.extend(below(&path)?),
+                FileType::Directory => stack.extend(children(&path)?),
                 FileType::Symlink => stat.link = tree.target(&path)?,
                 FileType::RegularFile if status.names > 1 => {
-                    // Another name of a file that has gone before.
+                    // A hard link to a file that was listed earlier.
                     if let Some(known) = first.get(&status.inode) {
                         stat.link.clone_from(known);
                         stat.size = 0;
@@ -87,67 +93,34 @@ pub(super) fn stat(path: &[u8], status: &FileStatus) -> Stat {
     }
 }
 
-/// Sends all that can be read, and waits until the client has it.
-pub(in crate::server::routes::build) async fn archive(
-    call: Call,
-    mut archive: impl AsyncRead + Unpin,
-) -> Result<(), Status> {
-    let Call {
-        sender,
-        mut messages,
-    } = call;
-    let mut buffer = vec![0; PIECE];
-    loop {
-        let count = archive.read(&mut buffer).await;
-        let count = count.map_err(|error| Status::new(Status::UNKNOWN, error.to_string()))?;
-        let data = Bytes::copy_from_slice(&buffer[..count]);
-        // One who has stopped to listen says why at the end.
-        if count == 0 || sender.send(encode(&BytesMessage { data })).await.is_err() {
-            break;
-        }
-    }
-    drop(sender);
-    while messages.next::<Empty>().await?.is_some() {}
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
-    use hyper::service::service_fn;
-    use hyper_util::rt::{TokioExecutor, TokioIo};
     use shoal_engine::{Bundle, NewFile};
 
-    use super::{
-        super::{Sessions, files::receive, grpc::Messages},
-        *,
-    };
+    use super::{super::receive::receive, *};
+    use crate::grpc::{self, Channel, Request};
 
-    /// Takes one directory as clients do, which is how the daemon takes those of clients.
-    async fn taken_over(tree: Tree) -> Result<Bundle, Status> {
-        let (give, taken) = tokio::sync::oneshot::channel();
-        let give = parking_lot::Mutex::new(Some(give));
-        let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-            let (call, answer) = Call::accept(Messages::new(request.into_body()));
-            let spool = tempfile::tempfile().unwrap();
-            let give = give.lock().take().unwrap();
+    /// Sends `tree` over a connection, and returns it as received.
+    async fn transfer(tree: Tree) -> Result<Tree, Status> {
+        let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
+        let handler = move |request: Request| {
+            let (call, response) = Call::accept(request.messages);
+            let (sender, spool) = (sender.clone(), tempfile::tempfile().unwrap());
             tokio::spawn(async move {
-                assert!(give.send(receive(call, spool).await).is_ok());
+                assert!(sender.send(receive(call, spool, None).await).is_ok());
             });
-            std::future::ready(Ok::<_, std::convert::Infallible>(answer))
-        });
+            std::future::ready(Ok(response))
+        };
         let (ours, theirs) = tokio::io::duplex(1 << 16);
-        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-        tokio::spawn(server.serve_connection(TokioIo::new(theirs), service));
-        let sessions = Sessions::default();
-        let held = sessions.clone();
-        tokio::spawn(async move { held.hold("x".to_owned(), String::new(), ours).await });
-        let call = sessions.get("x").await?.output(0).await?;
-        files(call, tree).await?;
-        taken.await.unwrap()
+        tokio::spawn(grpc::serve(theirs, 1 << 14, handler));
+        let (channel, connection) = Channel::connect(ours, 1 << 14).await.unwrap();
+        tokio::spawn(connection);
+        files(channel.call("/output", Default::default()).await?, tree).await?;
+        Ok(received.recv().await.unwrap()?.0)
     }
 
     #[tokio::test]
-    async fn files_arrive_as_they_are() {
+    async fn files_arrive_unchanged() {
         let mut bundle = Bundle::new(tempfile::tempfile().unwrap());
         let mut texts = Vec::new();
         for number in 0..300_usize {
@@ -160,7 +133,7 @@ mod tests {
             texts.push((path, text));
         }
         bundle.add_name(b"other", b"d0/f7").unwrap();
-        let found = Tree::bundle(taken_over(Tree::bundle(bundle)).await.unwrap());
+        let found = transfer(Tree::bundle(bundle)).await.unwrap();
         for (path, text) in texts {
             let there = found.read(path.as_bytes(), u64::MAX).unwrap();
             assert!(there == Some(text), "{path}");
@@ -172,15 +145,15 @@ mod tests {
     #[test]
     fn files_are_listed_in_the_order_that_clients_expect() {
         let mut bundle = Bundle::new(tempfile::tempfile().unwrap());
-        let look = |mode| NewFile {
+        let new_file = |mode| NewFile {
             mode,
             ..NewFile::default()
         };
         for path in ["b.c", "b/c", "a"] {
-            bundle.add_file(path.as_bytes(), look(0o4755)).unwrap();
+            bundle.add_file(path.as_bytes(), new_file(0o4755)).unwrap();
         }
         bundle.add_name(b"d", b"a").unwrap();
-        bundle.add_link(b"e", look(0o777), b"a").unwrap();
+        bundle.add_link(b"e", new_file(0o777), b"a").unwrap();
         let mut sent = Vec::new();
         let listed = Files(Tree::bundle(bundle)).list(&mut |stat| {
             sent.push(stat);
@@ -192,7 +165,7 @@ mod tests {
             .iter()
             .map(|stat| (text(&stat.path), text(&stat.link)))
             .collect();
-        // By whole names: what is in `b` comes before `b.c`.
+        // Sorted by component: the entries of `b` come before `b.c`.
         let expected = [
             ("a", ""),
             ("b", ""),

@@ -1,258 +1,238 @@
-//! What a client offers through its session beside directories: secrets, logins, SSH agents, archives, and places for what was built.
+//! The daemon's handle to a client's session, through which it fetches files and credentials and sends outputs.
 
-use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
+use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::FutureExt as _;
-use http::{HeaderMap, HeaderName, HeaderValue};
-use hyper::client::conn::http2::SendRequest;
-use shoal_build::GitAccess;
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture};
+use http::HeaderMap;
+use shoal_build::{BuildError, Credentials, missing_agent};
 use shoal_engine::{
-    Bundle, Tree,
+    Tree,
     image::{ImageStore, RegistryAuth},
 };
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
+    io::AsyncRead,
     net::UnixStream,
+    sync::{mpsc, watch},
+    time,
 };
 
-use super::{
-    PIECE, TUNNEL,
-    grpc::{Body, Call, Status, encode},
+use crate::{
+    grpc::{Call, Channel, Status, Transport, chunks},
     messages::{
-        AgentRequest, BytesMessage, CredentialsRequest, CredentialsResponse, Empty, SecretRequest,
-        SecretResponse,
+        AgentRequest, CredentialsRequest, CredentialsResponse, Empty, SecretRequest, SecretResponse,
     },
+    metadata::put,
+    protocol,
 };
 
-/// Docker Hub, as BuildKit calls it.
+/// The size limit of the headers that a client sends.
+pub(super) const METADATA_MAX: u32 = 16 << 10;
+/// The buffer size of an in-process pipe.
+pub(super) const PIPE_SIZE: usize = 256 << 10;
+/// How long a build waits for its session to be attached.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// BuildKit's name for Docker Hub.
 const HUB: &str = "registry-1.docker.io";
 
-/// One session.
-#[derive(Clone)]
-pub(in crate::server::routes::build) struct Lent {
-    pub(super) connection: SendRequest<Body>,
-    /// What the client calls the directory that it builds from; empty: it has no name for it.
-    pub(super) directory: String,
+/// The attached sessions, by ID.
+#[derive(Clone, Default)]
+pub(super) struct Sessions(watch::Sender<HashMap<String, Arc<Session>>>);
+
+impl Sessions {
+    /// Registers a session until its connection closes.
+    pub(super) async fn attach(&self, id: String, shared_key: String, transport: impl Transport) {
+        let serving = async {
+            let (channel, connection) = Channel::connect(transport, METADATA_MAX).await?;
+            let session = Arc::new(Session {
+                channel,
+                shared_key,
+            });
+            self.0
+                .send_modify(|all| drop(all.insert(id.clone(), session)));
+            let closed = connection.await;
+            self.0.send_modify(|all| drop(all.remove(&id)));
+            closed
+        };
+        if let Err(error) = serving.await {
+            tracing::debug!(%error, session = id, "failed to serve a build session");
+        }
+    }
+
+    pub(super) async fn get(&self, id: &str) -> Result<Arc<Session>, Status> {
+        if id.is_empty() {
+            return Err(no_session());
+        }
+        let mut all = self.0.subscribe();
+        let found = time::timeout(ATTACH_TIMEOUT, all.wait_for(|all| all.contains_key(id))).await;
+        let found = found.ok().and_then(|all| all.ok()?.get(id).cloned());
+        found.ok_or_else(|| Status::new(Status::UNAVAILABLE, format!("no active session for {id}")))
+    }
 }
 
-impl Lent {
-    pub(in crate::server::routes::build) async fn secret(
-        &self,
-        id: &str,
-    ) -> Result<Option<Vec<u8>>, String> {
-        let question = SecretRequest { id: id.to_owned() };
-        let method = "/moby.buildkit.secrets.v1.Secrets/GetSecret";
-        let answer = Call::ask::<SecretResponse>(self.connection.clone(), method, &question);
-        match answer.await {
-            Ok(secret) => Ok(Some(secret.data)),
-            Err(status) if matches!(status.code, Status::NOT_FOUND | Status::UNIMPLEMENTED) => {
-                Ok(None)
-            }
-            Err(status) => Err(format!("secret {id}: {}", status.message)),
-        }
-    }
+pub(super) fn no_session() -> Status {
+    Status::invalid(
+        "the build names no session, and needs one to exchange files with the client: open one with POST /session",
+    )
+}
 
-    pub(super) async fn login(&self, host: &str) -> Option<RegistryAuth> {
-        let host = if host == "docker.io" { HUB } else { host };
-        let question = CredentialsRequest {
-            host: host.to_owned(),
-        };
-        let method = "/moby.filesync.v1.Auth/Credentials";
-        let answer = Call::ask::<CredentialsResponse>(self.connection.clone(), method, &question);
-        // A client without logins says so by an error.
-        let CredentialsResponse {
-            username,
-            secret,
-            registry_token,
-        } = answer.await.ok()?;
-        if !registry_token.is_empty() {
-            let mut auth = RegistryAuth::basic(username, secret);
-            auth.registry_token = registry_token;
-            return Some(auth);
-        }
-        if secret.is_empty() {
-            return None;
-        }
-        if username.is_empty() || username == "<token>" {
-            let mut auth = RegistryAuth::basic("", "");
-            auth.identity_token = secret;
-            return Some(auth);
-        }
-        Some(RegistryAuth::basic(username, secret))
-    }
+pub(super) struct Session {
+    channel: Channel,
+    /// Identifies the client's directories across sessions. May be empty.
+    pub(super) shared_key: String,
+}
 
-    /// Says why there is no SSH agent of this name, if there is none.
-    pub(in crate::server::routes::build) async fn has_agent(&self, id: &str) -> Result<(), String> {
-        let question = AgentRequest { id: id.to_owned() };
-        let method = "/moby.sshforward.v1.SSH/CheckAgent";
-        let answer = Call::ask::<Empty>(self.connection.clone(), method, &question).await;
-        answer.map(drop).map_err(|status| match status.code {
-            Status::UNIMPLEMENTED => no_agent(id),
-            _ => format!("{}: {}", no_agent(id), status.message),
-        })
-    }
-
-    /// Lets a program and an agent of the client talk.
-    pub(in crate::server::routes::build) async fn agent(self, id: String, program: UnixStream) {
-        let mut metadata = HeaderMap::new();
-        put(&mut metadata, "buildkit.ssh.id", [id.as_str()]);
-        let method = "/moby.sshforward.v1.SSH/ForwardAgent";
-        let Ok(call) = Call::begin(self.connection, method, metadata, None).await else {
-            // The program sees its connection end.
-            return;
-        };
-        let Call {
-            sender,
-            mut messages,
-        } = call;
-        let (mut reader, mut writer) = program.into_split();
-        let questions = async move {
-            let mut buffer = vec![0; PIECE];
-            while let Ok(count @ 1..) = reader.read(&mut buffer).await {
-                let data = bytes::Bytes::copy_from_slice(&buffer[..count]);
-                if sender.send(encode(&BytesMessage { data })).await.is_err() {
-                    return;
-                }
-            }
-        };
-        let answers = async move {
-            while let Ok(Some(BytesMessage { data })) = messages.next().await {
-                if writer.write_all(&data).await.is_err() {
-                    return;
-                }
-            }
-        };
-        tokio::join!(questions, answers);
-    }
-
-    /// An archive that the client has under this name.
-    async fn archive(&self, name: &str) -> Result<DuplexStream, String> {
-        let mut metadata = HeaderMap::new();
-        put(&mut metadata, "urlpath", [format!("/{name}").as_str()]);
-        put(&mut metadata, "urlhost", [UPLOADS]);
-        let method = "/moby.upload.v1.Upload/Pull";
-        let call = Call::begin(self.connection.clone(), method, metadata, None).await;
-        let Call {
-            sender,
-            mut messages,
-        } = call.map_err(|status| status.message)?;
-        let first = messages.next::<BytesMessage>().await;
-        let mut next = first.map_err(|status| status.message)?;
-        let (ours, mut theirs) = tokio::io::duplex(TUNNEL);
-        tokio::spawn(async move {
-            while let Some(BytesMessage { data }) = next {
-                if theirs.write_all(&data).await.is_err() {
-                    return;
-                }
-                // An archive that is cut off has no end, which its reader sees.
-                next = messages.next().await.unwrap_or_default();
-            }
-            drop(sender);
-        });
-        Ok(ours)
-    }
-
-    /// The files of such an archive.
-    pub(in crate::server::routes::build) async fn files(
+impl Session {
+    /// Starts the transfer of a directory. See [`Selection`](crate::client::Selection) for `paths` and `ignored`.
+    pub(super) async fn directory(
         &self,
         name: &str,
-        images: &ImageStore,
-    ) -> Result<Tree, String> {
-        let archive = self.archive(name).await?;
-        let spool = images.spool().map_err(|error| error.to_string())?;
-        let bundle = Bundle::receive(spool, archive).await;
-        let bundle = bundle.map_err(|error| format!("Error processing tar file: {error}"))?;
-        Ok(Tree::bundle(bundle))
-    }
-
-    /// Begins to give the client what it has asked for by its `number`th output.
-    pub(in crate::server::routes::build) async fn output(
-        &self,
-        number: usize,
+        paths: &[&str],
+        ignored: &[String],
     ) -> Result<Call, Status> {
         let mut metadata = HeaderMap::new();
-        let number = number.to_string();
+        put(&mut metadata, protocol::DIRECTORY_NAME, &[name]);
+        put(&mut metadata, protocol::FOLLOW_PATHS, paths);
+        put(&mut metadata, protocol::EXCLUDE_PATTERNS, ignored);
+        self.channel.call(protocol::GET_DIRECTORY, metadata).await
+    }
+
+    /// Fetches and unpacks the client's archive `name`.
+    pub(super) async fn archive(&self, name: &str, images: &ImageStore) -> Result<Tree, Status> {
+        let mut metadata = HeaderMap::new();
+        put(&mut metadata, protocol::UPLOAD_PATH, &[format!("/{name}")]);
         put(
             &mut metadata,
-            "buildkit-attachable-exporter-id",
-            [number.as_str()],
+            protocol::UPLOAD_HOST,
+            &[protocol::SESSION_HOST],
         );
-        let method = "/moby.filesync.v1.FileSend/DiffCopy";
-        Call::begin(self.connection.clone(), method, metadata, None).await
+        let mut call = self.channel.call(protocol::PULL_UPLOAD, metadata).await?;
+        let (reader, writer) = tokio::io::duplex(PIPE_SIZE);
+        let mut unpacking = pin!(shoal_build::receive_context(images, reader));
+        let files = tokio::select! {
+            biased;
+            copied = call.messages.copy_to(writer) => {
+                copied?;
+                unpacking.await
+            }
+            files = &mut unpacking => files,
+        };
+        files.map_err(Status::unknown)
+    }
+
+    /// Starts sending the output of the request's exporter number `index`.
+    pub(super) async fn output(&self, index: usize) -> Result<Call, Status> {
+        let mut metadata = HeaderMap::new();
+        put(&mut metadata, protocol::EXPORTER_ID, &[index.to_string()]);
+        self.channel.call(protocol::SEND_OUTPUT, metadata).await
     }
 }
 
-/// How the repository of a build's context is fetched.
-pub(in crate::server::routes::build) async fn git_access(
-    lent: Option<&Lent>,
-    url: &str,
-    args: &BTreeMap<String, String>,
-) -> GitAccess {
-    let secret = |id: String| async move { lent?.secret(&id).await.ok().flatten() }.boxed();
-    let access = GitAccess::of(url, GitAccess::is_history_asked(args), &secret).await;
-    match lent.cloned() {
-        Some(lent) if lent.has_agent("default").await.is_ok() => {
-            let agent = move |program| lent.clone().agent("default".to_owned(), program).boxed();
-            access.with_agent(Arc::new(agent))
+/// Sends all data of `reader` as `BytesMessage`s, then ends the outgoing direction. Stops without an error if the peer stops
+/// reading: its response has the cause.
+pub(super) async fn send_all(
+    reader: impl AsyncRead + Unpin,
+    sender: mpsc::Sender<bytes::Bytes>,
+) -> Result<(), Status> {
+    let mut chunks = pin!(chunks(reader));
+    while let Some(chunk) = chunks.next().await {
+        if sender.send(chunk?).await.is_err() {
+            break;
         }
-        _ => access,
     }
+    Ok(())
 }
 
-pub(in crate::server::routes::build) fn no_agent(id: &str) -> String {
-    format!("no SSH key {id:?} forwarded from the client: build with --ssh {id}")
-}
-
-/// The host in URLs of archives that a session has.
-pub(super) const UPLOADS: &str = "buildkit-session";
-
-/// Adds values of which one may not be plain text.
-pub(super) fn put<'a>(
-    metadata: &mut HeaderMap,
-    key: &'static str,
-    values: impl IntoIterator<Item = &'a str>,
-) {
-    let values: Vec<&str> = values.into_iter().collect();
-    let name = HeaderName::from_static(key);
-    let is_plain = |text: &&str| text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-    if values.iter().all(is_plain) {
-        for value in values {
-            if let Ok(value) = HeaderValue::from_str(value) {
-                metadata.append(&name, value);
+impl Credentials for Session {
+    fn secret<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, BuildError>> {
+        async move {
+            let request = SecretRequest { id: id.to_owned() };
+            match self.channel.unary(protocol::GET_SECRET, &request).await {
+                Ok(SecretResponse { data }) => Ok(Some(data)),
+                Err(status) if matches!(status.code, Status::NOT_FOUND | Status::UNIMPLEMENTED) => {
+                    Ok(None)
+                }
+                Err(status) => Err(BuildError::Request(format!("secret {id}: {status}"))),
             }
         }
-        return;
+        .boxed()
     }
-    for value in values {
-        let mut escaped = String::with_capacity(3 * value.len());
-        for byte in value.bytes() {
-            let _ = write!(escaped, "%{byte:02X}");
+
+    fn check_agent<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), BuildError>> {
+        async move {
+            let request = AgentRequest { id: id.to_owned() };
+            match self.channel.unary(protocol::CHECK_AGENT, &request).await {
+                Ok(Empty {}) => Ok(()),
+                Err(status) if status.code == Status::UNIMPLEMENTED => Err(missing_agent(id)),
+                Err(status) => Err(BuildError::Request(format!(
+                    "{}: {status}",
+                    missing_agent(id)
+                ))),
+            }
         }
-        if let Ok(value) = HeaderValue::from_str(&escaped) {
-            metadata.append(&name, value);
+        .boxed()
+    }
+
+    fn forward_agent(&self, id: &str, program: UnixStream) -> BoxFuture<'static, ()> {
+        let (channel, mut metadata) = (self.channel.clone(), HeaderMap::new());
+        put(&mut metadata, protocol::AGENT_ID, &[id]);
+        // On any error the program sees its connection close.
+        async move {
+            if let Ok(mut call) = channel.call(protocol::FORWARD_AGENT, metadata).await {
+                let (reader, writer) = program.into_split();
+                let _ = tokio::join!(send_all(reader, call.sender), call.messages.copy_to(writer));
+            }
         }
+        .boxed()
     }
-    if let Ok(name) = HeaderName::try_from(format!("{key}-encoded")) {
-        metadata.insert(name, HeaderValue::from_static("1"));
+
+    fn registry_login<'a>(&'a self, host: &'a str) -> BoxFuture<'a, Option<RegistryAuth>> {
+        async move {
+            let host = if host == "docker.io" { HUB } else { host }.to_owned();
+            let request = CredentialsRequest { host };
+            // A client without logins responds with an error.
+            let login = self
+                .channel
+                .unary(protocol::GET_CREDENTIALS, &request)
+                .await;
+            registry_auth(login.ok()?)
+        }
+        .boxed()
     }
+}
+
+fn registry_auth(login: CredentialsResponse) -> Option<RegistryAuth> {
+    if !login.registry_token.is_empty() {
+        let mut auth = RegistryAuth::basic(login.username, login.secret);
+        auth.registry_token = login.registry_token;
+        return Some(auth);
+    }
+    if login.secret.is_empty() {
+        return None;
+    }
+    if login.username.is_empty() || login.username == "<token>" {
+        let mut auth = RegistryAuth::basic("", "");
+        auth.identity_token = login.secret;
+        return Some(auth);
+    }
+    Some(RegistryAuth::basic(login.username, login.secret))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashMap;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::UnixListener,
+    };
 
-    use hyper_util::rt::TokioIo;
-    use tokio::net::UnixListener;
-
-    use super::{super::Sessions, *};
-    use shoal_api_types::client;
+    use super::*;
+    use crate::client;
 
     #[tokio::test]
-    async fn builds_may_ask_an_agent_and_not_change_it() {
+    async fn a_build_can_use_an_agent_but_not_modify_it() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("agent");
         let listener = UnixListener::bind(&path).unwrap();
-        // Answers with what it was asked.
+        // An agent that echoes requests.
         tokio::spawn(async move {
             loop {
                 let (mut program, _) = listener.accept().await.unwrap();
@@ -262,36 +242,36 @@ mod tests {
                 });
             }
         });
-        let lent = client::Lent {
+        let client = client::Session {
             agents: HashMap::from([("default".to_owned(), path)]),
             secrets: HashMap::from([("a".to_owned(), b"b".to_vec())]),
-            ..client::Lent::default()
+            ..client::Session::default()
         };
         let (ours, theirs) = tokio::io::duplex(1 << 16);
-        tokio::spawn(lent.serve_on(TokioIo::new(theirs)));
+        tokio::spawn(client.serve(theirs));
         let sessions = Sessions::default();
-        let held = sessions.clone();
-        tokio::spawn(async move { held.hold("x".to_owned(), String::new(), ours).await });
+        let attached = sessions.clone();
+        tokio::spawn(async move { attached.attach("x".to_owned(), String::new(), ours).await });
         let session = sessions.get("x").await.unwrap();
         assert_eq!(session.secret("a").await.unwrap().unwrap(), b"b");
         assert_eq!(session.secret("c").await.unwrap(), None);
-        session.has_agent("default").await.unwrap();
-        let missing = session.has_agent("other").await.unwrap_err();
+        session.check_agent("default").await.unwrap();
+        let missing = session.check_agent("other").await.unwrap_err().to_string();
         assert!(missing.contains("unset ssh forward key other"), "{missing}");
         let (mut program, theirs) = UnixStream::pair().unwrap();
-        let talk = tokio::spawn(session.agent("default".to_owned(), theirs));
-        for (question, expected) in [
+        let forwarding = tokio::spawn(session.forward_agent("default", theirs));
+        for (request, expected) in [
             (&[0, 0, 0, 2, 11, 7][..], &[0, 0, 0, 2, 11, 7][..]),
             // Removes all keys.
             (&[0, 0, 0, 1, 19][..], &[0, 0, 0, 1, 5][..]),
             (&[0, 0, 0, 1, 13][..], &[0, 0, 0, 1, 13][..]),
         ] {
-            program.write_all(question).await.unwrap();
-            let mut answer = vec![0; expected.len()];
-            program.read_exact(&mut answer).await.unwrap();
-            assert_eq!(answer, expected);
+            program.write_all(request).await.unwrap();
+            let mut reply = vec![0; expected.len()];
+            program.read_exact(&mut reply).await.unwrap();
+            assert_eq!(reply, expected);
         }
         drop(program);
-        talk.await.unwrap();
+        forwarding.await.unwrap();
     }
 }

@@ -1,16 +1,17 @@
-//! What the user lends to a build: directories, secrets, SSH agents and logins.
+//! The resources that the user attaches to a build: directories, secrets, SSH agents and registry logins.
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fs, io,
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
 };
 
-use shoal_api_types::{
-    buildkit::messages::CredentialsResponse,
+use shoal_buildkit::{
     client::{Directories, Logins},
+    messages::CredentialsResponse,
 };
+use shoal_image::dockerfile::{IMAGE_SCHEME, context_name, is_remote};
 
 use super::files::{Part, Texts};
 use crate::{
@@ -23,20 +24,20 @@ use crate::{
 
 const IGNORE_FILE: &str = ".dockerignore";
 
-/// The directories that a build may ask for, by their names.
+/// The directories that a build can request, by name.
 #[derive(Default)]
-pub(super) struct Offered {
+pub(super) struct LocalDirectories {
     pub(super) on_disk: BTreeMap<String, PathBuf>,
     pub(super) in_memory: BTreeMap<String, Texts>,
 }
 
-impl Offered {
-    /// The same for every build from these directories of this machine.
+impl LocalDirectories {
+    /// Identifies these directories on this machine, so that the daemon can cache their files.
     pub(super) fn key(&self) -> String {
-        let places = self.on_disk.values().map(|path| path.canonicalize().ok());
-        let places: Vec<_> = places.collect();
-        let all = format!("{:?} {places:?}", nix::unistd::gethostname());
-        shoal_engine::image::Digest::of(all.as_bytes()).to_string()
+        let paths = self.on_disk.values().map(|path| path.canonicalize().ok());
+        let paths: Vec<_> = paths.collect();
+        let all = format!("{:?} {paths:?}", nix::unistd::gethostname());
+        shoal_image::Digest::of(all.as_bytes()).to_string()
     }
 
     pub(super) fn into_directories(self) -> Directories {
@@ -45,12 +46,12 @@ impl Offered {
                 return Ok(Box::new(texts.clone()));
             }
             let root = self.on_disk.get(name);
-            let root = root.ok_or_else(|| format!("no directory {name} is lent"))?;
-            // The list may be a link that leads out of the directory, as no file of a context may.
+            let root = root.ok_or_else(|| io::Error::other(format!("no directory {name}")))?;
+            // Unlike other files of a context, the ignore file may be a link to outside the directory.
             if selection.paths == [IGNORE_FILE] && selection.ignored.is_empty() {
                 let mut list = Texts::default();
                 list.read(IGNORE_FILE, &root.join(IGNORE_FILE))
-                    .map_err(|error| error.to_string())?;
+                    .map_err(|error| io::Error::other(error.to_string()))?;
                 return Ok(Box::new(list));
             }
             Ok(Box::new(Part::new(root.clone(), selection)?))
@@ -58,7 +59,7 @@ impl Offered {
     }
 }
 
-/// The daemon is given the login of a registry when it has to pull from there.
+/// Returns a registry's login when the daemon needs it for a pull.
 pub(super) fn logins(config: Config) -> Logins {
     Box::new(move |host| {
         let login = config.login(credentials::key(Some(host)));
@@ -81,7 +82,7 @@ pub(super) fn logins(config: Config) -> Logins {
 
 /// `--secret id=NAME[,src=FILE|,env=VARIABLE]`.
 pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
-    let wrong = |problem: &str| CliError::Usage(format!("invalid secret {text:?}: {problem}"));
+    let invalid = |problem: &str| CliError::Usage(format!("invalid secret {text:?}: {problem}"));
     let (mut id, mut file, mut variable, mut kind) = ("", "", "", "");
     for field in text.split(',') {
         let (key, value) = field.split_once('=').unwrap_or((field, ""));
@@ -90,17 +91,17 @@ pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
             "src" | "source" => file = value,
             "env" => variable = value,
             "type" if matches!(value, "env" | "file") => kind = value,
-            _ => return Err(wrong("it takes id=NAME with src=FILE or env=VARIABLE")),
+            _ => return Err(invalid("it takes id=NAME with src=FILE or env=VARIABLE")),
         }
     }
     if id.is_empty() {
-        return Err(wrong("id is missing"));
+        return Err(invalid("id is missing"));
     }
     if kind == "env" && variable.is_empty() {
         (variable, file) = (file, "");
     }
     if file.is_empty() && variable.is_empty() {
-        // As for docker: a variable of its name, else a file.
+        // As in Docker: the variable of that name if it is set, otherwise the file.
         if std::env::var_os(id).is_some() {
             variable = id;
         } else {
@@ -111,7 +112,7 @@ pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
         crate::input_files::read_bytes(Path::new(file))?
     } else {
         let value = std::env::var_os(variable);
-        let value = value.ok_or_else(|| wrong(&format!("{variable} is not set")))?;
+        let value = value.ok_or_else(|| invalid(&format!("{variable} is not set")))?;
         value.into_encoded_bytes()
     };
     Ok((id.to_owned(), data))
@@ -139,34 +140,36 @@ pub(super) fn agent(text: &str) -> Result<(String, PathBuf)> {
     Ok((id.to_owned(), path))
 }
 
-/// `--build-context NAME=VALUE`: what the daemon is told, and the directory that it will ask for.
+/// Parses `--build-context NAME=VALUE` into the name, the value for the daemon, and the local directory if it is one.
 pub(super) fn context(text: &str) -> Result<(String, String, Option<PathBuf>)> {
-    let wrong = |problem: &str| {
+    let invalid = |problem: &str| {
         CliError::Usage(format!(
             "invalid value {text:?} for --build-context: {problem}"
         ))
     };
     let (name, value) = text
         .split_once('=')
-        .ok_or_else(|| wrong("it takes NAME=VALUE"))?;
-    let name = shoal_build::Context::name(name).map_err(|problem| wrong(&problem))?;
-    if shoal_build::Context::parse(value).is_some() {
+        .ok_or_else(|| invalid("it takes NAME=VALUE"))?;
+    let name = context_name(name).map_err(|error| invalid(&error.to_string()))?;
+    if value.starts_with(IMAGE_SCHEME) || is_remote(value) {
         return Ok((name, value.to_owned(), None));
     }
     if value.starts_with("target:") {
-        return Err(wrong(
+        return Err(invalid(
             "targets are for files that build several images: name them in compose.yaml as additional_contexts: service:NAME",
         ));
     }
     if value.contains("://") {
-        return Err(wrong("it takes a directory, a URL or docker-image://NAME"));
+        return Err(invalid(
+            "it takes a directory, a URL or docker-image://NAME",
+        ));
     }
     if !Path::new(value).is_dir() {
-        return Err(wrong("there is no such directory"));
+        return Err(invalid("there is no such directory"));
     }
-    // Not its plain name, which may be `context`.
-    let lent = format!("local:named-{name}");
-    Ok((name, lent, Some(value.into())))
+    // The prefix avoids a clash with the directory named `context`.
+    let local = format!("local:named-{name}");
+    Ok((name, local, Some(value.into())))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `shoal builder`: what builds keep for the next one.
+//! `shoal builder`: manages the build cache.
 
 use clap::{Args, Subcommand};
 

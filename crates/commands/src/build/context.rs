@@ -1,4 +1,4 @@
-//! Where the Dockerfile and the files of a build come from.
+//! Locates the Dockerfile and the context of a build.
 
 use std::{
     io::{self, Read, Write as _},
@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_engine::image::begins_an_archive;
+use shoal_image::begins_an_archive;
 
 use super::files::Texts;
 use crate::{
@@ -18,17 +18,17 @@ const DOCKERFILE: &str = "Dockerfile";
 
 pub(super) struct Sources {
     pub(super) context: Context,
-    /// The name of the Dockerfile, among `own` or else in the context.
+    /// The name of the Dockerfile, in `local_files` or else in the context.
     pub(super) dockerfile: String,
     /// The Dockerfile and the `.dockerignore` that is named after it, unless the daemon finds them in the context.
-    pub(super) own: Option<Texts>,
+    pub(super) local_files: Option<Texts>,
 }
 
 pub(super) enum Context {
     Directory(PathBuf),
-    /// An archive on standard input, whose beginning was read already.
+    /// An archive on standard input, with the bytes that were already read.
     Archive(Vec<u8>),
-    /// The daemon fetches it.
+    /// A URL that the daemon fetches.
     Remote(String),
     Nothing,
 }
@@ -42,13 +42,13 @@ impl Sources {
             return Err(CliError::message(text));
         }
         let context = if path == "-" {
-            let begun = read_stdin(Some(512))?;
-            if !begins_an_archive(&begun) {
-                let text = [begun, read_stdin(None)?].concat();
+            let head = read_stdin(Some(512))?;
+            if !begins_an_archive(&head) {
+                let text = [head, read_stdin(None)?].concat();
                 return Ok(Self::piped(Context::Nothing, text));
             }
-            Context::Archive(begun)
-        } else if shoal_build::is_remote(path) {
+            Context::Archive(head)
+        } else if shoal_image::dockerfile::is_remote(path) {
             Context::Remote(path.to_owned())
         } else if Path::new(path).is_dir() {
             Context::Directory(path.into())
@@ -69,15 +69,15 @@ impl Sources {
             return Ok(Self {
                 context,
                 dockerfile: name.to_owned(),
-                own: None,
+                local_files: None,
             });
         };
-        let place = file.map_or_else(|| usual_place(root), Path::to_owned);
+        let place = file.map_or_else(|| default_dockerfile(root), Path::to_owned);
         let (dockerfile, own) = read_dockerfile(&place)?;
         Ok(Self {
             context,
             dockerfile,
-            own: Some(own),
+            local_files: Some(own),
         })
     }
 
@@ -85,12 +85,12 @@ impl Sources {
         Self {
             context,
             dockerfile: DOCKERFILE.to_owned(),
-            own: Some(Texts([(DOCKERFILE.to_owned(), text)].into())),
+            local_files: Some(Texts([(DOCKERFILE.to_owned(), text)].into())),
         }
     }
 }
 
-fn usual_place(root: &Path) -> PathBuf {
+fn default_dockerfile(root: &Path) -> PathBuf {
     let [usual, small] = [DOCKERFILE, "dockerfile"].map(|name| root.join(name));
     if !usual.exists() && small.exists() {
         small
@@ -99,7 +99,7 @@ fn usual_place(root: &Path) -> PathBuf {
     }
 }
 
-/// It is read here, and once: it may be a pipe.
+/// Reads the Dockerfile and its ignore file once, because the Dockerfile may be a pipe.
 fn read_dockerfile(place: &Path) -> Result<(String, Texts)> {
     let text = input_files::read_bytes(place).map_err(|error| {
         let podmans = place.with_file_name("Containerfile");
@@ -120,22 +120,22 @@ fn read_dockerfile(place: &Path) -> Result<(String, Texts)> {
     Ok((name, own))
 }
 
-/// So many bytes, or all.
+/// Reads `count` bytes, or everything.
 fn read_stdin(count: Option<u64>) -> Result<Vec<u8>> {
     let read = input_files::bounded(io::stdin().take(count.unwrap_or(u64::MAX)));
     read.map_err(CliError::file("read standard input"))
 }
 
-/// All of standard input, of which `begun` was read already.
-pub(super) fn whole_stdin(begun: Vec<u8>) -> Result<tokio::net::UnixStream> {
+/// Returns a stream of `head` followed by the rest of standard input.
+pub(super) fn whole_stdin(head: Vec<u8>) -> Result<tokio::net::UnixStream> {
     let pair = UnixStream::pair().and_then(|(ours, theirs)| {
         ours.set_nonblocking(true)?;
         Ok((tokio::net::UnixStream::from_std(ours)?, theirs))
     });
     let (ours, mut theirs) = pair.map_err(CliError::file("send the context"))?;
     std::thread::spawn(move || {
-        let sent = theirs.write_all(&begun);
-        // The daemon sees an archive without its end, and says so.
+        let sent = theirs.write_all(&head);
+        // After an error, the daemon reports a truncated archive.
         let _ = sent.and_then(|()| io::copy(&mut io::stdin(), &mut theirs));
     });
     Ok(ours)

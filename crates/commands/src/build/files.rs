@@ -1,4 +1,4 @@
-//! Directories of the user, as a build is lent them.
+//! Lists and reads the user's directories for a build.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -13,20 +13,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_api_types::{
-    buildkit::{directory::Directory, messages::Stat},
-    client::Selection,
-};
-use shoal_build::pattern::{Ignored, Pattern};
+use shoal_buildkit::{client::Selection, directory::Directory, messages::Stat};
+use shoal_image::pattern::{Ignored, Pattern};
 
 use crate::{error::CliError, input_files, opts::list::lower_os};
 
-/// Links that are followed for one path, as in path_resolution(7).
+/// The most links that are followed for one path, as in path_resolution(7).
 const LINKS_MAX: usize = 40;
-/// Seconds of the coarsest clock that a filesystem has, that of FAT.
-const SETTLED: i64 = 2;
+/// The coarsest timestamp resolution of a filesystem (FAT), in seconds.
+const TIMESTAMP_RESOLUTION: i64 = 2;
 
-/// Files in memory, by their names.
+/// Files in memory, by name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Texts(pub(super) BTreeMap<String, Vec<u8>>);
 
@@ -60,73 +57,75 @@ impl Directory for Texts {
     }
 }
 
-/// The part of a directory that a build asks for. Its files belong to root there, whatever their owner here.
+/// The part of a directory that a build requests. All files are reported as owned by root.
 pub(super) struct Part {
     root: PathBuf,
     paths: Vec<String>,
     ignored: Ignored,
 }
 
-/// Paths without links in them, but for their last name.
+/// The selected paths, with links resolved except in the last component.
 #[derive(Default)]
 struct Chosen {
-    /// Each with all that is below it.
+    /// Paths that are included with all their descendants.
     whole: HashSet<Vec<u8>>,
-    /// The directories around these.
-    around: HashSet<Vec<u8>>,
+    /// Their parent directories.
+    parents: HashSet<Vec<u8>>,
 }
 
 struct Walk<'a> {
     part: &'a Part,
     chosen: Chosen,
-    /// Ignored directories that are being read. They are listed after all if something in them is.
+    /// Ignored directories that are being read. They are listed only if one of their entries is.
     held: Vec<Stat>,
-    /// The first name of each file that has several.
+    /// The first path of each file with hard links, by device and inode.
     names: HashMap<(u64, u64), Vec<u8>>,
     each: &'a mut dyn FnMut(Stat) -> io::Result<()>,
 }
 
 impl Part {
-    pub(super) fn new(root: PathBuf, selection: Selection) -> Result<Self, String> {
+    pub(super) fn new(root: PathBuf, selection: Selection) -> io::Result<Self> {
         let ignored = Ignored::of(selection.ignored.iter().map(String::as_str));
         Ok(Self {
             root,
             paths: selection.paths,
-            ignored: ignored.map_err(|error| format!("error reading .dockerignore: {error}"))?,
+            ignored: ignored.map_err(|error| {
+                io::Error::other(format!("error reading .dockerignore: {error}"))
+            })?,
         })
     }
 
-    fn place(&self, path: &[u8]) -> PathBuf {
+    fn local_path(&self, path: &[u8]) -> PathBuf {
         self.root.join(OsStr::from_bytes(path))
     }
 
     fn failed(&self, path: &[u8]) -> impl FnOnce(io::Error) -> io::Error {
         move |error| {
-            let place = self.place(path);
+            let place = self.local_path(path);
             io::Error::other(format!(
-                "read {}: {}; if the build does not need it, name it in .dockerignore",
+                "failed to read {}: {}; if the build does not need it, add it to .dockerignore",
                 place.display(),
                 lower_os(&error)
             ))
         }
     }
 
-    /// Where a path leads; the links on the way are added. As in a container, none leads out of the root.
+    /// Resolves a path and selects the links that it passes. As in a container, links cannot leave the root.
     fn follow(&self, path: &[u8], chosen: &mut Chosen) -> Option<Vec<u8>> {
         let names = |path: &[u8]| -> Vec<Vec<u8>> {
             let names = path.rsplit(|byte| *byte == b'/');
             names.map(<[u8]>::to_vec).collect()
         };
-        // The next name is the last.
+        // `left` is a stack: its last element is the next component.
         let (mut real, mut left, mut links) = (Vec::new(), names(path), 0);
         while let Some(name) = left.pop() {
             match &name[..] {
                 b"" | b"." => {}
-                b".." => real.truncate(above(&real).len()),
+                b".." => real.truncate(parent(&real).len()),
                 name => {
-                    chosen.around.insert(real.clone());
+                    chosen.parents.insert(real.clone());
                     let next = join(&real, name);
-                    let Ok(target) = fs::read_link(self.place(&next)) else {
+                    let Ok(target) = fs::read_link(self.local_path(&next)) else {
                         real = next;
                         continue;
                     };
@@ -164,7 +163,7 @@ impl Part {
             let Some(directory) = self.follow(directory.as_bytes(), &mut chosen) else {
                 continue;
             };
-            let entries = fs::read_dir(self.place(&directory));
+            let entries = fs::read_dir(self.local_path(&directory));
             for entry in entries.into_iter().flatten().flatten() {
                 let name = entry.file_name();
                 if pattern.matches(name.as_bytes()) {
@@ -196,7 +195,9 @@ impl Directory for Part {
         options
             .read(true)
             .custom_flags(nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK);
-        let file = options.open(self.place(path)).map_err(self.failed(path))?;
+        let file = options
+            .open(self.local_path(path))
+            .map_err(self.failed(path))?;
         Ok(Box::new(file))
     }
 }
@@ -204,7 +205,7 @@ impl Directory for Part {
 impl Walk<'_> {
     fn directory(&mut self, directory: &[u8], is_whole: bool) -> io::Result<()> {
         let part = self.part;
-        let entries = fs::read_dir(part.place(directory)).and_then(|entries| {
+        let entries = fs::read_dir(part.local_path(directory)).and_then(|entries| {
             let named = entries.map(|entry| entry.map(|entry| (entry.file_name(), entry)));
             named.collect::<io::Result<Vec<_>>>()
         });
@@ -213,7 +214,7 @@ impl Walk<'_> {
         for (name, entry) in entries {
             let path = join(directory, name.as_bytes());
             let is_whole = is_whole || self.chosen.whole.contains(&path);
-            if !is_whole && !self.chosen.around.contains(&path) {
+            if !is_whole && !self.chosen.parents.contains(&path) {
                 continue;
             }
             let is_ignored = part.ignored.has(&path);
@@ -221,7 +222,7 @@ impl Walk<'_> {
                 continue;
             }
             let metadata = match entry.metadata() {
-                // An editor's or a compiler's file that has gone meanwhile.
+                // A temporary file that was removed after the directory was read.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 other => other.map_err(part.failed(&path))?,
             };
@@ -242,11 +243,11 @@ impl Walk<'_> {
     fn file(&mut self, path: Vec<u8>, metadata: &Metadata) -> io::Result<()> {
         let mut stat = stat(path, metadata);
         if metadata.is_symlink() {
-            let target = fs::read_link(self.part.place(&stat.path));
+            let target = fs::read_link(self.part.local_path(&stat.path));
             let target = target.map_err(self.part.failed(&stat.path))?;
             stat.link = target.into_os_string().into_vec();
         } else if !metadata.is_file() {
-            // Devices, pipes and sockets mean nothing elsewhere.
+            // Devices, pipes and sockets are skipped.
             return Ok(());
         } else if metadata.nlink() > 1 {
             let first = self.names.entry((metadata.dev(), metadata.ino()));
@@ -276,10 +277,10 @@ fn stat(path: Vec<u8>, metadata: &Metadata) -> Stat {
     }
 }
 
-/// Differs after every change, also one that keeps the size and the time of modification, as `cp -p` may. A file that has just
-/// been changed may be changed again within the same tick of its filesystem's clock, and has a version that never comes again.
+/// Returns a value that changes with every change, even one that preserves size and modification time, like `cp -p`. A recently
+/// changed file could change again within the same timestamp, so it gets a random version.
 fn version(metadata: &Metadata, now: i64) -> u64 {
-    if metadata.ctime() + SETTLED >= now {
+    if metadata.ctime() + TIMESTAMP_RESOLUTION >= now {
         return rand::random::<u64>() | 1;
     }
     let mut hasher = DefaultHasher::new();
@@ -294,7 +295,7 @@ fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
     }
 }
 
-fn above(path: &[u8]) -> &[u8] {
+fn parent(path: &[u8]) -> &[u8] {
     let slash = path.iter().rposition(|byte| *byte == b'/');
     &path[..slash.unwrap_or(0)]
 }

@@ -1,10 +1,10 @@
 //! `shoal build`: a client of BuildKit's protocol, as buildx is.
 
 mod args;
+mod attachments;
 pub(crate) mod cache;
 mod context;
 mod files;
-mod lent;
 mod options;
 mod output;
 mod progress;
@@ -23,21 +23,20 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde_json::{Value, json};
-use shoal_api_types::{
-    buildkit::{
-        grpc::Status,
-        messages::{RpcStatus, SolveRequest, TypedAttributes},
-    },
-    client::{Builder, Lent},
+use shoal_buildkit::{
+    client::{self, Builder},
+    grpc::Status,
+    messages::{RpcStatus, SolveRequest, TypedAttributes},
+    protocol,
 };
-use shoal_build::Lines;
+use shoal_image::dockerfile::{self, Lines};
 
 pub(crate) use self::args::BuildArgs;
 use self::{
     args::Progress,
+    attachments::LocalDirectories,
     context::{Context, Sources},
     files::Texts,
-    lent::Offered,
     output::Output,
 };
 use crate::{
@@ -48,7 +47,7 @@ use crate::{
     session::Session,
 };
 
-/// The name of the archive on standard input, in the session.
+/// The session's name for the archive on standard input.
 const PIPED: &str = "stdin";
 
 pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
@@ -69,31 +68,33 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
         _ if args.quiet || args.check => Progress::Quiet,
         shown => shown,
     };
-    let (request, mut lent, key) = prepare(session, args, &output)?;
-    let is_unread = Arc::new(AtomicBool::new(false));
-    lent.output = Mutex::new(output.receiver(Arc::clone(&is_unread)));
+    let (request, mut provider, key) = prepare(session, args, &output)?;
+    let is_pipe_closed = Arc::new(AtomicBool::new(false));
+    provider.output = Mutex::new(output.receiver(Arc::clone(&is_pipe_closed)));
     let api = &session.api;
-    let (lending, calling) = tokio::try_join!(
+    let (session_connection, control_connection) = tokio::try_join!(
         api.hijack(Request::post(&["session"]).session(&request.session, &key)),
         api.hijack(Request::post(&["grpc"]).http2()),
     )?;
-    tokio::spawn(lent.serve(lending));
-    let builder = Builder::over(calling).await.map_err(CliError::Lost)?;
+    tokio::spawn(provider.serve(session_connection.into_inner()));
+    let builder = Builder::connect(control_connection.into_inner())
+        .await
+        .map_err(CliError::Lost)?;
     let steps = builder.status(&request.reference).await.map_err(failure)?;
     let built = progress::show(shown, steps, builder.solve(&request)).await;
-    if is_unread.load(Ordering::Relaxed) {
+    if is_pipe_closed.load(Ordering::Relaxed) {
         return Err(CliError::Output(io::ErrorKind::BrokenPipe.into()));
     }
-    let told = built.map_err(failure)?.exporter;
-    let told = |key: &str| told.get(key).map_or("", String::as_str);
+    let exported = built.map_err(failure)?.exporter;
+    let exported = |key: &str| exported.get(key).map_or("", String::as_str);
     if args.check {
-        terminal::write(told("result.txt"))?;
-        return match told("result.statuscode") {
+        terminal::write(exported("result.txt"))?;
+        return match exported("result.statuscode") {
             "0" => Ok(()),
             _ => Err(CliError::SAID),
         };
     }
-    let id = told("containerimage.digest");
+    let id = exported("containerimage.digest");
     if shown == Progress::Quiet && !id.is_empty() {
         terminal::line(id)?;
     }
@@ -109,7 +110,7 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
         let all = json!({
             "containerimage.config.digest": id,
             "containerimage.digest": manifest.as_deref().unwrap_or(id),
-            "image.name": told("image.name"),
+            "image.name": exported("image.name"),
         });
         write(path, &format!("{all:#}\n"))?;
     }
@@ -120,49 +121,49 @@ fn write(path: &Path, text: &str) -> Result {
     std::fs::write(path, text).map_err(CliError::file(path.display().to_string()))
 }
 
-/// The request, what its build may ask this process for, and the key of the directories among that.
+/// Returns the request, the session that provides its inputs, and the session's shared key.
 fn prepare(
     session: &Session,
     args: &BuildArgs,
     output: &Output,
-) -> Result<(SolveRequest, Lent, String)> {
+) -> Result<(SolveRequest, client::Session, String)> {
     let proxies = session.config.proxies(&session.api.endpoint().to_string());
     let mut options = options::of(args, &proxies, |name| std::env::var(name).ok())?;
     let mut set = |key: &str, value: String| drop(options.insert(key.to_owned(), value));
-    let secrets = args.secret.iter().map(|text| lent::secret(text));
+    let secrets = args.secret.iter().map(|text| attachments::secret(text));
     let secrets = secrets.collect::<Result<_>>()?;
-    let agents = args.ssh.iter().map(|text| lent::agent(text));
+    let agents = args.ssh.iter().map(|text| attachments::agent(text));
     let agents = agents.collect::<Result<_>>()?;
-    let (mut offered, mut archives) = (Offered::default(), HashMap::new());
+    let (mut directories, mut archives) = (LocalDirectories::default(), HashMap::new());
     for text in &args.build_context {
-        let (name, value, directory) = lent::context(text)?;
-        if let (Some(lent), Some(directory)) = (value.strip_prefix("local:"), directory) {
-            offered.on_disk.insert(lent.to_owned(), directory);
+        let (name, value, directory) = attachments::context(text)?;
+        if let (Some(local_name), Some(directory)) = (value.strip_prefix("local:"), directory) {
+            directories.on_disk.insert(local_name.to_owned(), directory);
         }
         set(&format!("context:{name}"), value);
     }
     let sources = Sources::find(&args.path, args.file.as_deref())?;
     set("filename", sources.dockerfile);
-    if let Some(own) = sources.own {
+    if let Some(files) = sources.local_files {
         set("dockerfilekey", "dockerfile".to_owned());
-        offered.in_memory.insert("dockerfile".to_owned(), own);
+        directories.in_memory.insert("dockerfile".to_owned(), files);
     }
     let name = "context".to_owned();
     match sources.context {
-        Context::Directory(root) => drop(offered.on_disk.insert(name, root)),
-        Context::Nothing => drop(offered.in_memory.insert(name, Texts::default())),
+        Context::Directory(root) => drop(directories.on_disk.insert(name, root)),
+        Context::Nothing => drop(directories.in_memory.insert(name, Texts::default())),
         Context::Remote(url) => set(&name, url),
-        Context::Archive(begun) => {
-            archives.insert(PIPED.to_owned(), context::whole_stdin(begun)?);
+        Context::Archive(head) => {
+            archives.insert(PIPED.to_owned(), context::whole_stdin(head)?);
             set("shoal.filter-archive", "true".to_owned());
-            set(&name, format!("http://buildkit-session/{PIPED}"));
+            set(&name, format!("http://{}/{PIPED}", protocol::SESSION_HOST));
         }
     }
-    let fresh = || hex::encode(rand::random::<[u8; 16]>());
+    let random_id = || hex::encode(rand::random::<[u8; 16]>());
     let request = SolveRequest {
-        reference: fresh(),
-        session: fresh(),
-        frontend: "dockerfile.v0".to_owned(),
+        reference: random_id(),
+        session: random_id(),
+        frontend: protocol::DOCKERFILE_FRONTEND.to_owned(),
         attributes: options,
         entitlements: args.allow.clone(),
         exporters: vec![TypedAttributes {
@@ -173,24 +174,25 @@ fn prepare(
         }],
         ..SolveRequest::default()
     };
-    let key = offered.key();
-    let lent = Lent {
-        directories: Some(offered.into_directories()),
-        logins: Some(lent::logins(session.config.clone())),
+    let key = directories.key();
+    let provider = client::Session {
+        directories: Some(directories.into_directories()),
+        logins: Some(attachments::logins(session.config.clone())),
         secrets,
         agents,
         archives: Mutex::new(archives),
         output: Mutex::default(),
     };
-    Ok((request, lent, key))
+    Ok((request, provider, key))
 }
 
-/// The reason, below the lines of the Dockerfile that it is about.
+/// Formats a build error below an excerpt of the Dockerfile.
 fn failure(status: Status) -> CliError {
     let lines = excerpt(&status).unwrap_or_default();
-    let reason = match status.message.strip_prefix("the client has gone") {
-        Some(_) => "connection to the daemon lost".to_owned(),
-        None => own_commands(&status.message),
+    let reason = if status.is_disconnect {
+        "connection to the daemon lost".to_owned()
+    } else {
+        own_commands(&status.message)
     };
     CliError::message(format!("{lines}ERROR: failed to solve: {reason}"))
 }
@@ -198,7 +200,7 @@ fn failure(status: Status) -> CliError {
 fn excerpt(status: &Status) -> Option<String> {
     let details = RpcStatus::decode(status.details.as_deref()?).ok()?.details;
     let mut details = details.iter();
-    let source = details.find(|detail| detail.type_url.ends_with("errdefs.Source+json"))?;
+    let source = details.find(|detail| detail.type_url == protocol::SOURCE_DETAIL)?;
     let source: Value = serde_json::from_slice(&source.value).ok()?;
     let line = |end: &str| u32::try_from(source["ranges"][0][end]["line"].as_u64()?).ok();
     let lines = Lines {
@@ -210,5 +212,5 @@ fn excerpt(status: &Status) -> Option<String> {
         text(&source, "/info/filename"),
         String::from_utf8_lossy(&file),
     );
-    Some(shoal_build::excerpt(name, &file, lines))
+    Some(dockerfile::excerpt(name, (1..).zip(file.lines()), lines))
 }

@@ -1,8 +1,9 @@
-//! The flags of `shoal build` as options of BuildKit's front end for Dockerfiles.
+//! Converts the flags of `shoal build` to options of BuildKit's Dockerfile frontend.
 
 use std::collections::HashMap;
 
 use serde_json::{Value, json};
+use shoal_buildkit::protocol::LINT_REQUEST;
 
 use super::BuildArgs;
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
     opts::Bytes,
 };
 
-/// All but those that say where files are. `proxies` are `NAME=value`, and `variable` reads the environment.
+/// Returns all options except those that locate files. `proxies` are `NAME=value`, and `variable` reads the environment.
 pub(super) fn of(
     args: &BuildArgs,
     proxies: &[String],
@@ -24,7 +25,7 @@ pub(super) fn of(
         ("target", args.target.clone()),
         ("platform", args.platform.clone()),
         ("image-resolve-mode", when(args.pull, "pull")),
-        ("requestid", when(args.check, "frontend.lint")),
+        ("requestid", when(args.check, LINT_REQUEST)),
         (
             "force-network-mode",
             when(args.network != "default", &args.network),
@@ -50,7 +51,7 @@ pub(super) fn of(
     for arg in proxies.iter().chain(&args.build_arg) {
         let (name, value) = match arg.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
-            // A name alone is a variable of this process.
+            // Without a value, the argument is read from the environment.
             None => (arg.as_str(), variable(arg)),
         };
         options.extend(value.map(|value| (format!("build-arg:{name}"), value)));

@@ -1,8 +1,9 @@
-//! `--output`: where what was built goes instead of the node's images.
+//! `--output`: exports the result of a build to files instead of the node's image store.
 
 use std::{
     fs::File,
     io::{self, IsTerminal as _, Read, Write},
+    os::unix::net::UnixStream as StdUnixStream,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -10,17 +11,16 @@ use std::{
     },
 };
 
-use futures_util::FutureExt as _;
-use shoal_api_types::client::Receiver;
+use shoal_buildkit::client::Receiver;
 use tar::EntryType;
 use tokio::net::UnixStream;
 
 use crate::error::{CliError, Result};
 
-/// The field that is the daemon's to read.
+/// The only field that the daemon interprets.
 const REWRITE: &str = "rewrite-timestamp";
 
-/// The fields of `--output` that the daemon is told.
+/// Returns the fields of `--output` that are sent to the daemon.
 pub(super) fn attributes(text: &str) -> impl Iterator<Item = (String, String)> {
     let fields = text.split(',').filter_map(|field| field.split_once('='));
     let passed = fields.filter(|(key, _)| key.trim() == REWRITE);
@@ -32,7 +32,7 @@ pub(super) enum Output {
     /// An image of the node.
     Image,
     Directory(PathBuf),
-    /// What is in the archive, as the daemon calls it, and its file; `None`: standard output.
+    /// The name of the exporter, and the file or `None` for standard output.
     Archive(String, Option<PathBuf>),
 }
 
@@ -87,7 +87,7 @@ impl Output {
         Ok(Self::Archive(kind.to_owned(), file))
     }
 
-    /// BuildKit's name for it.
+    /// Returns the name of BuildKit's exporter.
     pub(super) fn exporter(&self) -> &str {
         match self {
             Self::Image => "moby",
@@ -96,40 +96,30 @@ impl Output {
         }
     }
 
-    /// `is_unread` is set when who reads standard output has gone.
-    pub(super) fn receiver(&self, is_unread: Arc<AtomicBool>) -> Option<Receiver> {
-        match self.clone() {
-            Self::Image => None,
-            Self::Directory(directory) => Some(Box::new(|archive: UnixStream| {
-                let unpacked = async move {
-                    let archive = archive.into_std()?;
-                    archive.set_nonblocking(false)?;
-                    let work = tokio::task::spawn_blocking(move || unpack(archive, &directory));
-                    work.await.map_err(io::Error::other)?
-                };
-                unpacked.boxed()
-            })),
-            Self::Archive(_, path) => Some(Box::new(|archive: UnixStream| {
-                let written = async move {
-                    let mut archive = archive.into_std()?;
-                    archive.set_nonblocking(false)?;
-                    let work = tokio::task::spawn_blocking(move || match path {
-                        Some(path) => {
-                            let file = File::create(&path).map_err(|error| about(&path, &error));
-                            pass(&mut archive, &mut file?)
-                        }
-                        None => pass(&mut archive, &mut io::stdout().lock()).inspect_err(|error| {
-                            is_unread.store(
-                                error.kind() == io::ErrorKind::BrokenPipe,
-                                Ordering::Relaxed,
-                            );
-                        }),
-                    });
-                    work.await.map_err(io::Error::other)?
-                };
-                written.boxed()
-            })),
-        }
+    /// Sets `is_pipe_closed` if the reader of standard output has exited.
+    pub(super) fn receiver(&self, is_pipe_closed: Arc<AtomicBool>) -> Option<Receiver> {
+        let write: Box<dyn FnOnce(StdUnixStream) -> io::Result<()> + Send> = match self.clone() {
+            Self::Image => return None,
+            Self::Directory(directory) => Box::new(move |archive| unpack(archive, &directory)),
+            Self::Archive(_, Some(path)) => Box::new(move |mut archive| {
+                let file = File::create(&path).map_err(|error| about(&path, &error));
+                pass(&mut archive, &mut file?)
+            }),
+            Self::Archive(_, None) => Box::new(move |mut archive| {
+                pass(&mut archive, &mut io::stdout().lock()).inspect_err(|error| {
+                    let is_closed = error.kind() == io::ErrorKind::BrokenPipe;
+                    is_pipe_closed.store(is_closed, Ordering::Relaxed);
+                })
+            }),
+        };
+        Some(Box::new(|archive: UnixStream| {
+            Box::pin(async move {
+                let archive = archive.into_std()?;
+                archive.set_nonblocking(false)?;
+                let writing = tokio::task::spawn_blocking(move || write(archive));
+                writing.await.map_err(io::Error::other)?
+            })
+        }))
     }
 }
 
@@ -151,7 +141,7 @@ fn about(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), text)
 }
 
-/// Files belong to the user, as those that they make.
+/// Unpacks an archive. The files are owned by the current user.
 fn unpack(archive: impl Read, directory: &Path) -> io::Result<()> {
     std::fs::create_dir_all(directory).map_err(|error| about(directory, &error))?;
     let mut archive = tar::Archive::new(archive);
@@ -160,12 +150,12 @@ fn unpack(archive: impl Read, directory: &Path) -> io::Result<()> {
     for entry in archive.entries()? {
         let mut entry = entry?;
         match entry.header().entry_type() {
-            // They get their permissions when all files are in them.
+            // Directories get their permissions after their files are written.
             EntryType::Directory => directories.push(entry),
             EntryType::Regular | EntryType::Symlink | EntryType::Link => {
                 entry.unpack_in(directory)?;
             }
-            // Devices are made by root alone, and mean nothing here.
+            // Only root can create devices, so they are skipped.
             _ => {}
         }
     }

@@ -71,11 +71,8 @@ impl Reference {
 
     /// The error message for a text that [`Reference::parse`] refuses, if it is over a length limit.
     pub(crate) fn too_long(text: &str) -> Option<String> {
-        use shoal_engine::image::{
-            self,
-            ParseReferenceError::{TagTooLong, TooLong},
-        };
-        let error = image::Reference::parse(text).err()?;
+        use shoal_image::ParseReferenceError::{TagTooLong, TooLong};
+        let error = shoal_image::Reference::parse(text).err()?;
         matches!(error, TooLong | TagTooLong).then(|| error.to_string())
     }
 

@@ -1,6 +1,7 @@
 //! Between Docker's JSON and what the node itself keeps: containers, networks, nodes. The rest is
 //! `shoal-api-types`'s.
 
+mod build;
 mod defaults;
 mod image;
 mod ipam;
@@ -12,6 +13,7 @@ mod task;
 pub(crate) use shoal_api_types::convert::*;
 
 pub(crate) use self::{
+    build::check_build_limits,
     defaults::fill_defaults,
     image::{image_created, image_health_check, image_history, image_inspect, image_summary},
     network::{

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-
+use shoal_buildkit::server::Server;
 use tokio::sync::watch;
 
 use super::{
     error::{ApiError, ApiResult},
     journal::Journal,
-    routes,
 };
 use crate::{
     NodeInfo,
+    convert::check_build_limits,
     engine::{ActiveSwarm, Control, LocalEngine, SwarmState},
 };
 
@@ -23,7 +23,7 @@ pub struct Engine {
     pub(crate) local: Arc<dyn LocalEngine>,
     pub(crate) info: watch::Receiver<NodeInfo>,
     pub(crate) journal: Arc<Journal>,
-    pub(crate) kit: routes::Kit,
+    pub(crate) buildkit: Server,
 }
 
 impl Engine {
@@ -38,11 +38,11 @@ impl Engine {
             super::container_events::stream(&engine, info.clone()),
         );
         Self {
+            buildkit: Server::new(engine.clone(), journal.clone(), check_build_limits),
             engine,
             local,
             info,
             journal,
-            kit: routes::Kit::default(),
         }
     }
 
@@ -55,6 +55,12 @@ impl Engine {
     pub(crate) fn require_real_engine(&self) -> ApiResult<shoal_engine::Engine> {
         self.real_engine()
             .ok_or_else(|| ApiError::not_yet("running containers on this node"))
+    }
+
+    /// Returns the BuildKit server, unless the node only simulates tasks.
+    pub(crate) fn require_builder(&self) -> ApiResult<&Server> {
+        let server = self.real_engine().map(|_| &self.buildkit);
+        server.ok_or_else(|| ApiError::not_yet("building images on this node"))
     }
 
     /// Returns the engine for a command that only standalone containers accept.

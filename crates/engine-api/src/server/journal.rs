@@ -116,6 +116,19 @@ impl Journal {
     }
 }
 
+impl shoal_buildkit::server::Events for Journal {
+    fn image_stored(&self, id: &str, tags: &[String]) {
+        self.note("image", "create", id, [("name", id)]);
+        for tag in tags {
+            self.note("image", "tag", id, [("name", tag.as_str())]);
+        }
+    }
+
+    fn cache_pruned(&self, bytes: u64) {
+        self.note_pruned("builder", bytes);
+    }
+}
+
 struct Recorder {
     local: Weak<dyn LocalEngine>,
     journal: Weak<Journal>,

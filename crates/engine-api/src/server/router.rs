@@ -224,11 +224,7 @@ mod tests {
         }
         found.sort();
         // `version` only removes the version prefix.
-        let expected = [
-            "server/router.rs",
-            "server/routes/build/kit/mod.rs",
-            "server/version.rs",
-        ];
+        let expected = ["server/router.rs", "server/version.rs"];
         assert_eq!(found, expected.map(Path::new));
     }
 }

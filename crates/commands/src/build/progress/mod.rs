@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use shoal_api_types::buildkit::{grpc::Messages, messages::StatusResponse};
+use shoal_buildkit::{grpc::Messages, messages::StatusResponse};
 use tokio::time::{self, MissedTickBehavior};
 
 use self::{plain::Plain, screen::Screen, steps::Steps};

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use shoal_api_types::buildkit::messages::{StatusResponse, Vertex, VertexStatus};
+use shoal_buildkit::messages::{StatusResponse, Vertex, VertexStatus};
 
 use crate::output::{human, printable};
 

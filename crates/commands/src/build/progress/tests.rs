@@ -1,5 +1,5 @@
 use proptest::prelude::*;
-use shoal_api_types::buildkit::messages::{Timestamp, Vertex, VertexLog};
+use shoal_buildkit::messages::{Timestamp, Vertex, VertexLog};
 
 use super::{screen::picture, *};
 use crate::output::tabs;

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 use shoal_types::Timestamp;
 
-pub(super) use self::{build::Kit, images::repository};
+pub(super) use self::images::repository;
 use crate::wire;
 
 /// Encodes a set as Go does: a map with empty objects as values.

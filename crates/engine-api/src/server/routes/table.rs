@@ -90,10 +90,10 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/images/{*name}/push"             Node,        Admin   => transfer::push;
         GET    "/distribution/{*name}/json"       Node,        Deploy  => transfer::distribution;
 
-        POST   "/build"                           Node,        Admin   => build::classic;
+        POST   "/build"                           Node,        Admin   => build::classic::build;
         POST   "/build/cancel"                    Node,        Admin   => build::cancel;
         POST   "/build/prune"                     Node,        Admin   => build::prune;
-        POST   "/grpc"                            Node,        Admin   => build::serve;
+        POST   "/grpc"                            Node,        Admin   => build::grpc;
         POST   "/session"                         Node,        Admin   => build::session;
 
         GET    "/volumes"                         Node,        Inspect => volumes::list;

@@ -1,21 +1,22 @@
-//! Building images, through two doors: the classic one takes a context as its body, the other one speaks BuildKit's protocol.
+//! Build routes: the classic API, which takes the context as the request body, and the connections of BuildKit's protocol.
 
-mod classic;
-mod kit;
-mod output;
+pub(super) mod classic;
 mod request;
+mod version2;
 
-use axum::extract::State;
-
-pub(crate) use self::{
-    classic::classic,
-    kit::{Kit, serve, session},
+use axum::{
+    extract::{Request, State},
+    response::Response,
 };
+use shoal_build::{CacheEntry, CacheFilter, SpaceLimits};
+use shoal_buildkit::{metadata, protocol, server::Events as _};
+
 use crate::{
     server::{
         Engine,
         body::Json,
         error::{ApiError, ApiResult},
+        hijack::hijack,
         query::Query,
         routes::now,
     },
@@ -24,50 +25,57 @@ use crate::{
 
 const PRUNE_FILTERS: &[&str] = &["id", "type", "type!", "until", "unused-for"];
 
-/// What containers and images of this node are made with.
-fn own(engine: &Engine) -> ApiResult<shoal_engine::Engine> {
-    let own = engine.real_engine();
-    own.ok_or_else(|| crate::server::error::ApiError::not_yet("building images on this node"))
+/// `POST /grpc`: upgrades to a gRPC connection on which the client calls the daemon.
+pub(crate) async fn grpc(
+    State(engine): State<Engine>,
+    mut request: Request,
+) -> ApiResult<Response> {
+    let server = engine.require_builder()?.clone();
+    hijack(&mut request, false, |client| server.serve(client)).ok_or_else(not_upgraded)
 }
 
-/// Records the events of an image that a build has stored.
-fn note_built(engine: &Engine, id: &str, names: &[String]) {
-    engine.journal.note("image", "create", id, [("name", id)]);
-    for name in names {
-        engine.journal.note("image", "tag", id, [("name", name)]);
+/// `POST /session`: upgrades to a gRPC connection on which the daemon calls the client.
+pub(crate) async fn session(
+    State(engine): State<Engine>,
+    mut request: Request,
+) -> ApiResult<Response> {
+    let (server, headers) = (engine.require_builder()?.clone(), request.headers().clone());
+    if metadata::get(&headers, protocol::SESSION_ID).is_empty() {
+        return Err(ApiError::bad_request("a session needs an id"));
     }
+    let attach = |client| server.attach_session(headers, client);
+    hijack(&mut request, false, attach).ok_or_else(not_upgraded)
 }
 
-/// Ends a build; one that is not there has ended.
+fn not_upgraded() -> ApiError {
+    ApiError::bad_request("this endpoint requires a connection upgrade to h2c")
+}
+
+/// Cancels a build that was started with `POST /build?version=2`. Succeeds if there is no such build.
 pub(crate) async fn cancel(State(engine): State<Engine>, query: Query) {
-    engine.kit.cancel(query.text("id"));
+    engine.buildkit.cancel(query.text("id"));
 }
 
-/// What builds keep, for `system df`.
+/// Lists the build cache for `system df`.
 pub(super) async fn usage(engine: &Engine) -> Vec<wire::BuildCacheUsage> {
-    let Ok(own) = own(engine) else {
-        return Vec::new();
-    };
-    let shown = |kept: shoal_build::Kept| wire::BuildCacheUsage {
-        id: kept.id,
-        kind: kept.kind.to_owned(),
+    let view = |entry: CacheEntry| wire::BuildCacheUsage {
+        id: entry.id,
+        kind: entry.kind.to_owned(),
         in_use: false,
-        shared: kept.is_shared,
-        created_at: kept.used.to_string(),
-        last_used_at: kept.used.to_string(),
-        size: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
+        shared: entry.is_shared,
+        created_at: entry.used.to_string(),
+        last_used_at: entry.used.to_string(),
+        size: i64::try_from(entry.bytes).unwrap_or(i64::MAX),
     };
-    shoal_build::kept(&own)
-        .await
-        .into_iter()
-        .map(shown)
-        .collect()
+    let entries = shoal_build::cache_entries(&engine.engine).await;
+    entries.into_iter().map(view).collect()
 }
 
 pub(crate) async fn prune(
     State(engine): State<Engine>,
     query: Query,
 ) -> ApiResult<Json<wire::BuildsPruned>> {
+    engine.require_builder()?;
     let filters = query.filters(PRUNE_FILTERS)?;
     let before = filters.until(now())?;
     let before = before.and_then(|at| jiff::Timestamp::from_nanosecond(at.0.into()).ok());
@@ -79,24 +87,21 @@ pub(crate) async fn prune(
             ))
         }),
     };
-    let choice = shoal_build::Choice {
+    let filter = CacheFilter {
         all: query.flag("all"),
         ids: filters.get("id").to_vec(),
         kinds: filters.get("type").to_vec(),
-        other_than: filters.get("type!").to_vec(),
+        excluded_kinds: filters.get("type!").to_vec(),
         before,
-        room: shoal_build::Room {
-            // The name of the same before version 1.48.
+        space: SpaceLimits {
+            // `keep-storage` is its name before API version 1.48.
             reserved: bytes("reserved-space")?.max(bytes("keep-storage")?),
-            most: bytes("max-used-space")?,
-            free: bytes("min-free-space")?,
+            max_used: bytes("max-used-space")?,
+            min_free: bytes("min-free-space")?,
         },
     };
-    let pruned = shoal_build::prune(&own(&engine)?, choice).await;
-    let pruned = pruned.map_err(|error| {
-        ApiError::new(http::StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
-    })?;
-    engine.journal.note_pruned("builder", pruned.bytes);
+    let pruned = shoal_build::prune(&engine.engine, filter).await?;
+    engine.journal.cache_pruned(pruned.bytes);
     Ok(Json(wire::BuildsPruned {
         deleted: Some(pruned.steps).filter(|steps| !steps.is_empty()),
         reclaimed: pruned.bytes,

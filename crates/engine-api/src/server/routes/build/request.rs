@@ -1,13 +1,10 @@
-//! What the parameters of `POST /build` ask for.
+//! Parses the query parameters of `POST /build`.
 
 use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, de::DeserializeOwned};
-use shoal_build::{NoCache, Request};
-use shoal_engine::{
-    StepNetwork,
-    blueprint::{HostLimits, HostOptions},
-};
+use shoal_build::{BuildError, NoCache, Request, parse_extra_host, parse_network};
+use shoal_engine::blueprint::{HostLimits, HostOptions};
 use shoal_types::spec::{Resources, Ulimit};
 
 use crate::{
@@ -16,7 +13,6 @@ use crate::{
         error::{ApiError, ApiResult},
         query::Query,
     },
-    wire,
 };
 
 #[derive(Deserialize)]
@@ -29,23 +25,33 @@ pub(super) struct WireUlimit {
     pub(super) hard: i64,
 }
 
-/// What Docker has and Shoal has not.
-pub(super) fn refuse(query: &Query) -> ApiResult<()> {
-    for (key, what) in [
+impl From<BuildError> for ApiError {
+    fn from(error: BuildError) -> Self {
+        match error {
+            BuildError::Failed(message) => {
+                Self::new(http::StatusCode::INTERNAL_SERVER_ERROR, message)
+            }
+            error => Self::bad_request(error.to_string()),
+        }
+    }
+}
+
+pub(super) fn reject_unsupported(query: &Query) -> ApiResult<()> {
+    for (key, feature) in [
         ("squash", "squashing layers"),
         ("securityopt", "security options of builds"),
         ("cgroupparent", "a cgroup parent of builds"),
     ] {
         if !matches!(query.text(key), "" | "0" | "false" | "null" | "[]") {
-            return Err(ApiError::not_yet(what));
+            return Err(ApiError::not_yet(feature));
         }
     }
     Ok(())
 }
 
-/// All but the files.
+/// Returns the request of a classic build, without its Dockerfile and ignore file.
 pub(super) fn read(query: &Query) -> ApiResult<Request> {
-    refuse(query)?;
+    reject_unsupported(query)?;
     if !json::<Vec<WireOutput>>(query, "outputs")?.is_empty() {
         let text = "outputs need BuildKit's protocol: build with version=2";
         return Err(ApiError::bad_request(text));
@@ -78,8 +84,8 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
         cache_from: json(query, "cachefrom")?,
         pull: query.flag("pull"),
         platform: query.text("platform").to_owned(),
-        network: network(query.text("networkmode"))?,
-        hosts: hosts.map(host).collect::<ApiResult<_>>()?,
+        network: parse_network(query.text("networkmode"))?,
+        hosts: hosts.map(parse_extra_host).collect::<Result<_, _>>()?,
         ulimits: ulimits
             .into_iter()
             .map(|limit| Ulimit {
@@ -100,24 +106,8 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
         is_classic: true,
         ..Request::default()
     };
-    check_limits(&request)?;
+    convert::check_build_limits(&request)?;
     Ok(request)
-}
-
-/// Those of steps are refused where those of a container are.
-pub(super) fn check_limits(request: &Request) -> ApiResult<()> {
-    let limits = &request.host.limits;
-    let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    convert::limits(&wire::HostConfig {
-        memory: signed(request.limits.memory_bytes),
-        memory_swap: limits.memory_and_swap,
-        cpu_period: signed(limits.cpu_period),
-        cpu_quota: limits.cpu_quota,
-        cpuset_cpus: limits.cpuset_cpus.clone(),
-        cpuset_mems: limits.cpuset_mems.clone(),
-        ..wire::HostConfig::default()
-    })?;
-    Ok(())
 }
 
 #[derive(Deserialize)]
@@ -126,57 +116,6 @@ pub(super) struct WireOutput {
     pub(super) r#type: String,
     #[serde(default)]
     pub(super) attrs: Option<HashMap<String, String>>,
-}
-
-/// Each with its tag.
-pub(super) fn names<'a>(names: impl Iterator<Item = &'a str>) -> ApiResult<Vec<String>> {
-    let names = names.filter(|name| !name.is_empty());
-    let names = names.map(|name| match shoal_engine::image::Reference::parse_target(name) {
-        Ok(reference) if reference.digest().is_none() => {
-            Ok(reference.with_default_tag().familiar())
-        }
-        Ok(_) => Err(ApiError::bad_request(
-            "build tag cannot contain a digest: refusing to create a tag with a digest reference",
-        )),
-        Err(error) => Err(ApiError::bad_request(error.to_string())),
-    });
-    names.collect()
-}
-
-pub(super) fn network(mode: &str) -> ApiResult<StepNetwork> {
-    match mode {
-        "" | "default" | "bridge" | "sandbox" => Ok(StepNetwork::Bridge),
-        "host" => Ok(StepNetwork::Host),
-        "none" => Ok(StepNetwork::None),
-        other => Ok(match other.strip_prefix("container:") {
-            Some("") => {
-                return Err(ApiError::bad_request(
-                    "invalid network mode: container: needs a name or ID",
-                ));
-            }
-            Some(name) => StepNetwork::Container(name.to_owned()),
-            None => StepNetwork::Of(other.to_owned()),
-        }),
-    }
-}
-
-/// `name:IP` or `name=IP` as a line of `/etc/hosts`.
-pub(super) fn host(text: &str) -> ApiResult<String> {
-    let found = text.split_once('=').or_else(|| text.split_once(':'));
-    match found {
-        Some((name, "host-gateway")) => Ok(format!("host-gateway {name}")),
-        Some((name, addr))
-            if addr
-                .trim_matches(['[', ']'])
-                .parse::<std::net::IpAddr>()
-                .is_ok() =>
-        {
-            Ok(format!("{} {name}", addr.trim_matches(['[', ']'])))
-        }
-        _ => Err(ApiError::bad_request(format!(
-            "invalid extra host {text:?}: it takes NAME:IP"
-        ))),
-    }
 }
 
 pub(super) fn json<T: DeserializeOwned + Default>(query: &Query, key: &str) -> ApiResult<T> {
@@ -198,6 +137,9 @@ fn number<T: std::str::FromStr + Default>(query: &Query, key: &str) -> ApiResult
 
 #[cfg(test)]
 mod tests {
+    use shoal_build::parse_tags;
+    use shoal_engine::StepNetwork;
+
     use super::*;
 
     #[test]
@@ -210,12 +152,12 @@ mod tests {
             request.args,
             BTreeMap::from([("a".to_owned(), "1".to_owned())])
         );
-        assert_eq!(names(query.all("t")).unwrap(), ["x:latest", "y/z:2"]);
+        assert_eq!(parse_tags(query.all("t")).unwrap(), ["x:latest", "y/z:2"]);
         assert_eq!(request.hosts, ["1.2.3.4 db"]);
         assert_eq!(request.network, StepNetwork::None);
         assert_eq!(request.no_cache, NoCache::All);
         assert_eq!(request.ulimits[0].soft, 1);
-        assert!(names(Query::parse("t=A").all("t")).is_err());
+        assert!(parse_tags(Query::parse("t=A").all("t")).is_err());
         for refused in [
             "outputs=%5B%7B%22Type%22%3A%22tar%22%7D%5D",
             "memory=x",

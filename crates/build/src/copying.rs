@@ -146,7 +146,7 @@ impl Build {
             .as_ref()
             .is_some_and(|mode| chmod(mode, 0, false).is_none())
         {
-            let text = "--chmod takes octal digits or symbols, such as 755 or u=rwX,go=rX";
+            let text = "--chmod must be an octal or symbolic mode, such as 755 or u=rwX,go=rX";
             return Err(failed(copy, text, begun));
         }
         let directory = state.settings.text("WorkingDir");

@@ -57,7 +57,7 @@ impl Build {
             .map_err(|error| begun.error(error_chain(&error)))?;
         let held = self.workshop.hold(&image);
         let held =
-            held.ok_or_else(|| begun.error(format!("{name} was removed while it was pulled")))?;
+            held.ok_or_else(|| begun.error(format!("image {name} was removed during the pull")))?;
         let marker = marker(&held);
         if sets_tag && self.workshop.step(&marker).is_none() {
             let kept = self.workshop.keep(&marker, Vec::new(), |_| Ok(())).await;

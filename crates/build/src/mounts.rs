@@ -134,7 +134,7 @@ impl Build {
     ) -> Result<Mounted, BuildError> {
         let mut mounted = Mounted::default();
         let caches = self.caches(&mut mounted, asked).await;
-        let caches = caches.map_err(|error| begun.error(format!("open cache: {error}")))?;
+        let caches = caches.map_err(|error| begun.error(format!("failed to open a cache mount: {error}")))?;
         for one in asked {
             let mount = &one.mount;
             match mount.kind {
@@ -191,7 +191,7 @@ impl Build {
             if mount.required {
                 let id = &mount.id;
                 let text =
-                    format!("secret {id}: not found; give it with --secret id={id},src=FILE");
+                    format!("secret {id}: not found; pass it with --secret id={id},src=FILE");
                 return Err(begun.error(text));
             }
             return Ok(());

@@ -77,7 +77,7 @@ impl Build {
                 Err(error) => self.client.report(Event::Output {
                     step: begun.id,
                     stream: 1,
-                    bytes: format!("no cache from {name}: {error}\n").as_bytes(),
+                    bytes: format!("failed to import the cache from {name}: {error}\n").as_bytes(),
                 }),
             }
         }

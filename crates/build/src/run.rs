@@ -190,7 +190,7 @@ impl Build {
         match self.engine.run_step(step, &output).await {
             Ok(ran) if ran.code == 0 => Ok(ran),
             Ok(ran) if ran.oom_killed => {
-                output(2, b"the program was killed: there was not enough memory\n");
+                output(2, b"the process was killed: out of memory\n");
                 Err(failed(KILLED))
             }
             Ok(ran) => Err(failed(ran.code)),

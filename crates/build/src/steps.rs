@@ -204,7 +204,7 @@ impl Build {
             None => self.engine.tree(&state.lower),
         };
         let tree =
-            tree.map_err(|error| begun.error(format!("open the files of the image: {error}")))?;
+            tree.map_err(|error| begun.error(format!("failed to open the files of the image: {error}")))?;
         Ok(state.files.insert(Arc::new(tree)).clone())
     }
 
@@ -283,7 +283,7 @@ fn is_directory(over: &Tree, path: &str) -> io::Result<bool> {
             Some(status) if status.kind == FileType::Directory => {}
             Some(_) => {
                 let file = String::from_utf8_lossy(&real[..end]);
-                let text = format!("/{file} is a file, and no directory");
+                let text = format!("/{file} is not a directory");
                 return Err(io::Error::new(io::ErrorKind::NotADirectory, text));
             }
         }

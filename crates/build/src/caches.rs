@@ -83,7 +83,9 @@ fn make(images: &ImageStore, name: &Path, mount: &Mount, seed: Option<&Files>) -
         None => scratch.path().to_owned(),
     };
     if made.is_file() {
-        return Err(io::Error::other("the source of a cache mount must be a directory"));
+        return Err(io::Error::other(
+            "the source of a cache mount must be a directory",
+        ));
     }
     fs::create_dir_all(&made)?;
     chown(&made, Some(mount.uid), Some(mount.gid))?;

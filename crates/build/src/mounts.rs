@@ -134,7 +134,8 @@ impl Build {
     ) -> Result<Mounted, BuildError> {
         let mut mounted = Mounted::default();
         let caches = self.caches(&mut mounted, asked).await;
-        let caches = caches.map_err(|error| begun.error(format!("failed to open a cache mount: {error}")))?;
+        let caches = caches
+            .map_err(|error| begun.error(format!("failed to open a cache mount: {error}")))?;
         for one in asked {
             let mount = &one.mount;
             match mount.kind {

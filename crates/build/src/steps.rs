@@ -203,8 +203,9 @@ impl Build {
             Some(earlier) => self.engine.tree_after(earlier, &state.lower),
             None => self.engine.tree(&state.lower),
         };
-        let tree =
-            tree.map_err(|error| begun.error(format!("failed to open the files of the image: {error}")))?;
+        let tree = tree.map_err(|error| {
+            begun.error(format!("failed to open the files of the image: {error}"))
+        })?;
         Ok(state.files.insert(Arc::new(tree)).clone())
     }
 

@@ -6,7 +6,7 @@ use crate::{
     Engine, EngineError,
     blueprint::NetworkMode,
     create::{NetworkRequest, membership},
-    network::{BRIDGE, LocalNetwork, NetworkError},
+    network::{BRIDGE, LocalNetwork, NetworkError, Scope},
     standalone::{Attachment, Membership, Observed, entry::Entry},
 };
 
@@ -25,7 +25,7 @@ impl Engine {
     pub async fn connect(&self, reference: &str, wish: &NetworkRequest) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         wish.check()?;
-        let own = if wish.of_swarm {
+        let own = if wish.scope == Scope::Swarm {
             None
         } else {
             Some(self.network(&wish.network).await?)

@@ -27,7 +27,7 @@ use crate::{
         runtimes::OWN,
     },
     error_chain, names,
-    network::NetworkError,
+    network::{NetworkError, Scope},
     standalone::{Desired, Goal, GoalState, Lookup, Membership, RestartPolicy, Run, entry::Entry},
     volumes::VolumeError,
 };
@@ -108,8 +108,8 @@ pub enum NetworkChoice {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkRequest {
     pub network: String,
-    /// The managers are asked for it, by id or name.
-    pub of_swarm: bool,
+    /// The managers resolve the ID or name of a swarm network.
+    pub scope: Scope,
     /// No such network exists yet. The start looks it up again.
     pub is_missing: bool,
     /// What the client sent, to be shown as it was.
@@ -128,7 +128,7 @@ pub struct NetworkRequest {
 impl NetworkRequest {
     /// Networks of the swarm have addresses of IPv4 alone.
     pub(crate) fn check(&self) -> Result<(), NetworkError> {
-        match self.addr6.filter(|_| self.of_swarm) {
+        match self.addr6.filter(|_| self.scope == Scope::Swarm) {
             None => Ok(()),
             Some(addr) => Err(NetworkError::AddressOutside {
                 network: self.network.clone(),
@@ -329,7 +329,7 @@ impl Engine {
         let mut memberships = Vec::new();
         for (number, wish) in (0..).zip(wishes) {
             wish.check()?;
-            if wish.of_swarm || wish.is_missing {
+            if wish.scope == Scope::Swarm || wish.is_missing {
                 memberships.push(membership(&wish.network, number, wish));
                 continue;
             }
@@ -353,11 +353,12 @@ impl Engine {
 pub(crate) fn membership(network: &str, number: u32, wish: &NetworkRequest) -> Membership {
     Membership {
         network: network.to_owned(),
-        lookup: match (wish.is_missing, wish.of_swarm) {
+        lookup: match (wish.is_missing, wish.scope) {
             (false, _) => Lookup::Done,
-            (true, false) => Lookup::Local,
-            (true, true) => Lookup::LocalOrSwarm,
+            (true, Scope::Local) => Lookup::Local,
+            (true, Scope::Swarm) => Lookup::LocalOrSwarm,
         },
+        scope: Some(wish.scope),
         number,
         addr: wish.addr,
         addr6: wish.addr6,

@@ -275,7 +275,7 @@ impl Inner {
                 .networks
                 .iter()
                 .find(|m| run.place(m) == Some(place))
-                && membership.is_of_swarm()
+                && membership.scope() == crate::network::Scope::Swarm
             {
                 let wish = places::wish(desired, membership, Some(place.addr));
                 self.networks.wish(wish);

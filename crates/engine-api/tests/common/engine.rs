@@ -57,6 +57,7 @@ impl Owner for Running {
         let membership = |attachment: &NetworkAttachment| Membership {
             network: attachment.network.to_string(),
             lookup: Lookup::Done,
+            scope: Some(shoal_engine::network::Scope::Swarm),
             number: 0,
             addr: Some(attachment.addr),
             addr6: None,

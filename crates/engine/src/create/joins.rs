@@ -6,6 +6,7 @@ use super::{NetworkChoice, NewContainer};
 use crate::{
     Engine, EngineError, Inner,
     blueprint::{NetworkMode, Share},
+    network::Scope,
     standalone::{Desired, Lookup},
 };
 
@@ -57,6 +58,7 @@ impl Engine {
             {
                 membership.network.clone_from(&network.id);
                 membership.lookup = Lookup::Done;
+                membership.scope = Some(Scope::Local);
             }
         }
         let blueprint = &mut desired.blueprint;

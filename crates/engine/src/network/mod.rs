@@ -8,6 +8,7 @@ mod defaults;
 mod of_swarm;
 mod options;
 mod pool6;
+mod scope;
 mod state;
 
 use std::{
@@ -31,6 +32,7 @@ use self::{
 pub use self::{
     defaults::{AddressPool, NetworkDefaults},
     pool6::{NewPool6, Pool6},
+    scope::Scope,
 };
 use crate::{
     blueprint::PortBinding,
@@ -40,9 +42,6 @@ use crate::{
 
 /// The network of containers that name none. Its containers do not know each other's names, as in Docker.
 pub const BRIDGE: &str = "bridge";
-
-/// Of a local network's id; those of the swarm's networks are shorter.
-pub(crate) const ID_LENGTH: usize = 64;
 
 /// A network of this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -531,7 +530,7 @@ impl Networks {
             ApplyError::Refused { network, .. }
             | ApplyError::Network { network, .. }
             // Also of those that are to go and do not yet.
-            | ApplyError::PoolExhausted { network, .. } => network.len() != ID_LENGTH,
+            | ApplyError::PoolExhausted { network, .. } => Scope::infer(network) == Scope::Swarm,
             ApplyError::Host { .. } | ApplyError::Closed => true,
         };
         errors.filter(is_of_swarm).collect()
@@ -559,7 +558,7 @@ impl Networks {
         let errors = if self.inner().swarm.is_some() {
             self.datapath.apply(wanted.clone()).await
         } else {
-            let is_of_swarm = |id: &str| id.len() != ID_LENGTH;
+            let is_of_swarm = |id: &str| Scope::infer(id) == Scope::Swarm;
             self.datapath
                 .apply_beside(wanted.clone(), is_of_swarm)
                 .await

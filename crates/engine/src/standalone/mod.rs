@@ -17,7 +17,7 @@ pub use self::{places::Attachment, restart::RestartPolicy};
 use crate::{
     blueprint::{Blueprint, PortBinding},
     container::health::Health,
-    network::ID_LENGTH,
+    network::Scope,
 };
 
 /// A container as its user wants it. Complete: nothing in it has to be looked up later.
@@ -47,6 +47,9 @@ pub struct Membership {
     pub network: String,
     #[serde(default)]
     pub lookup: Lookup,
+    /// `None` in the records of release 0.2.0. Read it with [`Membership::scope`].
+    #[serde(default)]
+    pub scope: Option<Scope>,
     /// Tells the container's networks apart for as long as it lives.
     pub number: u32,
     /// Asked for; else a free one is chosen at each start.
@@ -78,9 +81,12 @@ pub enum Lookup {
 }
 
 impl Membership {
-    /// The managers know the network, and give the address.
-    pub(crate) fn is_of_swarm(&self) -> bool {
-        self.network.len() != ID_LENGTH && self.lookup != Lookup::Local
+    pub fn scope(&self) -> Scope {
+        match (self.scope, self.lookup) {
+            (Some(scope), _) => scope,
+            (None, Lookup::Local) => Scope::Local,
+            (None, Lookup::Done | Lookup::LocalOrSwarm) => Scope::infer(&self.network),
+        }
     }
 }
 

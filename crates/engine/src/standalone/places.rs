@@ -162,6 +162,7 @@ mod tests {
         Membership {
             network: network.to_owned(),
             lookup: crate::standalone::Lookup::Done,
+            scope: None,
             number,
             addr: None,
             addr6: None,
@@ -243,5 +244,21 @@ mod tests {
         assert_eq!(member(&desired, &run, "a").ports, [port]);
         let other = member(&desired, &run, "b");
         assert!(other.ports.is_empty() && other.names.contains(&"web".to_owned()));
+    }
+
+    #[test]
+    fn a_record_without_a_scope_infers_it_from_the_network() {
+        use crate::network::Scope::{Local, Swarm};
+        let local_id = "ab".repeat(32);
+        for (fields, expected) in [
+            (format!(r#""network":"{local_id}""#), Local),
+            (r#""network":"backend""#.to_owned(), Swarm),
+            (r#""network":"backend","lookup":"Local""#.to_owned(), Local),
+            (format!(r#""network":"{local_id}","scope":"Swarm""#), Swarm),
+        ] {
+            let record = format!(r#"{{"number":0,{fields}}}"#);
+            let membership: Membership = serde_json::from_str(&record).unwrap();
+            assert_eq!(membership.scope(), expected, "{record}");
+        }
     }
 }

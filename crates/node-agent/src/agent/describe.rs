@@ -50,6 +50,7 @@ pub(super) fn record(
     let membership = |(number, attachment): (u32, &NetworkAttachment)| Membership {
         network: attachment.network.to_string(),
         lookup: Lookup::Done,
+        scope: Some(shoal_engine::network::Scope::Swarm),
         number,
         addr: Some(attachment.addr),
         addr6: None,

@@ -58,7 +58,7 @@ pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<
             &endpoint.driver_opts.unwrap_or_default(),
             &field("DriverOpts"),
         )?,
-        of_swarm: false,
+        scope: shoal_engine::network::Scope::Local,
         is_missing: false,
         request,
         addr: address(&ipam, "IPv4Address", &field)?,

@@ -9,7 +9,7 @@ use crate::{
     container::{StepError, make},
     error_chain,
     events::EventKind,
-    network::{BRIDGE, NetworkError},
+    network::{BRIDGE, NetworkError, Scope},
     standalone::{Attachment, Desired, Membership, etc, places},
 };
 
@@ -23,7 +23,7 @@ impl Worker {
 
     async fn request_swarm_addresses(&mut self, desired: &Desired) -> Result<(), NetworkError> {
         let missing = places::missing(desired, &self.run).into_iter();
-        let of_swarm = missing.filter(|membership| membership.is_of_swarm());
+        let of_swarm = missing.filter(|membership| membership.scope() == Scope::Swarm);
         let of_swarm: Vec<Membership> = of_swarm.cloned().collect();
         let engine = self.engine.clone();
         let networks = &engine.networks;

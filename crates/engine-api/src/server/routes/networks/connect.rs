@@ -2,7 +2,10 @@
 
 use axum::extract::{Path, State};
 use http::StatusCode;
-use shoal_engine::{NetworkRequest, network::BRIDGE};
+use shoal_engine::{
+    NetworkRequest,
+    network::{BRIDGE, Scope},
+};
 
 use super::node::is_bridge;
 use crate::{
@@ -75,7 +78,7 @@ pub(crate) async fn locate(engine: &Engine, wish: &mut NetworkRequest) -> ApiRes
     if !matches!(engine.local.swarm(), SwarmState::Active(_)) {
         return Err(ApiError::not_found("network", &wish.network));
     }
-    wish.of_swarm = true;
+    wish.scope = Scope::Swarm;
     // A worker does not know every network. It asks the managers when the container starts.
     let Some(control) = engine.local.control() else {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Request bodies and JSON answers.
+//! Request bodies and JSON responses.
 
 use axum::{
     body::Body,
@@ -15,10 +15,10 @@ use crate::wire::json;
 
 pub(crate) type BoxReader = std::pin::Pin<Box<dyn tokio::io::AsyncRead + Send>>;
 
-/// The largest body that is read into memory: a config of 1000 KiB in base64, and some room.
+/// The largest body that is buffered: enough for a config of 1000 KiB in base64.
 pub(crate) const BODY_LIMIT: usize = 4 << 20;
 
-/// A JSON body. Docker takes a body without a type only when it is empty.
+/// A JSON body. As in Docker, the content type may be missing only if the body is empty.
 pub(crate) struct Json<T>(pub(crate) T);
 
 impl<T: DeserializeOwned, S: Sync> FromRequest<S> for Json<T> {
@@ -64,7 +64,7 @@ pub(crate) async fn read(body: Body) -> Result<bytes::Bytes, ApiError> {
             format!("the body is larger than {BODY_LIMIT} bytes"),
         )),
         Err(error) => Err(ApiError::bad_request(format!(
-            "could not read the body: {error}"
+            "failed to read the request body: {error}"
         ))),
     }
 }
@@ -82,7 +82,7 @@ fn check_type(headers: &HeaderMap) -> Result<(), ApiError> {
     )))
 }
 
-/// A body that is read as it arrives: an archive.
+/// Returns a reader that streams the body, such as an archive.
 pub(crate) fn reader(body: Body) -> BoxReader {
     let pieces =
         futures_util::TryStreamExt::map_err(body.into_data_stream(), std::io::Error::other);

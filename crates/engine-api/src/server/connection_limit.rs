@@ -1,5 +1,4 @@
-//! Who is connected, and who goes first when there are too many: idle connections must not take the descriptors that the
-//! daemon's own work needs.
+//! Limits the connections of a listener, so that idle clients cannot use up the daemon's file descriptors.
 
 use std::{
     pin::Pin,
@@ -18,42 +17,41 @@ use rustix::process::{Resource, getrlimit};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Open connections of one listener, beyond which the one that was idle for the longest is closed; fewer where the process may
-/// open few files.
-const MOST: usize = 1024;
+/// The most open connections of one listener. The limit is lower if the process may open few files.
+const CONNECTIONS_MAX: usize = 1024;
 
 /// One connection.
 #[derive(Debug)]
-pub(super) struct Guest {
-    came: Instant,
-    /// Requests that are not answered yet, to the last byte.
+pub(super) struct Connection {
+    accepted: Instant,
+    /// The number of requests whose response is not completely sent.
     requests: AtomicUsize,
-    /// When the last one was, in microseconds since it came.
+    /// When the last request finished, in microseconds since the connection was accepted.
     answered: AtomicU64,
-    /// Asks it to go.
-    pub(super) leave: CancellationToken,
+    /// Cancelled to close the connection.
+    pub(super) close: CancellationToken,
 }
 
-impl Guest {
+impl Connection {
     fn idle_since(&self) -> Option<Instant> {
         let is_idle = self.requests.load(Ordering::Relaxed) == 0;
         let answered = std::time::Duration::from_micros(self.answered.load(Ordering::Relaxed));
-        is_idle.then_some(self.came + answered)
+        is_idle.then_some(self.accepted + answered)
     }
 
-    /// Notes a request that lasts as long as what this returns.
+    /// Counts a request as active until the returned guard is dropped.
     pub(super) fn request(self: &Arc<Self>) -> Request {
         self.requests.fetch_add(1, Ordering::Relaxed);
         Request(Arc::clone(self))
     }
 }
 
-/// A request that is being answered.
+/// An active request.
 #[derive(Debug)]
-pub(super) struct Request(Arc<Guest>);
+pub(super) struct Request(Arc<Connection>);
 
 impl Request {
-    /// The answer, whose end is the end of the request.
+    /// Keeps the request active until the response's body ends.
     pub(super) fn until_answered(self, response: Response<Body>) -> Response<Body> {
         response.map(|body| {
             Body::new(Answer {
@@ -66,7 +64,7 @@ impl Request {
 
 impl Drop for Request {
     fn drop(&mut self) {
-        let now = u64::try_from(self.0.came.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let now = u64::try_from(self.0.accepted.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.0.answered.store(now, Ordering::Relaxed);
         self.0.requests.fetch_sub(1, Ordering::Relaxed);
     }
@@ -99,46 +97,46 @@ impl http_body::Body for Answer {
 
 /// All connections of one listener.
 #[derive(Debug)]
-pub(super) struct Guests {
-    most: usize,
-    all: Vec<Arc<Guest>>,
+pub(super) struct Connections {
+    limit: usize,
+    all: Vec<Arc<Connection>>,
 }
 
-impl Guests {
+impl Connections {
     pub(super) fn new() -> Self {
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let files = usize::try_from(files).unwrap_or(usize::MAX);
         Self {
-            most: (files / 4).clamp(1, MOST),
+            limit: (files / 4).clamp(1, CONNECTIONS_MAX),
             all: Vec::new(),
         }
     }
 
-    /// Takes one in. When there are too many, the one that was idle for the longest is asked to go; while all are busy, they
-    /// all stay.
-    pub(super) fn welcome(&mut self) -> Arc<Guest> {
-        if self.all.len() >= self.most {
-            // Those that have gone are only known here.
-            self.all
-                .retain(|guest| Arc::strong_count(guest) > 1 && !guest.leave.is_cancelled());
+    /// Registers a connection. Above the limit, closes the connection that has been idle longest, if any is idle.
+    pub(super) fn register(&mut self) -> Arc<Connection> {
+        if self.all.len() >= self.limit {
+            // Closed connections are referenced only from this list.
+            self.all.retain(|connection| {
+                Arc::strong_count(connection) > 1 && !connection.close.is_cancelled()
+            });
         }
-        if self.all.len() >= self.most {
+        if self.all.len() >= self.limit {
             let idle = self
                 .all
                 .iter()
-                .filter_map(|guest| Some((guest.idle_since()?, guest)));
+                .filter_map(|connection| Some((connection.idle_since()?, connection)));
             if let Some((_, idlest)) = idle.min_by_key(|(since, _)| *since) {
-                idlest.leave.cancel();
+                idlest.close.cancel();
             }
         }
-        let guest = Arc::new(Guest {
-            came: Instant::now(),
+        let connection = Arc::new(Connection {
+            accepted: Instant::now(),
             requests: AtomicUsize::new(0),
             answered: AtomicU64::new(0),
-            leave: CancellationToken::new(),
+            close: CancellationToken::new(),
         });
-        self.all.push(Arc::clone(&guest));
-        guest
+        self.all.push(Arc::clone(&connection));
+        connection
     }
 }
 
@@ -152,22 +150,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn of_too_many_the_idlest_goes_and_nobody_who_is_busy() {
-        let mut guests = Guests {
-            most: 3,
+        let mut connections = Connections {
+            limit: 3,
             all: Vec::new(),
         };
         let mut come = async || {
             advance(Duration::from_secs(1)).await;
-            guests.welcome()
+            connections.register()
         };
         let (busy, second, third) = (come().await, come().await, come().await);
         let request = busy.request();
-        // The second was idle for longer until it asked for something.
+        // The second connection was idle longest, until it sent a request.
         advance(Duration::from_secs(1)).await;
         drop(second.request());
         let fourth = come().await;
-        assert!(third.leave.is_cancelled(), "{guests:?}");
-        assert!(!busy.leave.is_cancelled() && !second.leave.is_cancelled());
+        assert!(third.close.is_cancelled(), "{connections:?}");
+        assert!(!busy.close.is_cancelled() && !second.close.is_cancelled());
         drop(third);
         let answer = request.until_answered(Response::new(Body::from("x")));
         assert_eq!(http_body::Body::size_hint(answer.body()).exact(), Some(1));
@@ -175,7 +173,7 @@ mod tests {
         drop(answer);
         assert!(busy.idle_since().is_some());
         drop((busy, second, fourth));
-        assert!(!guests.welcome().leave.is_cancelled());
-        assert_eq!(guests.all.len(), 1);
+        assert!(!connections.register().close.is_cancelled());
+        assert_eq!(connections.all.len(), 1);
     }
 }

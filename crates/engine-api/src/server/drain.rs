@@ -1,4 +1,4 @@
-//! The rest of a body that nobody reads.
+//! Drains request bodies that a handler does not read.
 
 use std::{
     pin::Pin,
@@ -11,12 +11,12 @@ use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 use tokio::time::{Duration, timeout};
 
-/// How much of it is read, and for how long: after that the client is cut off.
+/// The limits on draining. Beyond them the connection is closed.
 const LIMIT: usize = 64 << 20;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A body of which the rest is read and forgotten when it is dropped: a client that still sends would take the end of
-/// the connection for a broken one, and never see the answer.
+/// A body that is drained when it is dropped. Otherwise a client that is still sending would see a broken connection instead of
+/// the response.
 pub(super) struct Drained(Option<Body>);
 
 impl Drained {
@@ -66,7 +66,7 @@ impl Drop for Drained {
             }
         };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(timeout(PATIENCE, rest));
+            runtime.spawn(timeout(TIMEOUT, rest));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Events as clients ask for them: of the swarm's objects, read off its commits, and of the node's containers, images
-//! and volumes (moby `daemon/cluster/noderunner.go`, `daemon/events.go`).
+//! `GET /events`: swarm events, derived from commits, and the events of this node's containers, images and volumes (moby
+//! `daemon/cluster/noderunner.go`, `daemon/events.go`).
 
 use std::sync::Arc;
 
@@ -46,8 +46,8 @@ const FILTERS: &[&str] = &[
     "builder",
 ];
 
-/// The kept ones since `since`, and all that follow until `until`; an end that has passed leaves the kept ones. With an end
-/// alone, all that are kept come first, as in Docker; with neither time none.
+/// Streams the stored events from `since`, then new events until `until`. As in Docker, `until` alone includes all stored events,
+/// and a request with neither includes none.
 pub(crate) async fn events(
     State(engine): State<Engine>,
     version: Option<Extension<ApiVersion>>,
@@ -69,9 +69,9 @@ pub(crate) async fn events(
     engine.journal.catch_up().await;
     let nothing = end.map_or(Timestamp(i64::MAX), |_| Timestamp::EPOCH);
     let (past, live) = engine.journal.read(since.unwrap_or(nothing));
-    // What a slow reader missed is gone for good, as in Docker.
+    // Events that a slow reader missed are lost, as in Docker.
     let live = BroadcastStream::new(live).filter_map(|event| future::ready(event.ok()));
-    // Nothing may happen for hours, and the client is told at once that it is being served.
+    // The response head is sent at once, because the first event may be hours away.
     let events = stream::iter(past)
         .chain(live.chain(stream::pending()).take_until(deadline(end)))
         .filter(move |event| future::ready(in_time(event, end) && wanted(&filters, event)))
@@ -109,7 +109,7 @@ fn wanted(filters: &Filters, event: &Event) -> bool {
                         .is_some_and(|name| name.starts_with(wanted)))
         })
     };
-    // `exec_create: cmd` is asked for as `exec_create`.
+    // The filter `exec_create` matches `exec_create: cmd`.
     let action = event.action.split(':').next().unwrap_or_default();
     filters.exact("type", &event.kind)
         && filters.any("event", |wanted| wanted == action || wanted == event.action)
@@ -130,7 +130,7 @@ fn wanted(filters: &Filters, event: &Event) -> bool {
         .iter()
         .all(|kind| of_kind(kind))
         && filters.any("image", |wanted| {
-            // Containers are found by their image, too.
+            // The image filter also matches containers.
             let name = if event.kind == "image" {
                 "name"
             } else {
@@ -186,7 +186,7 @@ fn message(
     }
 }
 
-/// The events of one commit. Tasks and the cluster itself have none, as in Docker.
+/// Returns the events of one commit. As in Docker, tasks and the cluster object have none.
 pub(super) fn of_change(change: &Change) -> Vec<Event> {
     change
         .objects
@@ -205,7 +205,7 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
             let node = after.as_ref().or(before.as_ref())?;
             let action = action(before.is_some(), after.is_some());
             let changed = node_changes(before.as_deref(), after.as_deref());
-            // Heartbeats and descriptions are no events.
+            // Heartbeats and node descriptions produce no events.
             if action == "update"
                 && changed.is_empty()
                 && same_node_spec(before.as_deref(), after.as_deref())
@@ -239,7 +239,7 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
     }
 }
 
-/// What its users call a node.
+/// Returns the name that users know a node by.
 fn name_of(node: &Node) -> &str {
     if node.spec.name.is_empty() {
         &node.description.hostname
@@ -248,7 +248,7 @@ fn name_of(node: &Node) -> &str {
     }
 }
 
-/// One event for each of the two nodes. One that has left the swarm has none.
+/// Returns one event each for the old and the new leader, unless it has left the swarm.
 pub(super) fn leader_changed(
     state: &shoal_manager::State,
     before: &NodeId,
@@ -292,7 +292,7 @@ fn same_node_spec(before: Option<&Node>, after: Option<&Node>) -> bool {
     before.map(|n| &n.spec) == after.map(|n| &n.spec)
 }
 
-/// `x.new` and `x.old` of what differs.
+/// Adds `x.new` and `x.old` for a value that changed.
 fn pair(out: &mut Map, name: &str, old: &str, new: &str) {
     if old != new {
         out.insert(format!("{name}.new"), new.to_owned());

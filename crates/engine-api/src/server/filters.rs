@@ -11,7 +11,7 @@ use super::{
     query::moment,
 };
 
-/// Values by key. Values of one key are alternatives, keys narrow each other down.
+/// Filter values by key. An object must match every key, and any one value of a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Filters(BTreeMap<String, Vec<String>>);
 
@@ -28,7 +28,7 @@ impl Filters {
         let mut filters = BTreeMap::new();
         for (key, values) in object {
             if !known.contains(&key.as_str()) {
-                // Those with a line in front are between Docker's client and the daemon.
+                // Keys with a leading underscore are internal to Docker's client and daemon.
                 let shown: Vec<_> = known
                     .iter()
                     .copied()
@@ -62,7 +62,7 @@ impl Filters {
         self.0.get(key).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether no value of `key` was given, or `matches` one.
+    /// Whether `key` has no value, or one for which `matches` is true.
     pub(crate) fn any(&self, key: &str, matches: impl Fn(&str) -> bool) -> bool {
         self.0
             .get(key)
@@ -73,13 +73,13 @@ impl Filters {
         self.any(key, |wanted| wanted == value)
     }
 
-    /// Swarm's rule for names and ids; names without regard to case.
+    /// Swarm's prefix match for names and IDs. Names are case-insensitive.
     pub(crate) fn prefix(&self, key: &str, value: &str) -> bool {
         let value = value.to_lowercase();
         self.any(key, |wanted| value.starts_with(&wanted.to_lowercase()))
     }
 
-    /// `name` or `name=value`, all of which must hold.
+    /// Whether all `name` or `name=value` filters match.
     pub(crate) fn labels(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
         self.get(key)
             .iter()
@@ -89,12 +89,12 @@ impl Filters {
             })
     }
 
-    /// Whether the labels are those that `key` is to leave alone.
+    /// Whether the negative label filter `key` excludes these labels.
     pub(crate) fn spares(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
         !self.get(key).is_empty() && self.labels(key, labels)
     }
 
-    /// The one time of `until`: seconds since the epoch, a date, or how long before `now` (`24h`, `1h30m`).
+    /// Returns the single `until` value: seconds since the epoch, a date, or a duration before `now` (`24h`, `1h30m`).
     pub(crate) fn until(&self, now: Timestamp) -> ApiResult<Option<Timestamp>> {
         if self.get("until").len() > 1 {
             return Err(ApiError::bad_request(
@@ -128,7 +128,7 @@ impl Filters {
         Ok(times.collect::<ApiResult<Vec<_>>>()?.into_iter().min())
     }
 
-    /// The one boolean of `key`; `None` when it was not given.
+    /// Returns the single boolean value of `key`, if it is present.
     pub(crate) fn flag(&self, key: &str) -> ApiResult<Option<bool>> {
         let values = self.get(key);
         let parse = |value: &String| match value.to_ascii_lowercase().as_str() {
@@ -145,7 +145,7 @@ impl Filters {
         }
     }
 
-    /// Refuses a value of `key` that is none of `allowed`.
+    /// Rejects a value of `key` that is not in `allowed`.
     pub(crate) fn one_of(&self, key: &str, allowed: &[&str]) -> ApiResult<()> {
         match self
             .get(key)
@@ -160,7 +160,7 @@ impl Filters {
         }
     }
 
-    /// Refuses a key that Docker knows and Shoal does not act on.
+    /// Rejects keys that Docker supports and Shoal does not.
     pub(crate) fn without(&self, keys: &[&str]) -> ApiResult<()> {
         match keys.iter().find(|key| !self.get(key).is_empty()) {
             None => Ok(()),
@@ -169,7 +169,7 @@ impl Filters {
     }
 }
 
-/// Docker's rule for names in lists: the name itself, or a regular expression that is found in it.
+/// Docker's name match: the exact name, or a regular expression that matches part of it.
 pub(crate) fn matches(pattern: &str, name: &str) -> bool {
     let found = || regex::Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(name));
     pattern == name || found()

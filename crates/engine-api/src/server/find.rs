@@ -37,7 +37,7 @@ pub(crate) fn node<'a>(state: &'a State, reference: &str) -> ApiResult<&'a Arc<N
     match named[..] {
         [] => by_prefix("node", state.nodes(), |n| n.id, reference),
         [found] => Ok(found),
-        // Host names, unlike other names, need not be unique: a node that has left and joined again is there twice.
+        // Hostnames need not be unique: a node that left and joined again is listed twice.
         _ => {
             let shown = named
                 .iter()
@@ -71,7 +71,7 @@ pub(crate) fn named<'a, K: NamedKind>(
     }
 }
 
-/// A network that every node has of its own: by name, by id, or by as much of the id as lists show.
+/// Finds a built-in local network by name, ID or short ID.
 pub(crate) fn own_network(reference: &str) -> Option<wire::NetworkInspect> {
     const SHOWN: usize = 12;
     let is_it = |network: &wire::NetworkInspect| {
@@ -81,7 +81,7 @@ pub(crate) fn own_network(reference: &str) -> Option<wire::NetworkInspect> {
     convert::own_networks().into_iter().find(is_it)
 }
 
-/// Docker's network that is none, asked for as one of the swarm's.
+/// The error for using the network `none` as a swarm network.
 pub(crate) fn no_network_at_all() -> ApiError {
     let message = "network none not found: a container without a network cannot be made; use one that is internal";
     ApiError::new(http::StatusCode::NOT_FOUND, message)

@@ -1,10 +1,10 @@
-//! A connection's first request line, as people type it with curl: `/containers/json?filters={"name":["web"]}`.
+//! Adapts the first request of a connection to what hyper accepts, such as curl's `/containers/json?filters={"name":["web"]}`.
 //!
-//! Docker takes quotes and angle brackets in a URL as they are; hyper does not, and answers a line that it cannot read with a status
-//! and not a word. So those characters are encoded before hyper sees them, and its empty answer to anything else gets a sentence.
+//! Docker accepts unescaped quotes and angle brackets in a URL, and hyper does not. They are escaped before hyper reads them, and
+//! hyper's empty response to any other malformed request is given an error message.
 //!
-//! Docker also takes a connection over for a container's streams when the client does not ask for it by `Upgrade`, as old clients
-//! and simple ones do not. hyper wants that header, so it gets one, and the client gets the answer that it knows: 200.
+//! Docker also hijacks a connection for a container's streams when an old or simple client sends no `Upgrade` header. hyper
+//! requires the header, so it is added, and the client gets the 200 response that it expects.
 
 use std::{
     io::{self, IoSlice},
@@ -18,19 +18,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::wire::{ErrorBody, json};
 
 const PIECE: usize = 4096;
-/// A longer head is handed on as it is.
+/// A longer request head is passed on unchanged.
 const HEAD_MAX: usize = 64 << 10;
 const UPGRADE: &[u8] = b"Connection: Upgrade\r\nUpgrade: tcp\r\n";
 
 pub(super) struct FirstLine<Io> {
     io: Io,
-    /// What was read and is not handed on yet; `None` once the line is over and all of it handed on.
+    /// Bytes that were read and not yet passed on. `None` once the first line has been passed on.
     read: Option<Read>,
-    /// Whether nothing was answered yet.
+    /// Whether no response has been written yet.
     is_silent: bool,
-    /// Whether the upgrade was asked for here, not by the client.
+    /// Whether the `Upgrade` header was added here.
     is_upgraded: bool,
-    /// What is to be written before anything else.
+    /// Bytes to write before anything else.
     answer: Vec<u8>,
 }
 
@@ -38,9 +38,9 @@ pub(super) struct FirstLine<Io> {
 struct Read {
     bytes: Vec<u8>,
     is_over: bool,
-    /// The whole head is needed before any of it is handed on.
+    /// The whole head must be read before any of it is passed on.
     is_held: bool,
-    /// The client gets streams without having asked for an upgrade.
+    /// The client gets streams without having requested an upgrade.
     is_upgraded: bool,
 }
 
@@ -55,15 +55,15 @@ impl<Io> FirstLine<Io> {
         }
     }
 
-    /// What was read and not handed on, what is still to be written, and the connection.
+    /// Returns the buffered input, the pending output and the connection.
     pub(super) fn into_parts(self) -> (Bytes, Bytes, Io) {
         let read = self.read.unwrap_or_default();
         (read.bytes.into(), self.answer.into(), self.io)
     }
 
-    /// Whether `head` is hyper's refusal of what it cannot read, in whose place the client gets another.
+    /// Whether `head` is hyper's response to a malformed request, which is replaced.
     fn is_replaced(&mut self, head: &[u8]) -> bool {
-        // An interim answer is none yet.
+        // An interim (1xx) response does not count.
         if head.starts_with(b"HTTP/1.1 100 ") || !std::mem::take(&mut self.is_silent) {
             return false;
         }
@@ -91,7 +91,7 @@ impl<Io> FirstLine<Io> {
     }
 }
 
-/// Answers of the API itself are never empty when they refuse something.
+/// The API's own error responses always have a body.
 fn is_empty_refusal(head: &[u8]) -> bool {
     let head = head.to_ascii_lowercase();
     head.starts_with(b"http/1.1 400 ")
@@ -128,7 +128,7 @@ impl Read {
         }
     }
 
-    /// Once the head is whole, has it ask for an upgrade.
+    /// Adds an upgrade request once the head is complete.
     fn look_at_head(&mut self) {
         let Some(end) = self.bytes.windows(4).position(|part| part == b"\r\n\r\n") else {
             let is_over = self.bytes.windows(2).any(|part| part == b"\n\n");

@@ -1,4 +1,4 @@
-//! Connections that stop being HTTP: the client's bytes go to a container, and the container's come back.
+//! Hijacked connections, which carry a container's input and output instead of HTTP.
 
 use std::{
     io,
@@ -25,7 +25,7 @@ const RAW: HeaderValue = HeaderValue::from_static("application/vnd.docker.raw-st
 const MULTIPLEXED: HeaderValue =
     HeaderValue::from_static("application/vnd.docker.multiplexed-stream");
 
-/// How much is read at once.
+/// The size of a read buffer.
 pub(crate) const PIECE: usize = 64 << 10;
 
 pub(crate) type Client = BoxDuplex;
@@ -42,8 +42,8 @@ impl Shared {
         Self(Arc::new(Mutex::new(client)))
     }
 
-    /// Resolves when the client has closed its connection. The end of its input does not tell: it may have closed only that
-    /// direction. An empty write fails only if it has closed both.
+    /// Resolves when the client has closed its connection. End of input is not enough, because the client may have closed only
+    /// that direction. An empty write fails only if both are closed.
     pub(crate) async fn closed(mut self) {
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
@@ -87,8 +87,7 @@ impl AsyncWrite for Shared {
     }
 }
 
-/// Answers that the connection is the streams' from now on, and has `serve` go on with it. `None`: the client did not ask
-/// for that.
+/// Responds with 101 and passes the connection to `serve`. Returns `None` if the client did not request an upgrade.
 pub(crate) fn hijack<F>(
     request: &mut Request<Body>,
     is_framed: bool,
@@ -102,8 +101,8 @@ where
     tokio::spawn(async move {
         match upgrade.await {
             Ok(upgraded) => serve(taken(upgraded).await).await,
-            // It went away before it had the answer.
-            Err(error) => tracing::debug!(%error, "connection not taken over"),
+            // The client disconnected before the response.
+            Err(error) => tracing::debug!(%error, "failed to hijack an API connection"),
         }
     });
     let headers = HeaderMap::from_iter([
@@ -118,8 +117,7 @@ pub(crate) fn kind(is_framed: bool) -> HeaderValue {
     if is_framed { MULTIPLEXED } else { RAW }
 }
 
-/// Brings what a client writes to a container, until either has no more. `true`: the client typed the keys by which it
-/// detaches.
+/// Copies a client's input to a container until either side closes. Returns `true` if the client typed the detach keys.
 pub(crate) async fn feed(
     mut client: impl AsyncRead + Unpin,
     mut input: impl AsyncWrite + Unpin,
@@ -142,7 +140,7 @@ pub(crate) async fn feed(
     }
 }
 
-/// Brings what a container writes to a client, in pieces as large as its pipes hold.
+/// Copies a container's output to a client, in chunks as large as a pipe's buffer.
 pub(crate) async fn pour(
     mut output: impl AsyncRead + Unpin,
     mut client: impl AsyncWrite + Unpin,
@@ -158,7 +156,7 @@ pub(crate) async fn pour(
     }
 }
 
-/// Writes the output of two pipes as frames, each piece as it comes.
+/// Writes the output of two pipes as frames, without buffering.
 pub(crate) async fn multiplex(
     stdout: Option<impl AsyncRead + Unpin>,
     stderr: Option<impl AsyncRead + Unpin>,
@@ -186,7 +184,7 @@ pub(crate) async fn multiplex(
     Ok(())
 }
 
-/// One piece of output as Docker's multiplexed streams have it.
+/// Encodes one frame of Docker's multiplexed stream format.
 pub(crate) fn frame(stream: u8, bytes: &[u8]) -> Vec<u8> {
     let length = u32::try_from(bytes.len()).expect("a piece is small");
     let mut frame = Vec::with_capacity(8 + bytes.len());

@@ -1,8 +1,7 @@
-//! What has happened, as the node saw it: the newest events, and those to come.
+//! Stores the node's recent events and broadcasts new ones.
 //!
-//! Events of the swarm come from its commits, those of containers from the node's worker half as it brings them about,
-//! those of images and volumes also from the requests that this API answered. Nothing from before the daemon began is
-//! among them: it was told then.
+//! Swarm events come from commits, container events from the engine, and image and volume events also from API requests. Events
+//! from before the daemon started are not included.
 
 use std::{
     collections::VecDeque,
@@ -24,22 +23,22 @@ use crate::{
     wire::Event,
 };
 
-/// Events that are kept, and how far a reader may fall behind (moby `daemon/events`).
+/// The number of stored events, and how far a reader may fall behind (moby `daemon/events`).
 const KEPT: usize = 256;
 const BEHIND: usize = 1024;
 
-/// How often a node that manages no swarm looks whether it does now.
+/// How often a node that is not a manager checks whether it has become one.
 const SWARM_PERIOD: Duration = Duration::from_secs(5);
 
 pub(crate) struct Journal {
     kept: Mutex<VecDeque<Arc<Event>>>,
     live: broadcast::Sender<Arc<Event>>,
-    /// Asks the recorder to be up to date, and is answered when it is.
+    /// Asks the recorder to catch up. It replies when it has.
     asked: mpsc::Sender<oneshot::Sender<()>>,
 }
 
 impl Journal {
-    /// Starts to record what happens to `local`, for as long as it lives.
+    /// Starts recording the events of `local` until it is dropped.
     pub(super) fn start(
         local: &Arc<dyn LocalEngine>,
         events: BoxStream<'static, Event>,
@@ -62,16 +61,16 @@ impl Journal {
         journal
     }
 
-    /// Done when everything that has been committed so far is seen.
+    /// Waits until the events of all earlier commits are recorded.
     pub(super) async fn catch_up(&self) {
         let (done, answer) = oneshot::channel();
         if self.asked.send(done).await.is_ok() {
-            // A recorder that has ended has nothing to record any more.
+            // A recorder that has stopped has nothing left to record.
             let _ = answer.await;
         }
     }
 
-    /// The kept events since then, and all that follow.
+    /// Returns the stored events from the given time, and a receiver for new ones.
     pub(super) fn read(
         &self,
         since: Timestamp,
@@ -88,16 +87,16 @@ impl Journal {
             kept.pop_front();
         }
         kept.push_back(event.clone());
-        // Nobody may be listening.
+        // There may be no subscriber.
         let _ = self.live.send(event);
     }
 
-    /// What a pruning of `kind` gave back, in bytes.
+    /// Records that pruning objects of `kind` freed `reclaimed` bytes.
     pub(super) fn note_pruned(&self, kind: &'static str, reclaimed: u64) {
         self.note(kind, "prune", "", [("reclaimed", &reclaimed.to_string())]);
     }
 
-    /// An event of an image or a volume, now.
+    /// Records an event with the current time.
     pub(super) fn note<const N: usize>(
         &self,
         kind: &'static str,
@@ -132,10 +131,10 @@ impl shoal_buildkit::server::Events for Journal {
 struct Recorder {
     local: Weak<dyn LocalEngine>,
     journal: Weak<Journal>,
-    /// A manager that starts applies commits again, which are no news.
+    /// A manager that starts replays its commits, which must not produce events.
     began: Timestamp,
     swarm: Option<Changes>,
-    /// Wakes when somebody else may lead the swarm.
+    /// Wakes when the leader may have changed.
     leadership: BoxStream<'static, ()>,
     leader: Option<NodeId>,
 }
@@ -146,12 +145,12 @@ impl Recorder {
         local: BoxStream<'static, Event>,
         mut asks: mpsc::Receiver<oneshot::Sender<()>>,
     ) {
-        // A stream that has ended must not wake anybody again.
+        // A stream that has ended must not wake the loop again.
         let mut local = local.chain(stream::pending());
         loop {
             self.follow_swarm();
-            // Each arm may be dropped at its await: nothing is taken from a stream before it is ready. What happened comes
-            // first, so that whoever asks is answered after it.
+            // Cancel-safe: an item is taken from a stream only when it is ready. Events come first, so that a catch-up request is
+            // answered after them.
             tokio::select! {
                 biased;
                 change = next(&mut self.swarm) => match change {
@@ -167,7 +166,7 @@ impl Recorder {
                 Some(()) = self.leadership.next() => self.look_who_leads(),
                 ask = asks.recv() => {
                     let Some(done) = ask else { return };
-                    // Whoever asked may be gone.
+                    // The requester may have gone away.
                     let _ = done.send(());
                 }
                 () = sleep(SWARM_PERIOD), if self.swarm.is_none() => {}
@@ -184,7 +183,7 @@ impl Recorder {
         }
     }
 
-    /// Begins to listen to the swarm that the node manages, when it does.
+    /// Subscribes to the swarm's changes if the node is a manager.
     fn follow_swarm(&mut self) {
         if self.swarm.is_none()
             && let Some(local) = self.local.upgrade()
@@ -196,7 +195,7 @@ impl Recorder {
         }
     }
 
-    /// The first leader that is known is no event.
+    /// The first known leader produces no event.
     fn look_who_leads(&mut self) {
         let Some(local) = self.local.upgrade() else {
             return;

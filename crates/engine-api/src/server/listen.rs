@@ -18,14 +18,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Api,
-    connection_limit::{Guest, Guests},
+    connection_limit::{Connection, Connections},
     first_line::FirstLine,
 };
 
-/// After an accept failed for want of descriptors or memory: long enough for some to be freed.
+/// The delay after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Where connections come from.
+/// A source of connections.
 pub trait Listener: Send + 'static {
     type Io: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
@@ -51,26 +51,25 @@ impl Listener for TcpListener {
     }
 }
 
-/// Serves `api` to whoever connects, HTTP/1.1 or HTTP/2 without TLS, until `stop`; connections
-/// that are open then are closed.
+/// Serves `api` over HTTP/1.1 or cleartext HTTP/2 until `stop` is cancelled, then closes the open connections.
 pub async fn serve<L: Listener>(mut listener: L, api: Api, stop: CancellationToken) {
     let mut connections = JoinSet::new();
-    let mut guests = Guests::new();
+    let mut tracked = Connections::new();
     loop {
-        // Cancel-safe: accepting takes a connection only when it returns one, joining likewise.
+        // Cancel-safe: both `accept` and `join_next` consume an item only when they return it.
         tokio::select! {
             () = stop.cancelled() => break,
             accepted = listener.accept() => match accepted {
                 Ok(io) => {
-                    let guest = guests.welcome();
-                    let (api, stop, leave) = (api.clone(), stop.clone(), guest.leave.clone());
+                    let slot = tracked.register();
+                    let (api, stop, close) = (api.clone(), stop.clone(), slot.close.clone());
                     connections.spawn(async move {
-                        // Nothing is being answered when it is asked to go.
-                        leave.run_until_cancelled(connection(io, api, stop, Some(guest))).await;
+                        // Only idle connections are cancelled.
+                        close.run_until_cancelled(connection(io, api, stop, Some(slot))).await;
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(error = %error, "could not accept a connection to the API");
+                    tracing::warn!(error = %error, "failed to accept an API connection");
                     sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -80,8 +79,7 @@ pub async fn serve<L: Listener>(mut listener: L, api: Api, stop: CancellationTok
     while connections.join_next().await.is_some() {}
 }
 
-/// Serves `api` to one peer, HTTP/1.1 or HTTP/2 without TLS, until it has gone away. Dropping this
-/// closes the connection.
+/// Serves `api` on one connection until the peer closes it. Dropping the future closes the connection.
 pub async fn serve_stream<Io>(api: Api, stream: Io)
 where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -89,14 +87,14 @@ where
     connection(stream, api, CancellationToken::new(), None).await;
 }
 
-async fn connection<Io>(io: Io, api: Api, stop: CancellationToken, guest: Option<Arc<Guest>>)
+async fn connection<Io>(io: Io, api: Api, stop: CancellationToken, slot: Option<Arc<Connection>>)
 where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let builder = Builder::new(TokioExecutor::new());
     let service = service_fn(move |request: http::Request<_>| {
         let api = api.clone();
-        let noted = guest.as_ref().map(Guest::request);
+        let noted = slot.as_ref().map(Connection::request);
         async move {
             let answer = api.answer(request.map(Body::new)).await;
             Ok::<_, Infallible>(match noted {
@@ -113,11 +111,11 @@ where
     tokio::select! {
         ended = connection.as_mut() => {
             if let Err(error) = ended {
-                // A client that hangs up in the middle of a stream is no fault of anybody's.
-                tracing::debug!(error, "connection to the API ended early");
+                // Clients routinely disconnect in the middle of a stream.
+                tracing::debug!(error, "an API connection closed early");
             }
         }
-        // Streams have no end of their own, so that waiting for them would be for ever.
+        // Streams may never end, so shutdown does not wait for them.
         () = stop.cancelled() => {}
     }
 }

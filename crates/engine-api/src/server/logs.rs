@@ -1,7 +1,7 @@
-//! Output of containers, tasks and services.
+//! The logs of containers, tasks and services.
 //!
-//! The head of the answer is sent at once; what goes wrong later is told in the stream, as frames of
-//! the engine's own. A record is asked for only when the one before it has been sent.
+//! The response head is sent at once, so later errors are sent as system frames in the stream. A record is read only after the
+//! previous one has been sent.
 
 mod details;
 mod merge;
@@ -43,12 +43,12 @@ use crate::{
     wire::{LogFrame, LogStream},
 };
 
-/// Longer lines are kept in pieces of this size.
+/// Longer lines are stored in pieces of this size.
 const PIECE: usize = 16 * 1024;
-/// Lines are put together up to this length.
+/// The pieces of a line are joined up to this length.
 const LONGEST_LINE: usize = 1024 * 1024;
 
-/// How records are written.
+/// The output format of records.
 #[derive(Debug, Clone, Copy)]
 struct Format {
     timestamps: bool,
@@ -57,11 +57,11 @@ struct Format {
     tty: bool,
 }
 
-/// A record and what `details` says of where it is from.
+/// A record, with the attributes that `details` shows.
 struct Line {
     record: LogRecord,
     origin: Arc<str>,
-    /// It goes on with a line that was cut at [`LONGEST_LINE`].
+    /// The record continues a line that was split at [`LONGEST_LINE`].
     is_rest: bool,
 }
 
@@ -74,7 +74,7 @@ pub(crate) async fn container(
 ) -> ApiResult<Response> {
     let (mut request, format) = options(&query)?;
     let container = engine.engine.inspect(&id).await?;
-    // There is nothing to wait for before a container was started.
+    // A container that was never started has nothing to follow.
     request.follow &= container.status() != Status::Created;
     readable(container.log.keeps_output())?;
     let format = Format {
@@ -92,7 +92,7 @@ pub(crate) async fn container(
     ))
 }
 
-/// What a container has written until now, as a client that is attached to it gets it.
+/// Returns a container's output so far, in the format for an attached client.
 pub(super) fn past(
     engine: &Engine,
     container: &Snapshot,
@@ -120,7 +120,7 @@ pub(super) fn past(
     lines(records, "".into()).map(move |line| encode(line, format))
 }
 
-/// `false`: the client has gone.
+/// Returns `false` if the client has disconnected.
 pub(super) async fn write_all(
     mut pieces: impl Stream<Item = Bytes> + Unpin,
     client: &mut (impl AsyncWrite + Unpin),
@@ -164,11 +164,11 @@ pub(crate) async fn service(
 ) -> ApiResult<Response> {
     let (request, format) = options(&query)?;
     let manager = engine.manager()?;
-    // Listening before looking, so that no task falls between the two.
+    // Subscribes before listing, so that no task is missed.
     let changes = manager.control.changes();
     let state = manager.control.state().await?;
     let service = find::service(&state, &id)?;
-    // Tasks from before its output went nowhere have some that can be read.
+    // Tasks from before logging was disabled still have readable logs.
     let mut tasks = state.tasks_of(service.id);
     readable(keeps_output(&service.spec.task) || tasks.any(|task| keeps_output(&task.spec)))?;
     let format = Format {
@@ -195,7 +195,7 @@ pub(crate) async fn service(
     Ok(answer(follow(merge, manager.control, changes), format))
 }
 
-/// The tasks of a service, but for those whose output has gone with a node that was removed.
+/// Returns the tasks of a service, except those on nodes that were removed.
 fn with_output(state: &Cluster, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
     let tasks = state.tasks_of(service);
     tasks.filter(|task| task.node.is_some_and(|node| state.node(&node).is_some()))
@@ -209,7 +209,7 @@ fn readable(keeps_output: bool) -> ApiResult<()> {
     if keeps_output {
         return Ok(());
     }
-    // In Docker's words.
+    // Docker's message.
     Err(ApiError::new(
         StatusCode::NOT_IMPLEMENTED,
         "configured logging driver does not support reading",
@@ -260,7 +260,7 @@ fn is_cut(record: &LogRecord) -> bool {
     record.bytes.len() >= LONGEST_LINE && !record.bytes.ends_with(b"\n")
 }
 
-/// Puts lines together that are kept in pieces, so that each has one time stamp and one origin.
+/// Joins lines that were stored in pieces, so that each has one timestamp and one origin.
 fn whole(records: LogRecords) -> impl Stream<Item = Result<LogRecord>> + Send + Unpin {
     let begun: Vec<LogRecord> = Vec::new();
     let next = |(mut records, mut begun): (stream::Fuse<_>, Vec<LogRecord>)| async move {
@@ -268,7 +268,7 @@ fn whole(records: LogRecords) -> impl Stream<Item = Result<LogRecord>> + Send + 
             let record: LogRecord = match records.next().await {
                 Some(Ok(record)) => record,
                 Some(Err(error)) => return Some((Err(error), (records, begun))),
-                // What was begun is all there is.
+                // The stream ended within a line.
                 None => return begun.pop().map(|last| (Ok(last), (records, begun))),
             };
             let goes_on = record.bytes.len() >= PIECE && !record.bytes.ends_with(b"\n");
@@ -310,8 +310,8 @@ fn encode(line: Result<Line>, format: Format) -> Bytes {
                 OutputStream::Stderr => LogStream::Stderr,
             };
             let mut payload = String::new();
-            // Clients read the origin from every frame of a task, so each piece of a long line becomes a line. Elsewhere the
-            // pieces join up.
+            // Clients parse the origin from every frame of a task, so each piece of a long line becomes a line. For containers
+            // the pieces are joined.
             let stands_alone = format.details && !origin.is_empty();
             let begins = stands_alone || !is_rest;
             let end: &[u8] = if stands_alone && is_cut(&record) {

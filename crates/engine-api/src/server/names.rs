@@ -1,4 +1,4 @@
-//! Names for services that were given none.
+//! Generates names for services that were created without one.
 
 use rand::seq::IndexedRandom;
 
@@ -15,7 +15,7 @@ const FISH: [&str; 32] = [
     "trout", "tuna",
 ];
 
-/// `swift_herring7f3a`: the digits make a clash unlikely without asking the store.
+/// Returns a name such as `swift_herring7f3a`. The digits make a collision unlikely without a lookup.
 pub(crate) fn random() -> String {
     let mut rng = rand::rng();
     let word = |list: &[&'static str], rng: &mut rand::rngs::ThreadRng| {

@@ -1,4 +1,4 @@
-//! Query parameters, with Docker's idea of a boolean.
+//! Query parameters, parsed as Docker does.
 
 use std::convert::Infallible;
 
@@ -50,7 +50,7 @@ impl Query {
         self.0.iter().any(|(k, _)| k == key)
     }
 
-    /// Everything but these few words is true (moby `daemon/server/httputils/form.go`).
+    /// Every value is true except a few words (moby `daemon/server/httputils/form.go`).
     pub(crate) fn flag(&self, key: &str) -> bool {
         let value = self.text(key).trim().to_ascii_lowercase();
         !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")
@@ -60,7 +60,7 @@ impl Query {
         Filters::parse(self.text("filters"), known)
     }
 
-    /// The version that an update was made from.
+    /// Returns the object version that an update is based on.
     pub(crate) fn version(&self, kind: &str) -> ApiResult<Version> {
         let text = self.text("version");
         text.parse().map(Version).map_err(|_| {
@@ -96,12 +96,12 @@ pub(crate) fn moment(text: &str) -> Option<Timestamp> {
     Some(Timestamp::from_unix(seconds, nanos))
 }
 
-/// A part of a path, in which a plus sign stands for itself.
+/// Decodes a path segment, in which a plus sign is literal.
 pub(crate) fn of_path(part: &str) -> String {
     unescape(&part.replace('+', "%2B"))
 }
 
-/// Percent and plus decoding; what is not an escape stays as it is.
+/// Decodes percent escapes and plus signs. Invalid escapes are left unchanged.
 pub(super) fn unescape(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     let bytes = text.as_bytes();

@@ -1,5 +1,4 @@
-//! Answers that are sent piece by piece. Dropping one, as hyper does when the client goes away, stops
-//! the work behind it.
+//! Streaming responses. hyper drops a response when its client disconnects, which cancels the work behind it.
 
 use axum::{body::Body, response::Response};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,7 +11,7 @@ use shoal_engine::image;
 use super::{error::ApiResult, progress::ProgressReceiver};
 use crate::wire::{Progress, ProgressDetail, json};
 
-/// A stream of bytes of a media type.
+/// Returns a streaming response with the given media type.
 pub(crate) fn response<S>(media_type: &'static str, pieces: S) -> Response
 where
     S: Stream<Item = Bytes> + Send + 'static,
@@ -26,20 +25,20 @@ where
     response
 }
 
-/// What is left to do, and what it says meanwhile.
+/// A running operation and its progress messages.
 struct Work {
-    /// `None` once it is done; its result is the last thing to be sent.
+    /// `None` once the operation has finished. Its result is sent last.
     future: Option<BoxFuture<'static, ApiResult<Vec<Progress>>>>,
     lines: ProgressReceiver,
     last: Vec<Progress>,
 }
 
 impl Work {
-    /// The next thing to send; the error comes out once, as the last.
+    /// Returns the next message. An error is returned once, as the last item.
     async fn next(&mut self) -> Option<ApiResult<Bytes>> {
         loop {
             let Some(future) = &mut self.future else {
-                // Not waited for: somebody may have kept a sink.
+                // Does not wait for the channel to close, because a sink may still be held.
                 if let Some(Some(line)) = self.lines.next().now_or_never() {
                     return Some(Ok(encode(&progress(line))));
                 }
@@ -68,8 +67,8 @@ impl Work {
     }
 }
 
-/// Sends the progress of `work`, then what it returns. An error before the first line is an answer
-/// with its own status; after that it is the last line of the stream, as Docker does it.
+/// Streams the progress of `work`, then its result. As in Docker, an error before the first line is an HTTP error, and a later
+/// one is the last line of the stream.
 pub(crate) async fn with_progress<F>(lines: ProgressReceiver, work: F) -> ApiResult<Response>
 where
     F: Future<Output = ApiResult<Vec<Progress>>> + Send + 'static,
@@ -96,7 +95,7 @@ where
 
 fn progress(line: image::Progress) -> Progress {
     let bytes = |n: Option<u64>| n.map_or(0, |n| i64::try_from(n).unwrap_or(i64::MAX));
-    // Docker's client draws a line with details again in place, so only those of layers may have them.
+    // Docker's client redraws a line with details in place, so only layer lines may have them.
     let is_of_layer = line.id.is_some() && !line.status.starts_with("Pulling from ");
     Progress {
         status: line.status,
@@ -118,7 +117,7 @@ fn encode(line: &Progress) -> Bytes {
     out.freeze()
 }
 
-/// One JSON document a line.
+/// Streams one JSON document per line.
 pub(crate) fn json_lines<T, S>(items: S) -> Response
 where
     T: serde::Serialize,

@@ -1,8 +1,7 @@
-//! A connection that is HTTP no more.
+//! Takes over an upgraded connection.
 //!
-//! Some clients, Docker's Python SDK among them, read the head of the answer through a buffer, and lose what of the stream
-//! came with it. So nothing follows the head before the client has read it. The only module of this crate that may hold
-//! `unsafe`.
+//! Some clients, including Docker's Python SDK, read the response head through a buffer and lose any stream data that arrives
+//! with it. So nothing is sent until the client has read the head. This is the only module of the crate that may use `unsafe`.
 
 use std::{
     io,
@@ -27,10 +26,10 @@ use tokio::{
 use super::first_line::FirstLine;
 use crate::engine::BoxDuplex;
 
-/// A client that does not read for so long gets the rest anyway.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// How long to wait for the client to read the head.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The client's connection, once it has read the answer to its request.
+/// Returns the client's connection once the client has read the response head.
 pub(super) async fn taken(upgraded: Upgraded) -> BoxDuplex {
     let upgraded = match downcast::<TokioIo<FirstLine<UnixStream>>>(upgraded) {
         Ok(parts) => return direct(parts).await,
@@ -38,7 +37,7 @@ pub(super) async fn taken(upgraded: Upgraded) -> BoxDuplex {
     };
     match downcast::<TokioIo<FirstLine<TcpStream>>>(upgraded) {
         Ok(parts) => direct(parts).await,
-        // Passed on by another manager, or under TLS.
+        // A forwarded or TLS connection.
         Err(upgraded) => Box::new(TokioIo::new(upgraded)),
     }
 }
@@ -49,14 +48,14 @@ where
 {
     let (rest, answer, mut stream) = parts.io.into_inner().into_parts();
     if let Err(error) = stream.write_all(&answer).await {
-        tracing::debug!(%error, "the client went away before it had the answer");
+        tracing::debug!(%error, "failed to send the upgrade response");
     }
     keep_alive(&stream);
     read_by_peer(&stream).await;
     with([parts.read_buf, rest].concat().into(), stream)
 }
 
-/// Has the kernel probe an idle TCP connection, so that a client that has gone is noticed. No effect on Unix sockets.
+/// Enables TCP keepalive, to detect a client that has disappeared. Has no effect on Unix sockets.
 fn keep_alive(socket: &impl AsFd) {
     const IDLE_SECONDS: u32 = 15;
     let _ = setsockopt(socket, sockopt::KeepAlive, &true);
@@ -75,13 +74,13 @@ fn with(early: Bytes, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'stat
 async fn read_by_peer(stream: &impl AsFd) {
     let began = Instant::now();
     let mut pause = Duration::from_micros(20);
-    while unread(stream).is_ok_and(|bytes| bytes > 0) && began.elapsed() < PATIENCE {
+    while unread(stream).is_ok_and(|bytes| bytes > 0) && began.elapsed() < READ_TIMEOUT {
         sleep(pause).await;
         pause = (pause * 2).min(Duration::from_millis(5));
     }
 }
 
-/// How much of what was sent the peer has not read (unix(7)) or not received (tcp(7)), in bytes of the kernel's memory.
+/// Returns how much sent data the peer has not read (unix(7)) or acknowledged (tcp(7)), in bytes of kernel memory.
 #[allow(unsafe_code, reason = "no crate has this ioctl")]
 fn unread(socket: &impl AsFd) -> io::Result<libc::c_int> {
     let mut bytes = 0;
@@ -93,7 +92,7 @@ fn unread(socket: &impl AsFd) -> io::Result<libc::c_int> {
     Ok(bytes)
 }
 
-/// A stream of which some was read already.
+/// A stream with bytes that were already read from it.
 struct Early<S> {
     early: Bytes,
     stream: S,

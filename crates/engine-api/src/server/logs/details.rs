@@ -20,8 +20,8 @@ pub(super) fn of_container(container: &Snapshot) -> Arc<str> {
     encode(&source.attributes(&container.log).0)
 }
 
-/// The three ids without which `docker service logs` fails, and the labels and variables of the task's spec that its log
-/// options select. A manager knows neither the image's values nor the tag.
+/// Returns the three IDs that `docker service logs` requires, and the labels and variables that the task's log options select. A
+/// manager knows neither the image's values nor the tag.
 pub(super) fn of_task(task: &Task, node: NodeId) -> Arc<str> {
     let mut driver = task.spec.log_driver.clone().unwrap_or_default();
     driver.options.remove("tag");

@@ -25,7 +25,7 @@ pub(super) struct Merge {
 }
 
 impl Merge {
-    /// `None` for a task that has no output: it has no node, or never came to have a container.
+    /// Returns `None` for a task that has no node or never had a container.
     pub(super) async fn open(&mut self, task: &Task) -> Option<Lines> {
         let node = task.node?;
         if task.status.container.is_none() || !self.seen.insert(task.id) {
@@ -45,14 +45,14 @@ impl Merge {
             async move { local.task_logs(task, request).await }
         });
         let lines = lines(records, origin.clone());
-        // An error ends Docker's client, and there may be others to follow.
+        // An error would end Docker's client, which may be following other tasks.
         Some(Box::pin(lines.map(move |line| {
             line.or_else(|error| Ok(told(&error, origin.clone())))
         })))
     }
 }
 
-/// An error as a line of the task that cannot be read.
+/// Formats an error as a log line of the task that cannot be read.
 fn told(error: &EngineError, origin: Arc<str>) -> Line {
     Line {
         record: LogRecord {
@@ -65,8 +65,8 @@ fn told(error: &EngineError, origin: Arc<str>) -> Line {
     }
 }
 
-/// Merges streams that are each in order of time; holds one line of each. Errors come last, since Docker's client ends with the
-/// first of them.
+/// Merges streams that are each sorted by time, buffering one line of each. Errors come last, because Docker's client exits at
+/// the first one.
 pub(super) fn in_order(streams: Vec<Lines>) -> impl Stream<Item = Result<Line>> + Send {
     let waiting: Vec<(Option<Line>, Lines)> = streams.into_iter().map(|s| (None, s)).collect();
     let errors: VecDeque<EngineError> = VecDeque::new();
@@ -103,7 +103,7 @@ pub(super) fn in_order(streams: Vec<Lines>) -> impl Stream<Item = Result<Line>> 
     })
 }
 
-/// Goes on with tasks that come to be, until the service is gone and all that ran has ended.
+/// Also follows new tasks, until the service is removed and its tasks have ended.
 pub(super) fn follow(
     merge: Merge,
     control: Arc<dyn Control>,

@@ -1,4 +1,4 @@
-//! Follows the output of a task across an absence of its node, such as a restart of the daemon there.
+//! Follows a task's logs across an outage of its node, such as a daemon restart.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use tokio::time::Instant;
 use crate::engine::{EngineError, LogRecords, Result};
 
 const PAUSE: Duration = Duration::from_secs(1);
-/// Longer than a node may be away and keep its tasks.
+/// Longer than a node can be unreachable and keep its tasks.
 const TRIES: u32 = 90;
-/// What was read for so long before an error has worked.
+/// A stream that lasted this long before an error counts as a success.
 const WORKED: Duration = Duration::from_secs(5);
 
 struct Reading<Open> {
     open: Open,
-    /// For what has not been read yet.
+    /// The request for the remaining lines.
     request: LogOptions,
     records: Option<LogRecords>,
-    /// Since it has worked last.
+    /// Counted from the last success.
     tries: u32,
 }
 
-/// `records`, and after an error what `open` gives from there on: no line twice, and one error for each absence.
-/// `began` is when the records were asked for, unless that has failed.
+/// Returns `records`, and after an error continues with `open`. No line is repeated, and each outage yields one error. `began` is
+/// when the records were requested, unless that failed.
 pub(super) fn resumed<Open, Opening>(
     records: LogRecords,
     request: LogOptions,
@@ -36,7 +36,7 @@ where
     Opening: Future<Output = Result<LogRecords>> + Send,
 {
     let request = match began {
-        // No lines were wanted, or there were none: those that are written meanwhile must not count as old.
+        // No lines were requested or existed. Lines written during the outage must not count as old.
         Some(began) if request.tail.is_some() => {
             from(request, began.max(request.since.unwrap_or(began)))
         }
@@ -67,7 +67,7 @@ where
             let asked = Instant::now();
             match records.next().await? {
                 Ok(record) => {
-                    // Each line of a container has a time of its own.
+                    // Each line of a container has a unique timestamp.
                     reading.request =
                         from(reading.request, Timestamp(record.at.0.saturating_add(1)));
                     reading.tries = 0;
@@ -75,7 +75,7 @@ where
                 }
                 Err(error) => {
                     reading.records = None;
-                    // A task may have nothing to say between two absences.
+                    // A task may write nothing between two outages.
                     if asked.elapsed() > WORKED {
                         reading.tries = 0;
                     }

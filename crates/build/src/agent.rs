@@ -1,4 +1,4 @@
-//! `RUN --mount=type=ssh`: a socket in the step, behind which is the SSH agent of the build's client.
+//! `RUN --mount=type=ssh`: a socket in the step that is connected to the client's SSH agent.
 
 use std::{
     fs::{self, File, Permissions},
@@ -86,7 +86,7 @@ pub(crate) fn listen(
 ) -> io::Result<UnixListener> {
     fs::create_dir(directory)?;
     let opened = File::open(directory)?;
-    // The path itself may be longer than that of a socket can be (unix(7)).
+    // The real path may exceed the length limit for sockets (unix(7)).
     let short = format!("/proc/self/fd/{}/{DEFAULT}", opened.as_raw_fd());
     let listener = UnixListener::bind(&short)?;
     fs::set_permissions(&short, Permissions::from_mode(mode))?;

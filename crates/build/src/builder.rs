@@ -1,4 +1,4 @@
-//! One build from its Dockerfile to its image.
+//! Runs one build, from the Dockerfile to the image.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,7 @@ use crate::{
     work::blocking,
 };
 
-/// Arguments that every step knows without an `ARG`, and that do not make it another step.
+/// Build arguments that every step receives without an `ARG`. They are not part of the cache key.
 pub(crate) const PROXIES: [&str; 10] = [
     "HTTP_PROXY",
     "http_proxy",
@@ -45,34 +45,34 @@ pub(crate) const PROXIES: [&str; 10] = [
     "ALL_PROXY",
     "all_proxy",
 ];
-/// Seconds since the epoch, at which the image is to be made.
+/// The build argument that sets the image's creation time, in seconds since the epoch.
 const EPOCH: &str = "SOURCE_DATE_EPOCH";
 
 /// Each fetched part of the context keeps a file open. After this many, the whole context is fetched.
 const PARTIAL_FETCHES_MAX: usize = 32;
 
-/// Bytes of files that steps may leave for later builds.
+/// The size limit of the build cache, in bytes.
 const KEPT_MAX: u64 = 20 << 30;
 
-/// What is to be built.
+/// The inputs and options of a build.
 #[derive(Debug, Clone, Default)]
 pub struct Request {
     /// The text of the Dockerfile.
     pub dockerfile: String,
     /// Lines of the `.dockerignore`.
     pub ignored: Ignored,
-    /// Name or number of a stage; empty: the last.
+    /// The name or index of a stage. Empty selects the last.
     pub target: String,
     pub args: BTreeMap<String, String>,
     pub labels: BTreeMap<String, String>,
-    /// What names stand for that are neither stages nor images.
+    /// Named contexts, which take precedence over stages and images.
     pub contexts: Contexts,
     pub no_cache: NoCache,
-    /// Images whose steps count as done.
+    /// Images whose steps are used as a cache.
     pub cache_from: Vec<String>,
-    /// Asks registries for images that are here, too.
+    /// Pull base images even if the node has them.
     pub pull: bool,
-    /// `os/arch[/variant]`; empty: the machine's.
+    /// `os/arch[/variant]`. Empty selects the host's platform.
     pub platform: String,
     pub network: StepNetwork,
     /// Lines `IP name` for `/etc/hosts`.
@@ -96,17 +96,17 @@ impl Request {
     }
 }
 
-/// Steps that are done again although they were done before.
+/// Selects the steps that ignore the cache.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum NoCache {
     #[default]
     Never,
     All,
-    /// Those of stages with these names.
+    /// The steps of the stages with these names.
     Stages(BTreeSet<String>),
 }
 
-/// What may be wrong with the Dockerfile of a request, judged by the images that are here.
+/// Checks the Dockerfile of a request, using the images on this node.
 pub async fn check_for(engine: &Engine, request: Arc<Request>) -> Result<Checked, BuildError> {
     let engine = engine.clone();
     blocking(move || check_with_images(&engine, &request)).await
@@ -115,7 +115,7 @@ pub async fn check_for(engine: &Engine, request: Arc<Request>) -> Result<Checked
 fn check_with_images(engine: &Engine, request: &Request) -> Result<Checked, BuildError> {
     let images = engine.images();
     let variables_of = |name: &str| {
-        // What a context has may change with it.
+        // The variables of a named context are unknown.
         let is_image = named(&request.contexts, name).is_none();
         let image = images.get(name).ok().filter(|_| is_image)?;
         let state = State::of(&image);
@@ -170,7 +170,7 @@ pub async fn build(
         plan,
     };
     let state = build.run_stages(requested).await;
-    // The images have been pulled, so that more is known.
+    // Checked again, because the base images have now been pulled.
     for warning in check_for(engine, build.request.clone()).await?.warnings {
         build.client.report(Event::Warning(&warning));
     }
@@ -204,36 +204,36 @@ pub(crate) struct Build {
     pub(crate) plan: Plan,
     pub(crate) stages: Stages,
     pub(crate) expander: Expander,
-    /// What the Dockerfile is known to read of the context.
+    /// The paths of the context that the Dockerfile is known to read.
     used: Used,
     pub(crate) began: jiff::Timestamp,
     /// The time of `SOURCE_DATE_EPOCH`.
     pub(crate) epoch: Option<jiff::Timestamp>,
     /// The parts of the context that were fetched.
     context: Mutex<Vec<(Used, Arc<Tree>)>>,
-    /// Those by other names that were fetched.
+    /// The named contexts that were fetched.
     contexts: Mutex<BTreeMap<String, Arc<Tree>>>,
-    /// The steps of those images, once one was missed here.
+    /// The steps of the `--cache-from` images, loaded on the first cache miss.
     pub(crate) imported: OnceCell<Steps>,
-    /// Something was done that is kept for later builds.
+    /// The build has added to the cache.
     pub(crate) keeps_more: AtomicBool,
 }
 
-/// A step that was begun, so that its end can be told.
+/// A step that has started.
 pub(crate) struct Begun {
     pub(crate) id: StepId,
     pub(crate) lines: Lines,
 }
 
 impl Build {
-    /// Files of the build's client, with `sources` among them.
+    /// Returns a part of the context that contains `sources`.
     pub(crate) async fn context(
         &self,
         sources: &[String],
         begun: &Begun,
     ) -> Result<Arc<Tree>, BuildError> {
         let mut wanted = Used::of(sources);
-        // Held meanwhile, so that nothing is fetched twice.
+        // The lock is held during the fetch, so that nothing is fetched twice.
         let mut fetched = self.context.lock().await;
         if let Some((_, files)) = fetched.iter().find(|(part, _)| part.covers(&wanted)) {
             return Ok(files.clone());
@@ -263,24 +263,24 @@ impl Build {
         charged.map_err(|error| begun.error(error))
     }
 
-    /// The time of files that the builder makes itself, in seconds since the epoch.
+    /// The modification time of generated files, in seconds since the epoch.
     pub(crate) fn now(&self) -> i64 {
         self.epoch.unwrap_or_else(jiff::Timestamp::now).as_second()
     }
 
-    /// The time that no new file is to be newer than, if there is one.
+    /// The upper bound for the modification times of new files, if any.
     pub(crate) fn latest(&self) -> Option<i64> {
         let epoch = self.epoch.filter(|_| self.request.rewrites_times);
         epoch.map(jiff::Timestamp::as_second)
     }
 
-    /// The files of a context that has a name.
+    /// Returns the files of a named context.
     pub(crate) async fn named_context(
         &self,
         name: &str,
         begun: &Begun,
     ) -> Result<Arc<Tree>, BuildError> {
-        // Held meanwhile, so that nothing is fetched twice.
+        // The lock is held during the fetch, so that nothing is fetched twice.
         let mut known = self.contexts.lock().await;
         if let Some(files) = known.get(name) {
             return Ok(files.clone());
@@ -308,7 +308,7 @@ impl Build {
         Ok(files)
     }
 
-    /// The state with what the user adds to it, and the configuration document of the image.
+    /// Applies the request's labels and platform. Returns the final state and the image's configuration document.
     async fn finish(&self, state: &State) -> Result<(State, Vec<u8>), BuildError> {
         let mut state = state.clone();
         if !self.request.platform.is_empty() {

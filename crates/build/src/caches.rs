@@ -23,7 +23,7 @@ use crate::{
 
 const MODE: u32 = 0o755;
 
-/// Names the directory. With another owner or other files to begin with it is another cache: a user could not write to root's.
+/// The directory's name. It depends on the owner and the initial files, because a user could not write to root's cache.
 pub(crate) fn name(mount: &Mount, seed: Option<&Files>) -> String {
     let id = if mount.id.is_empty() {
         format!("/{}", clean(&mount.target))
@@ -34,7 +34,7 @@ pub(crate) fn name(mount: &Mount, seed: Option<&Files>) -> String {
     key(&json!([id, mount.uid, mount.gid, mount.mode, seed]))
 }
 
-/// The directory, made when it is first asked for, and its lock. Blocks while another step has it for itself.
+/// Opens and locks the directory, creating it on first use. Blocks while another step holds it exclusively.
 pub(crate) fn open(
     images: &ImageStore,
     mount: &Mount,
@@ -68,14 +68,14 @@ pub(crate) fn open(
         // It may have been pruned before it was locked.
         let inode = opened.metadata()?.ino();
         if fs::metadata(&directory).is_ok_and(|there| there.ino() == inode) {
-            // Pruning by age goes by it.
+            // Pruning by age uses this time.
             opened.set_modified(jiff::Timestamp::now().into())?;
             return Ok((directory, opened));
         }
     }
 }
 
-/// A cache gets its name when it is complete.
+/// A cache is renamed into place once it is complete.
 fn make(images: &ImageStore, name: &Path, mount: &Mount, seed: Option<&Files>) -> io::Result<()> {
     let scratch = images.scratch();
     let made = match seed {
@@ -94,7 +94,7 @@ fn make(images: &ImageStore, name: &Path, mount: &Mount, seed: Option<&Files>) -
         fs::Permissions::from_mode(mount.mode.unwrap_or(MODE)),
     )?;
     match renameat_with(CWD, &made, CWD, name, RenameFlags::NOREPLACE) {
-        // Another step was quicker.
+        // Another step created it first.
         Err(Errno::EXIST) => Ok(()),
         named => Ok(named?),
     }

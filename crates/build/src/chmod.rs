@@ -1,9 +1,9 @@
-//! `COPY --chmod`: an octal number, or changes as chmod(1) takes them.
+//! `COPY --chmod`: an octal mode, or a symbolic one as in chmod(1).
 
 const ALL: u32 = 0o7777;
 const EXECUTE: u32 = 0o111;
 
-/// What `text` makes of a file's mode; `None`: it is malformed, whatever the file.
+/// Applies `text` to a file's mode. Returns `None` if `text` is malformed.
 pub(crate) fn chmod(text: &str, original: u32, is_directory: bool) -> Option<u32> {
     if text.starts_with(|first: char| first.is_ascii_digit()) {
         let mode = u32::from_str_radix(text, 8).ok();

@@ -1,4 +1,4 @@
-//! `COPY` and `ADD`: which files go where, what they are, and how they become a layer.
+//! `COPY` and `ADD`: selects files, computes their digest, and writes them to a layer.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, btree_map::Entry},
@@ -18,21 +18,21 @@ use crate::{
     work::check_cancelled,
 };
 
-/// One file or directory on its way into an image.
+/// One file or directory to copy.
 #[derive(Clone)]
 pub(crate) struct Item {
-    /// Its real path in the tree that it comes from.
+    /// Its resolved path in the source tree.
     pub(crate) from: Vec<u8>,
     /// Its path in the image.
     pub(crate) to: Vec<u8>,
     pub(crate) status: FileStatus,
-    /// A directory that was named itself: what is in it is copied, and its own mode and owner are not.
+    /// A directory that a source names. Its contents are copied, but not its own mode and owner.
     pub(crate) is_top: bool,
 }
 
 /// The files that an instruction copies. The contents of directories are read on each pass and never listed: there may be millions.
 pub(crate) struct Selection {
-    /// The paths that the sources name. If the contents of one are copied, too, it has the path below which `exclude` sees them.
+    /// The paths that the sources name. One whose contents are copied too has the base path for matching `exclude`.
     named: Vec<(Item, Option<Vec<u8>>)>,
     exclude: Ignored,
     /// The value of `--chmod`.
@@ -53,12 +53,12 @@ impl Selection {
         }
     }
 
-    /// Gives the files the mode of `--chmod`, and if it is a number, also a target directory that the image lacks.
+    /// Applies `--chmod` to the files. A numeric mode also applies to a target directory that does not exist yet.
     pub(crate) fn set_mode(&mut self, mode: &str, into: &Tree) -> io::Result<()> {
         let is_number = mode.bytes().all(|byte| byte.is_ascii_digit());
         let mut last = None;
         for (item, _) in &mut self.named {
-            // With `--parents` it has come before, with the owner that it has.
+            // With `--parents` the directory was added earlier, with its own owner.
             let is_again = last
                 .replace(item.to.clone())
                 .is_some_and(|last| last == item.to);
@@ -105,7 +105,7 @@ impl Selection {
                 let real = join(&directory.from, &name);
                 let shown =
                     (!self.exclude.is_empty()).then(|| join(above, &real[top.from.len()..]));
-                // An excluded directory is still read for the files that a later pattern takes back.
+                // An excluded directory is still read, because a later pattern may re-include its files.
                 let excluded = shown.filter(|shown| self.exclude.has(shown));
                 if excluded
                     .as_ref()
@@ -135,23 +135,23 @@ impl Selection {
     }
 }
 
-/// What is asked for, with all variables replaced.
+/// The arguments of an instruction, with variables expanded.
 #[derive(Debug, Clone)]
 pub(crate) struct Wish<'a> {
     pub(crate) sources: &'a [String],
-    /// From the root of the image; a slash at its end makes it a directory.
+    /// An absolute path in the image. A trailing slash makes it a directory.
     pub(crate) target: &'a str,
     pub(crate) parents: bool,
-    /// More is named than these sources, so that the target is a directory.
+    /// The instruction has more sources than these, so the target is a directory.
     pub(crate) has_several: bool,
     pub(crate) exclude: &'a Ignored,
 }
 
-/// How files look in the image. `None`: as where they come from.
+/// Overrides for the metadata of copied files. `None` keeps the source's value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     pub(crate) owner: Option<(u32, u32)>,
-    /// `--chmod` does not count, as for the files of archives.
+    /// `--chmod` does not apply, as for files from archives.
     pub(crate) keeps_modes: bool,
 }
 
@@ -163,7 +163,7 @@ impl Changes {
     }
 }
 
-/// Finds the paths that the sources name, and where they go in the image.
+/// Finds the paths that the sources name, and their destinations in the image.
 pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Selection> {
     let (mut items, mut bytes) = (Vec::new(), 0);
     let target = clean(wish.target);
@@ -187,14 +187,14 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Se
     let mut parents = HashSet::new();
     for (source, name) in named {
         check_cancelled()?;
-        // What is after `/./` is kept with `--parents`.
+        // `--parents` keeps the part after `/./`.
         let pivot = source
             .find("/./")
             .map_or(0, |at| clean(&source[..at]).len());
         let is_literal = name == clean(source).replace('\\', "").as_bytes();
         let mut real = from.resolve(&name)?;
         if !is_literal && from.status(&real)?.is_none() {
-            // A pattern has met a link that leads nowhere.
+            // The pattern matched a dangling link.
             real = from.resolve_entry(&name)?;
         }
         let status = from.status(&real)?;
@@ -209,10 +209,10 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Se
         } else if is_directory {
             join(target.as_bytes(), last)
         } else {
-            // A link that is named itself is followed.
+            // A link that a source names directly is followed.
             into.resolve(target.as_bytes())?
         };
-        // Exclusions are for what is below a directory that is named, and for what a pattern names.
+        // Exclusions apply to the contents of a named directory, and to the matches of a pattern.
         let shown = if wish.parents {
             join(b"", kept)
         } else {
@@ -223,7 +223,7 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Se
             continue;
         }
         if wish.parents {
-            // Directories that the image lacks look as they do at the source.
+            // Directories that the image lacks get their metadata from the source.
             let start = name.len() - kept.len();
             for end in (start + 1..=name.len())
                 .filter(|end| name.get(*end).is_none_or(|byte| *byte == b'/'))
@@ -292,7 +292,7 @@ fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
     [directory, slash, name].concat()
 }
 
-/// The paths that a source names; several, or none, only if it is a pattern.
+/// Returns the paths that a source names. Only a pattern can name several or none.
 pub(crate) fn names(from: &Tree, source: &str) -> io::Result<Vec<Vec<u8>>> {
     let path = clean(source);
     let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
@@ -358,7 +358,7 @@ fn below(
     Ok(())
 }
 
-/// Says what the files are, whenever they were changed: the same digest means that a layer can be used again.
+/// Returns a digest of the files that ignores modification times. An equal digest means that a layer can be reused.
 pub(crate) fn digest(from: &Tree, items: &Selection, changes: Changes) -> io::Result<String> {
     let mut all = Sha256::new();
     let mut put = |bytes: &[u8]| {
@@ -403,7 +403,7 @@ pub(crate) fn digest(from: &Tree, items: &Selection, changes: Changes) -> io::Re
     Ok(hex::encode(all.finalize()))
 }
 
-/// Says what an image has where the files go. Their layer may lie on every image of which this says the same.
+/// Returns a digest of what the image has at the destinations. The layer fits every image with an equal digest.
 pub(crate) fn ground(from: &Tree, items: &Selection, over: &Tree) -> io::Result<String> {
     let (mut ground, mut resolved) = (BTreeMap::new(), Sha256::new());
     items.each(from, |item| {
@@ -449,7 +449,7 @@ pub(crate) fn write(
     items.each(from, |item| {
         let look = changes.apply(&item.status);
         match item.status.kind {
-            // One that is there stays as it is, and a new one has nothing of the source but what is in it.
+            // An existing directory is unchanged, and a new one gets only the contents of the source.
             FileType::Directory if item.is_top => {
                 layer.enter(&item.to)?;
             }

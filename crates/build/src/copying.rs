@@ -1,4 +1,4 @@
-//! The step of a `COPY` or `ADD`: its key, and its layer unless that is kept already.
+//! Runs a `COPY` or `ADD` step: computes its cache key, and writes its layer on a cache miss.
 
 use std::{
     io::{self, Write},
@@ -23,13 +23,13 @@ use crate::{
     work::blocking,
 };
 
-/// Files of one origin: their sources, and how they look unless the instruction says otherwise.
+/// The files from one origin: their tree, the source patterns, and the default metadata.
 pub(crate) type Part = (Arc<Tree>, Vec<String>, Changes);
 
-/// The same, file by file.
+/// A [`Part`] with its sources resolved to files.
 type Listed = (Arc<Tree>, Selection, Changes);
 
-/// Where the files go and how they are to look.
+/// The destination of the files, and their metadata.
 struct Placing {
     into: Arc<Tree>,
     target: String,
@@ -38,14 +38,14 @@ struct Placing {
     exclude: Ignored,
     parents: bool,
     has_several: bool,
-    /// The layer is to fit other images than `into`, too.
+    /// `--link`: the layer must also fit other images than `into`.
     is_linked: bool,
-    /// No file is to be newer.
+    /// The upper bound for modification times.
     latest: Option<i64>,
 }
 
 impl Build {
-    /// Does the instruction; whether nothing had to be done for it.
+    /// Runs the instruction. Returns whether it was cached.
     pub(crate) async fn copy(
         &self,
         state: &mut State,
@@ -78,7 +78,7 @@ impl Build {
                 what.to_owned()
             }
         };
-        // A checksum says what a download is, so that a kept step needs none.
+        // A checksum identifies the download, so a cached step need not fetch it.
         let by_checksum = checksum(copy).map(|sum| {
             let how = json!([
                 sum,
@@ -171,7 +171,7 @@ impl Build {
 }
 
 impl Placing {
-    /// The files, and a digest of what they are. Blocks.
+    /// Returns the files and their digest. Blocks.
     fn list(&self, lent: Vec<Part>) -> io::Result<(Vec<Listed>, String)> {
         let (mut parts, mut all) = (Vec::new(), Sha256::new());
         for (files, sources, changes) in lent {
@@ -217,7 +217,7 @@ fn kind_of(parts: &[Listed]) -> &'static str {
     }
 }
 
-/// That of the one file which the instruction downloads.
+/// Returns the checksum if the instruction downloads exactly one file.
 fn checksum(copy: &Copy) -> Option<&str> {
     let is_download = matches!(&copy.sources[..], [source] if is_remote(source));
     let sum = copy.checksum.as_deref();

@@ -1,4 +1,4 @@
-//! Where the files of `COPY` and `ADD` come from.
+//! Fetches the sources of `COPY` and `ADD`.
 
 use std::{
     io::{self, Read},
@@ -23,7 +23,7 @@ use crate::{
     work::blocking,
 };
 
-/// Files of the context belong to root, whatever their owner there.
+/// Files from the context are owned by root.
 const OF_ROOT: Changes = Changes {
     owner: Some((0, 0)),
     keeps_modes: false,
@@ -32,11 +32,11 @@ const OF_ARCHIVE: Changes = Changes {
     owner: None,
     keeps_modes: true,
 };
-/// Of files that are written in the Dockerfile.
+/// The mode of a here-document's file.
 const HEREDOC_MODE: u32 = 0o644;
 
 impl Build {
-    /// The files that an instruction names, grouped by where they are.
+    /// Returns the files that an instruction names, grouped by origin.
     pub(crate) async fn sources(
         &self,
         copy: &Copy,
@@ -90,7 +90,7 @@ impl Build {
         Ok(parts)
     }
 
-    /// A file that is written in the Dockerfile.
+    /// Creates the file of a here-document.
     fn written(&self, name: &str, content: &str) -> io::Result<Part> {
         let mut bundle = Bundle::new(self.engine.images().spool()?);
         let look = NewFile {
@@ -104,7 +104,7 @@ impl Build {
         Ok((tree, vec![name.to_owned()], Changes::default()))
     }
 
-    /// What a source names, with archives unpacked; `None`: it names no archive.
+    /// Returns the files that a source names, with archives unpacked, or `None` if it names no archive.
     async fn unpacked(&self, tree: Arc<Tree>, source: &str) -> io::Result<Option<Vec<Part>>> {
         let source = source.to_owned();
         let images = self.engine.images().clone();
@@ -130,7 +130,7 @@ impl Build {
     }
 }
 
-/// Whether a file is a tar archive, packed or not.
+/// Whether a file is a tar archive, compressed or not.
 pub(crate) fn is_archive(file: impl Read) -> io::Result<bool> {
     match plain(file) {
         Ok(plain) => Ok(matches!(TarReader::new(plain).next(), Ok(Some(_)))),

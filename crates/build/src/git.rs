@@ -38,7 +38,7 @@ const SETTINGS: [&str; 8] = [
     "protocol.file.allow=never",
 ];
 
-/// The daemon's variables that git keeps, beside the proxies. None of them holds a credential for a repository.
+/// The daemon's environment variables that git inherits, in addition to the proxies. None holds a repository credential.
 const INHERITED: [&str; 5] = [
     "PATH",
     "SSL_CERT_FILE",

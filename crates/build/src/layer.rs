@@ -1,4 +1,4 @@
-//! Writes a layer: files laid over the tree of an image, as archives of layers have them.
+//! Writes a layer archive of files that are added on top of an image.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -9,10 +9,10 @@ use rustix::fs::FileType;
 use shoal_engine::{FileStatus, Tree};
 use tar::{EntryType, Header};
 
-/// Directories without an entry of their own.
+/// The mode of directories that have no entry of their own.
 const IMPLIED_MODE: u32 = 0o755;
 
-/// Whose a file is, and what may be done with it.
+/// The owner, mode and time of a file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Look {
     pub(crate) mode: u32,
@@ -36,10 +36,10 @@ impl Look {
 pub(crate) struct LayerWriter<'a, W: Write> {
     archive: tar::Builder<W>,
     over: &'a Tree,
-    /// Where directories that were asked for really are.
+    /// The resolved paths of requested directories.
     entered: HashMap<Vec<u8>, Vec<u8>>,
     written: HashSet<Vec<u8>>,
-    /// Of directories that are not there yet.
+    /// The metadata of directories that do not exist yet.
     implied: Look,
     /// The archive becomes a layer, in which some names are reserved.
     is_for_image: bool,
@@ -74,7 +74,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         self.archive.into_inner()
     }
 
-    /// The real path of a directory. Links on the way are followed, and what is missing is made.
+    /// Returns the resolved path of a directory. Follows links, and creates missing directories.
     pub(crate) fn enter(&mut self, path: &[u8]) -> io::Result<Vec<u8>> {
         if let Some(real) = self.entered.get(path) {
             return Ok(real.clone());
@@ -86,7 +86,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
             if self.written.contains(directory) {
                 continue;
             }
-            // The archive's directory takes the place of that below it, which must not look another way afterwards.
+            // The archive's directory replaces the one below it, so it must keep that directory's metadata.
             let look = match self.over.status(directory)? {
                 Some(status) if status.kind == FileType::Directory => Look::of(&status),
                 Some(_) => return Err(in_the_way(directory, "is not a directory")),
@@ -98,7 +98,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         Ok(real)
     }
 
-    /// Makes a directory, or gives one another look. Where there is a link to a directory, it is that one.
+    /// Creates a directory or changes its metadata. A link to a directory is followed.
     pub(crate) fn directory(&mut self, path: &[u8], look: Look) -> io::Result<()> {
         let real = self.place(path)?;
         match self.over.status(&real)?.map(|status| status.kind) {
@@ -111,7 +111,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         }
     }
 
-    /// Writes a regular file; gives its real path.
+    /// Writes a regular file and returns its resolved path.
     pub(crate) fn file(
         &mut self,
         path: &[u8],
@@ -127,7 +127,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         Ok(real)
     }
 
-    /// Another name of a file that this layer has. Other engines give the file the `look` of its last name.
+    /// Writes a hard link to a file of this layer. Other engines give the file the `look` of its last link.
     pub(crate) fn hard_link(
         &mut self,
         path: &[u8],
@@ -145,7 +145,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         self.append(header, &real, target, &[], io::empty())
     }
 
-    /// A device or a pipe.
+    /// Writes a device or a pipe.
     pub(crate) fn node(&mut self, path: &[u8], status: &FileStatus, look: Look) -> io::Result<()> {
         let real = self.leaf(path)?;
         let kind = match status.kind {
@@ -159,7 +159,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         self.append(header, &real, b"", &[], io::empty())
     }
 
-    /// Where something that is no directory goes.
+    /// Resolves the destination of an entry that is not a directory.
     fn leaf(&mut self, path: &[u8]) -> io::Result<Vec<u8>> {
         let real = self.place(path)?;
         let there = self.over.status(&real)?.map(|status| status.kind);
@@ -190,7 +190,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         self.append(header, &name, b"", &[], io::empty())
     }
 
-    /// What the header has no room for is in an extended one before it (pax(1)).
+    /// Values that do not fit into the header go into an extended header before it (pax(1)).
     fn append(
         &mut self,
         mut header: Header,

@@ -1,4 +1,4 @@
-//! `RUN --mount`: what a step finds beside the files of its image.
+//! `RUN --mount`: prepares the mounts of a step.
 
 use std::{
     collections::BTreeMap,
@@ -36,27 +36,27 @@ use crate::{
 
 const SECRET_MODE: u32 = 0o400;
 
-/// What a step has mounted, for as long as this lives.
+/// The mounts of a step, which last until this is dropped.
 #[derive(Default)]
 pub(crate) struct Mounted {
     pub(crate) points: Vec<MountPoint>,
     pub(crate) files: Vec<ContainerFile>,
     pub(crate) env: Vec<(String, String)>,
     pub(crate) scratch: Vec<Scratch>,
-    /// Each brings the step's programs to an SSH agent.
+    /// The tasks that forward SSH agents.
     pub(crate) agents: Vec<JoinSet<()>>,
-    /// Keep caches from being pruned, and from other steps if they are not shared.
+    /// Protect caches from pruning, and unshared caches from other steps.
     locks: Vec<File>,
 }
 
-/// A mount with its variables replaced and its files listed.
+/// A mount with its variables expanded and its files listed.
 pub(crate) struct Asked {
     mount: Mount,
     files: Option<Files>,
 }
 
 impl Asked {
-    /// Its part of the cache key of a step. The content of a cache or a secret is left out.
+    /// The mount's part of the step's cache key. The content of a cache or a secret is not included.
     pub(crate) fn key(&self) -> Value {
         let Mount {
             kind,
@@ -92,7 +92,7 @@ impl Asked {
 }
 
 impl Build {
-    /// Finds out what a step asks for. Nothing is copied or locked yet, since the step may have been done before.
+    /// Resolves the mounts of a step. Nothing is copied or locked yet, because the step may be cached.
     pub(crate) async fn asked(
         &self,
         run: &Run,
@@ -148,7 +148,7 @@ impl Build {
                     mounted.add(directory, &mount.target, mount.read_only == Some(true));
                 }
                 MountKind::Tmpfs => {
-                    // On disk: programs may be executed there, and its size needs no limit.
+                    // Backed by disk, so that programs can be executed there and it needs no size limit.
                     let scratch = self.engine.images().scratch();
                     let made = fs::create_dir(scratch.path()).and_then(|()| {
                         let mode = fs::Permissions::from_mode(0o1777);
@@ -174,7 +174,7 @@ impl Build {
             mounted.add(scratch.path(), SCRIPTS, true);
             mounted.scratch.push(scratch);
         }
-        // Outer before inner.
+        // Parents are mounted before their children.
         mounted
             .points
             .sort_by_key(|point| point.target.components().count());
@@ -219,7 +219,7 @@ impl Build {
         Ok(())
     }
 
-    /// Opens each cache once, and all in the order of their names: else steps could wait for their own or each other's locks.
+    /// Opens each cache once, in name order, so that steps cannot deadlock on the locks.
     async fn caches(
         &self,
         mounted: &mut Mounted,
@@ -244,7 +244,7 @@ impl Build {
         Ok(opened)
     }
 
-    /// Shows a copy of the files. What a step writes there is gone after it.
+    /// Mounts a copy of the files. Writes are discarded after the step.
     async fn bind(&self, mounted: &mut Mounted, asked: &Arc<Asked>) -> io::Result<()> {
         let (scratch, one) = (self.engine.images().scratch(), asked.clone());
         let copied = blocking(move || {
@@ -281,7 +281,7 @@ impl Mounted {
     }
 }
 
-/// Files of the context, a stage or an image that a mount names.
+/// The files of the context, stage or image that a mount names.
 pub(crate) struct Files {
     tree: Arc<Tree>,
     items: Selection,
@@ -298,7 +298,7 @@ impl Files {
             exclude: &Ignored::default(),
         };
         let mut items = copy::select(&tree, &Tree::nothing(), &wish)?;
-        // A mount shows a directory with its own mode and owner.
+        // A mounted directory keeps its own mode and owner.
         items.keep_directories();
         let digest = copy::digest(&tree, &items, Changes::default())?;
         Ok(Self {

@@ -1,4 +1,4 @@
-//! Steps that need not be done again: those that the node has kept, and those of the images in `--cache-from`.
+//! Looks up steps in the node's build cache and in the `--cache-from` images.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,15 +10,14 @@ use crate::{
     builder::{Begun, Build},
 };
 
-/// Where an image's configuration has its [`Steps`].
+/// The field of an image's configuration that holds its [`Steps`].
 pub(crate) const FIELD: &str = "shoal.steps";
 
-/// The keys of the steps that made an image, each with the layer that it added, if any, and its time. Keys are the same on
-/// every node.
+/// The cache keys of the steps that built an image, each with its layer, if any, and its time. Keys are the same on every node.
 pub(crate) type Steps = BTreeMap<String, (Option<Digest>, jiff::Timestamp)>;
 
 impl Build {
-    /// What the step of this key left on the layers `below`. The caller has claimed the key.
+    /// Returns the cached result of the step with this key on the layers `below`. The caller has claimed the key.
     pub(crate) async fn done_before(
         &self,
         stage: usize,
@@ -27,7 +26,7 @@ impl Build {
         begun: &Begun,
     ) -> Option<Arc<Image>> {
         if !self.uses_cache(stage) {
-            // Services that are built together share their common steps all the same.
+            // Services that are built together still share their common steps.
             let kept = self.workshop.step(key);
             return kept.filter(|step| step.created > Some(self.began));
         }
@@ -58,7 +57,7 @@ impl Build {
         }
     }
 
-    /// An image that cannot be had is no error: the first build of a pipeline has none.
+    /// A missing image is not an error: the first build of a pipeline has none.
     async fn import(&self, begun: &Begun) -> Steps {
         let mut all = Steps::new();
         for name in &self.request.cache_from {
@@ -66,7 +65,7 @@ impl Build {
                 .split(',')
                 .find_map(|part| part.strip_prefix("ref="))
                 .unwrap_or(name);
-            // A pull would take the name from an image of the node.
+            // A pull would move the tag away from the node's image.
             let own = self.engine.images().get(name).ok();
             let found = match own.and_then(|image| self.workshop.hold(&image)) {
                 Some(image) => Ok(image),
@@ -88,7 +87,7 @@ impl Build {
 fn steps_of(image: &Image) -> Option<Steps> {
     let mut document: Value = serde_json::from_slice(image.config.raw()).ok()?;
     let mut steps: Steps = serde_json::from_value(document.get_mut(FIELD)?.take()).ok()?;
-    // An image speaks for its own layers only.
+    // An image is trusted only for its own layers.
     steps.retain(|_, (layer, _)| {
         layer
             .as_ref()

@@ -1,4 +1,4 @@
-//! `RUN`: a program in a container of its own, whose changes become a layer.
+//! `RUN`: runs a command in a container, and turns its changes into a layer.
 
 use std::{collections::BTreeMap, os::unix::ffi::OsStrExt, path::Path};
 
@@ -17,7 +17,7 @@ use crate::{
     without_login,
 };
 
-/// What a program gets that the supervisor kills for the node's want of memory.
+/// The exit status of a process that the supervisor kills when the node runs out of memory.
 const KILLED: i32 = 137;
 /// The host name of steps in BuildKit. A fixed name keeps random bytes out of images.
 const HOSTNAME: &str = "buildkitsandbox";
@@ -31,7 +31,7 @@ impl Build {
         run: &Run,
         begun: &Begun,
     ) -> Result<bool, BuildError> {
-        // The plan has not seen the triggers of images.
+        // The plan does not cover the `ONBUILD` triggers of images.
         let checked = check_run(
             run,
             &self.request,
@@ -84,7 +84,7 @@ impl Build {
             state.adopt(key, &image, &what);
             return Ok(true);
         }
-        // They say how to reach others, and nothing about what comes of it.
+        // Proxy variables affect how a step reaches the network, not its result.
         for name in PROXIES {
             let args = &self.request.args;
             let either = [name.to_ascii_lowercase(), name.to_ascii_uppercase()];
@@ -110,7 +110,7 @@ impl Build {
         Ok(false)
     }
 
-    /// Files and directories that are made for what is mounted, the inner ones first.
+    /// The mount points that are created for the step, innermost first.
     fn stubs(
         &self,
         state: &mut State,
@@ -203,7 +203,7 @@ impl Build {
     }
 }
 
-/// The program of a step, and the text of a script that is to be a file for it.
+/// Returns the command of a step, and the text of its script if it needs a script file.
 fn program(run: &Run, state: &State) -> (Vec<String>, Option<String>) {
     let settings = &state.settings;
     let Command::Shell(line) = &run.command else {
@@ -217,7 +217,7 @@ fn program(run: &Run, state: &State) -> (Vec<String>, Option<String>) {
             (vec![path], Some(one.content.clone()))
         }
         [one] if is_alone(line) => (shell(one.content.clone()), None),
-        // The shell reads them itself.
+        // The shell reads these here-documents itself.
         all => (shell(with_heredocs(line, all)), None),
     }
 }
@@ -230,10 +230,10 @@ pub(crate) fn script_name(script: &Heredoc) -> String {
     }
 }
 
-/// Where a step finds its script.
+/// The directory in which a step finds its script.
 pub(crate) const SCRIPTS: &str = "/dev/pipes";
 
-/// Nothing but the beginning of a here-document.
+/// Whether the text is only the start of a here-document.
 fn is_alone(line: &str) -> bool {
     line.starts_with("<<")
         && line

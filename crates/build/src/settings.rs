@@ -1,4 +1,4 @@
-//! The configuration of an image while instructions change it.
+//! The configuration of an image that is being built.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,13 +9,13 @@ use crate::{
     pattern::clean,
 };
 
-/// Bytes that an entry counts beside its text.
+/// The bytes that an entry counts in addition to its text.
 pub(crate) const ENTRY: usize = 16;
 
-/// The `config` of an image, in Docker's names.
+/// The `config` of an image, with Docker's field names.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Settings {
-    /// All but `Env`.
+    /// All fields except `Env`.
     config: Map<String, Value>,
     /// `NAME=value`.
     env: Vec<String>,
@@ -23,7 +23,7 @@ pub(crate) struct Settings {
     positions: BTreeMap<String, usize>,
     /// Approximate size in bytes.
     size: usize,
-    /// This build gave it a command, which another entry point leaves alone.
+    /// This build has set `CMD`, so a new entrypoint keeps it.
     has_own_command: bool,
 }
 
@@ -123,7 +123,7 @@ impl Settings {
         self.has_own_command = true;
     }
 
-    /// Another entry point does without the arguments that the old one had.
+    /// A new entrypoint clears the inherited `CMD`.
     pub(crate) fn set_entrypoint(&mut self, command: &Command) {
         let words = self.words(command);
         self.set("Entrypoint", json!(words));
@@ -132,7 +132,7 @@ impl Settings {
         }
     }
 
-    /// The program that a command means.
+    /// Returns the argument list of a command.
     pub(crate) fn words(&self, command: &Command) -> Vec<String> {
         match command {
             Command::Exec(words) => words.clone(),
@@ -219,7 +219,7 @@ impl Settings {
         }
     }
 
-    /// Instructions that builds on this image begin with. They are gone from what is built.
+    /// The `ONBUILD` triggers of the base image. They are removed from the built image.
     pub(crate) fn take_triggers(&mut self) -> Vec<String> {
         let triggers = self.list("OnBuild");
         self.remove("OnBuild");
@@ -244,7 +244,7 @@ fn size_of_value(value: &Value) -> usize {
 
 /// `80`, `80/udp`, `8000-8010`.
 fn ports(word: &str) -> Option<Vec<String>> {
-    // A port of the host before it has no meaning here, and Docker takes it.
+    // A host port has no meaning here, but Docker accepts one.
     let word = word.rsplit(':').next().unwrap_or(word);
     let (ports, protocol) = word.split_once('/').unwrap_or((word, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
@@ -258,7 +258,7 @@ fn ports(word: &str) -> Option<Vec<String>> {
     (first > 0 && first <= last).then(|| named.collect())
 }
 
-/// As Go writes them: `1m30s`, `1.5h`, `100ms`.
+/// Parses a Go duration: `1m30s`, `1.5h`, `100ms`.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);

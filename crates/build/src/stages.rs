@@ -27,7 +27,7 @@ use crate::{
     words::abbreviated,
 };
 
-/// Bytes that a stage takes for each layer.
+/// The bytes of memory that a stage uses per layer.
 const LAYER_BYTES: usize = 128;
 
 /// The progress of all stages of a build.
@@ -37,7 +37,7 @@ pub(crate) struct Stages {
     requests: UnboundedSender<usize>,
     running_steps: Semaphore,
     next_step: AtomicU32,
-    /// Instructions of all planned stages.
+    /// The number of instructions in all planned stages.
     total: u32,
 }
 
@@ -163,7 +163,7 @@ impl Build {
                 self.stage(other).await;
             }
         }
-        // Cached steps never wait, and must not keep other tasks from running.
+        // Cached steps never wait, so yield to other tasks.
         tokio::task::yield_now().await;
         // Acquired after the wait for other stages, which need permits themselves.
         let _permit = self.stages.running_steps.acquire().await;
@@ -216,7 +216,7 @@ impl Build {
         error
     }
 
-    /// What a stage begins with.
+    /// Returns the initial state of a stage.
     async fn base(&self, number: usize, begun: &Begun) -> Result<State, BuildError> {
         let platform = &self.plan.platforms[number];
         let name = match &self.plan.bases[number] {
@@ -258,7 +258,7 @@ fn check_limits(state: &State, begun: &Begun) -> Result<(), BuildError> {
     .map_err(|problem| begun.error(problem))
 }
 
-/// Changes the image's configuration alone.
+/// Whether the instruction only changes the image's configuration.
 fn is_setting(kind: &Kind) -> bool {
     !matches!(
         kind,
@@ -266,7 +266,7 @@ fn is_setting(kind: &Kind) -> bool {
     )
 }
 
-/// Where the steps of a stage are, for people: `build 2/4`.
+/// Formats the position of a stage's steps, such as `build 2/4`.
 struct Places {
     stage: String,
     count: usize,
@@ -291,7 +291,7 @@ impl Places {
 
     fn next(&mut self, kind: &Kind) -> String {
         self.at += usize::from(!is_setting(kind));
-        // Triggers of the image come on top.
+        // The base image's triggers are added to the count.
         let count = self.count.max(self.at);
         format!("{}{}/{count}", self.stage, self.at)
     }

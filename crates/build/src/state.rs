@@ -1,4 +1,4 @@
-//! What a stage has come to.
+//! The state of a stage: its layers and configuration.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,14 +16,14 @@ use crate::{
     settings::{ENTRY, Settings},
 };
 
-/// Where programs are, unless an image says otherwise.
+/// The default `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// An image in the making: files and configuration. Cheap enough to be copied where another stage begins with it.
+/// An image that is being built. Cheap to clone, for stages that start from it.
 #[derive(Clone)]
 pub(crate) struct State {
     pub(crate) settings: Settings,
-    /// Values of `ARG`s that were named so far.
+    /// The values of the `ARG`s declared so far.
     args: BTreeMap<String, Option<String>>,
     /// Their names in the order of declaration.
     declared: Vec<String>,
@@ -33,17 +33,17 @@ pub(crate) struct State {
     later_args: BTreeSet<String>,
     /// Digests of the layers, lowest first.
     pub(crate) layers: Vec<Digest>,
-    /// Their directories, the top one first.
+    /// The layers' directories, topmost first.
     pub(crate) lower: Vec<String>,
-    /// The files as an earlier step of the stage has opened them.
+    /// The files, if an earlier step of the stage has opened them.
     pub(crate) files: Option<Arc<Tree>>,
-    /// The configuration document that it began with.
+    /// The configuration document of the base image.
     document: Arc<Map<String, Value>>,
     /// One record for each stage from the base image on. Later stages share those of earlier ones.
     records: Vec<Arc<Record>>,
-    /// Id of the image or the step that the files are of; empty: they are of several.
+    /// The ID of the image or step that has these files. Empty if they combine several.
     pub(crate) image: String,
-    /// When the latest layer was made: a build that finds everything done gives the same image again.
+    /// When the latest layer was created, so that a fully cached build produces the same image.
     pub(crate) created: Option<String>,
 }
 
@@ -65,7 +65,7 @@ impl State {
         {
             document["variant"] = json!(variant);
         }
-        // Docker's builder gives these two to what begins with nothing.
+        // Docker's builder sets these two for `FROM scratch`.
         let mut settings = Settings::default();
         settings.set_env("PATH", DEFAULT_PATH);
         settings.set("WorkingDir", json!("/"));
@@ -112,7 +112,7 @@ impl State {
         }
     }
 
-    /// Declares what the image is for, whatever its last stage began with.
+    /// Sets the image's platform, overriding that of the base image.
     pub(crate) fn set_platform(&mut self, platform: &Platform) {
         if self.document.get("architecture") != Some(&json!(platform.architecture)) {
             let document = Arc::make_mut(&mut self.document);
@@ -121,7 +121,7 @@ impl State {
         }
     }
 
-    /// The state that a stage built on this one begins with. The image's variables apply again there.
+    /// Returns the initial state of a stage that is based on this one. The image's variables apply again there.
     pub(crate) fn inherited(&self) -> Self {
         let mut next = self.clone();
         next.settings = Settings::new(self.settings.config());
@@ -203,12 +203,12 @@ impl State {
         Arc::make_mut(last.expect("every state has a record"))
     }
 
-    /// Notes a step that changed the configuration alone.
+    /// Records a step that only changed the configuration.
     pub(crate) fn note(&mut self, what: &str) {
         self.remember(what, true);
     }
 
-    /// Goes on with the files that a step left.
+    /// Continues with the files that a step produced.
     pub(crate) fn adopt(&mut self, key: String, image: &Image, what: &str) {
         self.image = image.id.to_string();
         let added = image.diff_ids().get(self.layers.len()).cloned();
@@ -221,7 +221,7 @@ impl State {
         self.remember(what, !is_changed);
     }
 
-    /// Lays a layer on top that was made by itself.
+    /// Adds a layer that was built independently of the ones below.
     pub(crate) fn lay(&mut self, key: String, image: &Image, what: &str) {
         self.image.clear();
         self.record().steps.insert(
@@ -232,7 +232,7 @@ impl State {
             ),
         );
         self.layers.extend(image.diff_ids().iter().cloned());
-        // Overlayfs refuses one directory twice; the upper one of two shows the same.
+        // Overlayfs rejects a repeated directory. Keeping only the upper one gives the same files.
         self.lower.retain(|name| !image.lower.contains(name));
         self.lower.splice(0..0, image.lower.iter().cloned());
         self.created = image.created.map(|created| created.to_string());
@@ -250,7 +250,7 @@ impl State {
         self.record().history.push(step);
     }
 
-    /// The configuration document of the image. `epoch` replaces the time at which it was made.
+    /// Returns the image's configuration document. `epoch` overrides the creation time.
     pub(crate) fn document(&self, epoch: Option<&str>, author: Option<&str>) -> Vec<u8> {
         let mut document = (*self.document).clone();
         for gone in [

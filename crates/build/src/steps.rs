@@ -1,4 +1,4 @@
-//! What each instruction does to its stage.
+//! Applies each instruction to its stage.
 
 use std::{
     io::{self, BufWriter, Write},
@@ -29,7 +29,7 @@ use crate::{
 const PORT_BYTES: usize = 100;
 
 impl Build {
-    /// Does one instruction; whether nothing had to be done for it.
+    /// Runs one instruction. Returns whether it was cached.
     pub(crate) async fn carry_out(
         &self,
         state: &mut State,
@@ -67,7 +67,7 @@ impl Build {
                 for (name, default) in args {
                     let value = match (self.request.args.get(name), default) {
                         (Some(given), _) => Some(given.clone()),
-                        // Unlike `ENV`, it sees those before it in its own line.
+                        // Unlike `ENV`, an argument sees the earlier ones on its line.
                         (None, Some(default)) => Some(expanded(state, default)?),
                         (None, None) => self.plan.globals.get(name).cloned(),
                     };
@@ -197,7 +197,7 @@ impl Build {
         Ok(is_cached)
     }
 
-    /// The files that a stage has by now.
+    /// Returns the current files of a stage.
     pub(crate) fn files(&self, state: &mut State, begun: &Begun) -> Result<Arc<Tree>, BuildError> {
         let tree = match state.files.take().and_then(Arc::into_inner) {
             Some(earlier) => self.engine.tree_after(earlier, &state.lower),
@@ -209,7 +209,7 @@ impl Build {
         Ok(state.files.insert(Arc::new(tree)).clone())
     }
 
-    /// What a step left earlier, or what `write` packs now; and which of them it was.
+    /// Returns the cached result of a step, or else the layer that `write` produces, and whether it was cached.
     pub(crate) async fn kept(
         &self,
         stage: usize,
@@ -232,7 +232,7 @@ impl Build {
         }
     }
 
-    /// The image that a stage names. One that is nowhere may be an earlier stage, misspelt.
+    /// Returns a stage's base image. A missing image may be a misspelled stage name.
     pub(crate) async fn image_for(
         &self,
         stage: usize,
@@ -252,7 +252,7 @@ impl Build {
         })
     }
 
-    /// What a name in `--from` stands for.
+    /// Returns the files that a name in `--from` refers to.
     pub(crate) async fn from(
         &self,
         name: &str,
@@ -274,7 +274,7 @@ impl Build {
     }
 }
 
-/// Whether a directory is there, or could be made.
+/// Whether a directory exists or can be created.
 fn is_directory(over: &Tree, path: &str) -> io::Result<bool> {
     let real = over.resolve(path.as_bytes())?;
     let ends = (1..=real.len()).filter(|end| real.get(*end).is_none_or(|byte| *byte == b'/'));
@@ -292,7 +292,7 @@ fn is_directory(over: &Tree, path: &str) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Whose files are to be.
+/// Resolves `user[:group]` to IDs.
 pub(crate) fn owner(over: &Tree, user: &str, begun: &Begun) -> Result<(u32, u32), BuildError> {
     let unknown = || {
         begun.error(format!(
@@ -300,10 +300,10 @@ pub(crate) fn owner(over: &Tree, user: &str, begun: &Begun) -> Result<(u32, u32)
         ))
     };
     let user = user.strip_suffix(':').unwrap_or(user);
-    // A group alone leaves the user at root.
+    // If only a group is given, the user is root.
     let of_group = user.strip_prefix(':').map(|group| format!("0:{group}"));
     let user = of_group.as_deref().unwrap_or(user);
-    // A number alone is that of the group, too.
+    // A number without a group is also the group ID.
     if let Ok(number) = user.parse() {
         return Ok((number, number));
     }
@@ -335,7 +335,7 @@ fn expand_copy(
     })
 }
 
-/// Names what went into a step.
+/// Returns the cache key for the inputs of a step.
 pub(crate) fn key(parts: &serde_json::Value) -> String {
     hex::encode(Sha256::digest(parts.to_string()))
 }

@@ -1,4 +1,4 @@
-//! Which paths of the context a build reads, so that the client sends no others.
+//! The paths of the context that a build reads, so that the client sends no others.
 
 use std::collections::BTreeSet;
 
@@ -11,15 +11,15 @@ use crate::{
     pattern::clean,
 };
 
-/// The paths travel in the head of a request, and the client compares each file with all of them.
+/// The paths are sent as request headers, and the client compares every file with all of them.
 const PATHS_MAX: usize = 64;
 
-/// Paths and patterns, each with all that is below it. The empty path is the whole context.
+/// Paths and patterns, each including its descendants. The empty path is the whole context.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Used(BTreeSet<String>);
 
 impl Used {
-    /// Without the sources whose variables are known only when their step is reached.
+    /// Skips sources with variables, whose values are unknown until their step runs.
     pub(crate) fn by<'a>(steps: impl Iterator<Item = &'a Instruction>) -> Self {
         let mut sources = Vec::new();
         for step in steps {
@@ -49,7 +49,7 @@ impl Used {
         Self([String::new()].into())
     }
 
-    /// Clients follow each link only once, so a path may lack what lies behind one.
+    /// Clients follow each link only once, so files behind a link may be missing.
     pub(crate) fn may_be_missing(&self, sent: &Tree) -> bool {
         let mut paths = self.0.iter().map(String::as_bytes);
         paths.any(|path| {
@@ -64,15 +64,15 @@ impl Used {
         self.0.contains("") || self.0.is_superset(&other.0)
     }
 
-    /// None: everything.
+    /// An empty list means everything.
     pub(crate) fn paths(&self) -> Vec<&str> {
         let paths = self.0.iter().map(String::as_str);
         paths.filter(|path| !path.is_empty()).collect()
     }
 }
 
-/// The source, if all clients read it alike; else the whole context. Clients differ in their patterns, and follow links only in
-/// what is named to them.
+/// Returns the source if all clients interpret it the same way, and otherwise the whole context. Clients differ in their
+/// patterns, and follow links only in the paths that they are given.
 fn to_ask_for(source: &str) -> String {
     let path = clean(source);
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-@/*".contains(letter);

@@ -1,4 +1,4 @@
-//! Tells what is likely to be wrong with a Dockerfile that can be built. Nothing is done for it.
+//! Checks a valid Dockerfile for likely mistakes, without building it.
 
 mod rules;
 mod stage;
@@ -20,10 +20,10 @@ use crate::{
     parse::{Dockerfile, Lines, ParseError, Statement, Text, cut, raw_words},
 };
 
-/// Names what is not to be checked, as the directive `check` does.
+/// The build argument that configures the checks, like the `check` directive.
 const ARGUMENT: &str = "BUILDKIT_DOCKERFILE_CHECK";
 
-/// Something in a Dockerfile that may not be meant.
+/// A likely mistake in a Dockerfile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Warning {
     pub rule: &'static Rule,
@@ -38,16 +38,16 @@ impl fmt::Display for Warning {
     }
 }
 
-/// What was found, in the order of lines.
+/// The result of a check, sorted by line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checked {
     pub warnings: Vec<Warning>,
-    /// The Dockerfile says that it is not to be built with any of them.
+    /// The Dockerfile requires that any warning fails the build.
     pub is_strict: bool,
 }
 
 impl Checked {
-    /// For people, with the lines that are meant. `name` is that of the Dockerfile, `text` what is in it.
+    /// Formats the warnings with excerpts of the Dockerfile `name`, whose content is `text`.
     pub fn explained(&self, name: &str, text: &str) -> String {
         let mut out = String::new();
         let mut rest = (1_u32..).zip(text.lines()).peekable();
@@ -81,10 +81,10 @@ impl Checked {
     }
 }
 
-/// Gives the names of the variables that an image sets; `None`: it is not known.
+/// Returns the names of the variables that an image sets, or `None` if they are unknown.
 pub type VariablesOf<'a> = &'a dyn Fn(&str) -> Option<BTreeSet<String>>;
 
-/// `args` are the user's build arguments.
+/// Checks a Dockerfile. `args` are the user's build arguments.
 pub fn check(
     text: &str,
     args: &BTreeMap<String, String>,
@@ -112,7 +112,7 @@ pub fn check(
 #[derive(Default)]
 struct Found {
     warnings: Vec<Warning>,
-    /// Number of warnings by the name of their rule.
+    /// The number of warnings per rule.
     counts: BTreeMap<&'static str, usize>,
 }
 
@@ -130,7 +130,7 @@ impl Found {
     }
 }
 
-/// `skip=A,B;error=true`.
+/// The check options, such as `skip=A,B;error=true`.
 #[derive(Default)]
 struct Wish {
     skipped: BTreeSet<String>,
@@ -186,7 +186,7 @@ fn check_casing(text: &Text, found: &mut Found) {
     }
 }
 
-/// What the words of an instruction show without their meaning.
+/// Runs the checks that need only the text of an instruction.
 fn check_statement(statement: &Statement, escape: char, found: &mut Found) {
     let Statement {
         word,

@@ -1,11 +1,11 @@
-//! What Dockerfiles are checked for, by the names of Docker's own checks.
+//! The Dockerfile checks, with Docker's names for them.
 
-/// One kind of thing that may be wrong.
+/// One check.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Rule {
     pub name: &'static str,
     pub about: &'static str,
-    /// Where it is explained, below [`PAGES`].
+    /// The page that explains it, relative to [`PAGES`].
     page: &'static str,
 }
 

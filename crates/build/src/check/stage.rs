@@ -1,4 +1,4 @@
-//! Checks what instructions mean within their stages.
+//! The checks that depend on an instruction's stage.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,9 +19,9 @@ use crate::{
     words::Expander,
 };
 
-/// Names that stages cannot have without confusion.
+/// Reserved names that a stage should not have.
 const RESERVED_NAMES: [&str; 2] = ["context", "scratch"];
-/// What `FROM` knows without an `ARG`.
+/// The variables that `FROM` can use without an `ARG`.
 const PLATFORM_ARGS: [&str; 8] = [
     "TARGETPLATFORM",
     "TARGETOS",
@@ -32,7 +32,7 @@ const PLATFORM_ARGS: [&str; 8] = [
     "BUILDARCH",
     "BUILDVARIANT",
 ];
-/// Between underscores, these words mean a secret, and the others that it is none.
+/// Words in a variable's name, between underscores, that indicate a secret, and words that indicate the opposite.
 const SECRETS: [&str; 11] = [
     "apikey",
     "auth",
@@ -50,21 +50,21 @@ const NO_SECRETS: [&str; 3] = ["public", "file", "version"];
 /// A stage with more variables is not checked for undefined ones: each later stage copies the set.
 const VARIABLES_MAX: usize = 1000;
 
-/// What is known outside of a stage.
+/// The inputs to the checks of a stage.
 pub(super) struct Surroundings<'a> {
     file: &'a Dockerfile,
     expander: Expander,
     /// The `ARG`s before the first stage, with the user's values.
     globals: BTreeMap<&'a str, String>,
-    /// The same with their default values.
+    /// The same arguments with their default values.
     defaults: BTreeMap<&'a str, String>,
     variables_of: VariablesOf<'a>,
 }
 
-/// What a stage has come to, as far as checks need it.
+/// The state of a stage that the checks need.
 #[derive(Clone, Default)]
 struct Known {
-    /// Set by the image and by `ENV`; `None`: those of the image are not known.
+    /// The variables set by the image and by `ENV`. `None` if the image's are unknown.
     variables: Option<BTreeSet<Rc<str>>>,
     args: BTreeSet<String>,
     has_workdir: bool,
@@ -177,7 +177,7 @@ impl<'a> Surroundings<'a> {
             let text = "Setting platform to predefined $TARGETPLATFORM in FROM is redundant as this is the default behavior";
             found.add(TARGET_PLATFORM, lines, text);
         }
-        // A stage that is named after its platform is meant to be one of several.
+        // A stage that is named after its platform is one of several alternatives.
         let name = stage.name.as_deref().unwrap_or_default();
         let is_named_after = platform.split('/').any(|part| name.contains(part));
         if !platform.is_empty() && !platform.contains('$') && !is_named_after {
@@ -246,7 +246,7 @@ impl<'a> Surroundings<'a> {
         }
     }
 
-    /// The variables in a text that must be set, since nothing is said for when they are not.
+    /// Returns the variables in a text that have no fallback value.
     fn plain_variables(&self, text: &str) -> BTreeSet<String> {
         let names = std::cell::RefCell::new(BTreeSet::new());
         let with_modifier = text.split("${").skip(1).filter_map(|rest| {
@@ -260,7 +260,7 @@ impl<'a> Surroundings<'a> {
             }
             None
         };
-        // One that cannot be read fails the build with a better text.
+        // A malformed expansion fails the build with a better message.
         let _ = self.expander.word(text, &lookup);
         names.into_inner()
     }
@@ -286,7 +286,7 @@ fn globals<'a>(
     globals
 }
 
-/// The texts of an instruction in which variables are replaced.
+/// Returns the parts of an instruction in which variables are expanded.
 fn texts(kind: &Kind) -> Vec<&str> {
     match kind {
         Kind::Arg(args) => args

@@ -51,7 +51,8 @@ impl Router {
             *matcher = std::mem::take(matcher).route(&path, any(handler));
         }
         for matcher in by_method.values_mut() {
-            *matcher = std::mem::take(matcher).fallback(not_found);
+            // `with_state` turns the handlers into services once, instead of on every request.
+            *matcher = std::mem::take(matcher).fallback(not_found).with_state(());
         }
         if let Some(get) = by_method.get(&Method::GET).cloned() {
             let head = by_method.remove(&Method::HEAD).unwrap_or_default();

@@ -106,6 +106,10 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("display-more", &[]),
 ];
 
+/// The command line client must build without the crates that run containers, even through another crate's features.
+const CLIENT: &str = "shoal-commands";
+const NOT_IN_CLIENT: &[&str] = &["shoal-build", "shoal-engine", "shoal-runtime"];
+
 /// Crates from outside that one crate alone may depend on.
 const KNOWN_TO_ONE: &[(&str, &str)] = &[
     ("openraft", "shoal-raft-store"),
@@ -140,6 +144,18 @@ pub(crate) fn check() -> anyhow::Result<()> {
             }
         }
     }
+    let tree = format!("tree --locked --package {CLIENT} --edges normal,build --prefix none");
+    let tree = cargo(&tree)?;
+    for name in NOT_IN_CLIENT {
+        if tree
+            .lines()
+            .any(|line| line.split(' ').next() == Some(name))
+        {
+            wrong.push(format!(
+                "{CLIENT} may not depend on {name}, even indirectly"
+            ));
+        }
+    }
     if wrong.is_empty() {
         Ok(())
     } else {
@@ -147,20 +163,21 @@ pub(crate) fn check() -> anyhow::Result<()> {
     }
 }
 
-fn packages() -> anyhow::Result<Vec<Value>> {
+/// Runs cargo with space-separated arguments and returns its output.
+fn cargo(args: &str) -> anyhow::Result<String> {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let output = Command::new(program)
-        .args(["metadata", "--no-deps", "--format-version", "1", "--locked"])
-        .output()
-        .context("start cargo metadata")?;
+    let output = Command::new(program).args(args.split(' ')).output();
+    let output = output.with_context(|| format!("failed to run cargo {args}"))?;
     if !output.status.success() {
-        bail!(
-            "cargo metadata: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        bail!("cargo {args}: {}", String::from_utf8_lossy(&output.stderr));
     }
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn packages() -> anyhow::Result<Vec<Value>> {
+    let metadata = cargo("metadata --no-deps --format-version 1 --locked")?;
     let mut metadata: Value =
-        serde_json::from_slice(&output.stdout).context("read cargo metadata")?;
+        serde_json::from_str(&metadata).context("failed to parse cargo metadata")?;
     match metadata["packages"].take() {
         Value::Array(packages) => Ok(packages),
         _ => bail!("cargo metadata lists no packages"),

@@ -91,7 +91,7 @@ pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
             "src" | "source" => file = value,
             "env" => variable = value,
             "type" if matches!(value, "env" | "file") => kind = value,
-            _ => return Err(invalid("it takes id=NAME with src=FILE or env=VARIABLE")),
+            _ => return Err(invalid("expected id=NAME with src=FILE or env=VARIABLE")),
         }
     }
     if id.is_empty() {
@@ -127,13 +127,13 @@ pub(super) fn agent(text: &str) -> Result<(String, PathBuf)> {
     };
     let path = path.map(PathBuf::from).ok_or_else(|| {
         CliError::message(format!(
-            "--ssh {text}: no SSH agent runs here (SSH_AUTH_SOCK is not set): start one with `eval $(ssh-agent)` and add keys with `ssh-add`"
+            "--ssh {text}: no SSH agent is running (SSH_AUTH_SOCK is not set): start one with `eval $(ssh-agent)` and add keys with `ssh-add`"
         ))
     })?;
     let there = fs::metadata(&path).map_err(CliError::file(path.display().to_string()))?;
     if !there.file_type().is_socket() {
         return Err(CliError::message(format!(
-            "--ssh {text}: {} is no socket of an SSH agent: add keys to one with `ssh-add`, and name the agent",
+            "--ssh {text}: {} is not a socket: add the key to an SSH agent with `ssh-add`, and pass the agent's socket",
             path.display()
         )));
     }
@@ -149,23 +149,23 @@ pub(super) fn context(text: &str) -> Result<(String, String, Option<PathBuf>)> {
     };
     let (name, value) = text
         .split_once('=')
-        .ok_or_else(|| invalid("it takes NAME=VALUE"))?;
+        .ok_or_else(|| invalid("expected NAME=VALUE"))?;
     let name = context_name(name).map_err(|error| invalid(&error.to_string()))?;
     if value.starts_with(IMAGE_SCHEME) || is_remote(value) {
         return Ok((name, value.to_owned(), None));
     }
     if value.starts_with("target:") {
         return Err(invalid(
-            "targets are for files that build several images: name them in compose.yaml as additional_contexts: service:NAME",
+            "targets need a file that builds several images: in compose.yaml, use additional_contexts: service:NAME",
         ));
     }
     if value.contains("://") {
         return Err(invalid(
-            "it takes a directory, a URL or docker-image://NAME",
+            "expected a directory, a URL or docker-image://NAME",
         ));
     }
     if !Path::new(value).is_dir() {
-        return Err(invalid("there is no such directory"));
+        return Err(invalid("no such directory"));
     }
     // The prefix avoids a clash with the directory named `context`.
     let local = format!("local:named-{name}");
@@ -203,7 +203,7 @@ mod tests {
         let path = directory.path().join("x");
         let error = |text: &str| agent(text).unwrap_err().to_string();
         fs::write(&path, "-----BEGIN").unwrap();
-        assert!(error(&format!("a={}", path.display())).contains("no socket"));
+        assert!(error(&format!("a={}", path.display())).contains("not a socket"));
         fs::remove_file(&path).unwrap();
         let _listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
         let found = agent(&format!("a={}", path.display())).unwrap();

@@ -54,7 +54,7 @@ impl Sources {
             Context::Directory(path.into())
         } else if Path::new(path).exists() {
             let text = format!(
-                "path {path:?} is no directory: name a Dockerfile with --file, and a directory such as . last"
+                "path {path:?} is not a directory: pass the Dockerfile with --file, and a directory such as . as the last argument"
             );
             return Err(CliError::message(text));
         } else {

@@ -75,7 +75,7 @@ fn caches(given: &[String]) -> Result<String> {
             let image = text.split(',').find_map(|field| field.strip_prefix("ref="));
             image.ok_or_else(|| {
                 CliError::Usage(format!(
-                    "invalid value {text:?} for --cache-from: it takes an image, or type=registry,ref=IMAGE"
+                    "invalid value {text:?} for --cache-from: expected an image, or type=registry,ref=IMAGE"
                 ))
             })?
         } else {

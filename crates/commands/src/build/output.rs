@@ -66,7 +66,7 @@ impl Output {
             ("registry", _) => Err(wrong("use --push")),
             ("", _) => Err(wrong("type is required")),
             (kind, _) => Err(wrong(&format!(
-                "there is no type {kind}, but image, local, tar, oci and docker"
+                "unknown type {kind}: expected image, local, tar, oci or docker"
             ))),
         }
     }
@@ -80,7 +80,7 @@ impl Output {
             }
             "" | "-" => None,
             place if Path::new(place).is_dir() => {
-                return Err(format!("{place} is a directory, and dest takes a file"));
+                return Err(format!("{place} is a directory, but dest must be a file"));
             }
             place => Some(place.into()),
         };
@@ -182,7 +182,7 @@ mod tests {
         for (text, expected) in [
             ("type=local", "dest=DIRECTORY is missing"),
             ("type=registry", "--push"),
-            ("type=x", "no type x"),
+            ("type=x", "unknown type x"),
             ("dest=x", "type is required"),
             ("type=tar,dest=/", "is a directory"),
             ("type=tar,dest=a,tar=false", "not supported by shoal yet"),

@@ -1,4 +1,4 @@
-//! Shows a build on standard error while it goes on, in the two forms that `docker build` has.
+//! Shows a build's progress on standard error, in the two formats of `docker build`.
 
 mod plain;
 mod screen;
@@ -17,7 +17,7 @@ use self::{plain::Plain, screen::Screen, steps::Steps};
 use super::args::Progress;
 use crate::output::write_error;
 
-/// How often a terminal is drawn again.
+/// How often the terminal is redrawn.
 const FRAME: Duration = Duration::from_millis(100);
 
 enum Form {
@@ -26,7 +26,7 @@ enum Form {
     Quiet,
 }
 
-/// Shows `messages` until they and the build have ended; returns what the build has come to.
+/// Shows `messages` until both they and the build have ended, and returns the build's result.
 pub(super) async fn show<T, E>(
     wanted: Progress,
     mut messages: Messages,

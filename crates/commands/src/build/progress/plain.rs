@@ -1,10 +1,10 @@
-//! Progress as lines that stay, for files and pipelines. Each begins with the number of its step.
+//! Append-only progress, for files and pipes. Each line starts with the number of its step.
 
 use super::steps::{Change, End, Steps};
 
 #[derive(Default)]
 pub(super) struct Plain {
-    /// The step that the last line was of.
+    /// The step of the previous line.
     last: Option<usize>,
 }
 
@@ -13,7 +13,7 @@ impl Plain {
         let mut out = String::new();
         for (at, change) in changes {
             let (step, number) = (&steps.all[*at], at + 1);
-            // Steps that run side by side are named again at each turn.
+            // When parallel steps interleave, the step's name is repeated.
             if self.last != Some(*at) {
                 let gap = if self.last.is_some() { "\n" } else { "" };
                 out.push_str(&format!("{gap}#{number} {}\n", step.name));

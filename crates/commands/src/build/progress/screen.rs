@@ -1,21 +1,21 @@
-//! Progress on a terminal: a line for each step, drawn again in place, with the latest output below those that run.
+//! Progress on a terminal: one line per step, redrawn in place, with the latest output below running steps.
 
 use std::time::Duration;
 
 use super::steps::{End, Step, Steps};
 use crate::output::{human::ellipsis, tabs};
 
-/// Lines of output below a step that runs.
+/// Lines of output below a running step.
 const OUTPUT: usize = 6;
 
 #[derive(Default)]
 pub(super) struct Screen {
-    /// Lines of the last picture, which the cursor is below.
+    /// The height of the previous frame. The cursor is below it.
     drawn: usize,
 }
 
 impl Screen {
-    /// What replaces the last picture. With `end`, this is the last one, which may be taller than the terminal.
+    /// Returns the output that replaces the previous frame. The final frame (`end`) may be taller than the terminal.
     pub(super) fn draw(
         &mut self,
         steps: &Steps,
@@ -35,7 +35,7 @@ impl Screen {
     }
 }
 
-/// Fewer lines than there are rows, each narrower than the terminal: the cursor cannot go back to what has scrolled or wrapped.
+/// Returns a frame that fits the terminal, because the cursor cannot return to lines that have scrolled or wrapped.
 pub(super) fn picture(
     steps: &Steps,
     now: Duration,
@@ -54,7 +54,7 @@ pub(super) fn picture(
         .iter()
         .map(|step| (step.end.is_some(), block(step, now, width)))
         .collect();
-    // Steps that have ended give way first, then the details of the others.
+    // Finished steps are dropped first, then the details of running ones.
     let room = rows.saturating_sub(2);
     let mut height: usize = blocks.iter().map(|(_, lines)| lines.len()).sum();
     for (_, lines) in blocks.iter_mut().filter(|(has_ended, _)| *has_ended) {

@@ -1,4 +1,4 @@
-//! What is known of the steps of a build. Times count from its beginning, by this machine's clock.
+//! The state of a build's steps. Times are relative to the start of the build, by the client's clock.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -13,12 +13,12 @@ use crate::output::{human, printable};
 const KEPT: usize = 20;
 /// Output without a line break counts as a line at this length.
 const LINE_MAX: usize = 64 << 10;
-/// The error of steps that were cut off because another one failed.
+/// The error of steps that were cancelled because another one failed.
 const CANCELED: &str = "context canceled";
 
 #[derive(Default)]
 pub(super) struct Steps {
-    /// In the order in which they began.
+    /// In start order.
     pub(super) all: Vec<Step>,
     places: HashMap<String, usize>,
     warnings: Vec<String>,
@@ -29,7 +29,7 @@ pub(super) struct Step {
     pub(super) name: String,
     pub(super) began: Duration,
     pub(super) end: Option<(Duration, End)>,
-    /// Such as layers that are pulled.
+    /// Operations within the step, such as layer pulls.
     pub(super) parts: Vec<Part>,
     /// The last lines of output.
     pub(super) lines: VecDeque<String>,
@@ -51,7 +51,7 @@ pub(super) struct Part {
     pub(super) text: String,
 }
 
-/// What a message has told of a step.
+/// A change to a step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Began,
@@ -61,7 +61,7 @@ pub(super) enum Change {
 }
 
 impl Steps {
-    /// Takes in a message; returns the changes, each with the place of its step.
+    /// Applies a message. Returns the changes, each with the index of its step.
     pub(super) fn take(&mut self, message: StatusResponse, now: Duration) -> Vec<(usize, Change)> {
         let mut changes = Vec::new();
         for vertex in &message.vertexes {
@@ -137,7 +137,7 @@ impl End {
 }
 
 impl Step {
-    /// How long it has taken.
+    /// The elapsed time of the step.
     pub(super) fn seconds(&self, now: Duration) -> f64 {
         let until = self.end.as_ref().map_or(now, |(ended, _)| *ended);
         until.saturating_sub(self.began).as_secs_f64()
@@ -154,7 +154,7 @@ impl Step {
                 size(status.total)
             ));
         }
-        // The stages of one layer take each other's place.
+        // A layer's new status replaces its previous one.
         let subject = status.id.strip_suffix(&status.name).map(str::trim);
         let subject = subject.filter(|subject| !subject.is_empty());
         let part = Part {
@@ -194,7 +194,7 @@ impl Step {
     }
 }
 
-/// A line as it would stand on a terminal in the end, without its colours and movements.
+/// Returns a line as a terminal would finally show it, without colours and cursor movements.
 fn readable(line: &str) -> String {
     let line = line.trim_end_matches(['\r', '\n']);
     let mut rest = line.rsplit('\r').next().unwrap_or_default();

@@ -122,7 +122,7 @@ impl Engine {
     /// Runs a step until it exits. Dropping the future kills it.
     pub async fn run_step(&self, step: Step, output: StepOutput<'_>) -> Result<Ran, EngineError> {
         if self.is_in_memory() {
-            let text = "this daemon runs tasks in memory only, and builds nothing";
+            let text = "cannot build: this daemon runs tasks in memory only (--null-runtime)";
             return Err(EngineError::Invalid(text.to_owned()));
         }
         let mut guard = Guard::new(self.clone());

@@ -166,7 +166,8 @@ impl Engine {
     /// Makes a container that is not started yet. It exists when this returns, whatever happens afterwards.
     pub async fn create(&self, new: NewContainer) -> Result<ContainerId, EngineError> {
         if self.is_in_memory() {
-            let text = "this daemon runs tasks in memory only, and no containers";
+            let text =
+                "cannot create containers: this daemon runs tasks in memory only (--null-runtime)";
             return Err(EngineError::Invalid(text.to_owned()));
         }
         let found = self.inner.tools.images.get(&new.spec.image);
@@ -298,8 +299,9 @@ impl Engine {
         let other = found.map_err(|error| EngineError::Invalid(error.to_string()))?;
         if other.is_some() && desired.blueprint.spec.init == Some(true) {
             let name = &desired.blueprint.host.runtime;
-            let text =
-                format!("the init process is Shoal's own: leave --init out with --runtime {name}");
+            let text = format!(
+                "--init needs Shoal's built-in runtime, and cannot be used with --runtime {name}"
+            );
             return Err(EngineError::Invalid(text));
         }
         cdi::check(&desired.blueprint.host.cdi, &defaults.cdi_dirs)

@@ -44,7 +44,7 @@ impl Engine {
         }
         info!(
             containers = endings.len(),
-            "the machine goes down: ending its containers"
+            "stopping all containers because the machine is shutting down"
         );
         let runtime = self.runtime();
         let ended = endings.into_iter().map(async |ending| {
@@ -55,7 +55,7 @@ impl Engine {
                 && let Err(error) = runtime.kill(id).await
             {
                 let error = error_chain(&error);
-                warn!(container.id = id, error, "the container was not ended");
+                warn!(container.id = id, error, "failed to kill the container");
             }
         });
         join_all(ended).await;

@@ -142,7 +142,7 @@ pub enum OpenError {
     Record(#[from] standalone::records::RecordError),
     #[error(transparent)]
     Network(#[from] network::NetworkError),
-    #[error("read which output of containers goes to log servers")]
+    #[error("failed to load the state of log forwarding")]
     Forwarding(#[source] std::io::Error),
 }
 
@@ -244,7 +244,7 @@ impl Engine {
             let inner = inner.clone();
             inner.clone().workers.lock().spawn(async move {
                 if let Err(error) = inner.resume(id).await {
-                    warn!(container.id = %id, error = error_chain(&error), "container stays paused");
+                    warn!(container.id = %id, error = error_chain(&error), "failed to resume a container that was paused for a commit");
                 }
             });
         }
@@ -267,7 +267,10 @@ impl Engine {
         };
         if let Err(error) = tools.runtime.renew(socket).await {
             let error = error_chain(&error);
-            warn!(error, "containers may have the socket of an earlier daemon");
+            warn!(
+                error,
+                "failed to replace the previous daemon's API socket in containers"
+            );
         }
     }
 

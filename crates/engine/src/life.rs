@@ -416,7 +416,7 @@ impl Engine {
 
 fn unsaved_stop(error: String) -> EngineError {
     EngineError::Failed(format!(
-        "the container was told to stop, but that could not be saved yet, so a restart of the daemon may start it again: {error}"
+        "the container is stopping, but its state could not be saved, so a restart of the daemon may start it again: {error}"
     ))
 }
 

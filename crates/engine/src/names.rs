@@ -27,7 +27,7 @@ pub(crate) fn free(is_taken: impl Fn(&str) -> bool) -> String {
         if n < 8 { name } else { format!("{name}{n}") }
     });
     let found = names.find(|name| !is_taken(name));
-    found.expect("numbers do not end")
+    found.expect("the sequence is infinite")
 }
 
 /// Docker's rule.

@@ -28,9 +28,7 @@ impl Engine {
         let mut ps = tokio::process::Command::new("ps");
         let output = ps.args(args.split_whitespace()).output().await;
         let output = output.map_err(|error| {
-            EngineError::Failed(format!(
-                "run ps on the host, which lists processes: {error}"
-            ))
+            EngineError::Failed(format!("failed to run ps on the host: {error}"))
         })?;
         if !output.status.success() {
             let text = String::from_utf8_lossy(&output.stderr);

@@ -96,7 +96,7 @@ fn what_another_runtime_refuses_and_what_none_can_do_is_said() {
             "--init",
             "true",
             125,
-            "leave --init out with --runtime other",
+            "cannot be used with --runtime other",
         ),
         (
             "--user nobody-knows",

@@ -92,7 +92,7 @@ pub(crate) fn check(blueprint: &Blueprint) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "AppArmor profile {named:?}: this host's kernel has no AppArmor; leave the option out, or say apparmor=unconfined"
+        "AppArmor profile {named:?}: this host's kernel has no AppArmor; omit the option, or use apparmor=unconfined"
     ))
 }
 
@@ -118,7 +118,9 @@ pub(super) fn provide(blueprint: &Blueprint) -> Result<Option<String>, StepError
         )));
     }
     let Some(parser) = parser() else {
-        warn!("containers have no AppArmor profile, since apparmor_parser is not installed");
+        warn!(
+            "containers run without an AppArmor profile because apparmor_parser is not installed"
+        );
         return Ok(None);
     };
     match load(parser) {

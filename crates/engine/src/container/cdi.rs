@@ -25,7 +25,7 @@ pub enum CdiError {
     /// Docker's words, as far as the colon.
     #[error(
         "could not select device driver \"\" with capabilities: [[gpu]]: no file in /etc/cdi or /var/run/cdi describes \
-         {GPU}; `nvidia-ctk cdi generate` makes one"
+         {GPU}; create one with `nvidia-ctk cdi generate`"
     )]
     NoGpu,
     #[error("CDI device injection failed: unresolvable CDI devices {0}")]
@@ -290,7 +290,7 @@ impl CdiMount {
             .source(self.host_path.clone())
             .options(options)
             .build()
-            .expect("every field is given")
+            .expect("every field is set")
     }
 }
 
@@ -337,7 +337,7 @@ impl DeviceNode {
             .uid(self.uid.or_else(|| of_host(LinuxDevice::uid)).unwrap_or(0))
             .gid(self.gid.or_else(|| of_host(LinuxDevice::gid)).unwrap_or(0))
             .build()
-            .expect("every field is given");
+            .expect("every field is set");
         let Some(linux) = oci.linux_mut() else {
             return Ok(());
         };

@@ -261,7 +261,7 @@ async fn probe(runtime: &Runtime, container: ContainerId, check: &Check) -> Opti
                 | OperationError::Supervisor(_),
             )),
         ) => {
-            warn!(error = error_chain(&error), "a health check was not made");
+            warn!(container.id = %container, error = error_chain(&error), "failed to run the health check; retrying");
             return None;
         }
         Err(error @ ExecError::Start { .. }) => (

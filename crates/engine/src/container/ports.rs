@@ -25,7 +25,7 @@ pub enum PortError {
         source: io::Error,
     },
     #[error(
-        "publish port {target}/sctp: the node chooses no port for SCTP; name one with published="
+        "failed to publish port {target}/sctp: SCTP ports are not allocated automatically; set one with published="
     )]
     Unnamed { target: u16 },
 }

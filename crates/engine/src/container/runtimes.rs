@@ -16,7 +16,7 @@ pub struct Runtimes {
 /// Docker's words, and the way out.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "unknown or invalid runtime name: {0}; a runtime is made known to a node by \"shoal daemon --add-runtime {0}=PROGRAM\""
+    "unknown or invalid runtime name: {0}; register a runtime with \"shoal daemon --add-runtime {0}=PROGRAM\""
 )]
 pub struct UnknownRuntime(String);
 

@@ -132,9 +132,7 @@ impl Engine {
             MountKind::Image { image, subpath } => {
                 let found = tools.images.get(image).map_err(|error| {
                     let error = error_chain(&error);
-                    EngineError::Invalid(format!(
-                        "{error}: pull the image that is to be mounted first"
-                    ))
+                    EngineError::Invalid(format!("{error}: pull the image before mounting it"))
                 })?;
                 MountSource::Image(ImageUse {
                     // The name may refer to another image later.

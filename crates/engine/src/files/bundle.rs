@@ -164,7 +164,8 @@ impl Bundle {
         let found = earlier
             .bundled()
             .and_then(|earlier| Some((earlier, earlier.file(&real(path).ok()?)?.1)));
-        let (earlier, old) = found.ok_or_else(|| invalid(path, "was not sent before"))?;
+        let (earlier, old) =
+            found.ok_or_else(|| invalid(path, "was not sent in an earlier build"))?;
         let content = earlier.contents[old as usize].clone();
         let spool = &earlier.spools[content.spool as usize];
         let known = self.spools.iter().position(|own| Arc::ptr_eq(own, spool));
@@ -271,9 +272,10 @@ impl Bundle {
             Kind::Char => node(self, FileType::CharacterDevice),
             Kind::Block => node(self, FileType::BlockDevice),
             Kind::Fifo => node(self, FileType::Fifo),
-            Kind::File if member.extents.is_some() => {
-                Err(invalid(path, "is stored with holes: pack without --sparse"))
-            }
+            Kind::File if member.extents.is_some() => Err(invalid(
+                path,
+                "is a sparse file: create the archive without --sparse",
+            )),
             Kind::File => {
                 let content = self.add_file(path, file)?;
                 let mut data = tar.by_ref().take(member.size);
@@ -296,14 +298,17 @@ impl Bundle {
         self.described += real.len() + attributes.sum::<usize>();
         if self.nodes.len().max(self.contents.len()) >= NODES_MAX || self.described > DESCRIBED_MAX
         {
-            return Err(invalid(&real, "is one file too many"));
+            return Err(invalid(
+                &real,
+                "exceeds the limit on the number and size of entries",
+            ));
         }
         let mut id = ROOT;
         for name in names_of(&real) {
             match self.nodes[id as usize].what {
                 What::Directory => {}
                 What::Removed => self.nodes[id as usize] = Node::new(&implied(), What::Directory),
-                _ => return Err(invalid(path, "is in something that is no directory")),
+                _ => return Err(invalid(path, "has a parent that is not a directory")),
             }
             id = self.paths.child(id, name).unwrap_or_else(|| {
                 self.nodes.push(Node::new(&file, What::Removed));
@@ -311,7 +316,7 @@ impl Bundle {
             });
         }
         if what != What::Directory && (id == ROOT || self.children(id).next().is_some()) {
-            return Err(invalid(&real, "is a directory already"));
+            return Err(invalid(&real, "is already a directory"));
         }
         self.nodes[id as usize] = Node::new(&file, what);
         if file.attributes.is_empty() {

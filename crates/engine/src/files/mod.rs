@@ -264,9 +264,7 @@ impl Files {
             changes::changes(&upper, &lower.collect::<Result<Vec<_>, _>>()?)
         });
         listed.await.map_err(|errno: Errno| {
-            EngineError::Failed(format!(
-                "list the files that the container changed: {errno}"
-            ))
+            EngineError::Failed(format!("failed to list the container's changes: {errno}"))
         })
     }
 
@@ -288,7 +286,7 @@ impl Files {
     }
 
     /// Makes an image of the container's own and what it changed; gives its id. Once begun it is carried through, so that no
-    /// container stays paused because its user went away.
+    /// failed to resume a container that was paused for a commit because its user went away.
     pub async fn commit(&self, new: NewImage) -> Result<String, EngineError> {
         let files = Self {
             engine: self.engine.clone(),

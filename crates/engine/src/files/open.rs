@@ -75,7 +75,7 @@ impl Files {
             Ok(root)
         });
         let root = covered.await.map_err(|error: io::Error| {
-            EngineError::Failed(format!("open the container's volumes: {error}"))
+            EngineError::Failed(format!("failed to open the container's volumes: {error}"))
         })?;
         Ok(Opened {
             root,

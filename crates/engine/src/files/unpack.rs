@@ -46,7 +46,7 @@ pub(super) enum UnpackError {
 /// What is wrong with one member.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Problem {
-    #[error("is outside of the directory to extract to")]
+    #[error("is outside of the destination directory")]
     Outside,
     #[error("cannot overwrite directory with non-directory")]
     IsDirectory,
@@ -150,7 +150,7 @@ impl Unpacker<'_> {
         }
         if was_directory.is_some_and(|was| !(was && is_directory)) {
             if self.root.is_mount(&path) {
-                return Err(Problem::Kernel("replace what is mounted", Errno::BUSY));
+                return Err(Problem::Kernel("replace a mount point", Errno::BUSY));
             }
             self.last = None;
             remove_tree_at(&parent, name).map_err(failed("replace"))?;
@@ -159,7 +159,7 @@ impl Unpacker<'_> {
             Kind::Directory => {
                 if was_directory != Some(true) {
                     fs::mkdirat(&parent, &name[..], Mode::RWXU)
-                        .map_err(failed("make directory"))?;
+                        .map_err(failed("create directory"))?;
                 }
                 let found = self.root.find(&path).map_err(failed("open directory"))?;
                 self.finish(&found, member)?;
@@ -179,11 +179,11 @@ impl Unpacker<'_> {
                     &name[..],
                     AtFlags::empty(),
                 )
-                .map_err(failed("make hard link"))
+                .map_err(failed("create hard link"))
             }
             Kind::Symlink => {
                 fs::symlinkat(&member.link[..], &parent, &name[..])
-                    .map_err(failed("make symbolic link"))?;
+                    .map_err(failed("create symbolic link"))?;
                 let (uid, gid) = self.owner(member);
                 let (flags, name) = (AtFlags::SYMLINK_NOFOLLOW, &name[..]);
                 fs::chownat(&parent, name, Some(uid), Some(gid), flags)
@@ -198,7 +198,7 @@ impl Unpacker<'_> {
                 };
                 let device = fs::makedev(device.0, device.1);
                 fs::mknodat(&parent, &name[..], kind, Mode::RUSR | Mode::WUSR, device)
-                    .map_err(failed("make device or pipe"))?;
+                    .map_err(failed("create device or pipe"))?;
                 let found = self
                     .root
                     .find(&path)
@@ -237,7 +237,7 @@ impl Unpacker<'_> {
     }
 
     fn make_directory(&self, parent: &[u8], name: &[u8]) -> Result<(), Problem> {
-        let what = "make directory";
+        let what = "create directory";
         let found = self.root.find(parent).map_err(failed(what))?;
         fs::mkdirat(&found, name, IMPLIED_MODE).map_err(failed(what))?;
         let made = self.root.find(&join(parent, name)).map_err(failed(what))?;
@@ -248,7 +248,7 @@ impl Unpacker<'_> {
 
     /// The directory and name of what a hard link leads to. A link there is not followed.
     fn link_source(&mut self, member: &Member) -> Result<(OwnedFd, Vec<u8>, fs::Stat), Problem> {
-        let what = "find what the hard link leads to";
+        let what = "find the target of the hard link";
         let names = names(&member.link)?;
         let (name, parents) = names.split_last().ok_or(Problem::Outside)?;
         let directory = join(&self.into, &parents.join(&b'/'));

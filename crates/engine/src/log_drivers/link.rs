@@ -89,9 +89,7 @@ impl Link {
         while !is_there(&answer[..length]) {
             let count = stream.read(&mut answer[length..]).await?;
             if count == 0 {
-                return Err(io::Error::other(
-                    "the server does not say that it has the lines",
-                ));
+                return Err(io::Error::other("the server did not acknowledge the lines"));
             }
             length += count;
         }
@@ -129,7 +127,7 @@ fn config(files: &LogTls) -> io::Result<tokio_rustls::rustls::ClientConfig> {
             let mut roots = tls::Roots::default();
             tls::add_file(&mut roots, ca);
             if roots.is_empty() {
-                let text = format!("no certificate is in {}", ca.display());
+                let text = format!("no certificate found in {}", ca.display());
                 return Err(io::Error::other(text));
             }
             Some(roots)

@@ -122,7 +122,7 @@ impl Forwarding {
                 Ok(None) => {}
                 Err(error) => {
                     let error = error_chain(&error);
-                    warn!(container.id = %id, error, "output of a container goes to no server any more");
+                    warn!(container.id = %id, error, "failed to load the container's log forwarding state; its output is no longer forwarded");
                 }
             }
         }
@@ -210,7 +210,7 @@ impl Forwarding {
             let order = job.order.lock().clone();
             drop(job);
             if let Err(error) = self.inner.save(&id, &order) {
-                warn!(container.id = %id, error = error_chain(&error), "some lines will be sent again");
+                warn!(container.id = %id, error = error_chain(&error), "failed to save the log forwarding position; some lines will be sent twice");
             }
         }
     }
@@ -258,13 +258,13 @@ impl Inner {
         if let Err(error) = fs::remove_file(self.path(id))
             && error.kind() != io::ErrorKind::NotFound
         {
-            warn!(container.id = %id, %error, "the record of where a container's output went is left");
+            warn!(container.id = %id, %error, "failed to remove the container's log forwarding state");
         }
     }
 
     fn save(&self, id: &ContainerId, order: &Order) -> Result<(), RecordError> {
         let made = fs::create_dir_all(&self.dir);
-        made.map_err(records::failed("make", &self.dir))?;
+        made.map_err(records::failed("create", &self.dir))?;
         records::write(&self.path(id), order, false)
     }
 }
@@ -311,7 +311,7 @@ impl Courier {
             self.progress.send_replace(Progress::Busy);
             while let Err(error) = self.carry().await {
                 let error = error_chain(&error);
-                warn!(container.id = %self.id, error, "output of a container cannot be read, and is not sent on yet");
+                warn!(container.id = %self.id, error, "failed to read the container's log for forwarding; retrying");
                 time::sleep(LAST_PAUSE).await;
             }
             self.save(true);
@@ -369,7 +369,7 @@ impl Courier {
             self.progress.send_replace(Progress::Failing);
             if self.mentioned.is_none_or(|at| at.elapsed() > MENTION) {
                 self.mentioned = Some(Instant::now());
-                warn!(container.id = %self.id, container.name = origin.name, %error, "the log server is not reached: lines wait on the node");
+                warn!(container.id = %self.id, container.name = origin.name, %error, "failed to reach the log server; lines are kept on the node until it is back");
             }
             time::sleep(pause).await;
             pause = (pause * 2).min(LAST_PAUSE);
@@ -405,7 +405,7 @@ impl Courier {
             return;
         }
         if let Err(error) = self.inner.save(&self.id, &order) {
-            warn!(container.id = %self.id, error = error_chain(&error), "it is not written down which lines were sent");
+            warn!(container.id = %self.id, error = error_chain(&error), "failed to save the log forwarding position");
         }
     }
 }

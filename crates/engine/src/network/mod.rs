@@ -92,10 +92,10 @@ pub enum NetworkError {
     #[error("network {0} not found")]
     NotFound(String),
     #[error(
-        "invalid pool request: Pool overlaps with other one on this address space: {0} is used already"
+        "invalid pool request: Pool overlaps with other one on this address space: {0} is already in use"
     )]
     Overlaps(Net),
-    #[error("all predefined address pools have been fully subnetted: name a subnet")]
+    #[error("all predefined address pools have been fully subnetted: specify a subnet")]
     NoSubnet,
     #[error("invalid network config: {0}")]
     Invalid(String),
@@ -117,7 +117,7 @@ pub enum NetworkError {
     #[error("could not attach to network: {0}")]
     Refused(String),
     #[error(
-        "could not attach to network {0}: no manager of the swarm has answered; if this node has left it, `docker network disconnect {0} CONTAINER`"
+        "could not attach to network {0}: no manager of the swarm has answered; if this node has left the swarm, run `docker network disconnect {0} CONTAINER`"
     )]
     NoManager(String),
     #[error(transparent)]
@@ -249,7 +249,7 @@ impl Networks {
         dir: PathBuf,
         defaults: NetworkDefaults,
     ) -> Result<Self, NetworkError> {
-        fs::create_dir_all(&dir).map_err(records::failed("make", &dir))?;
+        fs::create_dir_all(&dir).map_err(records::failed("create", &dir))?;
         let mut own = BTreeMap::new();
         for entry in fs::read_dir(&dir).map_err(records::failed("read", &dir))? {
             let path = entry.map_err(records::failed("read", &dir))?.path();

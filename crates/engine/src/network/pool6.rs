@@ -128,7 +128,7 @@ mod tests {
             net("fd00:1::/64").nth(1).expect("it has many")
         );
         let error = decided(new("fd00:1::/64"), &["fd00:1::/112"]).unwrap_err();
-        assert!(error.contains("fd00:1::/112 is used already"), "{error}");
+        assert!(error.contains("fd00:1::/112 is already in use"), "{error}");
         for small in ["fd00::/127", "fd00::1/128"] {
             let error = decided(new(small), &[]).unwrap_err();
             assert!(error.contains("no room"), "{error}");

@@ -75,7 +75,7 @@ impl Records {
             for directory in ["containers", "runs"].map(|name| root.join(name)) {
                 let mut builder = fs::DirBuilder::new();
                 let made = builder.recursive(true).mode(0o700).create(&directory);
-                made.map_err(failed("make", &directory))?;
+                made.map_err(failed("create", &directory))?;
             }
         }
         Ok(records)
@@ -114,7 +114,7 @@ impl Records {
                     Ok(None) => {}
                     Err(error) => {
                         let error = crate::error_chain(&error);
-                        warn!(container.id = %id, error, "failed to read container; it is kept");
+                        warn!(container.id = %id, error, "failed to read a container's record; keeping its data");
                         found.push(Found::Damaged(id));
                     }
                 }
@@ -263,7 +263,10 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Record
     let parsed = serde_json::from_slice::<Versioned<T>>(&bytes).map_err(io::Error::from);
     let record = parsed.map_err(failed("read", path))?;
     if record.version > VERSION {
-        let later = io::Error::other(format!("it has the later version {}", record.version));
+        let later = io::Error::other(format!(
+            "its format version {} is newer than this release supports",
+            record.version
+        ));
         return Err(failed("read", path)(later));
     }
     Ok(Some(record.content))

@@ -125,7 +125,7 @@ impl Volumes {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(failed("remove", &path)(error));
                 }
-                _ => make_dir(&path, 0o700).map_err(failed("make", &path))?,
+                _ => make_dir(&path, 0o700).map_err(failed("create", &path))?,
             }
         }
         Ok(Self {
@@ -298,12 +298,12 @@ impl Volumes {
         // A try before this one may have failed half-way.
         remove_tree(&making)?;
         // Others may pass, as the user a container's program runs as does; only root may look around.
-        make_dir(&making, 0o701).map_err(failed("make", &making))?;
+        make_dir(&making, 0o701).map_err(failed("create", &making))?;
         let data = making.join("_data");
-        make_dir(&data, 0o755).map_err(failed("make", &data))?;
+        make_dir(&data, 0o755).map_err(failed("create", &data))?;
         let path = making.join("volume.json");
         write_record(&path, record).map_err(failed("write", &path))?;
-        fs::rename(&making, &place).map_err(failed("make", &place))?;
+        fs::rename(&making, &place).map_err(failed("create", &place))?;
         let sync = fs::File::open(&self.dir).and_then(|dir| dir.sync_all());
         sync.map_err(failed("sync", &self.dir))
     }

@@ -30,7 +30,7 @@ pub enum MountError {
         #[source]
         source: VolumeOptionError,
     },
-    #[error("error while mounting volume '{name}': no address is known of {host}")]
+    #[error("error while mounting volume '{name}': failed to resolve {host}")]
     Resolve {
         name: String,
         host: String,
@@ -245,7 +245,7 @@ fn resolve(host: &str) -> io::Result<IpAddr> {
     let found: Vec<IpAddr> = (host, 0).to_socket_addrs()?.map(|addr| addr.ip()).collect();
     let of_ipv4 = found.iter().find(|addr| addr.is_ipv4());
     let first = of_ipv4.or_else(|| found.first()).copied();
-    first.ok_or_else(|| io::Error::other("it has none"))
+    first.ok_or_else(|| io::Error::other("the name has no addresses"))
 }
 
 #[cfg(test)]

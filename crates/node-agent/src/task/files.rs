@@ -16,7 +16,7 @@ const SECRETS: &str = "/run/secrets";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FilesError {
-    #[error("{kind} {name} ({id}) not found: it is not, or no longer, in the cluster")]
+    #[error("{kind} {name} ({id}) not found in the cluster")]
     Missing {
         kind: &'static str,
         name: String,

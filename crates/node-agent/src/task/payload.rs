@@ -17,9 +17,9 @@ pub(crate) enum PayloadError {
     Unknown(String),
     #[error("a {{{{ has no }}}}")]
     Unclosed,
-    #[error("{kind} target {target} not found: the service has no {kind} there")]
+    #[error("{kind} target {target} not found: the service has no {kind} with that target")]
     Target { kind: &'static str, target: String },
-    #[error("it is not text in UTF-8")]
+    #[error("it is not valid UTF-8")]
     Encoding,
 }
 

@@ -92,7 +92,7 @@ fn share(oci: &mut Spec, host: &HostOptions, joins: &Joins) {
             .source(whose)
             .options(["bind", "rw"].map(str::to_owned).to_vec())
             .build()
-            .expect("every field is given");
+            .expect("every field is set");
         let mut mounts = oci.mounts().clone().unwrap_or_default();
         mounts.retain(|mount| *mount.destination() != Path::new(SHM));
         mounts.push(mount);
@@ -130,7 +130,7 @@ pub(super) fn join(linux: &mut Linux, kind: LinuxNamespaceType, name: &str, proc
         .typ(kind)
         .path(format!("/proc/{process}/ns/{name}"))
         .build()
-        .expect("every field is given");
+        .expect("every field is set");
     let mut namespaces = linux.namespaces().clone().unwrap_or_default();
     namespaces.push(namespace);
     linux.set_namespaces(Some(namespaces));
@@ -283,7 +283,7 @@ pub(in crate::container) fn device(path: &Path, target: &Path) -> io::Result<Opt
         .uid(found.uid())
         .gid(found.gid())
         .build();
-    Ok(Some(device.expect("every field is given")))
+    Ok(Some(device.expect("every field is set")))
 }
 
 fn numbers(device: u64) -> (i64, i64) {
@@ -375,7 +375,7 @@ fn throttles(all: &[Throttle], kind: ThrottleKind) -> Result<Vec<LinuxThrottleDe
                 .major(major)
                 .minor(minor)
                 .rate(throttle.rate);
-            Ok(device.build().expect("every field is given"))
+            Ok(device.build().expect("every field is set"))
         })
         .collect()
 }

@@ -117,7 +117,7 @@ pub struct Joins {
 /// The blueprint asks for something that can't be translated; the text says what, and what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    #[error("no command specified: the image has neither entrypoint nor cmd; give one")]
+    #[error("no command specified: the image has neither an entrypoint nor a cmd")]
     NoCommand,
     #[error("unknown capability {name:?}: see capabilities(7) for the names")]
     Capability { name: String },

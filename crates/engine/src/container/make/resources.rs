@@ -38,7 +38,7 @@ pub(super) fn set_resources(oci: &mut Spec, limits: &Resources, reservations: &R
         let pids = LinuxPidsBuilder::default()
             .limit(bytes(limits.pids))
             .build();
-        resources.set_pids(Some(pids.expect("every field is given")));
+        resources.set_pids(Some(pids.expect("every field is set")));
     }
     linux.set_resources(Some(resources));
 }

@@ -76,7 +76,7 @@ impl Paths {
 
     /// Adds a path that has no number yet.
     pub(super) fn add(&mut self, parent: PathId, name: &[u8]) -> PathId {
-        let small = |count: usize| u32::try_from(count).expect("bundles are limited");
+        let small = |count: usize| u32::try_from(count).expect("the size of a bundle is limited");
         let id = small(self.entries.len());
         self.names.extend_from_slice(name);
         let previous_sibling = std::mem::replace(&mut self.entries[parent as usize].last_child, id);

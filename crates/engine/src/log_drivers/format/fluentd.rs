@@ -16,7 +16,7 @@ pub(super) fn load(origin: &Origin, precise: bool, acknowledged: bool, lines: &[
     let receipt = acknowledged.then(|| id.map(|byte| format!("{byte:02x}")).concat());
     let mut message = Vec::new();
     write(&mut message, origin, precise, receipt.as_deref(), lines)
-        .expect("a vector takes everything");
+        .expect("writing to a Vec cannot fail");
     Load {
         packets: vec![message],
         receipt: receipt.map(String::into_bytes),
@@ -89,7 +89,7 @@ fn record(
 }
 
 fn count(length: usize) -> u32 {
-    u32::try_from(length).expect("fewer than four thousand million")
+    u32::try_from(length).expect("the length fits in 32 bits")
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ const CHUNKS_MAX: usize = 128;
 pub(super) fn message(origin: &Origin, hostname: &str, line: &LogLine) -> Vec<u8> {
     #[expect(
         clippy::cast_precision_loss,
-        reason = "milliseconds of our time have fewer digits than a float"
+        reason = "a timestamp in milliseconds fits in a float"
     )]
     let seconds = |at: jiff::Timestamp| at.as_millisecond() as f64 / 1000.0;
     let mut fields = Map::new();
@@ -47,7 +47,7 @@ pub(super) fn message(origin: &Origin, hostname: &str, line: &LogLine) -> Vec<u8
     if let Value::Object(own) = own {
         fields.extend(own);
     }
-    serde_json::to_vec(&fields).expect("text and numbers become JSON")
+    serde_json::to_vec(&fields).expect("strings and numbers serialize to JSON")
 }
 
 /// In a stream, a zero byte ends each message.
@@ -69,7 +69,7 @@ pub(super) fn packed(message: &[u8], packing: Packing) -> Vec<u8> {
             encoder.write_all(message).and_then(|()| encoder.finish())
         }
     };
-    packed.expect("a vector takes everything")
+    packed.expect("writing to a Vec cannot fail")
 }
 
 /// A message that is too long for one packet goes in several, with a header each; one that is too long for these has its end

@@ -4,10 +4,11 @@ use std::{
     collections::HashMap,
     fs::File,
     io::{self, Read, Write},
-    os::fd::OwnedFd,
+    os::fd::{AsFd, OwnedFd},
 };
 
 use rustix::{
+    buffer::spare_capacity,
     fs::{self, FileType, OFlags, Stat},
     io::Errno,
 };
@@ -32,6 +33,8 @@ const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// The longest list of attribute names, and the longest value (xattr(7)).
 const ATTRIBUTES_MAX: usize = 64 << 10;
+/// The prefix of extended attributes in pax records.
+pub(super) const PAX_XATTR: &str = "SCHILY.xattr.";
 
 /// What is packed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +58,6 @@ pub(super) fn pack(
         form,
         out,
         links: HashMap::new(),
-        buffer: vec![0; ATTRIBUTES_MAX],
     };
     let mut pending = vec![(from.to_vec(), name.map(<[u8]>::to_vec))];
     while let Some((path, name)) = pending.pop() {
@@ -90,7 +92,6 @@ struct Packer<'a> {
     out: &'a mut dyn Write,
     /// Names of files that have several, by device and inode.
     links: HashMap<(u64, u64), Vec<u8>>,
-    buffer: Vec<u8>,
 }
 
 impl Packer<'_> {
@@ -151,7 +152,7 @@ impl Packer<'_> {
         mut header: Header,
     ) -> io::Result<Vec<Vec<u8>>> {
         let opened = reopen(found, OFlags::RDONLY | OFlags::DIRECTORY)?;
-        let attributes = self.attributes(&opened)?;
+        let attributes = attributes(&opened)?;
         header.set_entry_type(EntryType::Directory);
         self.append(
             header,
@@ -187,7 +188,7 @@ impl Packer<'_> {
             self.links.insert((stat.st_dev, stat.st_ino), name.to_vec());
         }
         let opened = reopen(&found, OFlags::RDONLY)?;
-        let attributes = self.attributes(&opened)?;
+        let attributes = attributes(&opened)?;
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         header.set_size(size);
         // Programs of the container may write to it: it has the length that was announced.
@@ -201,36 +202,6 @@ impl Packer<'_> {
     /// An empty file that says something by its name.
     fn mark(&mut self, name: &[u8]) -> io::Result<()> {
         self.append(empty_header(), name, b"", &[], io::empty())
-    }
-
-    /// Those that mean the same elsewhere: what security modules and overlays keep there does not.
-    fn attributes(&mut self, file: &OwnedFd) -> io::Result<Vec<(String, Vec<u8>)>> {
-        let length = match fs::flistxattr(file, &mut self.buffer[..]) {
-            Err(Errno::NOTSUP) => 0,
-            length => length?,
-        };
-        let all = self.buffer[..length].split(|byte| *byte == 0);
-        let names: Vec<String> = all
-            .filter_map(|name| std::str::from_utf8(name).ok())
-            .filter(|name| {
-                let is_users = name.starts_with("user.") && !name.starts_with("user.overlay.");
-                is_users || *name == "security.capability"
-            })
-            .map(str::to_owned)
-            .collect();
-        let mut attributes = Vec::new();
-        for name in names {
-            match fs::fgetxattr(file, name.as_str(), &mut self.buffer[..]) {
-                Ok(length) => {
-                    let key = format!("SCHILY.xattr.{name}");
-                    attributes.push((key, self.buffer[..length].to_vec()));
-                }
-                // Removed since.
-                Err(Errno::NODATA) => {}
-                Err(errno) => return Err(errno.into()),
-            }
-        }
-        Ok(attributes)
     }
 
     /// Writes one member. What its header has no room for is in an extended one before it (pax(1)).
@@ -275,6 +246,33 @@ impl Packer<'_> {
         io::copy(&mut io::repeat(0).take(padding), self.out)?;
         Ok(())
     }
+}
+
+/// Whether an extended attribute has the same meaning on another host. Those of security modules and overlayfs do not.
+pub(super) fn is_portable(name: &str) -> bool {
+    let is_users = name.starts_with("user.") && !name.starts_with("user.overlay.");
+    is_users || name == "security.capability"
+}
+
+/// Returns a file's portable extended attributes as pax records.
+pub(super) fn attributes(file: impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> {
+    let mut names = Vec::with_capacity(ATTRIBUTES_MAX);
+    match fs::flistxattr(&file, spare_capacity(&mut names)) {
+        Ok(_) | Err(Errno::NOTSUP) => {}
+        Err(errno) => return Err(errno.into()),
+    }
+    let names = names.split(|byte| *byte == 0).flat_map(std::str::from_utf8);
+    let mut attributes = Vec::new();
+    for name in names.filter(|name| is_portable(name)) {
+        let mut value = Vec::with_capacity(ATTRIBUTES_MAX);
+        match fs::fgetxattr(&file, name, spare_capacity(&mut value)) {
+            Ok(_) => attributes.push((format!("{PAX_XATTR}{name}"), value[..].to_vec())),
+            // The attribute was removed after it was listed.
+            Err(Errno::NODATA) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(attributes)
 }
 
 /// A line `length key=value`, whose length counts itself.

@@ -75,19 +75,7 @@ impl Root {
         let (base, rest) = mounted
             .min_by_key(|(_, rest)| rest.len())
             .unwrap_or((&self.root, path));
-        if rest.is_empty() {
-            return fcntl_dupfd_cloexec(base, 0);
-        }
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let within =
-            ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
-        loop {
-            match fs::openat2(base, rest, flags, Mode::empty(), within) {
-                // The kernel could not rule out a race with a rename somewhere; ask again.
-                Err(Errno::AGAIN | Errno::INTR) => {}
-                other => return other,
-            }
-        }
+        open_beneath(base, rest)
     }
 
     /// Whether something is mounted right there. The kernel would let us replace it, and the container lose it: only in the
@@ -117,50 +105,19 @@ impl Root {
     }
 
     fn follow(&self, path: &[u8], last: bool, missing: bool) -> Result<RealPath, Errno> {
-        let backwards = |path: &[u8]| -> Vec<Vec<u8>> {
-            path.split(|byte| *byte == b'/')
-                .rev()
-                .map(<[u8]>::to_vec)
-                .collect()
-        };
-        let mut real = RealPath::new();
-        let mut rest = backwards(path);
-        let mut links = 0;
-        while let Some(name) = rest.pop() {
-            match &name[..] {
-                b"" | b"." => continue,
-                b".." => {
-                    to_parent(&mut real);
-                    continue;
-                }
-                _ => {}
+        follow_links(path, |next, is_last| {
+            if is_last && !last {
+                return Ok(None);
             }
-            let next = join(&real, &name);
-            if rest.is_empty() && !last {
-                return Ok(next);
-            }
-            let found = match self.find(&next) {
-                Err(Errno::NOENT) if missing || self.leads_to_mount(&next) => {
-                    real = next;
-                    continue;
-                }
+            let found = match self.find(next) {
+                Err(Errno::NOENT) if missing || self.leads_to_mount(next) => return Ok(None),
                 found => found?,
             };
             if kind(&fs::fstat(&found)?) != FileType::Symlink {
-                real = next;
-                continue;
+                return Ok(None);
             }
-            links += 1;
-            if links > LINKS_MAX {
-                return Err(Errno::LOOP);
-            }
-            let target = fs::readlinkat(&found, "", Vec::new())?.into_bytes();
-            if target.starts_with(b"/") {
-                real.clear();
-            }
-            rest.extend(backwards(&target));
-        }
-        Ok(real)
+            Ok(Some(fs::readlinkat(&found, "", Vec::new())?.into_bytes()))
+        })
     }
 
     /// Creates a directory and its missing parents, as the container's start would.
@@ -209,6 +166,62 @@ impl Root {
     }
 }
 
+/// Resolves `path` one component at a time, without ever leaving the root. `link` gets the path so far and whether it ends in the
+/// last component, and returns the target if that component is a symbolic link to follow.
+pub(super) fn follow_links<E: From<Errno>>(
+    path: &[u8],
+    link: impl Fn(&[u8], bool) -> Result<Option<Vec<u8>>, E>,
+) -> Result<RealPath, E> {
+    let reversed = |path: &[u8]| -> Vec<Vec<u8>> {
+        let names = path.rsplit(|byte| *byte == b'/');
+        names.map(<[u8]>::to_vec).collect()
+    };
+    let mut real = RealPath::new();
+    let mut rest = reversed(path);
+    let mut links = 0;
+    while let Some(name) = rest.pop() {
+        match &name[..] {
+            b"" | b"." => continue,
+            b".." => {
+                let end = real.iter().rposition(|byte| *byte == b'/');
+                real.truncate(end.unwrap_or(0));
+                continue;
+            }
+            _ => {}
+        }
+        let next = join(&real, &name);
+        let Some(target) = link(&next, rest.is_empty())? else {
+            real = next;
+            continue;
+        };
+        links += 1;
+        if links > LINKS_MAX {
+            return Err(Errno::LOOP.into());
+        }
+        if target.starts_with(b"/") {
+            real.clear();
+        }
+        rest.extend(reversed(&target));
+    }
+    Ok(real)
+}
+
+/// Opens a path below `directory` with `O_PATH`. Fails if a parent component is a symbolic link.
+pub(super) fn open_beneath(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
+    if real.is_empty() {
+        return fcntl_dupfd_cloexec(directory, 0);
+    }
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
+    loop {
+        match fs::openat2(directory, real, flags, Mode::empty(), within) {
+            // The kernel detected a concurrent rename; retry.
+            Err(Errno::AGAIN | Errno::INTR) => {}
+            other => return other,
+        }
+    }
+}
+
 /// Opens what was found: that very file, whatever has its name by now.
 pub(super) fn reopen(found: &OwnedFd, flags: OFlags) -> Result<OwnedFd, Errno> {
     fs::openat(
@@ -249,11 +262,6 @@ pub(super) fn join(directory: &[u8], name: &[u8]) -> RealPath {
     }
     path.extend_from_slice(name);
     path
-}
-
-fn to_parent(path: &mut RealPath) {
-    let end = path.iter().rposition(|byte| *byte == b'/');
-    path.truncate(end.unwrap_or(0));
 }
 
 /// What of `path` comes after `directory`; `None`: it is elsewhere.

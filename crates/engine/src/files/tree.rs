@@ -16,8 +16,8 @@ use std::{
 
 use parking_lot::Mutex;
 use rustix::{
-    fs::{self, AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat},
-    io::{Errno, fcntl_dupfd_cloexec},
+    fs::{self, AtFlags, FileType, OFlags, Stat},
+    io::Errno,
 };
 use tokio::io::AsyncRead;
 
@@ -26,21 +26,17 @@ use super::{
     blocking,
     bundle::{self, Bundle},
     open, owner,
-    pack::{Form, is_opaque, is_whiteout, pack},
-    root::{Root, join, kind, names, reopen},
+    pack::{Form, PAX_XATTR, attributes, is_opaque, is_portable, is_whiteout, pack},
+    root::{Root, follow_links, join, kind, names, open_beneath, reopen},
     stream::{Blocking, PIECE},
     unpack::{Rules, unpack},
 };
 use crate::{Engine, EngineError, error_chain};
 
-/// As many links as the kernel follows for one path (path_resolution(7)).
-const LINKS_MAX: u32 = 40;
 /// Up to this many layers, asking each one is cheaper than an index.
 const UNINDEXED_MAX: usize = 8;
 /// More is no list of users.
 const LIST_MAX: u64 = 16 << 20;
-/// The longest value (xattr(7)).
-const ATTRIBUTE_MAX: usize = 64 << 10;
 
 /// A tree of files that does not change. Links in it lead where they lead for a process whose root it is, and never outside.
 ///
@@ -216,24 +212,7 @@ impl Tree {
     }
 
     fn follow(&self, path: &[u8], last: bool) -> io::Result<Vec<u8>> {
-        let backwards = |path: &[u8]| -> Vec<Vec<u8>> {
-            let names = path.split(|byte| *byte == b'/').rev();
-            names.map(<[u8]>::to_vec).collect()
-        };
-        let mut real = Vec::new();
-        let mut rest = backwards(path);
-        let mut links = 0;
-        while let Some(name) = rest.pop() {
-            match &name[..] {
-                b"" | b"." => continue,
-                b".." => {
-                    let end = real.iter().rposition(|byte| *byte == b'/');
-                    real.truncate(end.unwrap_or(0));
-                    continue;
-                }
-                _ => {}
-            }
-            let next = join(&real, &name);
+        follow_links(path, |next, is_last| {
             if next.len() > bundle::PATH_MAX {
                 let text = format!(
                     "a path is longer than the limit of {} bytes",
@@ -241,22 +220,11 @@ impl Tree {
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidFilename, text));
             }
-            let is_end = rest.is_empty() && !last;
-            let link = if is_end { None } else { self.link(&next)? };
-            let Some(target) = link else {
-                real = next;
-                continue;
-            };
-            links += 1;
-            if links > LINKS_MAX {
-                return Err(Errno::LOOP.into());
+            if is_last && !last {
+                return Ok(None);
             }
-            if target.starts_with(b"/") {
-                real.clear();
-            }
-            rest.extend(backwards(&target));
-        }
-        Ok(real)
+            self.link(next)
+        })
     }
 
     fn link(&self, real: &[u8]) -> io::Result<Option<Vec<u8>>> {
@@ -369,16 +337,14 @@ enum Content {
 impl FileContent {
     /// Extended attributes that mean the same elsewhere, as archives name them.
     pub fn attributes(&self) -> io::Result<Vec<(String, Vec<u8>)>> {
-        let all = match &self.0 {
-            Content::Own(file) => attributes(file)?,
-            Content::Bundled(reader) => reader.attributes.clone(),
-        };
-        let is_kept = |(key, _): &(String, Vec<u8>)| {
-            let name = key.strip_prefix("SCHILY.xattr.").unwrap_or(key);
-            let is_users = name.starts_with("user.") && !name.starts_with("user.overlay.");
-            is_users || name == "security.capability"
-        };
-        Ok(all.into_iter().filter(is_kept).collect())
+        match &self.0 {
+            Content::Own(file) => attributes(file),
+            Content::Bundled(reader) => {
+                let mut all = reader.attributes.clone();
+                all.retain(|(key, _)| is_portable(key.strip_prefix(PAX_XATTR).unwrap_or(key)));
+                Ok(all)
+            }
+        }
     }
 }
 
@@ -391,39 +357,11 @@ impl Read for FileContent {
     }
 }
 
-fn attributes(file: &File) -> io::Result<Vec<(String, Vec<u8>)>> {
-    let mut names = Vec::with_capacity(ATTRIBUTE_MAX);
-    let length = match fs::flistxattr(file, rustix::buffer::spare_capacity(&mut names)) {
-        Ok(0) | Err(Errno::NOTSUP) => return Ok(Vec::new()),
-        length => length?,
-    };
-    let mut value = vec![0; ATTRIBUTE_MAX];
-    let mut all = Vec::new();
-    for name in names[..length].split(|byte| *byte == 0) {
-        if let Ok(name) = std::str::from_utf8(name)
-            && !name.is_empty()
-        {
-            let length = fs::fgetxattr(file, name, &mut value[..])?;
-            all.push((format!("SCHILY.xattr.{name}"), value[..length].to_vec()));
-        }
-    }
-    Ok(all)
-}
-
+/// Like [`open_beneath`], but a parent that is not a directory counts as missing.
 fn open_below(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
-    if real.is_empty() {
-        return fcntl_dupfd_cloexec(directory, 0);
-    }
-    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
-    loop {
-        match fs::openat2(directory, real, flags, Mode::empty(), within) {
-            // The kernel could not rule out a race with a rename somewhere; ask again.
-            Err(Errno::AGAIN | Errno::INTR) => {}
-            // Something else than a directory is on the way.
-            Err(Errno::NOTDIR) => return Err(Errno::NOENT),
-            other => return other,
-        }
+    match open_beneath(directory, real) {
+        Err(Errno::NOTDIR) => Err(Errno::NOENT),
+        other => other,
     }
 }
 
@@ -536,7 +474,7 @@ mod tests {
             open(&path("top")).unwrap(),
             "gone",
             FileType::CharacterDevice,
-            Mode::empty(),
+            fs::Mode::empty(),
             0,
         )
         .unwrap();

@@ -21,31 +21,40 @@ pub(crate) struct View<'a> {
     pub auto_remove: bool,
     pub presence: Presence,
     pub run: &'a Run,
+    /// Clients see the container as running or restarting.
+    pub is_active: bool,
     pub now: Timestamp,
 }
 
-/// Each is safe to do again.
+/// The next step. Each is idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Make the container, in a new run.
-    Create,
-    Start,
+    Act(Action),
     Stop {
         signal: Option<i32>,
         grace: Option<i64>,
     },
-    /// Note how the run ended, and remove its process and namespaces. The layer and the log stay.
-    Clear,
-    /// Record that the run was lost: its exit status is unknown.
-    Lose,
-    /// Leave nothing of it.
-    Remove,
-    /// It has ended, and was to be removed then.
-    Retire,
-    /// Nothing to do until something changes, or until this time.
+    /// Wait for a change, or until this time.
     Wait {
         until: Option<Timestamp>,
     },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Begin a new run and create its container.
+    Create,
+    Start,
+    /// Record how the run ended, and delete its process and namespaces. The layer and the log are kept.
+    Clear,
+    /// Record that the run was lost: its exit status is unknown.
+    Lose,
+    /// Remove the container and all of its data.
+    Remove,
+    /// Mark an exited `--rm` container for removal.
+    Retire,
+    /// Report the container as exited instead of restarting.
+    CancelRestart,
 }
 
 pub(crate) fn decide(view: &View<'_>) -> Step {
@@ -54,30 +63,40 @@ pub(crate) fn decide(view: &View<'_>) -> Step {
         auto_remove,
         presence,
         run,
+        is_active,
         now,
     } = *view;
+    let idle = if is_active {
+        Step::Act(Action::CancelRestart)
+    } else {
+        Step::Wait { until: None }
+    };
     match (goal.state, presence) {
-        (GoalState::Gone { .. }, _) => Step::Remove,
+        (GoalState::Gone { .. }, _) => Step::Act(Action::Remove),
         (GoalState::Stopped { signal, grace }, Presence::Running) => Step::Stop { signal, grace },
-        (_, Presence::Exited) | (GoalState::Stopped { .. }, Presence::Created) => Step::Clear,
+        (_, Presence::Exited) | (GoalState::Stopped { .. }, Presence::Created) => {
+            Step::Act(Action::Clear)
+        }
         (GoalState::Stopped { .. }, Presence::Absent) => {
             let has_run = run.start > 0;
             match &run.end {
-                None if has_run => Step::Lose,
-                Some(_) if auto_remove => Step::Retire,
-                _ => Step::Wait { until: None },
+                None if has_run => Step::Act(Action::Lose),
+                Some(_) if auto_remove => Step::Act(Action::Retire),
+                _ => idle,
             }
         }
-        (GoalState::Running, Presence::Created) => Step::Start,
+        (GoalState::Running, Presence::Created) => Step::Act(Action::Start),
         (GoalState::Running, Presence::Running) => Step::Wait { until: None },
-        (GoalState::Running, Presence::Absent) if run.start != goal.starts => Step::Create,
+        (GoalState::Running, Presence::Absent) if run.start != goal.starts => {
+            Step::Act(Action::Create)
+        }
         (GoalState::Running, Presence::Absent) => match &run.end {
-            None => Step::Lose,
+            None => Step::Act(Action::Lose),
             Some(end) => match end.again {
-                Some(at) if at <= now => Step::Create,
+                Some(at) if at <= now => Step::Act(Action::Create),
                 Some(at) => Step::Wait { until: Some(at) },
-                None if auto_remove => Step::Retire,
-                None => Step::Wait { until: None },
+                None if auto_remove => Step::Act(Action::Retire),
+                None => idle,
             },
         },
     }
@@ -114,6 +133,7 @@ mod tests {
                 auto_remove: self.auto_remove,
                 presence: self.presence,
                 run: &self.run,
+                is_active: self.is_restarting(),
                 now: self.now,
             });
             let end = || End {
@@ -121,7 +141,7 @@ mod tests {
                 ..End::default()
             };
             match step {
-                Step::Create => {
+                Step::Act(Action::Create) => {
                     let restarts = if self.run.start == self.goal.starts {
                         self.run.restarts + 1
                     } else {
@@ -134,22 +154,29 @@ mod tests {
                         ..Run::default()
                     };
                 }
-                Step::Start => self.presence = Presence::Running,
+                Step::Act(Action::Start) => self.presence = Presence::Running,
                 Step::Stop { .. } => self.presence = Presence::Exited,
-                Step::Clear => {
+                Step::Act(Action::Clear) => {
                     self.presence = Presence::Absent;
                     self.run.end.get_or_insert_with(end);
                 }
-                Step::Lose => self.run.end = Some(end()),
-                Step::Remove => {
+                Step::Act(Action::Lose) => self.run.end = Some(end()),
+                Step::Act(Action::Remove) => {
                     self.presence = Presence::Absent;
                     self.is_gone = true;
                 }
-                Step::Retire => self.goal.state = GONE,
+                Step::Act(Action::Retire) => self.goal.state = GONE,
+                Step::Act(Action::CancelRestart) => {
+                    self.run.end.get_or_insert_with(end).again = None;
+                }
                 Step::Wait { until: Some(at) } => self.now = at,
                 Step::Wait { until: None } => return false,
             }
             !self.is_gone
+        }
+
+        fn is_restarting(&self) -> bool {
+            self.run.end.as_ref().is_some_and(|end| end.again.is_some())
         }
 
         fn settle(&mut self) {
@@ -198,7 +225,10 @@ mod tests {
             world.settle();
             match goal {
                 GoalState::Gone { .. } => prop_assert!(world.is_gone),
-                GoalState::Stopped { .. } => prop_assert!(world.presence == Presence::Absent),
+                GoalState::Stopped { .. } => {
+                    prop_assert!(world.presence == Presence::Absent);
+                    prop_assert!(world.is_gone || !world.is_restarting());
+                }
                 GoalState::Running => {
                     // It runs, or had ended and is not to be started again.
                     let over = world.run.end.is_some() || world.is_gone;

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::{
     Desired, GoalState, Observed, Run, Status,
-    decide::{self, Presence, View},
+    decide::{self, Action, Presence, View},
     entry::Entry,
 };
 use crate::{
@@ -53,17 +53,6 @@ pub(crate) struct Worker {
     is_run_unsaved: bool,
 }
 
-/// The steps of [`decide::Step`] that the driver leaves to the worker.
-pub(crate) enum Action {
-    Create,
-    Start,
-    Clear,
-    Lose,
-    Remove,
-    Retire,
-    CancelRestart,
-}
-
 impl Workload for Worker {
     type Action = Action;
 
@@ -96,21 +85,12 @@ impl Workload for Worker {
             auto_remove: self.desired.auto_remove && !self.entry.restarting.load(Ordering::Acquire),
             presence,
             run: &self.run,
+            is_active: self.entry.observed().status.is_active(),
             now,
         };
         let step = match decide::decide(&view) {
-            decide::Step::Create => Step::Act(Action::Create),
-            decide::Step::Start => Step::Act(Action::Start),
-            decide::Step::Clear => Step::Act(Action::Clear),
-            decide::Step::Lose => Step::Act(Action::Lose),
-            decide::Step::Remove => Step::Act(Action::Remove),
-            decide::Step::Retire => Step::Act(Action::Retire),
+            decide::Step::Act(action) => Step::Act(action),
             decide::Step::Stop { signal, grace } => Step::Stop(self.stop_request(signal, grace)),
-            decide::Step::Wait { until: None }
-                if presence == Presence::Absent && self.entry.observed().status.is_active() =>
-            {
-                Step::Act(Action::CancelRestart)
-            }
             decide::Step::Wait { until } => Step::Wait {
                 timeout: until.map(|at| at.since(now)),
             },

@@ -1,4 +1,4 @@
-//! A container as it is to be made: plain data, in which nothing is left to look up.
+//! The complete description of a container: plain data in which all references are resolved.
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf};
 
@@ -8,34 +8,34 @@ use shoal_types::{
     spec::{Bind, ContainerSpec, LogDriver, Protocol, Resources, Tmpfs},
 };
 
-/// Everything that defines a container, for tasks and for users' containers.
+/// Everything that defines a container, whether it is a task's or standalone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blueprint {
     pub id: ContainerId,
     pub name: String,
-    /// Its mounts, secrets and configs do not count: they are in `mounts`, and given when the container is made.
+    /// Its mounts, secrets and configs are ignored: mounts are in `mounts`, and files are passed at creation.
     pub spec: ContainerSpec,
     pub mounts: Vec<MountPoint>,
     #[serde(default)]
     pub host: HostOptions,
     pub limits: Resources,
     pub reservations: Resources,
-    /// `None`: the node's own.
+    /// `None` selects the node's default driver.
     pub log: Option<LogDriver>,
     pub network: NetworkMode,
-    /// The writable layer is kept until the container is removed, over its ends and reboots.
+    /// Keeps the writable layer across exits and reboots, until the container is removed.
     pub keeps_layer: bool,
 }
 
-/// What a container of a service cannot ask for.
+/// Options that only standalone containers can set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostOptions {
-    /// All capabilities and devices, and nothing hidden.
+    /// Grants all capabilities and devices, and masks no paths.
     pub privileged: bool,
     pub devices: Vec<DeviceMapping>,
     pub device_rules: Vec<DeviceAccess>,
-    /// Devices by their names in files of their vendors, `vendor.com/class=name`.
+    /// CDI device names, as `vendor.com/class=name`.
     pub cdi: Vec<String>,
     pub pid: Share,
     pub ipc: Share,
@@ -45,12 +45,12 @@ pub struct HostOptions {
     pub network_owner: String,
     pub uts: Share,
     pub cgroup: Share,
-    /// Of `/dev/shm`; 0: 64 MiB.
+    /// The size of `/dev/shm`; 0 means 64 MiB.
     pub shm_bytes: u64,
     pub without_shm: bool,
-    /// Its cgroups are below this one, a path from the root of the trees; empty: with those of the others.
+    /// The parent cgroup, as a path from the root of the hierarchy. Empty selects the daemon's default.
     pub cgroup_parent: String,
-    /// It may change its cgroups.
+    /// Mounts the container's cgroups read-write.
     pub writable_cgroups: bool,
     /// Keeps the cgroups of a privileged container read-only.
     pub read_only_cgroups: bool,
@@ -58,27 +58,27 @@ pub struct HostOptions {
     pub writable_submounts: Vec<PathBuf>,
     /// The initial rows and columns of the terminal.
     pub console_size: Option<[u16; 2]>,
-    /// An `AppArmor` profile by its name; empty: the usual one.
+    /// The name of an `AppArmor` profile. Empty selects the default.
     pub apparmor: String,
     pub domainname: String,
-    /// Another OCI runtime that makes the container, by its name; empty: the node's own choice.
+    /// The name of the OCI runtime. Empty selects the node's default.
     pub runtime: String,
-    /// Notes for that one, by which it may be told more.
+    /// Annotations that are passed to the OCI runtime.
     pub annotations: BTreeMap<String, String>,
-    /// Standard input ends with the first client that is attached to it.
+    /// Closes standard input when the first attached client disconnects.
     pub stdin_once: bool,
-    /// Paths to hide and to protect instead of the usual ones.
+    /// Replaces the default masked and read-only paths.
     pub masked_paths: Option<Vec<String>>,
     pub readonly_paths: Option<Vec<String>>,
     pub limits: HostLimits,
     pub explicit: crate::defaults::Explicit,
 }
 
-/// Limits that services do not have. What is 0, empty or `None` stays the kernel's default.
+/// Limits that only standalone containers can set. Zero, empty and `None` keep the kernel's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostLimits {
-    /// Memory and swap together in bytes; -1: no limit of swap.
+    /// The limit of memory plus swap in bytes; -1 means unlimited swap.
     pub memory_and_swap: i64,
     pub swappiness: Option<u64>,
     pub never_oom_killed: bool,
@@ -92,7 +92,7 @@ pub struct HostLimits {
     pub throttles: Vec<Throttle>,
 }
 
-/// How much of a device's time a container gets beside others.
+/// A container's relative share of a block device's IO time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceWeight {
     pub device: PathBuf,
@@ -100,7 +100,7 @@ pub struct DeviceWeight {
     pub weight: u16,
 }
 
-/// How fast a container may read from or write to a device of the host.
+/// A limit on the read or write rate of a block device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Throttle {
     pub device: PathBuf,
@@ -116,7 +116,7 @@ pub enum ThrottleKind {
     WriteOperations,
 }
 
-/// Whose namespace of a kind the container is in.
+/// The owner of one of the container's namespaces.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Share {
     #[default]
@@ -125,35 +125,35 @@ pub enum Share {
     Of(ContainerId),
 }
 
-/// Which network namespace the container is in.
+/// The container's network namespace.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkMode {
-    /// One of its own, with an interface for each of its networks.
+    /// A private namespace with an interface for each of the container's networks.
     #[default]
     Own,
     Host,
-    /// One of its own with nothing but loopback.
+    /// A private namespace with only a loopback interface.
     None,
     Of(ContainerId),
     /// The namespace of [`HostOptions::network_owner`], which does not exist yet.
     Unresolved,
 }
 
-/// A device of the host, or all below a directory, that appears in the container.
+/// A host device, or a directory of devices, that is added to the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceMapping {
     pub on_host: PathBuf,
     pub in_container: PathBuf,
-    /// Of `r`, `w` and `m`.
+    /// Any combination of `r`, `w` and `m`.
     pub access: String,
 }
 
-/// What the container may do with devices, whatever nodes it makes itself.
+/// A device cgroup rule. It also applies to device nodes that the container creates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceAccess {
     /// `a`, `b` or `c`.
     pub kind: char,
-    /// `None`: any.
+    /// `None` matches any number.
     pub major: Option<i64>,
     pub minor: Option<i64>,
     pub access: String,
@@ -172,49 +172,49 @@ pub enum MountSource {
     Bind(Bind),
     Tmpfs(Tmpfs),
     Volume(VolumeUse),
-    /// Read-only in any case.
+    /// Always read-only.
     Image(ImageUse),
 }
 
-/// Files of an image that one container has mounted.
+/// An image mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageUse {
     /// Name or id.
     pub image: String,
-    /// Only what is below this relative path is mounted; empty: all.
+    /// The relative path to mount. Empty mounts the whole image.
     pub subpath: String,
-    /// Directories of its layers, top first; looked up whenever the container is made.
+    /// The image's layer directories, topmost first. Resolved each time the container is created.
     #[serde(skip)]
     pub lower: Vec<String>,
 }
 
-/// A volume as one container uses it.
+/// A volume mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeUse {
     pub name: String,
     /// Created without a name, for this container or one that it borrows from. `rm --volumes` of its last user removes it.
     pub anonymous: bool,
     pub no_copy: bool,
-    /// Of the volume, if it is made for this container.
+    /// The volume's labels, if this mount creates it.
     pub labels: BTreeMap<String, String>,
-    /// The same, for its driver.
+    /// The volume's driver options, if this mount creates it.
     pub options: BTreeMap<String, String>,
-    /// Only what is below this relative path is mounted; empty: all.
+    /// The relative path to mount. Empty mounts the whole image.
     #[serde(default)]
     pub subpath: String,
 }
 
-/// A port of the host that leads to a container.
+/// A host port that is forwarded to a container.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PortBinding {
     pub protocol: Protocol,
-    /// In the container.
+    /// The container's port.
     pub target: u16,
-    /// `None`: all addresses of the host.
+    /// `None` binds all addresses of the host.
     pub host_ip: Option<IpAddr>,
-    /// 0: a free one, chosen at the start.
+    /// The host port; 0 picks a free one at each start.
     pub published: u16,
-    /// Larger than `published`: the first free one of these is chosen at the start.
+    /// The end of a range that begins at `published`. Each start picks the first free port in it.
     #[serde(default)]
     pub last: u16,
 }
@@ -233,7 +233,7 @@ impl MountPoint {
 }
 
 impl Blueprint {
-    /// Names of the volumes that the container mounts.
+    /// Returns the volumes that the container mounts.
     pub fn volumes(&self) -> impl Iterator<Item = &VolumeUse> {
         self.mounts.iter().filter_map(|mount| match &mount.source {
             MountSource::Volume(volume) => Some(volume),
@@ -241,7 +241,7 @@ impl Blueprint {
         })
     }
 
-    /// Names or ids of the images of which the container mounts files.
+    /// Returns the names or ids of the images that the container mounts.
     pub fn images(&self) -> impl Iterator<Item = &str> {
         self.mounts.iter().filter_map(|mount| match &mount.source {
             MountSource::Image(used) => Some(used.image.as_str()),

@@ -1,4 +1,4 @@
-//! Containers join networks of the node and leave them, while they run too.
+//! Connects containers to networks and disconnects them, including while they run.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Engine {
-    /// A network of the node, by id, name, or prefix of one id only.
+    /// Finds a local network by id, name or unique id prefix.
     pub async fn network(&self, reference: &str) -> Result<Arc<LocalNetwork>, NetworkError> {
         let networks = &self.inner.networks;
         if reference == BRIDGE {
@@ -21,7 +21,7 @@ impl Engine {
         found.ok_or_else(|| NetworkError::NotFound(reference.to_owned()))
     }
 
-    /// Returns when the container is in the network, if it runs.
+    /// Connects a container to a network. If it is running, waits until it is attached.
     pub async fn connect(&self, reference: &str, wish: &NetworkRequest) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         wish.check()?;
@@ -100,7 +100,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Takes away what the container calls another one by. It forgets the name with its next start.
+    /// Removes the link `alias`. It takes effect at the container's next start.
     pub async fn unlink(&self, reference: &str, alias: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         if !entry.desired().links.iter().any(|(_, name)| name == alias) {
@@ -118,7 +118,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns when the container has left the network.
+    /// Disconnects a container from a network, and waits until it is detached.
     pub async fn disconnect(&self, reference: &str, network: &str) -> Result<(), EngineError> {
         let own = self.network(network).await.ok();
         let id = own.as_ref().map_or(network, |network| &network.id);
@@ -142,7 +142,7 @@ impl Engine {
         settled(&entry, has_left).await.map_err(EngineError::Failed)
     }
 
-    /// Takes a container out of the network `none`, so that it can be connected to others.
+    /// Disconnects a container from the network `none`, so that it can be connected to others.
     pub async fn leave_none(&self, reference: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         if entry.desired().blueprint.network != NetworkMode::None {
@@ -171,10 +171,10 @@ fn is_in(place: &Attachment, network: &str) -> bool {
     place.network == network || place.wish == network
 }
 
-/// Waits until a running container is as it should be, or something keeps it from that.
+/// Waits until the condition holds, the container stops, or its worker reports an error.
 async fn settled(entry: &Entry, is_so: impl Fn(&Observed) -> bool) -> Result<(), String> {
     let mut observed = entry.observed.subscribe();
-    // What was in the way before does not count.
+    // An error from before this request does not count.
     let before = entry.observed().trouble.clone();
     let is_over = |observed: &Arc<Observed>| {
         observed.pid == 0

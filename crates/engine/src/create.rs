@@ -1,4 +1,4 @@
-//! A new container: everything in the request is looked up once, here, and written down.
+//! Creates standalone containers. Every reference in a request is resolved once, here, and saved in the record.
 
 mod joins;
 mod mounts;
@@ -32,10 +32,10 @@ use crate::{
     volumes::VolumeError,
 };
 
-/// What a user asks for. Names of other containers, networks and volumes are as the user wrote them.
+/// A request to create a container. References to containers, networks and volumes are unresolved.
 #[derive(Debug, Clone)]
 pub struct NewContainer {
-    /// Empty: one is chosen.
+    /// Empty generates a name.
     pub name: String,
     /// Its mounts are in `mounts`.
     pub spec: ContainerSpec,
@@ -44,10 +44,10 @@ pub struct NewContainer {
     /// Targets that get an anonymous volume unless something else is mounted there.
     pub volumes: Vec<PathBuf>,
     pub volumes_from: Vec<VolumesFrom>,
-    /// Of volumes that are not in `mounts` with a driver of their own; empty: the only one.
+    /// The driver of volumes that do not name one. Empty selects `local`.
     pub volume_driver: String,
     pub host: HostOptions,
-    /// Containers whose namespaces are shared: of processes, of communication between them, and of names.
+    /// The containers whose PID, IPC and UTS namespaces are joined.
     pub pid_of: Option<String>,
     pub ipc_of: Option<String>,
     pub uts_of: Option<String>,
@@ -56,14 +56,14 @@ pub struct NewContainer {
     pub log: Option<LogDriver>,
     pub network: NetworkChoice,
     pub ports: Vec<PortBinding>,
-    /// Each of these, and those that the image names, gets a free port of the host.
+    /// Publishes every exposed port, including the image's, on a free host port.
     pub publish_all: bool,
     pub exposed: Vec<(u16, Protocol)>,
-    /// Other containers, with the name that this one has for them.
+    /// Linked containers, each with its alias.
     pub links: Vec<(String, String)>,
     pub restart: RestartPolicy,
     pub auto_remove: bool,
-    /// `Config` and `HostConfig` as they were sent.
+    /// `Config` and `HostConfig` as the client sent them.
     pub request: serde_json::Value,
 }
 
@@ -98,7 +98,7 @@ impl Entrypoint {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NetworkChoice {
-    /// None named: `bridge`.
+    /// An empty list selects `bridge`.
     Own(Vec<NetworkRequest>),
     Host,
     None,
@@ -112,21 +112,21 @@ pub struct NetworkRequest {
     pub scope: Scope,
     /// No such network exists yet. The start looks it up again.
     pub is_missing: bool,
-    /// What the client sent, to be shown as it was.
+    /// The endpoint settings as the client sent them, for `inspect`.
     pub request: serde_json::Value,
     pub addr: Option<Ipv4Addr>,
     pub addr6: Option<Ipv6Addr>,
     pub mac: Option<[u8; 6]>,
-    /// The network with the highest one leads out.
+    /// The network with the highest priority provides the default route.
     pub priority: i64,
     pub interface: Option<String>,
     pub aliases: Vec<String>,
-    /// Other containers, and what this one calls them.
+    /// Linked containers, each with its alias.
     pub links: Vec<(String, String)>,
 }
 
 impl NetworkRequest {
-    /// Networks of the swarm have addresses of IPv4 alone.
+    /// Swarm networks support only IPv4.
     pub(crate) fn check(&self) -> Result<(), NetworkError> {
         match self.addr6.filter(|_| self.scope == Scope::Swarm) {
             None => Ok(()),
@@ -139,7 +139,7 @@ impl NetworkRequest {
 }
 
 impl Inner {
-    /// From here on the container exists. Returns the volumes that were made for it.
+    /// Writes the record, after which the container exists. Returns the volumes that were created for it.
     fn write(&self, desired: &Desired) -> Result<Vec<String>, EngineError> {
         let mut new = Vec::new();
         let id = desired.blueprint.id;
@@ -163,7 +163,7 @@ impl Inner {
 }
 
 impl Engine {
-    /// Makes a container that is not started yet. It exists when this returns, whatever happens afterwards.
+    /// Creates a container without starting it. The container is durable when this returns.
     pub async fn create(&self, new: NewContainer) -> Result<ContainerId, EngineError> {
         if self.is_in_memory() {
             let text =
@@ -176,7 +176,7 @@ impl Engine {
             loop {
                 let taken =
                     |name: &str| self.entry(name).is_ok() || self.inner.reserved().contains(name);
-                // Another request may have taken it in between.
+                // A concurrent request may have taken the name.
                 if let Ok(reserved) = self.reserve(&names::free(taken)) {
                     break reserved;
                 }
@@ -187,7 +187,7 @@ impl Engine {
         let desired = self.write_down(new, &image, reserved.name.clone()).await?;
         let id = desired.blueprint.id;
         let inner = self.inner.clone();
-        // To the end, also when the client goes away: then it exists, or nothing is left of it.
+        // Runs to completion even if the client disconnects, so the container is created entirely or not at all.
         let make = move || {
             inner.making.lock().insert(id);
             let made = inner.write(&desired);
@@ -200,7 +200,7 @@ impl Engine {
                     inner.clone().employ(entry, true);
                 }
                 Err(_) => {
-                    // What was made for it goes again.
+                    // Removes the volumes that were created for it.
                     inner.tools.volumes.remove_owned(|owner| *owner == id);
                 }
             }
@@ -211,13 +211,13 @@ impl Engine {
         let made = tokio::task::spawn_blocking(make).await;
         let id = made.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
         if let Err(error) = self.fill_volumes(id, &image).await {
-            // The start tries again, and tells the user.
+            // The start tries again and reports the error.
             tracing::warn!(container.id = %id, %error, "failed to fill volumes from the image");
         }
         Ok(id)
     }
 
-    /// Looks up everything that the request names.
+    /// Resolves all references in the request.
     async fn write_down(
         &self,
         mut new: NewContainer,
@@ -233,7 +233,7 @@ impl Engine {
         let mut host = new.host.clone();
         let defaults = self.inner.tools.defaults();
         if host.runtime.is_empty() && new.spec.init != Some(true) {
-            // It stays what it is when the node has another default.
+            // Saved so that a later change of the node's default does not affect the container.
             host.runtime.clone_from(&defaults.runtimes.default);
         }
         if host.runtime.is_empty() {
@@ -270,7 +270,7 @@ impl Engine {
             created: clock::now(),
             image_id: image.id.to_string(),
             networks,
-            // What it listens on is the host's already.
+            // Ports can be published only from a private network namespace.
             ports: if network == NetworkMode::Own {
                 ports
             } else {
@@ -341,7 +341,7 @@ impl Engine {
                 let found = self.inner.networks.find(&wish.network);
                 found.ok_or_else(|| NetworkError::NotFound(wish.network.clone()))?
             };
-            // One that is taken may be free by the time of the start.
+            // An address that is in use now may be free by the start.
             if let Some(addr) = wish.addr.filter(|addr| !network.subnet.contains(*addr)) {
                 let (network, addr) = (network.name.clone(), addr.into());
                 return Err(NetworkError::AddressOutside { network, addr }.into());
@@ -371,7 +371,7 @@ pub(crate) fn membership(network: &str, number: u32, wish: &NetworkRequest) -> M
     }
 }
 
-/// Those that were asked for, and with `publish_all` one for each that is exposed.
+/// Returns the requested port bindings, plus one for each exposed port with `publish_all`.
 fn ports(new: &NewContainer, image: &Image) -> Vec<PortBinding> {
     let mut ports = new.ports.clone();
     if !new.publish_all {
@@ -395,7 +395,7 @@ fn ports(new: &NewContainer, image: &Image) -> Vec<PortBinding> {
     ports
 }
 
-/// `80` or `80/tcp`.
+/// Parses an exposed port such as `80` or `80/tcp`.
 pub fn exposed(text: &str) -> Option<(u16, Protocol)> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];

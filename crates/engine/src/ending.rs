@@ -1,4 +1,4 @@
-//! The end of the machine, with which all containers end: each gets its own signal, and the time that it asks for.
+//! Stops all containers when the machine shuts down, each with its own stop signal and grace period.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use crate::{Engine, container::stop_signal, error_chain};
 
-/// How a container wants to be ended.
+/// The stop settings of a container.
 #[derive(Debug, Clone)]
 pub struct Ending {
     pub id: ContainerId,
@@ -37,7 +37,7 @@ impl Engine {
         running.map(|entry| ending(entry.desired())).collect()
     }
 
-    /// Ends containers, all at the same time. Their workers must have stopped before, or they would start them again.
+    /// Stops containers concurrently. Their workers must be shut down first, or they would restart them.
     pub async fn end(&self, endings: Vec<Ending>) {
         if endings.is_empty() {
             return;
@@ -49,7 +49,7 @@ impl Engine {
         let runtime = self.runtime();
         let ended = endings.into_iter().map(async |ending| {
             let id = ending.id.as_str();
-            // One that cannot be told, or has ended, is only looked after.
+            // If the signal fails, the wait and the kill below still apply.
             let _ = runtime.signal(id, ending.signal).await;
             if time::timeout(ending.grace, runtime.wait(id)).await.is_err()
                 && let Err(error) = runtime.kill(id).await

@@ -1,29 +1,29 @@
-//! Why the engine could not do what a user asked.
+//! The errors of the engine's API.
 
 use crate::network::NetworkError;
 
-/// In Docker's words, where Docker has some.
+/// The messages are Docker's wherever Docker has an equivalent.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     #[error("No such container: {0}")]
     NotFound(String),
     #[error("No such image: {0}")]
     NoImage(String),
-    /// Not there, in words of its own.
+    /// Another kind of object was not found.
     #[error("{0}")]
     Missing(String),
     #[error("multiple IDs found with provided prefix: {0}")]
     Ambiguous(String),
-    /// The request itself is wrong.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// Something that exists stands in the way.
+    /// The request conflicts with the current state.
     #[error("{0}")]
     Conflict(String),
-    /// What it is does not allow it.
+    /// The operation is not allowed on this object.
     #[error("{0}")]
     Forbidden(String),
-    /// It is as it should be already.
+    /// The object is already in the requested state.
     #[error("{0}")]
     Unchanged(String),
     /// The program could not be started.

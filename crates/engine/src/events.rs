@@ -1,7 +1,7 @@
-//! What happens to the node's containers, told as it happens: for people and tools that watch. Nothing decides by it.
+//! Container events, for clients that watch them. No decision depends on an event.
 //!
-//! Each happening is told once, by the worker that brought it about or saw it, and a worker that takes a container over
-//! from an earlier agent holds what came before for told.
+//! Each event is emitted once, by the worker that caused or observed it. A worker that adopts a container assumes that the
+//! previous daemon emitted its earlier events.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use tokio::{sync::mpsc, time::Instant};
 
 use crate::container::health::HealthStatus;
 
-/// Events that wait for whoever listens; more are lost.
+/// The capacity of the event queue. Further events are dropped.
 const WAITING: usize = 4096;
 
 /// Something that happened to a container.
@@ -22,21 +22,21 @@ pub struct Event {
     pub kind: EventKind,
 }
 
-/// What is told of a container with each event.
+/// The description of the container that accompanies each event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
     pub id: ContainerId,
     pub name: String,
-    /// The reference that it was made from.
+    /// The image reference that it was created from.
     pub image: String,
-    /// The image's and its own.
+    /// The image's labels, merged with the container's.
     pub labels: BTreeMap<String, String>,
-    /// Its networks, by id and name.
+    /// The id and name of each network.
     pub networks: Vec<(String, String)>,
     pub volumes: Vec<VolumeMounted>,
 }
 
-/// A volume where a container has it.
+/// A volume mount of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeMounted {
     pub name: String,
@@ -44,19 +44,18 @@ pub struct VolumeMounted {
     pub read_only: bool,
 }
 
-/// In the order in which they can happen to one container.
+/// The kinds of event, roughly in lifecycle order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EventKind {
-    /// Its image came from a registry. Told once when several containers waited for it.
+    /// The image was pulled. Emitted once even if several containers waited for it.
     Pulled {
-        /// Of the image.
+        /// The image's labels.
         labels: BTreeMap<String, String>,
     },
-    /// A volume was made for it.
+    /// A volume was created for the container.
     VolumeCreated {
         volume: String,
     },
-    /// Its container was made.
     Created,
     Connected {
         network: String,
@@ -69,7 +68,7 @@ pub enum EventKind {
     Signalled {
         signal: i32,
     },
-    /// The kernel killed a process of it for want of memory.
+    /// The kernel's OOM killer ended one of the container's processes.
     OutOfMemory,
     Disconnected {
         network: String,
@@ -79,11 +78,11 @@ pub enum EventKind {
         volume: String,
     },
     Died {
-        /// As [`shoal_runtime::ExitStatus::code`].
+        /// See [`shoal_runtime::ExitStatus::code`].
         code: i32,
         lived: Duration,
     },
-    /// It has ended because the node stopped it.
+    /// The container exited because the node stopped it.
     Stopped,
     Paused,
     Unpaused,
@@ -113,22 +112,21 @@ pub enum EventKind {
     Committed,
     Exported,
     Copied {
-        /// Out of the container, or into it.
+        /// `true` for a copy out of the container.
         out: bool,
         path: String,
     },
-    /// The volume that was its own went with it.
+    /// An anonymous volume was removed with the container.
     VolumeRemoved {
         volume: String,
     },
-    /// Its container was taken away.
     Removed,
 }
 
 pub struct Events {
     sender: mpsc::Sender<Event>,
     receiver: Mutex<Option<mpsc::Receiver<Event>>>,
-    /// When the last pull of an image that was told of had ended, by the image's name.
+    /// When the last reported pull of each image finished, by image name.
     pulls: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -145,7 +143,7 @@ impl Default for Events {
 
 impl Events {
     pub fn emit(&self, event: Event) {
-        // Without a listener the first ones stay, and go with the agent.
+        // Events are best effort: a full queue drops them.
         let _ = self.sender.try_send(event);
     }
 
@@ -153,14 +151,14 @@ impl Events {
         self.sender.clone()
     }
 
-    /// Everything since the agent started, for the first who asks.
+    /// Returns the queue of all events since the daemon started. Only the first caller gets it.
     pub fn listen(&self) -> Option<mpsc::Receiver<Event>> {
         let mut receiver = self.receiver.lock();
         receiver.take()
     }
 
-    /// Whether a pull that `began` then and has just ended is news. One that ended meanwhile was the same: pulls of one
-    /// image share their work.
+    /// Whether a pull that `began` then and has just finished needs an event. Concurrent pulls of one image share their work, and
+    /// only the first to finish is reported.
     pub(crate) fn is_new_pull(&self, image: &str, began: Instant) -> bool {
         let mut pulls = self.pulls.lock();
         if pulls.get(image).is_some_and(|ended| *ended >= began) {

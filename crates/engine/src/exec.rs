@@ -1,4 +1,4 @@
-//! Processes that users run in containers (`docker exec`), in those of tasks too.
+//! Runs additional processes in containers (`docker exec`), including those of tasks.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,25 +15,25 @@ use crate::{
 /// How long the exit code of a process is kept.
 const KEPT: Duration = Duration::from_mins(5);
 
-/// A process that was asked for.
+/// The state of an exec instance.
 #[derive(Debug, Clone)]
 pub struct ExecState {
     pub id: String,
     pub container: ContainerId,
     pub start: ExecStart,
-    /// By which a client leaves its terminal; empty: the usual ones.
+    /// The key sequence that detaches a client. Empty selects the default.
     pub detach_keys: String,
     pub pid: u32,
     pub is_running: bool,
-    /// Once it has ended.
+    /// Set once the process has exited.
     pub code: Option<i32>,
 }
 
-/// Reads what a terminal shows until its program has ended.
+/// Discards a terminal's output until its process exits.
 async fn discard(terminal: ExecTerminal) {
     let mut sink = tokio::io::sink();
     let mut shown = BufReader::new(terminal);
-    // At its end a terminal fails.
+    // Reading a closed terminal returns an error.
     drop(tokio::io::copy_buf(&mut shown, &mut sink).await);
 }
 
@@ -74,7 +74,7 @@ impl Execs {
 }
 
 impl Engine {
-    /// Notes a process to be run in a container; gives the id by which it is started.
+    /// Creates an exec instance and returns its id.
     pub fn create_exec(
         &self,
         subject: Subject,
@@ -84,7 +84,7 @@ impl Engine {
         if start.args.first().is_none_or(String::is_empty) {
             return Err(EngineError::Invalid("No exec command specified".to_owned()));
         }
-        // Half of it is the container's, so that every manager knows to which node a request about it belongs.
+        // Half of the id comes from the container's id, so that any manager can route requests to the right node.
         let random = ContainerId::from_random(rand::random());
         let id = [&subject.id, &random].map(|id| &id.as_str()[..32]).concat();
         let command = start.args.join(" ");
@@ -111,7 +111,7 @@ impl Engine {
         Ok(id)
     }
 
-    /// Starts the process; its streams are the caller's. Without any it goes on by itself.
+    /// Starts the process and returns its streams. Without streams, it runs detached.
     pub async fn start_exec(
         &self,
         id: &str,
@@ -160,7 +160,8 @@ impl Engine {
         };
         let mut streams = std::mem::take(&mut running.streams);
         if is_detached && let ExecStreams::Terminal(terminal) = std::mem::take(&mut streams) {
-            // Without a reader, a program would wait as soon as its terminal is full. It ends with the daemon, which holds the terminal.
+            // Without a reader, the process would block once the terminal's buffer is full. It ends with the daemon, which holds
+            // the terminal.
             tokio::spawn(discard(terminal));
         }
         let running = Arc::new(running);
@@ -172,7 +173,7 @@ impl Engine {
         self.emit_exec(&subject, EventKind::ExecStarted { exec, command });
         let (engine, exec) = (self.clone(), id.to_owned());
         tokio::spawn(async move {
-            // A supervisor that was replaced has ended it.
+            // An error means that the process was killed when the supervisor was replaced.
             let code = running.wait().await.unwrap_or(137);
             engine.ended(&exec, code);
             let died = EventKind::ExecDied {
@@ -235,7 +236,7 @@ impl Engine {
         running.resize(size).map_err(EngineError::failed)
     }
 
-    /// The processes that users run in a container, or are about to, by id.
+    /// Returns the ids of a container's exec instances that have not exited.
     pub fn execs_of(&self, container: ContainerId) -> Vec<String> {
         let execs = self.inner.execs.lock();
         let is_it = |state: &ExecState| state.container == container && state.code.is_none();

@@ -1,14 +1,11 @@
 //! The containers, local networks and volumes of one node.
 //!
-//! A container is wanted either by the swarm or by a record on this node, and the code below that point does not know which:
-//! both are made of a [`Blueprint`](blueprint::Blueprint) by the steps of a [`Container`](container::Container). What this
-//! crate keeps true:
+//! Tasks, standalone containers and build steps are all described by a [`Blueprint`](blueprint::Blueprint) and run by the same
+//! [`driver`]. The crate knows nothing of services or managers. Its invariants:
 //!
-//! - A user's container exists from the moment its record is written until it is deleted, whatever ends in between.
-//! - Every step can be done again, and every removal works though what it removes was never made.
-//! - What neither the swarm nor a record wants is removed, once both are known.
-//!
-//! It knows no task, service or manager.
+//! - A standalone container exists from the moment its record is written until it is removed, across any crash.
+//! - Every step is idempotent, and every removal succeeds even if its object was never created.
+//! - A container that has neither a record nor an assignment is removed, once both are known.
 
 pub mod blueprint;
 mod build_container;
@@ -94,7 +91,7 @@ use self::{
     table::Table,
     volumes::{Mounted, Volumes},
 };
-// The crates below are reached through this one.
+// Other crates reach these through the engine.
 pub use {shoal_image as image, shoal_network as datapath, shoal_runtime as runtime};
 
 /// The node's stores and services that container drivers use.
@@ -108,7 +105,7 @@ pub(crate) struct Tools {
     pub hostname: String,
     /// `search` line of the node's resolv.conf.
     pub search: Vec<String>,
-    /// Where the output of containers goes that do not say otherwise.
+    /// The default log driver.
     pub log: LogDriver,
     pub forwarding: Forwarding,
     defaults: RwLock<Arc<Defaults>>,
@@ -117,9 +114,9 @@ pub(crate) struct Tools {
 }
 
 pub struct EngineConfig {
-    /// Directory of records.
+    /// The directory for records that survive a reboot.
     pub dir: PathBuf,
-    /// The same, for records that a boot ends.
+    /// The directory for records that do not.
     pub volatile: PathBuf,
     pub volumes: Volumes,
     pub images: ImageStore,
@@ -132,7 +129,7 @@ pub struct EngineConfig {
     pub networks: network::NetworkDefaults,
     /// The subnets that the host has routes to.
     pub host_subnets: Vec<shoal_types::spec::Ipv4Net>,
-    /// The socket of the API, for containers that mount Docker's.
+    /// The API socket, for containers that mount Docker's socket.
     pub socket: Option<PathBuf>,
 }
 
@@ -158,20 +155,20 @@ pub(crate) struct Inner {
     pub(crate) networks: Networks,
     boot: String,
     containers: Mutex<Table<Row>>,
-    /// Names of containers that are about to exist.
+    /// The names of containers that are being created.
     reserved: Mutex<BTreeSet<String>>,
-    /// Containers that are being made, and have no record yet.
+    /// Containers that have no record yet, and build steps.
     making: Mutex<BTreeSet<ContainerId>>,
     /// Containers whose records cannot be read. They are kept.
     damaged: BTreeSet<ContainerId>,
     workers: Mutex<JoinSet<()>>,
     pub(crate) execs: exec::Execs,
-    /// Told whenever a process of them has ended.
+    /// Notified whenever an exec process exits.
     pub(crate) exec_ended: Notify,
 }
 
 impl Engine {
-    /// Takes over what an earlier engine left. After a reboot, containers are started again as their policies say.
+    /// Opens the engine and adopts the containers of the previous daemon. After a reboot, applies their restart policies.
     pub fn open(mut config: EngineConfig) -> Result<Self, OpenError> {
         if config.runtime.is_fake() {
             config.datapath = Datapath::inert(config.datapath.uplinks6());
@@ -234,7 +231,7 @@ impl Engine {
             execs: exec::Execs::default(),
             exec_ended: Notify::new(),
         });
-        // All addresses are kept before anybody looks for a free one.
+        // All existing addresses are reserved before any worker allocates one.
         let take_over = |(desired, run)| inner.take_over(desired, run);
         let entries: Vec<_> = whole.into_iter().map(take_over).collect();
         for entry in entries {
@@ -253,13 +250,13 @@ impl Engine {
         Ok(Self { inner })
     }
 
-    /// Ends the engine; containers and networks go on.
+    /// Stops the workers. Containers and networks keep running.
     pub async fn shutdown(&self) {
         let mut workers = std::mem::take(&mut *self.inner.workers.lock());
         workers.shutdown().await;
     }
 
-    /// Gives the socket of the API to containers that have mounted that of an earlier daemon.
+    /// Replaces the previous daemon's API socket in the containers that mount it.
     pub async fn renew_socket(&self) {
         let tools = &self.inner.tools;
         let Some(socket) = tools.stand_ins.socket.as_ref() else {
@@ -328,7 +325,7 @@ impl Engine {
         self.inner.tools.runtime.is_fake()
     }
 
-    /// Whether a container, running or not, is to be in a network of the node.
+    /// Whether any standalone container, running or not, is connected to a local network.
     pub fn uses_network(&self, id: &str) -> bool {
         let containers = self.inner.containers();
         containers.values().any(|entry| {
@@ -337,10 +334,10 @@ impl Engine {
         })
     }
 
-    /// Removes every container and anonymous volume that neither a record nor `assigned` names.
-    /// Whether all of that could be done.
+    /// Removes every container and anonymous volume that has no record and is not in `assigned`. Returns `false` if anything
+    /// failed.
     pub async fn sweep(&self, assigned: &BTreeSet<ContainerId>) -> bool {
-        // Asked when it is about to go: a container may be made meanwhile.
+        // Evaluated just before each removal, because containers may be created concurrently.
         let is_wanted = {
             let (inner, assigned) = (self.inner.clone(), assigned.clone());
             move |id: &ContainerId| {
@@ -351,7 +348,7 @@ impl Engine {
             }
         };
         let tools = &self.inner.tools;
-        // A boot ends containers and leaves their layers.
+        // After a reboot, only the layers and logs of containers remain.
         let found = async {
             let ids = tools.runtime.list().await?.into_iter().map(|c| c.id);
             let mut ids: Vec<String> = ids.collect();
@@ -393,7 +390,7 @@ impl Engine {
 }
 
 impl Inner {
-    /// Goes on with a container that an earlier engine knew.
+    /// Adopts a container of the previous daemon.
     fn take_over(&self, mut desired: Desired, run: Run) -> Arc<Entry> {
         let next = restart::goal_after_boot(desired.restart, &desired.goal, &run, &self.boot);
         let mut is_unsaved = false;
@@ -407,13 +404,13 @@ impl Inner {
                 );
             }
         }
-        // An engine that ended in the middle of a start may have begun a run that the record does not count.
+        // If the daemon died during a start, the record may not count the latest run.
         desired.goal.starts = desired.goal.starts.max(run.start);
         if desired.auto_remove && desired.goal.starts == 0 {
             // The client of `run --rm` lost its connection before the start. Docker removes such containers, too.
             desired.goal.state = standalone::GoalState::Gone { volumes: true };
         }
-        // An engine that ended while it made the container may have left this undone.
+        // If the daemon died while creating the container, this may not have happened yet.
         if !desired.auto_remove {
             self.disown_volumes(&desired);
         }
@@ -423,13 +420,13 @@ impl Inner {
         Arc::new(entry)
     }
 
-    /// Has a worker look after the container.
+    /// Adds the container to the table and spawns its worker.
     pub(crate) fn employ(self: Arc<Self>, entry: Arc<Entry>, is_new: bool) {
         let (name, row) = (entry.name(), Row::Standalone(entry.clone()));
         self.containers().insert(entry.id, name, row);
         let mut worker = Worker::new(self.clone(), entry, is_new);
         let mut workers = self.workers.lock();
-        // Those that are done need no more room.
+        // Frees the workers that have finished.
         while workers.try_join_next().is_some() {}
         workers.spawn(async move { driver::drive(&mut worker).await });
     }

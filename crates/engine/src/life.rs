@@ -1,5 +1,4 @@
-//! What users do with containers that exist. Each command changes what is wanted, and waits until the container's worker
-//! shows that it is so.
+//! Commands on standalone containers. Each changes the desired state and waits until the worker reports the result.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -20,17 +19,17 @@ use crate::{
     table::Key,
 };
 
-/// A container's worker takes note of its end within this, however busy the node is.
+/// The longest wait for a worker to observe that its container has exited.
 const END_IS_SHOWN: Duration = Duration::from_secs(5);
 
 /// When [`Engine::wait_for`] is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitFor {
-    /// The container does not run, whether or not it ever did.
+    /// The container is not running, even if it never ran.
     NotRunning,
-    /// The next end of a run.
+    /// The next exit.
     NextExit,
-    /// Its name is free again.
+    /// The container is removed and its name is free.
     Removed,
 }
 
@@ -38,12 +37,12 @@ pub enum WaitFor {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ended {
     pub code: i32,
-    /// Why it could not be started; else empty.
+    /// The reason why the container could not be started, or empty.
     pub error: String,
 }
 
 impl Engine {
-    /// Starts a container; returns when its program runs and its ports answer.
+    /// Starts a container, and waits until it runs and its ports are published.
     pub(crate) async fn start(&self, reference: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         if entry.observed().status == Status::Paused {
@@ -101,7 +100,7 @@ impl Engine {
         }
     }
 
-    /// Stops a container: with its own signal and time, unless told otherwise. A negative time is without end.
+    /// Stops a container. The signal and timeout default to its own; a negative timeout waits forever.
     pub(crate) async fn stop(
         &self,
         reference: &str,
@@ -131,14 +130,14 @@ impl Engine {
         let entry = self.entry(reference)?;
         let signal = signal.map(number).transpose()?;
         let engine = self.clone();
-        // It is carried through, also when the client goes away in the middle.
+        // Runs to completion even if the client disconnects.
         let restart = async move {
             entry.restarting.store(true, Ordering::Release);
             let begun = async {
                 let is_active = entry.observed().status.is_active();
                 let boot = engine.inner.boot().to_owned();
                 let prepare = move |desired: &mut Desired| {
-                    // It is the same container afterwards, with its files.
+                    // The container keeps its files across the restart, even with `--rm`.
                     desired.blueprint.keeps_layer = true;
                     if is_active {
                         let stopped = GoalState::Stopped { signal, grace };
@@ -162,7 +161,7 @@ impl Engine {
         done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 
-    /// Signals a container's first process. SIGKILL and the stop signal count as a stop: no policy starts it again.
+    /// Signals a container's first process. SIGKILL and the stop signal count as a stop, so the restart policy does not apply.
     pub(crate) async fn kill(&self, reference: &str, signal: &str) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         let number = number(if signal.is_empty() { "KILL" } else { signal })?;
@@ -193,7 +192,7 @@ impl Engine {
                 .inner
                 .emit(&entry, EventKind::Signalled { signal: number }),
             Err(OperationError::NotFound(_) | OperationError::State(_)) => {
-                // It is between two runs. The worker signals a run that was already starting.
+                // The container is between two runs. The worker signals a run that was already starting.
                 if is_stop {
                     stored = stop_with(Some(number)).await;
                 } else if entry.desired().restart == RestartPolicy::No {
@@ -237,7 +236,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Has the worker look at what was done, and waits until it shows.
+    /// Wakes the worker, and waits until it reports `status`.
     async fn settle(
         &self,
         entry: &Entry,
@@ -246,7 +245,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         done.map_err(EngineError::failed)?;
         entry.look.notify_one();
-        // It may have ended, or be gone, by now.
+        // The container may have exited or been removed in the meantime.
         entry
             .until(|observed| observed.status == status || observed.pid == 0)
             .await
@@ -276,7 +275,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Removes a container; returns when its name is free. `volumes`: with those that were made for it.
+    /// Removes a container, and waits until its name is free. With `volumes`, also removes its anonymous volumes.
     pub(crate) async fn remove(
         &self,
         reference: &str,
@@ -308,8 +307,8 @@ impl Engine {
         entry.until(|observed| observed.is_gone).await
     }
 
-    /// Returns when the end of a container is shown, if its program has ended: a client that has read all its output, or its exit
-    /// code, may be ahead of that.
+    /// If the program has exited, waits until the worker reports that. A client that has read the last output or the exit code
+    /// may be ahead of the worker.
     async fn notice_end(&self, entry: &Entry) {
         let runs = |observed: &Arc<Observed>| observed.status == Status::Running;
         if !runs(&entry.observed()) {
@@ -320,13 +319,13 @@ impl Engine {
             && matches!(state.phase, Phase::Exited(_))
         {
             let mut observed = entry.observed.subscribe();
-            // A restart by policy may be quicker, and the container runs again.
+            // The restart policy may already have started the container again.
             let _ =
                 time::timeout(END_IS_SHOWN, observed.wait_for(|observed| !runs(observed))).await;
         }
     }
 
-    /// Begins to wait at once; the result comes when it is so.
+    /// Returns a future that resolves when `condition` holds. It sees every change after this call, even before it is polled.
     pub(crate) fn wait(
         &self,
         reference: &str,
@@ -385,7 +384,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Keeps a name for a container that is about to have it.
+    /// Reserves a name for a container that is being created or renamed.
     pub(crate) fn reserve(&self, name: &str) -> Result<Reserved, EngineError> {
         if !names::is_valid(name) {
             return Err(EngineError::Invalid(format!(
@@ -436,14 +435,14 @@ impl Drop for Reserved {
     }
 }
 
-/// What is `None` stays as it is.
+/// A change of a container's settings. Fields that are `None` are left unchanged.
 #[derive(Debug, Clone, Default)]
 pub struct Update {
     pub limits: Option<Resources>,
     pub reservations: Option<Resources>,
     pub host: Option<HostLimits>,
     pub restart: Option<RestartPolicy>,
-    /// Parts of the request's `HostConfig`, as tools read it back.
+    /// The changed `HostConfig` fields, for `inspect`.
     pub request: serde_json::Map<String, serde_json::Value>,
 }
 
@@ -484,7 +483,7 @@ async fn ended(
             };
         }
         let is_over = match condition {
-            // One that is about to be started again has ended all the same.
+            // An exit counts even if the container is about to be restarted.
             WaitFor::NotRunning => !now.status.is_active() || now.ends > ends,
             WaitFor::NextExit => now.ends > ends,
             WaitFor::Removed => false,
@@ -492,10 +491,10 @@ async fn ended(
         if is_over {
             return last;
         }
-        // One that is gone has ended in every way.
+        // Removal satisfies every condition.
         if now.is_gone || observed.changed().await.is_err() {
             if condition == WaitFor::Removed {
-                // That worked, whatever the program did.
+                // The removal succeeded, even if the start had failed.
                 last.error.clear();
             }
             return last;

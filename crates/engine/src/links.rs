@@ -1,7 +1,7 @@
-//! Containers that another one knows by names of its own: Docker's `--link`.
+//! Legacy container links (`--link`), which give one container an alias for another.
 //!
-//! In `bridge`, where no container finds another by name, the linked one must be there first, and its ports and variables are told
-//! in variables. In a network that a user made it may come and go as it likes.
+//! On the default `bridge` network, which has no DNS for container names, the linked container must already be running, and its
+//! ports and environment are passed as environment variables. On a user-defined network it may start and stop at any time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,10 +21,11 @@ use crate::{
     table::Key,
 };
 
-/// Another container by its id in `bridge`, and elsewhere by its name, which a successor may take; with the name that this one has for it.
+/// A linked container and its alias. On `bridge` the container is identified by id; elsewhere by name, which a replacement may
+/// reuse.
 pub(crate) type Link = (String, String);
 
-/// What a linked container tells of itself, in variables that begin with its name there.
+/// The data of a linked container that is exported as environment variables, prefixed with its alias.
 struct Told {
     addr: Ipv4Addr,
     /// `/CONTAINER/ALIAS`.
@@ -34,7 +35,7 @@ struct Told {
 }
 
 impl Engine {
-    /// The links of a new container that is to be in these networks.
+    /// Resolves the links of a container that joins these networks.
     pub(crate) fn find_links(
         &self,
         links: &[Link],
@@ -93,7 +94,7 @@ impl Inner {
         found.cloned()
     }
 
-    /// Names that this container alone can look up: what its `--link`s say.
+    /// Returns the private DNS names that the container's links define.
     pub(crate) fn links(&self, desired: &Desired) -> BTreeMap<String, Vec<Ipv4Addr>> {
         let mut names: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
         for (other, alias) in &desired.links {
@@ -134,7 +135,7 @@ impl Inner {
         desired.links.iter().filter_map(host).collect()
     }
 
-    /// The variables by which a container in `bridge` finds those that it is linked to; they must run.
+    /// Returns the environment variables for the links of a container in `bridge`. The linked containers must be running.
     pub(crate) fn link_variables(&self, desired: &Desired) -> Result<Vec<String>, StepError> {
         let is_told = desired.blueprint.network == NetworkMode::Own
             && !desired.links.is_empty()
@@ -151,7 +152,7 @@ impl Inner {
                 .map_or_else(|| other.clone(), |entry| entry.name());
             let running = entry.and_then(|entry| Some((address(&entry, desired)?, entry)));
             let Some((addr, entry)) = running else {
-                // Docker's words.
+                // Docker's message.
                 return Err(StepError::Permanent(format!(
                     "Cannot link to a non running container: /{name} AS /{own}/{alias}"
                 )));
@@ -168,7 +169,7 @@ impl Inner {
         Ok(all)
     }
 
-    /// The ports that a container listens on, as far as it or its image says so, and its variables.
+    /// Returns the exposed ports and the environment of a container, including those of its image.
     fn told_of(&self, desired: &Desired) -> (BTreeSet<(u16, Protocol)>, Vec<String>) {
         let image = self.tools.images.get(&desired.image_id).ok();
         let config = image.and_then(|image| image.config.oci().config().clone());
@@ -186,7 +187,7 @@ impl Inner {
         (exposed.chain(published).collect(), env.collect())
     }
 
-    /// Has running containers that are linked to this one look for it again.
+    /// Wakes the workers of running containers that are linked to this one.
     pub(crate) fn wake_linked(&self, entry: &Entry) {
         let (id, name) = (entry.id.to_string(), entry.name());
         for other in self.containers().values() {
@@ -198,7 +199,7 @@ impl Inner {
     }
 }
 
-/// Where a running container is, in a network that `desired` is in too if there is one.
+/// Returns the address of a running container, preferably in a network that it shares with `desired`.
 fn address(entry: &Entry, desired: &Desired) -> Option<Ipv4Addr> {
     let observed = entry.observed();
     let is_shared = |place: &&Attachment| {
@@ -212,7 +213,7 @@ fn address(entry: &Entry, desired: &Desired) -> Option<Ipv4Addr> {
 
 impl Told {
     fn variables(&self, alias: &str) -> Vec<String> {
-        // Of the image's build, not of the program.
+        // These variables are specific to the linked container's image, and are not exported.
         const LEFT_OUT: [&str; 2] = ["HOME", "PATH"];
         let prefix = alias.to_ascii_uppercase().replace('-', "_");
         let addr = self.addr;

@@ -1,4 +1,4 @@
-//! Names for containers whose users give none.
+//! Generates and validates container names.
 
 use rand::RngExt as _;
 
@@ -17,20 +17,20 @@ const FISH: [&str; 48] = [
     "seahorse", "skate", "smelt", "sole", "sprat", "sturgeon", "tench", "trout", "tuna",
 ];
 
-/// A random name that is free according to `is_taken`.
+/// Returns a random name for which `is_taken` is false.
 pub(crate) fn free(is_taken: impl Fn(&str) -> bool) -> String {
     let mut rng = rand::rng();
     let mut pick = |words: &[&'static str]| words[rng.random_range(0..words.len())];
     let mut names = (0u32..).map(|n| {
         let name = format!("{}_{}", pick(&KINDS), pick(&FISH));
-        // The longer it takes, the fuller it is.
+        // After several collisions, a number is appended.
         if n < 8 { name } else { format!("{name}{n}") }
     });
     let found = names.find(|name| !is_taken(name));
     found.expect("the sequence is infinite")
 }
 
-/// Docker's rule.
+/// Validates a name by Docker's rule.
 pub(crate) fn is_valid(name: &str) -> bool {
     let first = name.starts_with(|c: char| c.is_ascii_alphanumeric());
     let rest = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');

@@ -1,4 +1,4 @@
-//! What a container's worker needs of the others, and of the node's records.
+//! Operations on standalone containers that both workers and commands use: changing records and looking up other containers.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -23,15 +23,15 @@ use crate::{
 /// When a change of a record takes effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Apply {
-    /// Once it is stored; never if that fails.
+    /// After it is saved, and not at all if saving fails.
     AfterStore,
-    /// At once. If it cannot be stored, the container is stopped.
+    /// Immediately. If saving fails, the container is stopped.
     Ahead,
-    /// Whether or not it can be stored.
+    /// Even if saving fails.
     Always,
 }
 
-/// The record after a change. A container that is being removed stays so, whatever the change was.
+/// Applies `edit` to a copy of the record. A pending removal cannot be undone.
 fn edited(before: &Desired, edit: impl FnOnce(&mut Desired)) -> Desired {
     let mut next = before.clone();
     edit(&mut next);
@@ -42,7 +42,7 @@ fn edited(before: &Desired, edit: impl FnOnce(&mut Desired)) -> Desired {
 }
 
 impl Inner {
-    /// The first process of a container whose namespace another one is to share.
+    /// Returns the first process of a running container, in order to join its namespace.
     pub(crate) async fn process_of(&self, id: ContainerId, what: &str) -> Result<u32, StepError> {
         let state = self.tools.runtime.state(id.as_str()).await;
         match state
@@ -56,11 +56,11 @@ impl Inner {
         }
     }
 
-    /// The names that containers have which share another one's network.
+    /// Returns the `/etc` files for containers that share the network namespace of `id`.
     pub(crate) fn etc_of(&self, id: ContainerId) -> EtcFiles {
         let entry = self.containers().get(&id).cloned();
         let Some(entry) = entry else {
-            // A task's.
+            // The container belongs to a task.
             return crate::standalone::etc::files(&self.tools.runtime.places(id.as_str()).etc);
         };
         let (desired, observed) = (entry.desired(), entry.observed());
@@ -102,7 +102,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Replaces what is wanted of a container, on disk first. Blocks for as long as the disk takes.
+    /// Changes a container's desired state, saving it first.
     pub(crate) async fn change(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
@@ -111,8 +111,8 @@ impl Inner {
         self.change_by(entry, Apply::AfterStore, edit).await
     }
 
-    /// The same for a start, which goes ahead while the disk is written: whoever asked for it is told when both are done. If the
-    /// disk does not take it, the container is stopped again.
+    /// Like [`Self::change`], but the worker begins the start while the record is being saved. If saving fails, the container is
+    /// stopped again.
     pub(crate) async fn change_ahead(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
@@ -132,7 +132,7 @@ impl Inner {
             let _alone = entry.changing.lock();
             if inner.containers().get(&entry.id).is_none() {
                 return match apply {
-                    // A removed container is as good as stopped.
+                    // A removed container counts as stopped.
                     Apply::Always => Ok(entry.desired()),
                     _ => Err(format!("No such container: {}", entry.id)),
                 };
@@ -185,7 +185,7 @@ impl Inner {
         self.set_goal_if(entry, state, |_| true).await
     }
 
-    /// The same, unless the container was to be started once more since, or something else was decided.
+    /// Like [`Self::set_goal`], but only if the goal is still that of the start number `start`.
     pub(crate) async fn set_goal_of_start(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
@@ -213,7 +213,7 @@ impl Inner {
         self.change_by(entry, Apply::Always, edit).await.map(drop)
     }
 
-    /// Removes what is left of a container whose files are gone: its volumes, if they are to go, and its record.
+    /// Removes the record of a deleted container, and its anonymous volumes if `with_volumes` is set.
     pub(crate) async fn forget(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
@@ -229,7 +229,7 @@ impl Inner {
                     .filter(|volume| volume.anonymous)
                 {
                     let users = || inner.users_of_volume(&volume.name, Some(id));
-                    // One that another container mounts stays, and so does one that cannot be removed.
+                    // A volume stays if another container mounts it or it cannot be removed.
                     if inner.tools.volumes.remove(&volume.name, users).is_ok() {
                         let volume = volume.name.clone();
                         inner.emit(&entry, EventKind::VolumeRemoved { volume });
@@ -289,7 +289,7 @@ impl Inner {
         }
     }
 
-    /// Notes that a container that runs has an address.
+    /// Reserves one address of a running container.
     pub(crate) fn keep_address(
         &self,
         desired: &Desired,
@@ -305,7 +305,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Tells of something that was done at a user's request.
+    /// Emits an event for a user's command.
     pub(crate) fn emit(&self, entry: &Entry, kind: EventKind) {
         let desired = entry.desired();
         let image = self.tools.images.get(&desired.image_id).ok();

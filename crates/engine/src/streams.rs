@@ -1,4 +1,4 @@
-//! Clients at the streams of containers.
+//! Attaches clients to the standard streams of containers.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::{
     standalone::entry::Entry,
 };
 
-/// Which streams a client wants.
+/// The streams that a client wants to attach to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StreamRequest {
     pub stdin: bool,
@@ -20,27 +20,27 @@ pub struct StreamRequest {
 
 /// A container's streams, for one client.
 pub struct Streams {
-    /// In frames as in Docker's multiplexed stream, or plain bytes of a terminal. Its end is the container's.
+    /// Docker's multiplexed stream, or the raw bytes of a terminal. It ends when the container exits.
     pub output: Option<ContainerOutput>,
-    /// Dropping it ends the container's standard input, if that is to end with its first client.
+    /// With `StdinOnce`, dropping it closes the container's standard input.
     pub input: Option<InputWriter>,
 }
 
-/// Streams that come when the container is made.
+/// Streams that become available once the container is created.
 pub struct PendingStreams {
     pub has_terminal: bool,
     streams: oneshot::Receiver<Streams>,
 }
 
 impl PendingStreams {
-    /// `None`: the container was not started, and will not be.
+    /// Waits for the streams. Returns `None` if the start failed or the container was removed.
     pub async fn streams(self) -> Option<Streams> {
         self.streams.await.ok()
     }
 }
 
 impl Engine {
-    /// Gives a client the container's streams: now if it runs, else as soon as it is made, so that nothing is missed.
+    /// Attaches a client: immediately if the container is running, and otherwise before it starts, so that no output is lost.
     pub async fn attach(
         &self,
         reference: &str,
@@ -50,7 +50,7 @@ impl Engine {
         let desired = entry.desired();
         let (sender, streams) = oneshot::channel();
         let sender = {
-            // Its worker serves the list after it has shown that the container runs.
+            // The worker serves this list after it publishes the pid, so no client is missed.
             let mut waiting = entry.waiting();
             if entry.observed().pid == 0 {
                 waiting.retain(|(_, sender)| !sender.is_closed());
@@ -63,7 +63,7 @@ impl Engine {
         if let Some(sender) = sender {
             let connected = self.inner.connect(&entry, wish).await;
             let connected = connected.map_err(|error| EngineError::Failed(error.into_text()))?;
-            // The receiver is below.
+            // This cannot fail, because the receiver is returned below.
             let _ = sender.send(connected);
         }
         self.inner.emit(&entry, EventKind::Attached);
@@ -94,7 +94,7 @@ impl Engine {
 }
 
 impl Inner {
-    /// Opens the streams of a container that is made.
+    /// Opens the streams of a container that exists in the runtime.
     pub(crate) async fn connect(
         &self,
         entry: &Arc<Entry>,

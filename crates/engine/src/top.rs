@@ -1,4 +1,4 @@
-//! The processes of a container, as `ps` of the host shows them.
+//! Lists a container's processes with the host's `ps`.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub struct Top {
 }
 
 impl Engine {
-    /// `args` are those of `ps`; none: `-ef`.
+    /// Runs `ps` with `args`, which default to `-ef`.
     pub async fn top(&self, id: ContainerId, args: &str) -> Result<Top, EngineError> {
         let processes = self.inner.tools.runtime.processes(id.as_str()).await;
         let processes = processes.map_err(|error| match error {
@@ -40,7 +40,7 @@ impl Engine {
     }
 }
 
-/// The lines of these processes. The last column may have blanks.
+/// Selects the rows of these processes. The last column may contain spaces.
 fn of(table: &str, processes: &BTreeSet<u32>) -> Option<Top> {
     let mut lines = table.lines();
     let titles: Vec<String> = lines

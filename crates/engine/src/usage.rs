@@ -1,4 +1,4 @@
-//! What running containers use of their node.
+//! Resource usage statistics of running containers.
 
 use std::{collections::BTreeMap, fs};
 
@@ -7,20 +7,20 @@ use shoal_types::{ContainerId, Timestamp};
 
 use crate::{Engine, EngineError, clock};
 
-/// What a container has used until now.
+/// The cumulative resource usage of a container.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Usage {
     pub at: Timestamp,
     pub own: Statistics,
-    /// Nanoseconds of all processors of the machine, whatever they did.
+    /// The total time of all of the machine's CPUs, including idle time, in nanoseconds.
     pub machine_time: u64,
-    /// Bytes.
+    /// The machine's memory in bytes.
     pub machine_memory: u64,
-    /// By the name of the interface in the container; empty in the host's own network.
+    /// Traffic by interface name in the container. Empty on the host network.
     pub interfaces: BTreeMap<String, Traffic>,
 }
 
-/// What went through a network interface.
+/// The counters of a network interface.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
     pub received: Packets,
@@ -36,7 +36,7 @@ pub struct Packets {
 }
 
 impl Engine {
-    /// `None`: the container does not run.
+    /// Returns `None` if the container is not running.
     pub async fn usage(&self, id: ContainerId) -> Result<Option<Usage>, EngineError> {
         let runtime = &self.inner.tools.runtime;
         let state = runtime
@@ -47,7 +47,7 @@ impl Engine {
             return Ok(None);
         };
         let own = match runtime.statistics(id.as_str()).await {
-            // It has just ended.
+            // The container has just exited.
             Err(OperationError::NotFound(_) | OperationError::State(_)) => return Ok(None),
             own => own.map_err(EngineError::failed)?,
         };
@@ -69,8 +69,8 @@ impl Engine {
     }
 }
 
-/// From the first line of `/proc/stat`, in hundredths of a second: user, nice, system, idle, iowait, irq, softirq (proc_stat(5)).
-/// What comes after them is part of these.
+/// Sums user, nice, system, idle, iowait, irq and softirq from the first line of `/proc/stat`, which counts hundredths of a
+/// second (proc_stat(5)). The later columns are left out.
 fn machine_time(stat: &str) -> u64 {
     const TICK: u64 = 10_000_000;
     let line = stat.lines().next().unwrap_or_default();
@@ -89,7 +89,7 @@ fn machine_memory(meminfo: &str) -> u64 {
     kilobytes.unwrap_or(0) * 1024
 }
 
-/// Two lines of titles, then one for each interface: eight numbers of what it received, and eight of what it sent.
+/// Parses `/proc/net/dev`: two header lines, then one line per interface with eight receive and eight transmit counters.
 fn interfaces(dev: &str) -> BTreeMap<String, Traffic> {
     let interface = |line: &str| {
         let (name, numbers) = line.split_once(':')?;

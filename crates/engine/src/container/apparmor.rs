@@ -1,5 +1,5 @@
-//! The `AppArmor` profile of containers: Docker's default one, which this node loads into the kernel when it is needed, or
-//! another that an administrator has loaded.
+//! `AppArmor` profiles for containers: Docker's default profile, which is loaded on demand, or one that an administrator has
+//! loaded.
 
 use std::{
     fs,
@@ -14,14 +14,14 @@ use tracing::warn;
 use super::StepError;
 use crate::blueprint::Blueprint;
 
-/// The name that scripts and tools know.
+/// The name of Docker's default profile, which scripts and tools expect.
 pub const DEFAULT: &str = "docker-default";
 pub const UNCONFINED: &str = "unconfined";
 
 const MODULE: &str = "/sys/module/apparmor/parameters/enabled";
-/// Each loaded profile in a line, with its mode in parentheses.
+/// Lists the loaded profiles, one per line, with the mode in parentheses.
 const PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
-/// Compiles a profile, and loads it (`apparmor_parser(8)`).
+/// The locations of `apparmor_parser(8)`, which compiles and loads profiles.
 const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
 
 /// The policy version of the default profile, if the parser is new enough to have it. Without it, AppArmor 4.1 does not count
@@ -59,12 +59,12 @@ profile docker-default flags=(attach_disconnected, mediate_deleted) {
 /// Whether this process has loaded the default profile. One that was loaded earlier may be from an older release.
 static IS_CURRENT: AtomicBool = AtomicBool::new(false);
 
-/// Whether the kernel confines programs by profiles.
+/// Whether `AppArmor` is enabled in the kernel.
 pub fn is_on() -> bool {
     fs::read_to_string(MODULE).is_ok_and(|text| text.trim() == "Y")
 }
 
-/// Whether containers go without a profile since nothing can load it.
+/// Whether containers run unconfined because `apparmor_parser` is missing.
 pub fn is_lacking() -> bool {
     is_on() && parser().is_none()
 }
@@ -75,7 +75,7 @@ fn parser() -> Option<&'static str> {
         .find(|parser| Path::new(parser).exists())
 }
 
-/// The profile that a container has where the kernel knows profiles.
+/// Returns the container's profile on a kernel with `AppArmor`.
 pub fn wanted(blueprint: &Blueprint) -> &str {
     let host = &blueprint.host;
     match host.apparmor.as_str() {
@@ -85,7 +85,7 @@ pub fn wanted(blueprint: &Blueprint) -> &str {
     }
 }
 
-/// Refuses a profile that the kernel does not have.
+/// Rejects a profile that is not loaded.
 pub(crate) fn check(blueprint: &Blueprint) -> Result<(), String> {
     let named = &blueprint.host.apparmor;
     if named.is_empty() || named == UNCONFINED || is_on() {
@@ -96,13 +96,13 @@ pub(crate) fn check(blueprint: &Blueprint) -> Result<(), String> {
     ))
 }
 
-/// The profile that the container's program is to begin with, which the kernel has then. `None`: it has none at all.
+/// Returns the container's profile, loading it if needed, or `None` if the container runs without one.
 pub(super) fn provide(blueprint: &Blueprint) -> Result<Option<String>, StepError> {
     if !is_on() {
         return Ok(None);
     }
     let wanted = wanted(blueprint);
-    // Without the file system of security modules the profiles cannot be listed.
+    // Profiles cannot be listed if securityfs is not mounted.
     let loaded = fs::read_to_string(PROFILES).unwrap_or_default();
     let is_loaded = has(&loaded, wanted);
     let may_be_stale = wanted == DEFAULT

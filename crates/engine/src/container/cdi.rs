@@ -1,5 +1,5 @@
-//! Devices that are known by name: what their vendors' files say a container needs for them, as the Container Device Interface
-//! has it (<https://github.com/cncf-tags/container-device-interface>).
+//! Adds devices to containers by name, as described by the Container Device Interface
+//! (<https://github.com/cncf-tags/container-device-interface>).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,12 +17,12 @@ use super::make::host;
 /// The default directories of specifications, in increasing priority.
 pub const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
-/// The devices that `--gpus` means.
+/// The device kind that `--gpus` selects.
 pub const GPU: &str = "nvidia.com/gpu";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CdiError {
-    /// Docker's words, as far as the colon.
+    /// Docker's message, up to the colon.
     #[error(
         "could not select device driver \"\" with capabilities: [[gpu]]: no file in /etc/cdi or /var/run/cdi describes \
          {GPU}; create one with `nvidia-ctk cdi generate`"
@@ -38,7 +38,7 @@ pub enum CdiError {
     Node { path: String, reason: String },
 }
 
-/// A file of a vendor.
+/// A CDI specification file.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Vendor {
@@ -46,7 +46,7 @@ struct Vendor {
     kind: String,
     #[serde(default)]
     devices: Vec<Device>,
-    /// For each container that has one of the devices.
+    /// Applied once to each container that uses any of the devices.
     #[serde(default)]
     container_edits: Edits,
 }
@@ -110,7 +110,7 @@ struct CdiHook {
     timeout: Option<i64>,
 }
 
-/// Whether a word of `--device` names a device rather than a path.
+/// Whether an argument of `--device` is a CDI name rather than a path.
 pub fn is_name(word: &str) -> bool {
     let Some((kind, device)) = word.split_once('=') else {
         return false;
@@ -126,12 +126,12 @@ pub fn is_name(word: &str) -> bool {
         && device.chars().all(is_device)
 }
 
-/// Whether a container can have all of these devices.
+/// Checks that all of these devices can be resolved.
 pub(crate) fn check(names: &[String], directories: &[PathBuf]) -> Result<(), CdiError> {
     edits(names, directories).map(drop)
 }
 
-/// Gives a container these devices.
+/// Adds these devices to a container's OCI spec.
 pub(super) fn apply(
     oci: &mut Spec,
     groups: &mut Vec<String>,
@@ -144,7 +144,7 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// What the devices need, in their order; what a vendor's devices have in common comes first.
+/// Returns the edits for the devices, in order. A specification's common edits precede those of its devices.
 fn edits(names: &[String], directories: &[impl AsRef<Path>]) -> Result<Vec<Edits>, CdiError> {
     if names.is_empty() {
         return Ok(Vec::new());
@@ -153,7 +153,7 @@ fn edits(names: &[String], directories: &[impl AsRef<Path>]) -> Result<Vec<Edits
     let (mut all, mut common, mut unknown) = (Vec::new(), BTreeSet::new(), Vec::new());
     for name in names {
         let found = name.split_once('=').and_then(|(kind, device)| {
-            // From the last directory that has the device; two files of one directory may not both have it.
+            // The last directory that has the device wins. Two definitions in one directory conflict.
             let mut having = vendors.iter().rev().filter_map(|(at, vendor)| {
                 let device = vendor.devices.iter().find(|known| known.name == device)?;
                 (vendor.kind == kind).then_some((at, vendor, device))
@@ -175,7 +175,7 @@ fn edits(names: &[String], directories: &[impl AsRef<Path>]) -> Result<Vec<Edits
     if unknown.is_empty() {
         return Ok(all);
     }
-    // A file that cannot be read may be the one.
+    // The device may be in a file that could not be read.
     if let Some((path, reason)) = broken.into_iter().next() {
         return Err(CdiError::File { path, reason });
     }
@@ -186,7 +186,7 @@ fn edits(names: &[String], directories: &[impl AsRef<Path>]) -> Result<Vec<Edits
     Err(CdiError::Unknown(unknown.join(", ")))
 }
 
-/// All files that can be read, by the number of their directory and their path; and why others cannot.
+/// The readable specifications by directory index and path, and the errors of the others.
 type Files = (BTreeMap<(usize, PathBuf), Vendor>, Vec<(String, String)>);
 
 fn read(directories: &[impl AsRef<Path>]) -> Files {
@@ -295,7 +295,7 @@ impl CdiMount {
 }
 
 impl DeviceNode {
-    /// What the file leaves out is as on the host.
+    /// Fields that the specification omits are taken from the host's device.
     fn apply(&self, oci: &mut Spec) -> Result<(), CdiError> {
         let on_host = self.host_path.as_ref().unwrap_or(&self.path);
         let failed = |reason: String| CdiError::Node {
@@ -410,7 +410,7 @@ devices:
         fs::write(directory.path().join("camera.yaml"), CAMERA).unwrap();
         let wanted = names(&["example.com/camera=front", "example.com/camera=back"]);
         let edits = edits(&wanted, &[directory.path()]).unwrap();
-        // What both have in common, once.
+        // The common edits appear once.
         assert_eq!(edits.len(), 3);
         let mut oci = shoal_runtime::default_spec();
         let mut groups = Vec::new();

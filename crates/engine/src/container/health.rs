@@ -1,5 +1,5 @@
-//! Whether a container is healthy, by Docker's rules (moby `daemon/health.go`): what to run, when, and what a result means.
-//! Pure; the monitor at the end runs the probes, one at a time.
+//! Health checks, following Docker's rules (moby `daemon/health.go`). The rules are pure; `Monitor` runs the probes, one at a
+//! time.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -20,16 +20,16 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const START_INTERVAL: Duration = Duration::from_secs(5);
 const RETRIES: u32 = 3;
 
-/// How much of a probe's output is kept (`maxOutputLen`): its beginning, as in Docker.
+/// Only this many bytes from the start of a probe's output are kept (`maxOutputLen`).
 const OUTPUT_LIMIT: usize = 4096;
 
-/// How many results are kept (`maxLogEntries`).
+/// The number of results that are kept (`maxLogEntries`).
 const LOG: usize = 5;
 
-/// Pause before a probe that could not be made, for reasons of the node, is made again.
+/// The delay before retrying a probe that could not run because of a problem of the node.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// A health check with nothing left open.
+/// A health check with all defaults applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
     /// The program and its arguments.
@@ -51,8 +51,7 @@ impl Check {
         }
     }
 
-    /// The service's check over the image's, each value that is unset being the image's, else Docker's default. `None`:
-    /// there is none, or it is switched off.
+    /// Takes each value from the container's check, then the image's, then Docker's default.
     fn merge(service: Option<&HealthCheck>, image: &DockerFields) -> Option<Self> {
         let image_check = image.healthcheck.as_ref();
         let test = service.map(|check| &check.test);
@@ -67,7 +66,7 @@ impl Check {
                 let shell = image.shell.clone().filter(|shell| !shell.is_empty());
                 [shell.unwrap_or_else(default).as_slice(), rest].concat()
             }
-            // "NONE"; Docker takes any other word for none, too.
+            // "NONE" disables the check, and Docker treats any other word the same way.
             _ => return None,
         };
         let time = |of_service: fn(&HealthCheck) -> Duration,
@@ -116,23 +115,22 @@ impl HealthStatus {
 pub struct Probe {
     pub start: Timestamp,
     pub end: Timestamp,
-    /// 0: healthy; -1: it could not be run, or took too long.
+    /// 0 if healthy; -1 if the probe could not run or timed out.
     pub exit_code: i32,
     pub output: String,
 }
 
-/// What is known of a container's health.
+/// The health of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {
     pub status: HealthStatus,
     pub failing_streak: u32,
-    /// The last results, oldest first; five at most.
+    /// The last five results, oldest first.
     pub log: VecDeque<Probe>,
 }
 
 impl Health {
-    /// Of a container that has just been started; or, when it `was_healthy` for an agent before this one, of one that is
-    /// taken to be so until it fails often enough.
+    /// Returns the initial health. A container that `was_healthy` under a previous daemon stays healthy until enough probes fail.
     pub fn new(was_healthy: bool) -> Self {
         let status = if was_healthy {
             HealthStatus::Healthy
@@ -146,7 +144,7 @@ impl Health {
         }
     }
 
-    /// How long to wait before the next probe of a container that runs for `age`.
+    /// Returns the delay before the next probe of a container that has been running for `age`.
     pub fn pause(&self, check: &Check, age: Duration) -> Duration {
         if age < check.start_period && self.status == HealthStatus::Starting {
             check.start_interval
@@ -155,7 +153,7 @@ impl Health {
         }
     }
 
-    /// Takes the result of a probe that began when the container ran for `age`.
+    /// Records the result of a probe that began when the container had been running for `age`.
     pub fn probed(&mut self, check: &Check, age: Duration, probe: Probe) {
         let healthy = probe.exit_code == 0;
         self.log.push_back(probe);
@@ -167,7 +165,7 @@ impl Health {
             self.status = HealthStatus::Healthy;
             return;
         }
-        // Only until the first success: a container that was healthy may fail at any age.
+        // The start period ends with the first success.
         if self.status == HealthStatus::Starting && age < check.start_period {
             return;
         }
@@ -241,7 +239,7 @@ impl Monitor {
     }
 }
 
-/// Runs a probe. `None`: it says nothing of the container.
+/// Runs a probe. Returns `None` if it failed for a reason unrelated to the container's health.
 async fn probe(runtime: &Runtime, container: ContainerId, check: &Check) -> Option<Probe> {
     let start = clock::now();
     let spec = ExecSpec {
@@ -280,7 +278,7 @@ async fn probe(runtime: &Runtime, container: ContainerId, check: &Check) -> Opti
     })
 }
 
-/// Exit code and text, in Docker's words.
+/// Returns the exit code and output of a probe, as Docker reports them.
 fn judge(outcome: ExecOutcome, timeout: Duration) -> (i32, String) {
     let mut text = String::from_utf8_lossy(&outcome.output).into_owned();
     if outcome.truncated {
@@ -298,7 +296,7 @@ fn judge(outcome: ExecOutcome, timeout: Duration) -> (i32, String) {
     (-1, text)
 }
 
-/// A duration of at least a millisecond as Go writes it.
+/// Formats a duration of at least a millisecond as Go does.
 fn go_duration(time: Duration) -> String {
     if time < Duration::from_secs(1) {
         return format!("{}ms", time.as_secs_f64() * 1000.0);
@@ -405,7 +403,7 @@ mod tests {
     }
 
     proptest! {
-        /// What Docker's documentation says of a series of results, told in another way.
+        /// Compares with an independent formulation of the rules in Docker's documentation.
         #[test]
         fn a_series_of_results_gives_the_documented_state(
             was_healthy: bool,

@@ -1,7 +1,7 @@
-//! Ports of the node that lead to one container.
+//! Reserves the host ports that are published for a container.
 //!
-//! The kernel leads their connections to the container, and no socket of ours hears of it. One is bound to each all the same, for as
-//! long: that finds a free number where none was asked for, takes no port away from another program, and lets none take ours.
+//! The kernel forwards connections to the container, so no socket is needed to serve them. A socket is bound to each port anyway:
+//! that picks a free number if none was requested, and prevents conflicts with other processes in both directions.
 
 use std::{
     io,
@@ -35,7 +35,7 @@ fn shown(binding: &PortBinding) -> String {
     SocketAddr::new(binding.host_ip.unwrap_or(any), binding.published).to_string()
 }
 
-/// Ports that a container keeps from others until this is dropped.
+/// A container's reserved ports. Dropping it releases them.
 #[derive(Debug, Default)]
 pub struct Held {
     container: String,
@@ -43,12 +43,12 @@ pub struct Held {
     _sockets: Vec<OwnedFd>,
 }
 
-/// Which containers have which ports of the node.
+/// The reserved ports of all containers.
 #[derive(Debug, Default)]
 pub struct Holders(Mutex<Vec<Weak<Held>>>);
 
 impl Holders {
-    /// Takes the ports for a container; gives them with their numbers.
+    /// Reserves ports for a container.
     pub(super) fn hold(
         &self,
         container: &str,
@@ -67,7 +67,7 @@ impl Holders {
         Ok(held)
     }
 
-    /// In Docker's words, why a port cannot be had, if a container has it.
+    /// Returns Docker's error message if another container has reserved the port.
     pub(super) fn trouble(&self, wanted: &PortBinding) -> Option<String> {
         let is_it = |port: &PortBinding| {
             let apart = port.host_ip.is_some() && wanted.host_ip.is_some();
@@ -81,7 +81,7 @@ impl Holders {
         ))
     }
 
-    /// The container that has a port, at any address.
+    /// Returns the name of the container that has reserved a port, on any address.
     pub fn of(&self, wanted: HostPort) -> Option<String> {
         self.find(|port| host_port(port) == wanted)
     }
@@ -100,15 +100,15 @@ impl Held {
     }
 }
 
-/// Takes the port, or a free one from `net.ipv4.ip_local_port_range` (ip(7)) if it has no number. Gives it with its number, and
-/// what keeps it from others until it is closed; nothing does for SCTP.
+/// Binds the port, or a free one from `net.ipv4.ip_local_port_range` (ip(7)) if it has no number. Returns the binding with its
+/// number, and the socket that reserves it. SCTP ports have no socket.
 pub(crate) fn hold(wanted: &PortBinding) -> Result<(PortBinding, Option<OwnedFd>), PortError> {
     if wanted.protocol == Protocol::Sctp {
         return match wanted.published {
             0 => Err(PortError::Unnamed {
                 target: wanted.target,
             }),
-            // Many kernels have no sockets of it.
+            // Many kernels do not support SCTP sockets.
             _ => Ok((wanted.clone(), None)),
         };
     }
@@ -125,7 +125,7 @@ pub(crate) fn hold(wanted: &PortBinding) -> Result<(PortBinding, Option<OwnedFd>
         binding: wanted.clone(),
         source,
     })?;
-    // A container that goes on keeps the one it has.
+    // A range collapses to the chosen port, so that the container keeps it across daemon restarts.
     let port = PortBinding {
         published,
         last: published,
@@ -134,7 +134,7 @@ pub(crate) fn hold(wanted: &PortBinding) -> Result<(PortBinding, Option<OwnedFd>
     Ok((port, Some(socket)))
 }
 
-/// As the datapath names it.
+/// Converts a binding to the datapath's type.
 pub fn host_port(binding: &PortBinding) -> HostPort {
     (protocol(binding.protocol), binding.published)
 }

@@ -1,19 +1,19 @@
-//! Other OCI runtimes that this node has, for containers that want one.
+//! The additional OCI runtimes that are configured on this node.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-/// The names that mean the engine itself, unless a program was given for one.
+/// The names of the built-in runtime, unless one of them is configured as another program.
 pub const OWN: [&str; 3] = ["shoal", "runc", "io.containerd.runc.v2"];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Runtimes {
-    /// Their programs, by name.
+    /// The path of each runtime, by name.
     pub others: BTreeMap<String, PathBuf>,
-    /// The one of containers that name none; empty: the engine itself.
+    /// The default runtime. Empty selects the built-in one.
     pub default: String,
 }
 
-/// Docker's words, and the way out.
+/// Docker's message, followed by a hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "unknown or invalid runtime name: {0}; register a runtime with \"shoal daemon --add-runtime {0}=PROGRAM\""
@@ -21,7 +21,7 @@ pub struct Runtimes {
 pub struct UnknownRuntime(String);
 
 impl Runtimes {
-    /// The program that makes the containers of a runtime; `None`: the engine itself does.
+    /// Returns the path of a runtime, or `None` for the built-in one.
     pub fn find(&self, name: &str) -> Result<Option<&PathBuf>, UnknownRuntime> {
         let name = if name.is_empty() { &self.default } else { name };
         match self.others.get(name) {

@@ -1,16 +1,15 @@
-//! Stop signals as images and services name them (moby `signal.ParseSignal`).
+//! Parses signal names (moby `signal.ParseSignal`).
 
 use nix::sys::signal::Signal;
 
-/// The number of a signal written as `SIGTERM`, `term`, `15` or `RTMIN+3`; `None` when there is no
-/// such signal.
+/// Parses a signal such as `SIGTERM`, `term`, `15` or `RTMIN+3`. Returns `None` if it is invalid.
 pub fn number(text: &str) -> Option<i32> {
     if let Ok(number) = text.parse::<i32>() {
         return (1..=64).contains(&number).then_some(number);
     }
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-    // The C library keeps the first two real-time signals for itself: signal(7).
+    // The C library reserves the first two real-time signals; see signal(7).
     if let Some(offset) = name.strip_prefix("RTMIN") {
         return offset_of(offset, '+').map(|n| 34 + n).filter(|n| *n <= 64);
     }

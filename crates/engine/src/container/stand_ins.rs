@@ -1,5 +1,5 @@
-//! Docker's places on a host without Docker. Reverse proxies, dashboards and monitors mount its socket, volumes or logs; they
-//! get what this node has instead. Where the host has these paths, they are what is mounted.
+//! Substitutes for Docker's paths on a host without Docker. Reverse proxies, dashboards and monitors mount Docker's socket,
+//! volumes or logs, and get this node's equivalents instead. A path that exists on the host is never substituted.
 
 use std::path::{Path, PathBuf};
 
@@ -9,19 +9,19 @@ const SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 const VOLUMES: &str = "/var/lib/docker/volumes";
 const CONTAINERS: &str = "/var/lib/docker/containers";
 
-/// What this node has.
+/// This node's equivalents of Docker's paths.
 #[derive(Debug, Clone, Default)]
 pub struct StandIns {
-    /// Of the API; `None`: it listens on none.
+    /// The API socket, if the daemon listens on one.
     pub socket: Option<PathBuf>,
-    /// The directory with a directory for each volume.
+    /// The parent directory of all volumes.
     pub volumes: PathBuf,
     /// The directory with `ID/ID-json.log` for each container.
     pub containers: PathBuf,
 }
 
 impl StandIns {
-    /// The container as it is made; `None`: as it says.
+    /// Returns the blueprint with Docker's paths substituted, or `None` if it mounts none of them.
     pub(crate) fn fill(&self, blueprint: &Blueprint) -> Option<Blueprint> {
         let mut filled = None;
         for (at, mount) in blueprint.mounts.iter().enumerate() {

@@ -42,7 +42,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Finds a user's container by any reference, or another running container by its full ID.
+    /// Finds a standalone container by any reference, or another running container by its full ID.
     pub(super) async fn to_join(&self, reference: &str) -> Result<ContainerId, EngineError> {
         match (self.entry(reference), reference.parse()) {
             (Err(_), Ok(id)) if self.inner.process_of(id, "a").await.is_ok() => Ok(id),

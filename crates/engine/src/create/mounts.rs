@@ -112,7 +112,7 @@ impl Engine {
             });
         }
         let mut mounts: Vec<MountPoint> = mounts.into_values().collect();
-        // Outer before inner.
+        // Outer mounts precede inner ones.
         mounts.sort_by_key(|mount| mount.target.components().count());
         Ok(mounts)
     }

@@ -118,7 +118,7 @@ impl Watchdog {
 mod tests {
     use super::*;
 
-    /// Whether a client finishes that needs `pause` for each of 100 pieces.
+    /// Whether a client that pauses for `pause` before each of 100 chunks finishes its transfer.
     async fn finishes(pause: Duration, waiting: Option<Priority>) -> bool {
         let access = Access::default();
         let mut watchdog = access.watchdog();

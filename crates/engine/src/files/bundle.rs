@@ -1,5 +1,5 @@
-//! Files that a client sent, kept together in one file of the node: thousands of them cost no more than their bytes, and whatever
-//! their names are, nothing else is written.
+//! Stores the files that a client sent in a single spool file. Many small files cost only their bytes, and their names never
+//! reach the node's file system.
 
 mod paths;
 
@@ -18,17 +18,17 @@ use shoal_image::archive::{Kind, Member, TarReader, plain};
 use self::paths::{PathId, Paths, ROOT};
 use super::tree::{FileStatus, Tree};
 
-/// More is no source of an image.
+/// The maximum number of entries.
 const NODES_MAX: usize = 2_000_000;
-/// Bytes of all paths, targets of links and attributes, which are kept in memory.
+/// The maximum total size of paths, link targets and attributes, which are kept in memory.
 const DESCRIBED_MAX: usize = 256 << 20;
-/// As in `PATH_MAX`, less its final zero.
+/// `PATH_MAX` without the terminating NUL.
 pub(super) const PATH_MAX: usize = 4095;
 const PIECE: usize = 128 << 10;
-/// Directories that nobody describes.
+/// The mode of parent directories that the client did not send.
 const IMPLIED_MODE: u32 = 0o755;
 
-/// What is said of a file when it is added.
+/// The metadata of a new file.
 #[derive(Debug, Clone, Default)]
 pub struct NewFile {
     pub mode: u32,
@@ -39,21 +39,21 @@ pub struct NewFile {
     pub attributes: Vec<(String, Vec<u8>)>,
 }
 
-/// Names the content of a file while it comes.
+/// Identifies the content of a file while it is being received.
 pub type ContentId = u32;
 
 pub struct Bundle {
-    /// Its own first, then those of earlier bundles whose contents it shares.
+    /// This bundle's spool, followed by those of earlier bundles whose contents it reuses.
     spools: Vec<Arc<File>>,
     end: u64,
     /// See [`DESCRIBED_MAX`].
     described: usize,
     paths: Paths,
-    /// By [`PathId`].
+    /// Indexed by [`PathId`].
     nodes: Vec<Node>,
-    /// By [`ContentId`].
+    /// Indexed by [`ContentId`].
     contents: Vec<Content>,
-    // Few files need these, so they take no room in the others.
+    // Kept outside `Node`, because few files have them.
     targets: HashMap<PathId, Vec<u8>>,
     devices: HashMap<PathId, (u32, u32)>,
     attributes: HashMap<PathId, Vec<(String, Vec<u8>)>>,
@@ -116,7 +116,7 @@ fn invalid(path: &[u8], problem: &str) -> io::Error {
 }
 
 impl Bundle {
-    /// `spool` is empty, and nobody else's.
+    /// `spool` must be empty and used by nothing else.
     pub fn new(spool: File) -> Self {
         Self {
             spools: vec![Arc::new(spool)],
@@ -136,7 +136,7 @@ impl Bundle {
         self.insert(path, file, What::Directory).map(drop)
     }
 
-    /// Its bytes come by [`Self::append`].
+    /// Adds a regular file. Its content is added with [`Self::append`].
     pub fn add_file(&mut self, path: &[u8], file: NewFile) -> io::Result<ContentId> {
         let content = Content {
             first_part: (0, 0),
@@ -198,7 +198,7 @@ impl Bundle {
         Ok(())
     }
 
-    /// Gives a file another name.
+    /// Adds a hard link to the file `first`.
     pub fn add_name(&mut self, path: &[u8], first: &[u8]) -> io::Result<()> {
         let Some((id, content)) = self.file(&real(first)?) else {
             return Err(invalid(path, "is a link to a file that was not sent"));
@@ -232,7 +232,7 @@ impl Bundle {
         Ok(())
     }
 
-    /// Adds all that is in an archive, packed or plain.
+    /// Adds all entries of a tar archive, which may be compressed.
     pub fn add_archive(&mut self, archive: impl Read) -> io::Result<()> {
         let mut tar = TarReader::new(plain(archive)?);
         let mut buffer = vec![0; PIECE];
@@ -441,7 +441,7 @@ impl Read for Reader {
     }
 }
 
-/// A path below the root, by its names alone.
+/// Normalizes a path lexically, relative to the root.
 fn real(path: &[u8]) -> io::Result<Cow<'_, [u8]>> {
     if path.len() > PATH_MAX {
         return Err(invalid(

@@ -1,4 +1,4 @@
-//! What a container changed of its image, by its writable layer.
+//! Lists a container's changes to its image, from its writable layer.
 
 use std::{collections::BTreeMap, os::fd::OwnedFd};
 
@@ -12,7 +12,7 @@ use super::{
     root::{RealPath, Root, join, kind, names},
 };
 
-/// With Docker's numbers.
+/// The discriminants are Docker's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeKind {
     Changed = 0,
@@ -20,23 +20,22 @@ pub enum ChangeKind {
     Deleted = 2,
 }
 
-/// A file or directory that is not as in the image.
+/// A file or directory that differs from the image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// From the root, with its slash.
+    /// An absolute path.
     pub path: String,
     pub kind: ChangeKind,
 }
 
-/// What differs in `upper`, the writable layer, from `lower`, the layers below it, the highest first. Parents of what changed
-/// are listed, too.
+/// Compares the writable layer `upper` with the layers `lower`, topmost first. The parents of changed files are listed too.
 pub(super) fn changes(upper: &Root, lower: &[OwnedFd]) -> Result<Vec<Change>, Errno> {
     let mut found = BTreeMap::new();
-    // Directories of the layer, each with the lower layers that have a part in it.
+    // The directories left to visit, each with the lower layers that contribute to it.
     let mut pending = vec![(RealPath::new(), (0..lower.len()).collect::<Vec<_>>())];
     while let Some((directory, below)) = pending.pop() {
         let opened = match upper.find(&directory) {
-            // Programs of the container may remove it meanwhile.
+            // The container may remove it during the scan.
             Err(Errno::NOENT) => continue,
             opened => opened?,
         };
@@ -72,7 +71,7 @@ pub(super) fn changes(upper: &Root, lower: &[OwnedFd]) -> Result<Vec<Change>, Er
             let is_directory = kind(&stat) == FileType::Directory;
             match &before.stat {
                 None => note(&mut found, &directory, &name, ChangeKind::Added),
-                // A directory is here for what changed in it, which is found there.
+                // The directory was copied up only because its contents changed, and those are listed separately.
                 Some(before) if is_directory && is_same(before, &stat) => {}
                 Some(_) => note(&mut found, &directory, &name, ChangeKind::Changed),
             }
@@ -82,7 +81,7 @@ pub(super) fn changes(upper: &Root, lower: &[OwnedFd]) -> Result<Vec<Change>, Er
         }
     }
     let mut changes: Vec<(RealPath, ChangeKind)> = found.into_iter().collect();
-    // What is in a directory follows it at once.
+    // A directory is followed directly by its contents.
     changes.sort_by(|(a, _), (b, _)| names_of(a).cmp(names_of(b)));
     let shown = |(path, kind): (RealPath, ChangeKind)| Change {
         path: format!("/{}", String::from_utf8_lossy(&path)),
@@ -110,21 +109,21 @@ fn note(
     }
 }
 
-/// By what a program can change of a directory itself.
+/// Compares the directory attributes that a program can change.
 fn is_same(a: &Stat, b: &Stat) -> bool {
     let of = |stat: &Stat| (stat.st_mode, stat.st_uid, stat.st_gid, stat.st_mtime);
     of(a) == of(b) && a.st_mtime_nsec == b.st_mtime_nsec
 }
 
-/// What the lower layers together have at a path.
+/// The merged view of the lower layers at one path.
 #[derive(Default)]
 struct Before {
     stat: Option<Stat>,
-    /// The layers that have a part in this directory.
+    /// The layers that contribute to this directory.
     directories: Vec<usize>,
 }
 
-/// `layers` are those that have the path's directory, so that no name of it is a link there; and they never change.
+/// `layers` must be those that contain the path's directory, so that no component is a symbolic link. Lower layers never change.
 fn look_below(lower: &[OwnedFd], layers: &[usize], path: &[u8]) -> Result<Before, Errno> {
     let mut before = Before::default();
     for &number in layers {
@@ -152,7 +151,7 @@ fn look_below(lower: &[OwnedFd], layers: &[usize], path: &[u8]) -> Result<Before
     Ok(before)
 }
 
-/// The names that the lower layers together have in a directory.
+/// Returns the merged entries of a directory in the lower layers.
 fn names_below(
     lower: &[OwnedFd],
     layers: &[usize],

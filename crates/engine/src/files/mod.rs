@@ -1,5 +1,4 @@
-//! The files of containers, for `docker cp`, `diff`, `export` and `commit`: whoever wants the container, and whether or not it
-//! runs.
+//! Access to the files of any container, running or not, for `docker cp`, `diff`, `export` and `commit`.
 
 mod access;
 mod bundle;
@@ -59,54 +58,54 @@ use crate::{
     standalone::entry::Entry,
 };
 
-/// A container whose files are wanted.
+/// The container whose files are accessed.
 #[derive(Debug, Clone)]
 struct Contained {
     subject: Subject,
-    /// What its user calls it, for errors.
+    /// The name or id that the user gave, for error messages.
     reference: String,
     image_id: String,
-    /// In their order, but for those of the engine's own.
+    /// The mounts in order, without those that the engine adds.
     mounts: Vec<ContainedMount>,
-    /// Its root is read-only, as far as nothing is mounted.
+    /// The root file system is read-only.
     read_only: bool,
-    /// As whom it runs: `user[:group]`.
+    /// The container's user, as `user[:group]`.
     user: String,
 }
 
-/// Something that the container has mounted.
+/// One of the container's mounts.
 #[derive(Debug, Clone)]
 struct ContainedMount {
     target: String,
-    /// On the host; `None`: it lives in memory while the container runs.
+    /// The path on the host, or `None` for a tmpfs.
     source: Option<PathBuf>,
     /// Name of the volume, if it is one.
     volume: Option<String>,
     read_only: bool,
 }
 
-/// How files are put into a container.
+/// Options for copying files into a container.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CopyRules {
-    /// They are the user's as whom the container runs.
+    /// Makes the container's user the owner of the files.
     pub to_user: bool,
-    /// A directory is replaced by nothing else, and takes the place of nothing else.
+    /// Refuses to replace a directory with a non-directory, or the reverse.
     pub keep_kinds: bool,
 }
 
-/// What an image of a container is to say.
+/// The settings of an image that is committed from a container.
 #[derive(Debug, Clone, Default)]
 pub struct NewImage {
-    /// Of the image, in Docker's names.
+    /// The image configuration, with Docker's field names.
     pub config: Map<String, Value>,
-    /// Dockerfile instructions that change it.
+    /// Dockerfile instructions to apply to the configuration.
     pub changes: Vec<String>,
     pub reference: Option<String>,
     pub author: String,
     pub comment: String,
-    /// What the container ran.
+    /// The container's command.
     pub command: String,
-    /// Its processes are stopped meanwhile.
+    /// Pauses the container during the commit.
     pub pause: bool,
 }
 
@@ -116,8 +115,7 @@ pub struct Files {
     of: Contained,
 }
 
-/// An open tree. One that is mounted for us alone is in the way of the container's next start and removal, which wait for the
-/// lock.
+/// An open file tree. If it was mounted only for this operation, the lock delays the container's next start or removal.
 struct Opened {
     root: Root,
     _lock: Option<OwnedMutexGuard<()>>,
@@ -169,13 +167,13 @@ impl Files {
         Ok(found.map_err(|errno| self.path_error(path, errno))?.0)
     }
 
-    /// What is at a path, as an archive in which it has the path's last name.
+    /// Returns a path as a tar archive whose top-level entry has the path's base name.
     pub async fn copy_out(&self, path: &str) -> Result<(PathStat, Archive), EngineError> {
         let opened = self.open().await?;
         let requested = path.to_owned();
         let (found, opened) = blocking(move || (stat(&opened.root, &requested), opened)).await;
         let (found, real) = found.map_err(|errno| self.path_error(path, errno))?;
-        // The root has no name, only the slash after it.
+        // The base name of the root is "/", which becomes an empty name.
         let name = found.name.trim_start_matches('/').to_owned();
         let archive = packed(self.watchdog(), move |out| {
             opened.pack(&real, Some(name.as_bytes()), out)
@@ -195,7 +193,7 @@ impl Files {
         let opened = self.open().await?;
         let (requested, of) = (path.to_owned(), self.of.clone());
         let archive = Blocking::watched(archive, self.watchdog());
-        // The layers of other containers do not outlive a boot.
+        // The layers of other containers do not survive a reboot.
         let is_kept = self
             .entry()
             .is_some_and(|entry| !entry.desired().auto_remove);
@@ -247,7 +245,7 @@ impl Files {
         Ok(())
     }
 
-    /// What the container changed of its image.
+    /// Returns the container's changes to its image.
     pub async fn changes(&self) -> Result<Vec<Change>, EngineError> {
         let runtime = &self.engine.inner.tools.runtime;
         let upper = runtime.layer(self.of.subject.id.as_str());
@@ -268,7 +266,7 @@ impl Files {
         })
     }
 
-    /// All files of the container but for those of volumes and other mounts.
+    /// Returns the container's files as a tar archive, without volumes and other mounts.
     pub async fn export(&self) -> Result<Archive, EngineError> {
         let (lock, _claim) = self.lock().await;
         let (runtime, id) = (&self.engine.inner.tools.runtime, self.of.subject.id);
@@ -312,7 +310,7 @@ impl Files {
                 .hold(&self.of.subject.id)
                 .map_err(EngineError::failed)?;
             match runtime.pause(id.as_str()).await {
-                // It has just ended.
+                // The container has just exited.
                 Ok(()) | Err(OperationError::NotFound(_) | OperationError::State(_)) => {}
                 Err(error) => return Err(EngineError::failed(error)),
             }
@@ -330,7 +328,7 @@ impl Files {
         let images = &self.engine.inner.tools.images;
         let (packing, packed) = oneshot::channel::<()>();
         let committed = images.commit(commit, move |file| {
-            // Dropped at the end, whatever that is: what is packed is no longer the container's.
+            // Released on every path out of here: once the layer is packed, the container may continue.
             let _until_packed = (lock, packing);
             let mut out = BufWriter::with_capacity(PIECE, file);
             match open(&layer) {
@@ -368,7 +366,7 @@ impl Files {
     async fn unpause(&self) -> Result<(), EngineError> {
         let (inner, id) = (&self.engine.inner, self.of.subject.id);
         let unpaused = inner.resume(id).await;
-        // Whoever looked meanwhile saw it paused.
+        // The worker may have observed the pause.
         if let Some(entry) = inner.containers().get(&id) {
             entry.look.notify_one();
         }
@@ -424,10 +422,10 @@ impl Files {
 }
 
 impl crate::Inner {
-    /// Has a container go on that was paused for a moment.
+    /// Resumes a container that was paused for a commit.
     pub(crate) async fn resume(&self, id: ContainerId) -> Result<(), EngineError> {
         match self.tools.runtime.unpause(id.as_str()).await {
-            // It has ended, or was never paused.
+            // The container has exited, or was never paused.
             Ok(()) | Err(OperationError::NotFound(_) | OperationError::State(_)) => {}
             Err(error) => return Err(EngineError::failed(error)),
         }
@@ -436,7 +434,7 @@ impl crate::Inner {
     }
 }
 
-/// In Docker's words.
+/// Converts an error to Docker's message.
 fn path_error(of: &Contained, path: &str, errno: Errno) -> EngineError {
     let container = &of.reference;
     match errno {

@@ -48,7 +48,7 @@ impl Files {
         let (lock, _claim) = self.lock().await;
         let root = tools.runtime.root(id.as_str(), &self.rootfs()?).await;
         let mut root = Root::new(root.map_err(EngineError::failed)?);
-        // Nobody starts it while we have the lock: if it runs now, the tree is its own, with all that is mounted there.
+        // The lock prevents a start. If the container is running, its own root already has all mounts.
         let runs = self.runs().await;
         let mut mounts = Vec::new();
         for mount in &self.of.mounts {
@@ -83,7 +83,7 @@ impl Files {
         })
     }
 
-    /// The file system of a volume that has one of its own, which is not mounted while no container runs with it.
+    /// Mounts a volume that has its own file system, which is otherwise mounted only while a container uses it.
     async fn mount_volume(&self, name: &str) -> Result<Option<OwnedFd>, EngineError> {
         let tools = &self.engine.inner.tools;
         let volume = tools.volumes.get(name).ok();
@@ -98,7 +98,7 @@ impl Files {
     }
 }
 
-/// The source of a mount of a container that does not run; `None`: there is none. `mounted` is the volume's own file system.
+/// Opens a mount source of a stopped container, if it has one. `mounted` is the volume's own file system.
 fn open_source(
     mount: &ContainedMount,
     mounted: Option<OwnedFd>,

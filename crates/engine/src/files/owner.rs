@@ -1,4 +1,4 @@
-//! The user that a container runs as, by its own `/etc/passwd` and `/etc/group`.
+//! Resolves users and groups with a container's `/etc/passwd` and `/etc/group`.
 
 use std::{fs::File, io::Read};
 
@@ -10,11 +10,11 @@ use super::{
 };
 use crate::EngineError;
 
-/// More is no list of users.
+/// The maximum size that is read from either file.
 const LIST_MAX: u64 = 16 << 20;
 
 impl Files {
-    /// Checks that the container knows the names in Docker's `user[:group]`.
+    /// Checks that the names in `user[:group]` exist in the container.
     pub async fn check_user(&self, words: &str) -> Result<(), EngineError> {
         let (user, group) = words.split_once(':').unwrap_or((words, ""));
         let is_name = |word: &str| !word.bytes().all(|byte| byte.is_ascii_digit());
@@ -39,13 +39,13 @@ impl Files {
     }
 }
 
-/// User and group of Docker's `user[:group]`, by name or number; `None`: there is none of that name.
+/// Resolves `user[:group]`, given by name or number. Returns `None` if a name is unknown.
 pub(super) fn owner(root: &Root, user: &str) -> Option<(u32, u32)> {
     let list = |path: &[u8]| read(root, path).unwrap_or_default();
     listed(&list(b"/etc/passwd"), &list(b"/etc/group"), user)
 }
 
-/// The same by the text of both files.
+/// Like [`owner`], from the contents of both files.
 pub(super) fn listed(passwd: &str, groups: &str, user: &str) -> Option<(u32, u32)> {
     let (user, group) = user.split_once(':').unwrap_or((user, ""));
     let row = find(passwd, user);

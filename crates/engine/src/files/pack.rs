@@ -1,4 +1,4 @@
-//! A tree as a tar archive, in constant memory for files of any size.
+//! Packs a file tree as a tar archive, in constant memory.
 
 use std::{
     collections::HashMap,
@@ -16,8 +16,8 @@ use tar::{EntryType, Header};
 
 use super::root::{Root, by_number, join, kind, names, reopen};
 
-/// What the engine mounts in every container: nothing of the container's own is there
-/// (`include/uapi/linux/magic.h`: proc, sysfs, cgroup, cgroup2, devpts, mqueue).
+/// The kernel file systems that are mounted in every container and hold none of its files: proc, sysfs, cgroup, cgroup2, devpts
+/// and mqueue (`include/uapi/linux/magic.h`).
 const OF_THE_KERNEL: [u64; 6] = [
     0x9fa0,
     0x6265_6572,
@@ -27,25 +27,24 @@ const OF_THE_KERNEL: [u64; 6] = [
     0x1980_0202,
 ];
 const TMPFS: u64 = 0x0102_1994;
-/// How a layer's archive says that a name of the layers below is gone, and that a directory hides theirs (OCI image-spec,
-/// layer.md).
+/// The markers of a deleted file and of an opaque directory in a layer archive (OCI image-spec, layer.md).
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
-/// The longest list of attribute names, and the longest value (xattr(7)).
+/// The maximum size of an attribute list and of an attribute value (xattr(7)).
 const ATTRIBUTES_MAX: usize = 64 << 10;
 /// The prefix of extended attributes in pax records.
 pub(super) const PAX_XATTR: &str = "SCHILY.xattr.";
 
-/// What is packed.
+/// The kind of tree to pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     /// Files as a container sees them.
     Tree,
-    /// The writable layer of an overlay, for an image. Later times of files than `latest` become that.
+    /// The writable layer of an overlay, for an image. Modification times are clamped to `latest`.
     Layer { latest: Option<i64> },
 }
 
-/// Packs what is at `from`. In the archive it is called `name`, and with `None` only what is in it is there.
+/// Packs the path `from` under the name `name`. With `None`, packs only its contents.
 pub(super) fn pack(
     root: &Root,
     from: &[u8],
@@ -62,7 +61,7 @@ pub(super) fn pack(
     let mut pending = vec![(from.to_vec(), name.map(<[u8]>::to_vec))];
     while let Some((path, name)) = pending.pop() {
         let children = match packer.entry(&path, name.as_deref()) {
-            // Programs of the container may remove what was listed.
+            // The container may remove a file after it was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound && path != from => continue,
             Err(error) => {
                 let path = String::from_utf8_lossy(&path);
@@ -73,7 +72,7 @@ pub(super) fn pack(
             }
             Ok(children) => children,
         };
-        // The last is taken first.
+        // Reversed, because the stack pops the last one first.
         for child in children.into_iter().rev() {
             let name = match &name {
                 Some(name) => [name, &b"/"[..], &child].concat(),
@@ -82,7 +81,7 @@ pub(super) fn pack(
             pending.push((join(&path, &child), Some(name)));
         }
     }
-    // The end of an archive.
+    // The end-of-archive marker.
     packer.out.write_all(&[0; 1024])
 }
 
@@ -90,12 +89,12 @@ struct Packer<'a> {
     root: &'a Root,
     form: Form,
     out: &'a mut dyn Write,
-    /// Names of files that have several, by device and inode.
+    /// The first name of each file with hard links, by device and inode.
     links: HashMap<(u64, u64), Vec<u8>>,
 }
 
 impl Packer<'_> {
-    /// Packs one file or directory; gives the names in it.
+    /// Packs one file or directory, and returns the directory's entries.
     fn entry(&mut self, path: &[u8], name: Option<&[u8]>) -> io::Result<Vec<Vec<u8>>> {
         let found = self.root.find(path)?;
         let stat = fs::fstat(&found)?;
@@ -128,7 +127,7 @@ impl Packer<'_> {
                 header.set_entry_type(EntryType::Symlink);
                 self.append(header, name, target.to_bytes(), &[], io::empty())?;
             }
-            // What is connected to it is not in the archive.
+            // Tar cannot represent sockets.
             FileType::Socket | FileType::Unknown => {}
             device => {
                 header.set_entry_type(match device {
@@ -191,7 +190,7 @@ impl Packer<'_> {
         let attributes = attributes(&opened)?;
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         header.set_size(size);
-        // Programs of the container may write to it: it has the length that was announced.
+        // The container may write to the file meanwhile, so it is cut or padded to the size in the header.
         let data = File::from(opened)
             .take(size)
             .chain(io::repeat(0))
@@ -199,12 +198,12 @@ impl Packer<'_> {
         self.append(header, name, b"", &attributes, data)
     }
 
-    /// An empty file that says something by its name.
+    /// Writes an empty marker file.
     fn mark(&mut self, name: &[u8]) -> io::Result<()> {
         self.append(empty_header(), name, b"", &[], io::empty())
     }
 
-    /// Writes one member. What its header has no room for is in an extended one before it (pax(1)).
+    /// Writes one entry. Values that do not fit its header go into a preceding extended header (pax(1)).
     fn append(
         &mut self,
         mut header: Header,
@@ -275,9 +274,9 @@ pub(super) fn attributes(file: impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> 
     Ok(attributes)
 }
 
-/// A line `length key=value`, whose length counts itself.
+/// Appends a pax record `length key=value`, whose length includes its own digits.
 fn record(records: &mut Vec<u8>, key: &str, value: &[u8]) {
-    // Two blanks of the form and the line feed.
+    // The 3 counts the space, the `=` and the newline.
     let rest = key.len() + value.len() + 3;
     let mut length = rest + 1;
     while rest + length.to_string().len() != length {
@@ -298,7 +297,7 @@ fn header(stat: &Stat) -> Header {
     header
 }
 
-/// Some readers take a field without any digit for damage.
+/// Some readers reject numeric fields that have no digits.
 pub(super) fn empty_header() -> Header {
     let mut header = Header::new_ustar();
     header.set_entry_type(EntryType::Regular);
@@ -310,7 +309,7 @@ pub(super) fn empty_header() -> Header {
     header
 }
 
-/// The last name of a path with something before it, and the directories before that if wanted.
+/// Prefixes the base name of `path` with `before`. Keeps the parent directories if `whole` is set.
 fn beside(path: &[u8], before: &[u8], whole: bool) -> Vec<u8> {
     let start = path
         .iter()
@@ -320,7 +319,7 @@ fn beside(path: &[u8], before: &[u8], whole: bool) -> Vec<u8> {
     [directories, before, &path[start..]].concat()
 }
 
-/// Whether a name of the writable layer hides that of the layers below (Documentation/filesystems/overlayfs.rst).
+/// Whether a file in the writable layer is a whiteout (Documentation/filesystems/overlayfs.rst).
 pub(super) fn is_whiteout(found: &OwnedFd, stat: &Stat) -> bool {
     match kind(stat) {
         FileType::CharacterDevice => stat.st_rdev == 0,
@@ -331,7 +330,7 @@ pub(super) fn is_whiteout(found: &OwnedFd, stat: &Stat) -> bool {
     }
 }
 
-/// Whether a directory hides what the layers below have in it.
+/// Whether a directory hides its contents in the lower layers.
 pub(super) fn is_opaque(found: &OwnedFd) -> bool {
     overlay_attribute(found, "opaque").as_deref() == Some(b"y")
 }

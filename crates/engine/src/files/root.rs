@@ -1,8 +1,8 @@
-//! A container's tree as the container itself sees it, reached from outside.
+//! Accesses a container's file tree from outside, as the container sees it.
 //!
-//! Links are followed here, name by name, as the kernel does it for a process whose root directory this is. The kernel is asked
-//! for paths without links only (`openat2(2)` with `RESOLVE_BENEATH` and `RESOLVE_NO_SYMLINKS`): whatever a program in the
-//! container changes meanwhile, nothing outside is reached.
+//! Symbolic links are resolved here, one component at a time, as the kernel would inside the container. The kernel only gets
+//! paths without links (`openat2(2)` with `RESOLVE_BENEATH` and `RESOLVE_NO_SYMLINKS`), so concurrent changes in the container
+//! cannot lead outside of its root.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
@@ -13,16 +13,16 @@ use rustix::{
     io::{Errno, fcntl_dupfd_cloexec},
 };
 
-/// As many as the kernel follows for one path (path_resolution(7)).
+/// The kernel's limit on symbolic links in one path (path_resolution(7)).
 const LINKS_MAX: u32 = 40;
 
-/// A way from the root by names that are no links: they have a slash between them. Empty: the root itself.
+/// A path relative to the root that contains no symbolic links. The empty path is the root.
 pub(super) type RealPath = Vec<u8>;
 
-/// Something that the container has mounted.
+/// One of the container's mounts.
 pub(super) struct Mount {
     pub(super) at: RealPath,
-    /// What is found there instead of the root's own; `None`: the kernel has it mounted already, or there is nothing.
+    /// The directory or file that covers the target. `None` if the kernel has already mounted it, or if there is no source.
     pub(super) source: Option<OwnedFd>,
     pub(super) read_only: bool,
 }
@@ -40,7 +40,7 @@ impl Root {
         }
     }
 
-    /// Lays something over a path of the container. What it is to be mounted in comes before it.
+    /// Adds a mount. Outer mounts must be added before inner ones.
     pub(super) fn mount(
         &mut self,
         target: &[u8],
@@ -56,17 +56,17 @@ impl Root {
         Ok(())
     }
 
-    /// The mount in which a path is; `None`: it is the root's own.
+    /// Returns the mount that contains `path`, or `None` for the root file system.
     pub(super) fn mount_of(&self, path: &[u8]) -> Option<&Mount> {
         let around = self
             .mounts
             .iter()
             .filter(|mount| below(path, &mount.at).is_some());
-        // Of two on the same path, the last covers the other.
+        // Of two mounts on the same path, the later one wins.
         around.max_by_key(|mount| mount.at.len())
     }
 
-    /// Opens what is at `path` for its status and for [`reopen`]: nothing is read, and no device notices.
+    /// Opens `path` only for `stat` and [`reopen`], which has no side effects even on a device.
     pub(super) fn find(&self, path: &[u8]) -> Result<OwnedFd, Errno> {
         let mounted = self.mounts.iter().filter_map(|mount| {
             let rest = below(path, &mount.at)?;
@@ -78,8 +78,8 @@ impl Root {
         open_beneath(base, rest)
     }
 
-    /// Whether something is mounted right there. The kernel would let us replace it, and the container lose it: only in the
-    /// namespace of a mount is its place in use.
+    /// Whether `path` is a mount point. The kernel protects a mount point only within its own namespace, so replacing it from
+    /// here would succeed and detach the container's mount.
     pub(super) fn is_mount(&self, path: &[u8]) -> bool {
         let is_mounted = |found: OwnedFd| {
             let stat = fs::statx(found, "", AtFlags::EMPTY_PATH, StatxFlags::empty());
@@ -89,17 +89,17 @@ impl Root {
         self.mounts.iter().any(covers) || self.find(path).is_ok_and(is_mounted)
     }
 
-    /// Where a path leads that the container's user gave, links followed.
+    /// Resolves a path, following symbolic links.
     pub(super) fn resolve(&self, path: &[u8]) -> Result<RealPath, Errno> {
         self.follow(path, true, false)
     }
 
-    /// The same for what may be a link itself: one is followed only when a slash comes after it.
+    /// Like [`Self::resolve`], but follows a link in the last component only if a slash follows it.
     pub(super) fn resolve_entry(&self, path: &[u8]) -> Result<RealPath, Errno> {
         self.follow(path, false, false)
     }
 
-    /// The same as far as the path exists.
+    /// Like [`Self::resolve`], but the end of the path need not exist.
     pub(super) fn resolve_missing(&self, path: &[u8]) -> Result<RealPath, Errno> {
         self.follow(path, true, true)
     }
@@ -135,7 +135,7 @@ impl Root {
                     return Err(Errno::ROFS);
                 }
                 fs::mkdirat(self.find(&parent)?, name, MODE)?;
-                // Whatever the umask is.
+                // Overrides the umask.
                 fs::fchmod(reopen(&self.find(&next)?, OFlags::DIRECTORY)?, MODE)?;
             }
             parent = next;
@@ -158,7 +158,7 @@ impl Root {
         Ok(())
     }
 
-    /// Directories above a mount need not be there before the container was started.
+    /// Whether `path` is a parent of a mount point. It may not exist until the container first starts.
     fn leads_to_mount(&self, path: &[u8]) -> bool {
         self.mounts
             .iter()
@@ -222,7 +222,7 @@ pub(super) fn open_beneath(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, 
     }
 }
 
-/// Opens what was found: that very file, whatever has its name by now.
+/// Reopens a descriptor with other flags. The result is the same file even if it was renamed.
 pub(super) fn reopen(found: &OwnedFd, flags: OFlags) -> Result<OwnedFd, Errno> {
     fs::openat(
         CWD,
@@ -232,12 +232,12 @@ pub(super) fn reopen(found: &OwnedFd, flags: OFlags) -> Result<OwnedFd, Errno> {
     )
 }
 
-/// A path to what was found, for calls that take no descriptor of this kind. A link cannot be reached by it.
+/// Returns a path to a descriptor, for system calls that do not accept `O_PATH` descriptors. It does not work for symbolic links.
 pub(super) fn by_number(found: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", found.as_fd().as_raw_fd())
 }
 
-/// The names in a directory, in order.
+/// Returns the sorted entries of a directory.
 pub(super) fn names(directory: &OwnedFd) -> Result<Vec<Vec<u8>>, Errno> {
     let mut names = Vec::new();
     for entry in fs::Dir::new(reopen(directory, OFlags::RDONLY | OFlags::DIRECTORY)?)? {
@@ -264,7 +264,7 @@ pub(super) fn join(directory: &[u8], name: &[u8]) -> RealPath {
     path
 }
 
-/// What of `path` comes after `directory`; `None`: it is elsewhere.
+/// Returns `path` relative to `directory`, or `None` if it is not inside.
 fn below<'a>(path: &'a [u8], directory: &[u8]) -> Option<&'a [u8]> {
     if directory.is_empty() {
         return Some(path);
@@ -310,7 +310,7 @@ pub(super) mod tests {
             root.resolve_missing(b"/bin/none/x"),
             Ok(b"usr/bin/none/x".to_vec())
         );
-        // What is a link by now is not followed unasked.
+        // A component that has become a link is not followed implicitly.
         assert_eq!(root.find(b"bin/sh").unwrap_err(), Errno::LOOP);
     }
 

@@ -1,4 +1,4 @@
-//! What is at a path of a container.
+//! Returns the metadata of a path in a container.
 
 use rustix::{
     fs::{self, FileType},
@@ -8,19 +8,19 @@ use shoal_types::Timestamp;
 
 use super::root::{RealPath, Root, kind};
 
-/// As stat(2) has it.
+/// The metadata of a path, from stat(2).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathStat {
     pub name: String,
     pub size: i64,
-    /// With the kind of file, as in stat(2).
+    /// Includes the file type, as in stat(2).
     pub mode: u32,
     pub modified: Timestamp,
-    /// Where a link leads in the end, as far as that exists.
+    /// The final target of a symbolic link, resolved as far as it exists.
     pub link_target: String,
 }
 
-/// What is at a path, and where that is.
+/// Returns the metadata of a path, and the resolved path.
 pub(super) fn stat(root: &Root, path: &str) -> Result<(PathStat, RealPath), Errno> {
     let real = root.resolve_entry(path.as_bytes())?;
     let found = root.find(&real)?;
@@ -49,12 +49,12 @@ pub(super) fn stat(root: &Root, path: &str) -> Result<(PathStat, RealPath), Errn
     Ok((found, real))
 }
 
-/// The last name of a path, as Go's `filepath.Base`: of one that ends in `/.` it is the dot.
+/// Returns the last component, like Go's `filepath.Base`. For a path that ends in `/.`, that is the dot.
 pub(super) fn base(path: &str) -> &str {
     let whole = path.trim_end_matches('/');
     match whole.rsplit('/').next() {
         None | Some("") => "/",
-        // `..` is nobody's name.
+        // `..` cannot be the name of an archive entry.
         Some("..") => ".",
         Some(name) => name,
     }

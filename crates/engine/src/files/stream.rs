@@ -1,4 +1,4 @@
-//! Between archives that are packed and unpacked on threads of their own, and clients that send and take them.
+//! Connects the blocking threads that pack and unpack archives to asynchronous clients.
 
 use std::io::{self, BufWriter, Read, Write};
 
@@ -12,18 +12,18 @@ use tokio::{
 
 use super::access::Watchdog;
 
-/// How much of an archive is sent at once, and how many such pieces wait for a client.
+/// The size of a chunk, and the number of chunks that are buffered for a client.
 pub(super) const PIECE: usize = 128 << 10;
 const PIECES: usize = 4;
 
-/// An archive as it is packed. An error is its last piece.
+/// A stream of archive chunks. An error ends it.
 pub type Archive = BoxStream<'static, io::Result<Bytes>>;
 
-/// Bytes that come by themselves, for code that waits for them on a thread of its own.
+/// Adapts an asynchronous reader for use on a blocking thread.
 pub(super) struct Blocking<R>(R, Handle, Watchdog);
 
 impl<R> Blocking<R> {
-    /// To be called on a thread of the executor.
+    /// Must be called from within the Tokio runtime.
     pub(super) fn new(bytes: R) -> Self {
         Self::watched(bytes, Watchdog::default())
     }
@@ -39,7 +39,7 @@ impl<R: AsyncRead + Unpin> Read for Blocking<R> {
     }
 }
 
-/// Packs an archive for as long as somebody takes its pieces.
+/// Packs an archive on a blocking thread, until the stream is dropped.
 pub(super) fn packed(
     watchdog: Watchdog,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
@@ -50,8 +50,8 @@ pub(super) fn packed(
         let written = write(&mut out).and_then(|()| out.flush());
         drop(out);
         if let Err(error) = written {
-            // Without it, half an archive would look whole. A client that has gone does not mind.
-            // A task, so that a stalled client occupies no thread.
+            // Without the error, a truncated archive would look complete. It is sent from a task, so that a stalled client does
+            // not occupy a thread.
             tokio::spawn(async move { sender.send(Err(error)).await.is_ok() });
         }
     });

@@ -33,7 +33,7 @@ fn unpack_to(path: &Path, archive: &[u8], rules: Rules) -> Result<(), unpack::Un
     unpack(&Root::new(open(path)), Vec::new(), archive, rules)
 }
 
-/// All of a tree that is to come out the same.
+/// Describes the properties of a tree that a round trip must preserve.
 fn described(path: &Path) -> Vec<String> {
     let mut all = Vec::new();
     let mut pending = vec![path.to_owned()];
@@ -136,7 +136,7 @@ fn names_in_an_archive_are_dockers() {
 
 #[test]
 fn a_file_that_shrinks_has_the_length_that_was_announced() {
-    // Files of /proc say that they are empty, and are not.
+    // Files in /proc report a size of zero, but have content.
     let mut archive = Vec::new();
     let root = Root::new(open(Path::new("/proc/self")));
     pack(&root, b"status", Some(b"status"), Form::Tree, &mut archive).unwrap();
@@ -162,7 +162,7 @@ fn layers(directory: &Path) -> (std::path::PathBuf, std::path::PathBuf) {
     whiteout("etc/never");
     let flags = XattrFlags::empty();
     fs::setxattr(upper.join("opaque"), "trusted.overlay.opaque", b"y", flags).unwrap();
-    // It is here for what is in it.
+    // The directory is in the layer only because of its contents.
     let found = std_fs::metadata(lower.join("etc")).unwrap();
     let at = fs::Timespec {
         tv_sec: found.mtime(),
@@ -219,7 +219,7 @@ fn a_layers_archive_says_what_is_gone() {
     );
 }
 
-/// An archive by hand, with names that no packer writes.
+/// Builds an archive by hand, so that it can have invalid names.
 fn archive(members: &[(tar::EntryType, &str, &str)]) -> Vec<u8> {
     let mut all = Vec::new();
     for (kind, name, link) in members {
@@ -293,7 +293,7 @@ fn users_are_those_of_the_container() {
 }
 
 proptest! {
-    /// Whatever an archive brings, and in whatever order, the tree beside the container's stays as it is.
+    /// No archive can modify the directory next to the container's root, whatever its entries and their order.
     #[test]
     fn nothing_is_written_outside(
         members in proptest::collection::vec(
@@ -310,9 +310,9 @@ proptest! {
         let before = described(&outside);
         for (kind, name, link) in &members {
             let kind = [Directory, Fifo, Link, Regular, Symlink][*kind];
-            // Each for itself: one that is refused ends an archive.
+            // One archive per entry, because a rejected entry ends an archive.
             let unpacked = unpack_to(&inside, &archive(&[(kind, name, link)]), Rules::default());
-            // The root's links lead anywhere, but what an archive says can always be read.
+            // Links in the root may cause other errors, but the archive itself is always readable.
             prop_assert!(!matches!(unpacked, Err(unpack::UnpackError::Archive(_))));
         }
         prop_assert_eq!(described(&outside), before);
@@ -349,7 +349,7 @@ fn a_program_that_swaps_directories_for_links_gains_nothing() {
             }
         });
         for _ in 0..500 {
-            // Either may fail, for what was found has gone.
+            // Either call may fail, because the path may disappear.
             let _ = unpack_to(&inside, &archive(&members), Rules::default());
             let mut packed = Vec::new();
             let root = Root::new(open(&inside));

@@ -1,7 +1,7 @@
-//! Trees of files that builds read: those of images, and directories of the node.
+//! The file trees that builds read: images, client files and directories of the node.
 //!
-//! The layers of an image are read where they lie, with overlayfs' rules (Documentation/filesystems/overlayfs.rst): nothing is
-//! mounted, and nothing can be left behind.
+//! Image layers are read in place, following the rules of overlayfs (Documentation/filesystems/overlayfs.rst). Nothing is
+//! mounted, so nothing needs to be cleaned up.
 
 mod index;
 
@@ -35,26 +35,26 @@ use crate::{Engine, EngineError, error_chain};
 
 /// Up to this many layers, asking each one is cheaper than an index.
 const UNINDEXED_MAX: usize = 8;
-/// More is no list of users.
+/// The maximum size that is read from `/etc/passwd` or `/etc/group`.
 const LIST_MAX: u64 = 16 << 20;
 
-/// A tree of files that does not change. Links in it lead where they lead for a process whose root it is, and never outside.
+/// An immutable file tree. Symbolic links resolve as if the tree were the root directory, and never lead outside of it.
 ///
-/// Paths that are called real have neither links nor a slash at their ends; that of the root is empty.
+/// A *real* path has no symbolic links and no leading or trailing slash. The root's real path is empty.
 pub struct Tree {
-    /// Files of a client; else there are layers.
+    /// The files of a client. If `None`, the tree consists of layers.
     bundle: Option<Bundle>,
-    /// The top one first.
+    /// Topmost first.
     layers: Vec<OwnedFd>,
-    /// More layers above those.
+    /// Further layers on top of `layers`.
     index: Index,
-    /// The names of all layers, the top one first.
+    /// The names of all layers, topmost first.
     lower: Vec<String>,
-    /// The layers that have a part in a directory, for those that were asked for.
+    /// Caches the layers that contribute to each directory.
     parts: Mutex<HashMap<Vec<u8>, Arc<[usize]>>>,
 }
 
-/// What is known of a file without reading it.
+/// The metadata of a file.
 #[derive(Debug, Clone, Copy)]
 pub struct FileStatus {
     pub kind: FileType,
@@ -65,7 +65,7 @@ pub struct FileStatus {
     /// Seconds since the epoch.
     pub modified: i64,
     pub device: (u32, u32),
-    /// Tells files with several names apart.
+    /// The device and inode, which identify hard links.
     pub inode: (u64, u64),
     pub names: u64,
 }
@@ -73,12 +73,12 @@ pub struct FileStatus {
 struct Found {
     file: OwnedFd,
     stat: Stat,
-    /// The layers that have a part in it, if it is a directory.
+    /// The layers that contribute to it, if it is a directory.
     parts: Vec<usize>,
 }
 
 impl Engine {
-    /// The files of layers, as images name them: the top one first.
+    /// Opens the tree of these image layers, topmost first.
     pub fn tree(&self, lower: &[String]) -> io::Result<Tree> {
         let directory = self.inner.tools.images.layers_dir();
         let layers = lower.iter().map(|name| open(&directory.join(name)));
@@ -127,19 +127,19 @@ impl Tree {
         self.bundle.as_ref()
     }
 
-    /// One without any file.
+    /// Returns an empty tree.
     pub fn nothing() -> Self {
         Self::new(Vec::new())
     }
 
-    /// Takes a file of a client away.
+    /// Removes a file from a client's tree.
     pub fn forget(&mut self, path: &[u8]) {
         if let Some(bundle) = &mut self.bundle {
             bundle.remove(path);
         }
     }
 
-    /// Where to note the digest of a file's content, if a later build may see the same file.
+    /// Returns the cache for the digest of a file's content, if a later build may reuse the file.
     pub fn digest_cache(&self, real: &[u8]) -> Option<&OnceLock<[u8; 32]>> {
         self.bundle.as_ref()?.digest(real)
     }
@@ -164,7 +164,7 @@ impl Tree {
                 entry => entry?,
             };
             let stat = fs::fstat(&entry)?;
-            // One layer alone hides nothing, and may be any directory of the node.
+            // A single layer may be any directory of the node, so it has no whiteouts.
             let hides = self.layers.len() > 1;
             if hides && is_whiteout(&entry, &stat) {
                 break;
@@ -201,12 +201,12 @@ impl Tree {
         self.find(real)?.ok_or_else(|| Errno::NOENT.into())
     }
 
-    /// Where a path leads; what is missing counts as a directory.
+    /// Resolves a path. Missing components count as directories.
     pub fn resolve(&self, path: &[u8]) -> io::Result<Vec<u8>> {
         self.follow(path, true)
     }
 
-    /// The same for what may be a link itself: one is followed only when a slash comes after it.
+    /// Like [`Self::resolve`], but follows a link in the last component only if a slash follows it.
     pub fn resolve_entry(&self, path: &[u8]) -> io::Result<Vec<u8>> {
         self.follow(path, false)
     }
@@ -240,7 +240,7 @@ impl Tree {
         }
     }
 
-    /// What is at a real path; `None`: nothing.
+    /// Returns the metadata at a real path, or `None` if it does not exist.
     pub fn status(&self, real: &[u8]) -> io::Result<Option<FileStatus>> {
         if let Some(bundle) = &self.bundle {
             return Ok(bundle.status(real));
@@ -261,7 +261,7 @@ impl Tree {
         }))
     }
 
-    /// The names in a directory, in order.
+    /// Returns the sorted entries of a directory.
     pub fn names(&self, real: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         if let Some(bundle) = &self.bundle {
             return Ok(bundle.names(real));
@@ -285,7 +285,7 @@ impl Tree {
         Ok(left)
     }
 
-    /// A regular file, to read.
+    /// Opens a regular file for reading.
     pub fn open(&self, real: &[u8]) -> io::Result<FileContent> {
         if let Some(bundle) = &self.bundle {
             return Ok(FileContent(Content::Bundled(bundle.open(real)?)));
@@ -299,7 +299,7 @@ impl Tree {
         )))
     }
 
-    /// The beginning of a file, whatever links lead there; `None`: there is none.
+    /// Reads up to `most` bytes of a file, following symbolic links. Returns `None` if it does not exist.
     pub fn read(&self, path: &[u8], most: u64) -> io::Result<Option<Vec<u8>>> {
         let real = self.resolve(path)?;
         if self.status(&real)?.is_none() {
@@ -310,12 +310,12 @@ impl Tree {
         Ok(Some(text))
     }
 
-    /// Where a link leads.
+    /// Returns the target of a symbolic link.
     pub fn target(&self, real: &[u8]) -> io::Result<Vec<u8>> {
         self.link(real)?.ok_or_else(|| Errno::INVAL.into())
     }
 
-    /// User and group of `user[:group]`, by name or number; `None`: the tree has none of that name.
+    /// Resolves `user[:group]`, given by name or number. Returns `None` if a name is unknown in this tree.
     pub fn owner(&self, user: &str) -> Option<(u32, u32)> {
         let list = |path: &[u8]| {
             let text = self.read(path, LIST_MAX).ok().flatten()?;
@@ -326,7 +326,7 @@ impl Tree {
     }
 }
 
-/// What is in a file, and what it has beside that.
+/// The content and extended attributes of a file.
 pub struct FileContent(Content);
 
 enum Content {
@@ -335,7 +335,7 @@ enum Content {
 }
 
 impl FileContent {
-    /// Extended attributes that mean the same elsewhere, as archives name them.
+    /// Returns the portable extended attributes, with the names that they have in tar archives.
     pub fn attributes(&self) -> io::Result<Vec<(String, Vec<u8>)>> {
         match &self.0 {
             Content::Own(file) => attributes(file),
@@ -365,7 +365,7 @@ fn open_below(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
     }
 }
 
-/// Unpacks an archive, packed or plain, into a directory of the node, and nowhere else.
+/// Unpacks a tar archive, which may be compressed, into a directory of the node. Nothing is written outside of it.
 pub fn unpack_archive(directory: &Path, archive: impl Read) -> Result<(), EngineError> {
     let opened = open(directory).map_err(|errno| EngineError::failed(io::Error::from(errno)))?;
     let unpacked = unpack(&Root::new(opened), Vec::new(), archive, Rules::default());
@@ -379,7 +379,7 @@ pub fn unpack_archive(directory: &Path, archive: impl Read) -> Result<(), Engine
 }
 
 impl Bundle {
-    /// Of an archive that comes by itself.
+    /// Reads a tree from a streamed archive.
     pub async fn receive(
         spool: File,
         archive: impl AsyncRead + Unpin + Send + 'static,
@@ -394,7 +394,7 @@ impl Bundle {
     }
 }
 
-/// Removes files and directories of a layer in which nothing is, in this order. Links on the way are not followed.
+/// Removes these files and directories from a layer, in order, if they are empty. Does not follow symbolic links.
 pub(crate) fn remove_empty(layer: &Path, paths: &[Vec<u8>]) -> io::Result<()> {
     let layer = open(layer)?;
     for path in paths {
@@ -422,7 +422,7 @@ pub(crate) fn remove_empty(layer: &Path, paths: &[Vec<u8>]) -> io::Result<()> {
     Ok(())
 }
 
-/// Packs the writable layer of a container as layers of images are.
+/// Packs a container's writable layer as an image layer.
 pub(crate) fn pack_layer(layer: &Path, file: &mut File, latest: Option<i64>) -> io::Result<()> {
     let mut out = BufWriter::with_capacity(PIECE, file);
     pack(

@@ -1,7 +1,7 @@
-//! Puts the members of an archive into a container's tree.
+//! Extracts a tar archive into a container's file tree.
 //!
-//! Names and links of the archive are the container's: they lead wherever they lead there, and never outside. Programs of the
-//! container may change the tree meanwhile, so that everything is done to descriptors, or to one name in an open directory.
+//! Paths and links in the archive resolve as they would inside the container, and never lead outside. The container may change
+//! the tree concurrently, so every operation uses a descriptor, or a single name in an open directory.
 
 use std::{
     fs::File,
@@ -18,19 +18,19 @@ use shoal_image::archive::{Kind, Member, TarError, TarReader, plain, remove_tree
 use super::root::{RealPath, Root, by_number, join, kind, reopen};
 
 const COPY_BUFFER: usize = 128 << 10;
-/// Directories that an archive leaves out are made as Docker makes them.
+/// The mode of parent directories that the archive omits, as in Docker.
 const IMPLIED_MODE: Mode = Mode::from_raw_mode(0o755);
 
-/// How `docker cp` wants it.
+/// The options of `docker cp`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Rules {
-    /// Everything is theirs, whatever the archive says.
+    /// Overrides the owner of all entries.
     pub(super) owner: Option<(u32, u32)>,
-    /// A directory is replaced by nothing else, and takes the place of nothing else.
+    /// Refuses to replace a directory with a non-directory, or the reverse.
     pub(super) keep_kinds: bool,
 }
 
-/// What was unpacked before stays.
+/// Entries that were extracted before the error are kept.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UnpackError {
     #[error("Error processing tar file")]
@@ -43,7 +43,7 @@ pub(super) enum UnpackError {
     },
 }
 
-/// What is wrong with one member.
+/// The reason why an entry could not be extracted.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Problem {
     #[error("is outside of the destination directory")]
@@ -59,7 +59,7 @@ pub(super) enum Problem {
 }
 
 impl UnpackError {
-    /// The archive is at fault, not the node.
+    /// Whether the archive caused the error, rather than the node.
     pub(super) fn is_of_archive(&self) -> bool {
         match self {
             Self::Archive(_) => true,
@@ -108,9 +108,9 @@ struct Unpacker<'a> {
     root: &'a Root,
     into: RealPath,
     rules: Rules,
-    /// The directory used last, by its path in the archive: what is in one follows it.
+    /// Caches the last parent directory by its path in the archive, because siblings are usually adjacent.
     last: Option<(RealPath, RealPath, OwnedFd)>,
-    /// Their times are set last, since every file made in them changes them.
+    /// Directory times are set last, because creating a file changes them.
     directories: Vec<(RealPath, Timestamps)>,
 }
 
@@ -118,7 +118,7 @@ impl Unpacker<'_> {
     fn member(&mut self, member: &Member, tar: &mut TarReader<impl Read>) -> Result<(), Problem> {
         let names = names(&member.path)?;
         let Some((name, parents)) = names.split_last() else {
-            // The directory to extract to stays as it is.
+            // The destination directory is left unchanged.
             return Ok(());
         };
         let (real, parent) = self.directory(parents)?;
@@ -208,7 +208,7 @@ impl Unpacker<'_> {
         }
     }
 
-    /// The directory with these names below the one to extract to. Links on the way are followed, and what is missing is made.
+    /// Opens a directory below the destination. Follows symbolic links and creates missing directories.
     fn directory(&mut self, names: &[&[u8]]) -> Result<(RealPath, OwnedFd), Problem> {
         let wanted = names.join(&b'/');
         if let Some((known, real, found)) = &self.last
@@ -241,12 +241,12 @@ impl Unpacker<'_> {
         let found = self.root.find(parent).map_err(failed(what))?;
         fs::mkdirat(&found, name, IMPLIED_MODE).map_err(failed(what))?;
         let made = self.root.find(&join(parent, name)).map_err(failed(what))?;
-        // Whatever the umask is.
+        // Overrides the umask.
         let opened = reopen(&made, OFlags::RDONLY | OFlags::DIRECTORY).map_err(failed(what))?;
         fs::fchmod(opened, IMPLIED_MODE).map_err(failed(what))
     }
 
-    /// The directory and name of what a hard link leads to. A link there is not followed.
+    /// Returns the directory and name of a hard link's target. Does not follow a symbolic link there.
     fn link_source(&mut self, member: &Member) -> Result<(OwnedFd, Vec<u8>, fs::Stat), Problem> {
         let what = "find the target of the hard link";
         let names = names(&member.link)?;
@@ -263,8 +263,7 @@ impl Unpacker<'_> {
         (Uid::from_raw(uid), Gid::from_raw(gid))
     }
 
-    /// Sets all that a file or directory has beside its content. The owner comes first: the kernel then clears bits of the mode
-    /// and capabilities.
+    /// Sets the metadata of a file or directory. The owner comes first, because changing it clears setuid bits and capabilities.
     fn finish(&self, found: &OwnedFd, member: &Member) -> Result<(), Problem> {
         let path = by_number(found);
         let path = path.as_str();
@@ -278,7 +277,7 @@ impl Unpacker<'_> {
                 continue;
             }
             match fs::setxattr(path, &name[..], value, XattrFlags::empty()) {
-                // As Docker: not every file system has them, nor every kind of file.
+                // Ignored as in Docker: not all file systems and file types support extended attributes.
                 Ok(()) | Err(Errno::NOTSUP | Errno::PERM) => {}
                 Err(errno) => return Err(Problem::Kernel("set extended attribute", errno)),
             }
@@ -286,7 +285,7 @@ impl Unpacker<'_> {
         fs::utimensat(CWD, path, &times(member), AtFlags::empty()).map_err(failed("set time"))
     }
 
-    /// One that was replaced since is passed over.
+    /// Skips directories that were replaced in the meantime.
     fn set_times_of_directories(&self) {
         for (path, times) in self.directories.iter().rev() {
             if let Ok(found) = self.root.find(path) {
@@ -323,7 +322,7 @@ fn write_file(
     Ok(file.into())
 }
 
-/// The names of a path from an archive, without those that take others back.
+/// Splits a path from an archive into components, resolving `.` and `..` lexically.
 fn names(path: &[u8]) -> Result<Vec<&[u8]>, Problem> {
     let mut names = Vec::new();
     for name in path.split(|byte| *byte == b'/') {

@@ -1,4 +1,4 @@
-//! How each kind of server wants lines to be written. Pure.
+//! Encodes log lines for each kind of server. No IO.
 
 mod fluentd;
 mod gelf;
@@ -10,12 +10,12 @@ use shoal_types::spec::{LogAddress, LogDestination};
 
 use super::origin::Origin;
 
-/// What a server gets of some lines.
+/// An encoded batch of lines.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Load {
-    /// Each is one datagram, or goes whole into a stream.
+    /// Each packet is sent as one datagram, or written whole to a stream.
     pub(super) packets: Vec<Vec<u8>>,
-    /// What the server answers once it has them all.
+    /// The acknowledgement to expect from the server.
     pub(super) receipt: Option<Vec<u8>>,
 }
 
@@ -65,17 +65,17 @@ pub(super) fn load(
     }
 }
 
-/// The line without its end.
+/// Returns the line without its newline.
 fn text(line: &LogLine) -> &[u8] {
     line.bytes.strip_suffix(b"\n").unwrap_or(&line.bytes)
 }
 
-/// Whether the line goes on in the next one.
+/// Whether the line continues in the next one.
 fn is_partial(line: &LogLine) -> bool {
     !line.bytes.ends_with(b"\n")
 }
 
-/// As syslog(3) counts: 3 for errors, 6 for information.
+/// Returns the syslog(3) severity: 3 (error) for stderr, 6 (informational) for stdout.
 fn severity(line: &LogLine) -> u8 {
     match line.stream {
         Stream::Stdout => 6,

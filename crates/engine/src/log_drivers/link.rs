@@ -1,4 +1,4 @@
-//! The way to a server.
+//! The connection to a log server.
 
 use std::{
     io,
@@ -18,7 +18,7 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 use super::format::Load;
 
-/// Longer answers are none.
+/// The maximum size of a server's reply.
 const ANSWER: usize = 4096;
 
 pub(super) enum Link {
@@ -52,8 +52,8 @@ impl Link {
         Ok(Self::Unixgram(socket))
     }
 
-    /// Sends what is left of `load`, whose packets are taken away as they go. Of a stream that breaks it is not known how much
-    /// has arrived, so all of them stay.
+    /// Sends the remaining packets of `load`, removing each once it is sent. If a stream breaks, all packets are kept, because it
+    /// is unknown how many arrived.
     pub(super) async fn send(&mut self, load: &mut Load) -> io::Result<()> {
         let stream = match self {
             Self::Udp(socket) => {
@@ -72,7 +72,7 @@ impl Link {
             }
             Self::Stream(stream) => stream,
         };
-        // The first write to a server that has gone would succeed.
+        // Checks for a closed connection, because the first write to one would succeed.
         let mut answer = vec![0; ANSWER];
         if let Some(read) = stream.read(&mut answer).now_or_never()
             && read? == 0

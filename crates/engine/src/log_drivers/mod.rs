@@ -1,8 +1,8 @@
-//! Takes the output of containers to the servers that their log drivers name.
+//! Forwards container output to log servers.
 //!
-//! It is read from the node's own files of it. So `logs` works with every driver, no container waits for a server, and what
-//! came while a server or this daemon was away goes later: each container has a record of how far it is. A daemon that is killed
-//! sends the lines of the last second twice.
+//! The output is read from the node's log files. As a result, `logs` works with every driver, and containers never block on a
+//! server. Each container's position is saved, so lines written while the server or the daemon was down are sent later. If the
+//! daemon is killed, up to one second of lines is sent twice.
 
 mod format;
 mod link;
@@ -34,42 +34,42 @@ use crate::{
 };
 
 const JOURNAL: &str = "/run/systemd/journal/socket";
-/// Lines that are read at once, if there are as many, and bytes that go at once: a slow way takes them within [`PATIENCE`].
+/// The maximum lines per read and bytes per send. A slow connection must be able to send a batch within the timeout.
 const BATCH: usize = 256;
 const LOAD: usize = 64 << 10;
-/// After this a server does not answer.
+/// The timeout for a server's response.
 const PATIENCE: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LAST_PAUSE: Duration = Duration::from_secs(15);
-/// How often a server that comes and goes is mentioned.
+/// The minimum interval between log messages about an unreliable server.
 const MENTION: Duration = Duration::from_mins(1);
-/// How often it is written down how far a container is.
+/// The interval at which a container's position is saved.
 const SAVE: Duration = Duration::from_secs(1);
-/// How long the removal of a container waits for its last lines, and how long these are tried after it.
+/// How long removing a container waits for its last lines, and how long they are retried afterwards.
 const FAREWELL: Duration = Duration::from_secs(2);
 const AFTERWARDS: Duration = Duration::from_mins(1);
 
-/// What is to be sent of one container, and where to.
+/// The saved forwarding state of one container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Order {
     pub(crate) driver: LogDriver,
     pub(crate) origin: Origin,
-    /// Of the last line that has gone.
+    /// The timestamp of the last line that was sent.
     pub(crate) sent: Option<Timestamp>,
 }
 
-/// What a job is told.
+/// The input of a forwarding job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Told {
-    /// How often the container was started.
+    /// The number of times the container was started.
     starts: u64,
     removed: bool,
 }
 
-/// What a job tells.
+/// The status of a forwarding job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
-    /// All is sent of so many starts.
+    /// All output of this many starts was sent.
     Done(u64),
     Busy,
     /// The server cannot be reached.
@@ -90,14 +90,14 @@ struct Inner {
     jobs: Mutex<BTreeMap<ContainerId, Job>>,
 }
 
-/// Clones are handles to the same one.
+/// Runs a forwarding job for each container. Clones share the same jobs.
 #[derive(Clone)]
 pub struct Forwarding {
     inner: Arc<Inner>,
 }
 
 impl Forwarding {
-    /// Goes on with what an earlier daemon has left.
+    /// Resumes the jobs that a previous daemon saved.
     pub(crate) fn open(dir: PathBuf, runtime: Runtime, hostname: String) -> io::Result<Self> {
         let forwarding = Self {
             inner: Arc::new(Inner {
@@ -129,7 +129,7 @@ impl Forwarding {
         Ok(forwarding)
     }
 
-    /// From its next start on, the container's output goes where `order` says. Nothing that has gone goes again.
+    /// Forwards the container's output as `order` says, from its next start on. Lines that were already sent are not repeated.
     pub(crate) fn assign(&self, id: ContainerId, mut order: Order) -> Result<(), RecordError> {
         let before = self
             .inner
@@ -141,7 +141,7 @@ impl Forwarding {
             order.sent = before.sent;
             order.origin.created = before.origin.created;
             if order == before {
-                // Lines of the run before may still be on their way.
+                // The job may still be sending lines of the previous run.
                 return Ok(());
             }
         }
@@ -150,7 +150,7 @@ impl Forwarding {
         Ok(())
     }
 
-    /// The container's output stays on the node from now on.
+    /// Stops forwarding the container's output.
     pub(crate) fn dismiss(&self, id: &ContainerId) {
         if let Some(job) = self.inner.jobs.lock().remove(id) {
             job.told.send_modify(|told| told.removed = true);
@@ -164,7 +164,7 @@ impl Forwarding {
         }
     }
 
-    /// Waits a moment for the container's last lines; the container has ended, and its files are about to go.
+    /// Waits briefly for the last lines of an exited container, before its log files are deleted.
     pub(crate) async fn removed(&self, id: &ContainerId) {
         let Some(job) = self.inner.jobs.lock().remove(id) else {
             return;
@@ -183,7 +183,7 @@ impl Forwarding {
             progress.is_ok_and(|progress| matches!(*progress, Progress::Done(_)))
         });
         if !is_done {
-            // It has the files open, and ends by itself.
+            // The job has the files open, so it can finish in the background.
             tokio::spawn(async move {
                 let done = |progress: &Progress| matches!(progress, Progress::Done(_));
                 drop(time::timeout(AFTERWARDS, progress.wait_for(done)).await);
@@ -192,7 +192,7 @@ impl Forwarding {
         }
     }
 
-    /// Forgets containers that are gone: this daemon or one before it was killed while it removed them.
+    /// Drops the jobs of containers that no longer exist, which happens if a daemon is killed while removing them.
     pub(crate) fn keep(&self, is_wanted: &impl Fn(&ContainerId) -> bool) {
         self.inner.jobs.lock().retain(|id, job| {
             let is_wanted = is_wanted(id);
@@ -204,7 +204,7 @@ impl Forwarding {
         });
     }
 
-    /// Ends all jobs and writes down how far they are.
+    /// Stops all jobs and saves their positions.
     pub fn close(&self) {
         for (id, job) in std::mem::take(&mut *self.inner.jobs.lock()) {
             let order = job.order.lock().clone();
@@ -216,7 +216,7 @@ impl Forwarding {
     }
 
     fn employ(&self, id: ContainerId, order: Order, starts: u64) {
-        // It was checked when the container was made.
+        // The driver was validated when the container was created.
         let Ok(Some(destination)) = order.driver.destination() else {
             return;
         };
@@ -252,7 +252,7 @@ impl Inner {
         self.dir.join(id.as_str())
     }
 
-    /// Removes the record. Its job, which is told that the container is gone, writes none any more.
+    /// Deletes the saved state. The job must already be marked as removed, so that it does not write it again.
     fn forget(&self, id: &ContainerId, job: &Job) {
         let _no_write = job.order.lock();
         if let Err(error) = fs::remove_file(self.path(id))
@@ -269,16 +269,16 @@ impl Inner {
     }
 }
 
-/// The lines that come after those that were `sent`.
+/// Selects the lines after the timestamp `sent`.
 fn after(sent: Option<Timestamp>, now: Timestamp) -> LogOptions {
     let next = |sent: Timestamp| sent.saturating_add(SignedDuration::from_nanos(1)).ok();
-    // The clock was set back: what a new run writes is earlier than what has gone.
+    // If the clock was set back, a new run's lines are older than `sent`.
     let before_now = || now.saturating_sub(SignedDuration::from_secs(2)).ok();
     let since = sent.and_then(|sent| if sent > now { before_now() } else { next(sent) });
     LogOptions {
         follow: true,
         since,
-        // Found from the end, rather than by reading all that is kept.
+        // Searches from the end instead of reading the whole log.
         tail: since.map(|_| usize::MAX),
         stdout: true,
         stderr: true,
@@ -286,7 +286,7 @@ fn after(sent: Option<Timestamp>, now: Timestamp) -> LogOptions {
     }
 }
 
-/// Carries the lines of one container.
+/// Forwards the lines of one container.
 struct Courier {
     inner: Arc<Inner>,
     id: ContainerId,
@@ -319,7 +319,7 @@ impl Courier {
         }
     }
 
-    /// Until the container has ended and all is sent.
+    /// Runs until the container has exited and all of its lines are sent.
     async fn carry(&mut self) -> Result<(), LogError> {
         let sent = self.order.lock().sent;
         let lines = self
@@ -356,7 +356,7 @@ impl Courier {
         Ok(())
     }
 
-    /// Tries until it is done.
+    /// Sends a batch, retrying until it succeeds.
     async fn deliver(&mut self, lines: &[LogLine]) {
         let origin = self.order.lock().origin.clone();
         let mut load = format::load(&self.destination, &origin, &self.inner.hostname, lines);
@@ -400,7 +400,7 @@ impl Courier {
         }
         self.saved = Instant::now();
         let order = self.order.lock();
-        // The record of a removed container has gone.
+        // The state of a removed container must not be written again.
         if self.told.borrow().removed {
             return;
         }

@@ -11,14 +11,14 @@ use shoal_types::spec::{LogDriver, LogDriverError, TagPart};
 pub(crate) struct Origin {
     pub(crate) id: String,
     pub(crate) name: String,
-    /// As the user wrote it.
+    /// The image reference as the user gave it.
     pub(crate) image: String,
     pub(crate) image_id: String,
     /// The program with its arguments.
     pub(crate) command: String,
     pub(crate) created: Timestamp,
     pub(crate) tag: String,
-    /// The labels and variables that the driver's options choose.
+    /// The labels and environment variables that the driver's options select.
     pub(crate) chosen: BTreeMap<String, String>,
 }
 
@@ -80,7 +80,7 @@ impl LogSource<'_> {
 }
 
 impl Origin {
-    /// Fills in what `driver` says of `labels` and variables (`NAME=VALUE`).
+    /// Adds the labels and environment variables (`NAME=VALUE`) that the options of `driver` select.
     fn choose(
         &mut self,
         driver: &LogDriver,

@@ -1,4 +1,4 @@
-//! Which subnets and addresses are free.
+//! Finds free subnets and addresses.
 
 use std::net::Ipv4Addr;
 
@@ -57,7 +57,7 @@ pub(super) fn check_free(
     }
 }
 
-/// Whether an address can be a container's: neither the network's own nor its broadcast address.
+/// Whether a container can have this address: it is in the subnet, and is neither the network nor the broadcast address.
 pub(crate) fn is_host(subnet: Ipv4Net, addr: Ipv4Addr) -> bool {
     subnet.contains(addr)
         && subnet.len() > 2
@@ -65,7 +65,7 @@ pub(crate) fn is_host(subnet: Ipv4Net, addr: Ipv4Addr) -> bool {
         && Some(addr) != subnet.nth(subnet.len() - 1)
 }
 
-/// The lowest free address of a subnet, or of a part of it.
+/// Returns the lowest free address of a subnet, or of a range within it.
 pub(crate) fn free(
     subnet: Ipv4Net,
     range: Option<Ipv4Net>,

@@ -1,7 +1,7 @@
-//! The networks of this node alone, and the one place that tells the datapath what the node's networks are: those that the
-//! swarm assigns, and its own ones.
+//! The node's local networks. This module merges them with the swarm's networks, and is the only one that applies networks to the
+//! datapath.
 //!
-//! A network of the node is one of the swarm's without other nodes. Its namespace is made when its first container starts.
+//! A local network works like a swarm network without other nodes. Its namespace is created when its first container starts.
 
 pub(crate) mod addresses;
 mod defaults;
@@ -40,10 +40,10 @@ use crate::{
     standalone::records::{self, RecordError},
 };
 
-/// The network of containers that name none. Its containers do not know each other's names, as in Docker.
+/// The default network. As in Docker, its containers cannot resolve each other's names.
 pub const BRIDGE: &str = "bridge";
 
-/// A network of this node.
+/// A network that exists only on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalNetwork {
     /// 64 hexadecimal digits.
@@ -52,23 +52,23 @@ pub struct LocalNetwork {
     pub created: Timestamp,
     pub subnet: Ipv4Net,
     pub gateway: Ipv4Addr,
-    /// Addresses are chosen from here.
+    /// The part of the subnet from which addresses are allocated.
     pub range: Option<Ipv4Net>,
     #[serde(default)]
     pub v6: Option<Pool6>,
-    /// Addresses that no container gets, by the names that the user gave them.
+    /// Reserved addresses (`--aux-address`), by name.
     #[serde(default)]
     pub set_aside: BTreeMap<String, IpAddr>,
     pub internal: bool,
     pub attachable: bool,
     pub labels: BTreeMap<String, String>,
     pub options: BTreeMap<String, String>,
-    /// For the driver that chooses addresses, which has none: kept for those who ask.
+    /// IPAM driver options. They have no effect, and are kept for `inspect`.
     #[serde(default)]
     pub ipam_options: Option<BTreeMap<String, String>>,
 }
 
-/// What a user asks of a new network.
+/// A request to create a local network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewNetwork {
     pub name: String,
@@ -86,7 +86,7 @@ pub struct NewNetwork {
 
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// Docker's words, here and below.
+    /// This message and the following ones are Docker's.
     #[error("network with name {0} already exists")]
     Exists(String),
     #[error("network {0} not found")]
@@ -113,7 +113,7 @@ pub enum NetworkError {
     AddressOutside { network: String, addr: IpAddr },
     #[error("{0} is a pre-defined network and cannot be removed")]
     Predefined(String),
-    /// By the managers.
+    /// The managers refused the attachment.
     #[error("could not attach to network: {0}")]
     Refused(String),
     #[error(
@@ -128,26 +128,26 @@ pub enum NetworkError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     pub container: ContainerId,
-    /// Asked for, until it has one.
+    /// The requested address at first, then the allocated one.
     pub addr6: Option<Ipv6Addr>,
-    /// Other containers of the network find it by these.
+    /// The container's DNS names in the network.
     pub names: Vec<String>,
-    /// Ports of the host that lead to it; of one of its networks only.
+    /// The published ports. Only one of a container's networks has them.
     pub ports: Vec<PortBinding>,
 }
 
 pub struct Networks {
     datapath: Datapath,
-    /// One file for each network of the node.
+    /// Holds one file for each local network.
     dir: PathBuf,
     inner: Mutex<Inner>,
-    /// Held while the datapath is told, so that the newest set comes last.
+    /// Held while the datapath is updated, so that the newest state is applied last.
     applying: tokio::sync::Mutex<Option<Applied>>,
     of_swarm: of_swarm::OfSwarm,
     defaults: NetworkDefaults,
 }
 
-/// A network of the node or of the swarm.
+/// A local or swarm network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownNetwork {
     pub name: String,
@@ -161,21 +161,21 @@ pub struct KnownNetwork {
 struct Inner {
     own: BTreeMap<String, Arc<LocalNetwork>>,
     members: BTreeMap<(String, Ipv4Addr), Member>,
-    /// Networks whose namespaces were made: they stay, since the next container comes soon.
+    /// The networks whose namespaces were created. They are kept when empty, to speed up the next start.
     made: BTreeSet<String>,
-    /// `None` until the agent has said what they are: then they stay as an earlier daemon left them.
+    /// The swarm's networks. Until the agent sets them, those of the previous daemon are left alone.
     swarm: Option<Vec<NetworkState>>,
-    /// How often any of this may have been changed.
+    /// Counts the mutable accesses to this struct.
     changes: u64,
 }
 
-/// What the datapath was brought to.
+/// The state that was last applied to the datapath.
 struct Applied {
     changes: u64,
     networks: Vec<NetworkState>,
 }
 
-/// Counts each use that may change something.
+/// A lock guard that counts mutable accesses.
 struct InnerGuard<'a>(MutexGuard<'a, Inner>);
 
 impl Deref for InnerGuard<'_> {
@@ -201,7 +201,7 @@ impl Inner {
             || network.set_aside.values().any(|other| *other == addr)
     }
 
-    /// The addresses of IPv6 that the container cannot have.
+    /// Returns the IPv6 addresses that are not available to the container.
     fn taken6(&self, network: &LocalNetwork, container: ContainerId) -> BTreeSet<Ipv6Addr> {
         let here = self.members.iter().filter(|((id, _), _)| *id == network.id);
         let others = here.filter(|(_, member)| member.container != container);
@@ -280,7 +280,7 @@ impl Networks {
         })
     }
 
-    /// By name.
+    /// Returns the local networks, sorted by name.
     pub fn list(&self) -> Vec<Arc<LocalNetwork>> {
         let mut all: Vec<_> = self.inner().own.values().cloned().collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
@@ -291,7 +291,7 @@ impl Networks {
         self.inner().own.get(id).cloned()
     }
 
-    /// A network of the node, or one of the swarm that has reached it, by id.
+    /// Looks up a local network, or a swarm network that is present on this node, by id.
     pub fn known(&self, id: &str) -> Option<KnownNetwork> {
         let inner = self.inner();
         if let Some(network) = inner.own.get(id) {
@@ -314,7 +314,7 @@ impl Networks {
         })
     }
 
-    /// By whole id, name, or prefix of one id only.
+    /// Finds a local network by full id, name or unique id prefix.
     pub fn find(&self, reference: &str) -> Option<Arc<LocalNetwork>> {
         let all = self.list();
         let exact = all
@@ -330,7 +330,7 @@ impl Networks {
         begun.next().filter(|_| begun.next().is_none()).cloned()
     }
 
-    /// The containers that run in a network, with their addresses.
+    /// Returns the running containers in a network, with their addresses.
     pub fn members(&self, id: &str) -> Vec<(Ipv4Addr, Member)> {
         let inner = self.inner();
         let of_network = inner
@@ -342,7 +342,7 @@ impl Networks {
             .collect()
     }
 
-    /// The network of containers that name none, made when it is first needed.
+    /// Returns the default network, and creates it on first use.
     pub async fn bridge(&self) -> Result<Arc<LocalNetwork>, NetworkError> {
         if let Some(found) = self.find(BRIDGE) {
             return Ok(found);
@@ -352,7 +352,7 @@ impl Networks {
             ..NewNetwork::default()
         });
         match made.await {
-            // Another request was faster.
+            // A concurrent request created it first.
             Err(NetworkError::Exists(_)) => {
                 let found = self.find(BRIDGE);
                 found.ok_or_else(|| NetworkError::NotFound(BRIDGE.to_owned()))
@@ -404,7 +404,7 @@ impl Networks {
                 options: wanted.options,
                 ipam_options: wanted.ipam_options,
             });
-            // Its name is taken from here on.
+            // This reserves the name.
             inner.own.insert(network.id.clone(), network.clone());
             network
         };
@@ -423,7 +423,7 @@ impl Networks {
         Ok(network)
     }
 
-    /// Only running containers keep a network.
+    /// Removes a network, unless running containers use it.
     pub async fn remove(&self, id: &str) -> Result<(), NetworkError> {
         let network = self.get(id);
         let network = network.ok_or_else(|| NetworkError::NotFound(id.to_owned()))?;
@@ -459,7 +459,7 @@ impl Networks {
         Ok(())
     }
 
-    /// Takes an address of each version for a container that is about to start: the one it asks for, else the lowest free one.
+    /// Allocates an IPv4 address, and an IPv6 address if the network has a pool: the requested one, or else the lowest free one.
     pub fn take(
         &self,
         id: &str,
@@ -493,7 +493,7 @@ impl Networks {
         Ok((addr, addr6))
     }
 
-    /// Whether a container can have this address.
+    /// Checks that an address is valid and available to a container.
     pub fn check(
         &self,
         network: &LocalNetwork,
@@ -503,7 +503,7 @@ impl Networks {
         self.inner().check(network, addr, container)
     }
 
-    /// Changes what is known of a container in all of its networks.
+    /// Updates the container's entry in each of its networks.
     pub fn edit(&self, container: ContainerId, edit: impl Fn(&str, &mut Member)) {
         let mut inner = self.inner();
         for ((network, _), member) in &mut inner.members {
@@ -513,7 +513,7 @@ impl Networks {
         }
     }
 
-    /// Gives the container's addresses up, in one network or all.
+    /// Releases the container's addresses in one network, or in all of them.
     pub fn release(&self, container: ContainerId, network: Option<&str>) {
         self.forget_wishes(container, network);
         let mut inner = self.inner();
@@ -522,21 +522,21 @@ impl Networks {
         });
     }
 
-    /// Brings the swarm's networks to this state. Gives what could not be done for them.
+    /// Sets the swarm's networks and applies them. Returns the errors that concern them.
     pub async fn apply_swarm(&self, states: Vec<NetworkState>) -> Vec<ApplyError> {
         self.inner().swarm = Some(states);
         let errors = self.apply_again().await.into_iter();
         let is_of_swarm = |error: &ApplyError| match error {
             ApplyError::Refused { network, .. }
             | ApplyError::Network { network, .. }
-            // Also of those that are to go and do not yet.
+            // This includes networks that could not be removed yet.
             | ApplyError::PoolExhausted { network, .. } => Scope::infer(network) == Scope::Swarm,
             ApplyError::Host { .. } | ApplyError::Closed => true,
         };
         errors.filter(is_of_swarm).collect()
     }
 
-    /// Has the datapath as it should be, if anything has changed.
+    /// Applies the networks to the datapath, if anything has changed.
     pub async fn apply(&self) -> Vec<ApplyError> {
         let mut applied = self.applying.lock().await;
         let changes = self.inner().changes;
@@ -570,7 +570,7 @@ impl Networks {
         errors
     }
 
-    /// The same, whatever was applied before.
+    /// Like [`Self::apply`], even if nothing has changed.
     async fn apply_again(&self) -> Vec<ApplyError> {
         *self.applying.lock().await = None;
         self.apply().await

@@ -1,5 +1,5 @@
-//! Users' containers in networks of the swarm. The managers give them their addresses: this node says which containers want to be
-//! in which networks, and is told where they are. All of it is said again whenever any of it changes.
+//! Attaches standalone containers to swarm networks. The node sends the managers its complete list of requests whenever the list
+//! changes, and they reply with addresses.
 
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -11,7 +11,7 @@ use tokio::{sync::watch, time};
 
 use super::{Member, NetworkError, Networks};
 
-/// As long as Docker's engine waits for its manager.
+/// The timeout for the managers' reply, as in Docker.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
@@ -21,12 +21,12 @@ pub(super) struct OfSwarm {
 }
 
 impl Networks {
-    /// The containers that are to be in networks of the swarm.
+    /// Returns the current attachment requests.
     pub fn wishes(&self) -> watch::Receiver<Vec<ContainerWish>> {
         self.of_swarm.wishes.subscribe()
     }
 
-    /// Takes over where the managers have put them. The networks were told of before.
+    /// Records the addresses that the managers have allocated. Their networks must be applied first.
     pub fn placed(&self, places: &[ContainerPlace]) {
         self.of_swarm.places.send_if_modified(|known| {
             let is_news = *known != places;
@@ -37,7 +37,7 @@ impl Networks {
         });
     }
 
-    /// Says that a container is to be in a network.
+    /// Requests an address in a swarm network.
     pub(crate) fn wish(&self, wish: ContainerWish) {
         self.of_swarm.wishes.send_if_modified(|known| {
             if known.contains(&wish) {
@@ -49,7 +49,7 @@ impl Networks {
         });
     }
 
-    /// Waits for the answer to a wish: the network's id and the address.
+    /// Waits for the reply to a request, and returns the network's id and the address.
     pub(crate) async fn place_of(
         &self,
         wish: &ContainerWish,
@@ -71,13 +71,13 @@ impl Networks {
         }
     }
 
-    /// Notes that a container has an address in a network of the swarm.
+    /// Records that a container has an address in a swarm network.
     pub(crate) fn hold(&self, network: &str, addr: Ipv4Addr, member: Member) {
         let mut inner = self.inner();
         inner.members.insert((network.to_owned(), addr), member);
     }
 
-    /// The container is to leave a network, by what it was wished for or by its id, or all of them.
+    /// Withdraws the container's request for one network, given by requested name or by id, or for all networks.
     pub(crate) fn forget_wishes(&self, container: ContainerId, network: Option<&str>) {
         let places = self.of_swarm.places.borrow().clone();
         let is_in = |wish: &ContainerWish, network: &str| {

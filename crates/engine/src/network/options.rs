@@ -27,19 +27,19 @@ pub(super) fn check(options: &BTreeMap<String, String>) -> Result<(), NetworkErr
 }
 
 impl LocalNetwork {
-    /// As the datapath takes it, which leaves room for VXLAN's headers. The option is what containers get.
+    /// Returns the MTU for the datapath. The option is the containers' MTU, and the datapath subtracts the VXLAN headers.
     pub(super) fn mtu(&self) -> Option<u16> {
         const VXLAN: u16 = 50;
         let told: u16 = self.options.get(NetworkSpec::MTU)?.parse().ok()?;
         (told > 0).then(|| told.saturating_add(VXLAN))
     }
 
-    /// Its containers do not reach each other.
+    /// Whether traffic between the network's containers is blocked.
     pub(super) fn isolates(&self) -> bool {
         self.options.get(ICC).and_then(|text| switch(text)) == Some(false)
     }
 
-    /// The host's address for published ports that name none.
+    /// Returns the default host address for published ports.
     pub(crate) fn host_binding(&self) -> Option<IpAddr> {
         let addr: IpAddr = self.options.get(HOST_BINDING)?.parse().ok()?;
         Some(addr).filter(|addr| !addr.is_unspecified())

@@ -1,4 +1,4 @@
-//! The IPv6 addresses of the node's networks.
+//! IPv6 address pools of local networks.
 
 use std::net::Ipv6Addr;
 
@@ -7,21 +7,21 @@ use shoal_network::Ipv6Net;
 
 use super::NetworkError;
 
-/// Of subnets that are chosen (RFC 4291).
+/// The prefix length of automatically chosen subnets (RFC 4291).
 const PREFIX: u8 = 64;
-/// Of all that a node chooses (RFC 4193).
+/// The prefix length of the node's unique local range (RFC 4193).
 const SITE: u8 = 48;
 
-/// What a network's containers get their IPv6 addresses from.
+/// The IPv6 address pool of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool6 {
     pub subnet: Ipv6Net,
     pub gateway: Ipv6Addr,
-    /// Addresses are chosen from here.
+    /// The part of the subnet from which addresses are allocated.
     pub range: Option<Ipv6Net>,
 }
 
-/// What a user asks of it.
+/// A request for an IPv6 pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewPool6 {
     pub subnet: Option<Ipv6Net>,
@@ -30,8 +30,8 @@ pub struct NewPool6 {
 }
 
 impl NewPool6 {
-    /// Chooses what was left open. `uplinks` is the one subnet in the node's part of the unique local addresses that is no network's,
-    /// and `used` are those of its networks.
+    /// Fills in the subnet and gateway if they are unset. `uplinks` is the subnet that the datapath reserves in the node's unique
+    /// local range, and `used` are the subnets of other networks.
     pub(super) fn decided(self, uplinks: Ipv6Net, used: &[Ipv6Net]) -> Result<Pool6, NetworkError> {
         let subnet = if let Some(subnet) = self.subnet {
             let other = used.iter().find(|other| other.overlaps(subnet));
@@ -55,20 +55,20 @@ impl NewPool6 {
 }
 
 impl Pool6 {
-    /// The lowest free address.
+    /// Returns the lowest free address.
     pub(super) fn free(&self, is_taken: impl Fn(Ipv6Addr) -> bool) -> Option<Ipv6Addr> {
         let from = self.range.unwrap_or(self.subnet);
         let mut all = (0..).map_while(|n| from.nth(n));
         all.find(|addr| self.has(*addr) && *addr != self.gateway && !is_taken(*addr))
     }
 
-    /// Whether an address can be a container's.
+    /// Whether a container can have this address.
     pub(super) fn has(&self, addr: Ipv6Addr) -> bool {
         is_host(self.subnet, addr)
     }
 }
 
-/// The first address of a subnet is that of all its routers.
+/// The first address of a subnet is the subnet-router anycast address.
 fn is_host(subnet: Ipv6Net, addr: Ipv6Addr) -> bool {
     subnet.prefix() <= 126 && subnet.contains(addr) && addr != subnet.addr()
 }

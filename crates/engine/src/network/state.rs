@@ -1,4 +1,4 @@
-//! The node's networks as the datapath takes them.
+//! Converts local networks to the datapath's desired state.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -7,7 +7,7 @@ use shoal_network::{NetworkState, Published, PublishedTarget, Subnet6};
 use super::{BRIDGE, LocalNetwork, Member};
 use crate::container::ports;
 
-/// The ports of the host that lead to users' containers by way of a network.
+/// Returns the host ports that are forwarded to standalone containers through a network.
 pub(super) fn published(
     network: &str,
     members: &BTreeMap<(String, Ipv4Addr), Member>,
@@ -26,7 +26,7 @@ pub(super) fn published(
     })
 }
 
-/// A network of the node as the datapath takes it.
+/// Returns the datapath's state for a local network.
 pub(super) fn state(
     network: &LocalNetwork,
     members: &BTreeMap<(String, Ipv4Addr), Member>,

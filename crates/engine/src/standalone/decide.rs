@@ -1,18 +1,17 @@
-//! The next step for one container that a user wants: a function of its goal, of what was noted of its latest run, and of
-//! what the kernel shows.
+//! Decides the next step for a standalone container, as a pure function of its goal, its latest run and its state in the runtime.
 
 use shoal_types::Timestamp;
 
 use super::{Goal, GoalState, Run};
 
-/// Where the runtime has the container.
+/// The container's state in the runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
     Absent,
-    /// Made, and waiting for its start.
+    /// Created, but not started.
     Created,
     Running,
-    /// Its end has not been noted yet.
+    /// Exited, but not cleaned up yet.
     Exited,
 }
 
@@ -126,7 +125,7 @@ mod tests {
     }
 
     impl World {
-        /// Does what was decided, in a world in which every effect works. Tells whether there was anything to do.
+        /// Applies the decided step to a model in which every effect succeeds. Returns `false` once there is nothing to do.
         fn step(&mut self) -> bool {
             let step = decide(&View {
                 goal: &self.goal,
@@ -230,7 +229,7 @@ mod tests {
                     prop_assert!(world.is_gone || !world.is_restarting());
                 }
                 GoalState::Running => {
-                    // It runs, or had ended and is not to be started again.
+                    // The container runs, or has exited and is not to be restarted.
                     let over = world.run.end.is_some() || world.is_gone;
                     prop_assert!(world.presence == Presence::Running || over);
                 }
@@ -240,7 +239,7 @@ mod tests {
         #[test]
         fn a_new_start_runs(mut world in worlds()) {
             prop_assume!(world.goal.state == GoalState::Running);
-            // A start is only taken when the run before it is over.
+            // A start is accepted only after the previous run has ended.
             world.presence = Presence::Absent;
             world.goal.starts = world.run.start + 1;
             world.settle();

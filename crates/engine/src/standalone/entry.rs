@@ -1,4 +1,4 @@
-//! A user's container, as API requests and other workers see it.
+//! The state of a standalone container that its worker shares with API requests and other workers.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -18,13 +18,13 @@ pub(crate) struct Entry {
     pub(crate) id: ContainerId,
     pub(crate) desired: watch::Sender<Arc<Desired>>,
     pub(crate) observed: watch::Sender<Arc<Observed>>,
-    /// Clients that want its streams, and came before the container was made.
+    /// Clients that attached before the container was created in the runtime.
     pub(crate) waiting: Mutex<Vec<(StreamRequest, oneshot::Sender<Streams>)>>,
-    /// Keeps its standard input from ending before a client has come for it.
+    /// Keeps standard input open until a client attaches to it.
     pub(crate) input: Mutex<Option<InputWriter>>,
     /// Wakes the worker after a change that it does not notice itself, such as a pause.
     pub(crate) look: Notify,
-    /// Held while the files of a stopped container are read or written, and while the container is made or removed.
+    /// Held while the files of a stopped container are accessed, and while the container is created or removed.
     pub(crate) files: Access,
     /// Held while the record is changed, on disk and in memory.
     pub(crate) changing: Mutex<()>,
@@ -38,7 +38,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     pub(crate) fn new(desired: Desired, run: Run) -> Self {
-        // Its worker finds out whether it still runs. Until then it must not count as ended.
+        // The container counts as running until its worker has inspected it.
         let status = match &run.end {
             _ if run.start == 0 => Status::Created,
             Some(end) if end.again.is_some() => Status::Restarting,
@@ -73,7 +73,7 @@ impl Entry {
         self.observed.borrow().clone()
     }
 
-    /// Waits until the worker shows a state, or reports that it cannot get there. The worker keeps trying.
+    /// Waits until the worker reports a state, or a persistent error. The worker keeps retrying after such an error.
     pub(crate) async fn until(&self, is_so: impl Fn(&Observed) -> bool) -> Result<(), EngineError> {
         let (mut observed, mut stuck) = (self.observed.subscribe(), self.stuck.subscribe());
         tokio::select! {

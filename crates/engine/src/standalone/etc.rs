@@ -1,4 +1,4 @@
-//! The files of `/etc` that a running container has. It may have written to them.
+//! Reads and updates the `/etc` files of a running container, which may have modified them itself.
 
 use std::{
     fs::{self, File},
@@ -9,7 +9,7 @@ use std::{
 
 use shoal_runtime::EtcFiles;
 
-/// No more of a file is read.
+/// The maximum size of a file.
 const MOST: usize = 1 << 20;
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {
@@ -31,7 +31,7 @@ pub(crate) fn files(directory: &Path) -> EtcFiles {
     }
 }
 
-/// Gives the container's own `names` these `addresses` in its hosts file, and takes those away that it has `left`.
+/// Maps `names` to `addresses` in the hosts file, and removes the entries for the addresses in `left`.
 pub(crate) fn set_addresses(
     directory: &Path,
     names: &str,
@@ -49,7 +49,7 @@ pub(crate) fn set_addresses(
         text.push(b'\n');
     }
     text.extend(addresses.iter().flat_map(line));
-    // In place: the file is mounted.
+    // Written in place, because the file is bind-mounted.
     fs::write(path, text)
 }
 
@@ -86,6 +86,6 @@ pub(crate) fn set_links(directory: &Path, links: &[LinkHost]) -> io::Result<()> 
     if text == before {
         return Ok(());
     }
-    // In place: the file is mounted.
+    // Written in place, because the file is bind-mounted.
     fs::write(path, text)
 }

@@ -1,4 +1,4 @@
-//! Containers that a user wants: each is a record on this node, and one task of the daemon that makes it so.
+//! Standalone containers. Each has a record of its desired state on this node, and a worker that brings it to that state.
 
 pub(crate) mod decide;
 pub(crate) mod entry;
@@ -20,47 +20,47 @@ use crate::{
     network::Scope,
 };
 
-/// A container as its user wants it. Complete: nothing in it has to be looked up later.
+/// The desired state of a standalone container, with all references resolved.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Desired {
     pub blueprint: Blueprint,
     pub created: Timestamp,
-    /// Of the image, `sha256:…`; its name is in the blueprint.
+    /// The image's id, `sha256:…`. Its name is in the blueprint.
     pub image_id: String,
-    /// Its places in networks, if it has a network namespace of its own.
+    /// The networks to connect to, if the container has its own network namespace.
     pub networks: Vec<Membership>,
     pub ports: Vec<PortBinding>,
-    /// Containers that this one finds by another name: their ids, or names of containers that are still to come.
+    /// Linked containers, by id or by name, each with its alias.
     #[serde(default)]
     pub links: Vec<(String, String)>,
     pub restart: RestartPolicy,
     pub auto_remove: bool,
-    /// As the client sent it: `Config` and `HostConfig`, which tools read back and build containers from.
+    /// `Config` and `HostConfig` as the client sent them. Tools read them back to recreate containers.
     pub request: serde_json::Value,
     pub goal: Goal,
 }
 
-/// A user's container in one network.
+/// The settings of a standalone container in one network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// Id of the network; one of the swarm's may be named.
+    /// The network's id. A swarm network may be given by name.
     pub network: String,
     #[serde(default)]
     pub lookup: Lookup,
     /// `None` in the records of release 0.2.0. Read it with [`Membership::scope`].
     #[serde(default)]
     pub scope: Option<Scope>,
-    /// Tells the container's networks apart for as long as it lives.
+    /// Distinguishes the container's networks, and never changes.
     pub number: u32,
-    /// Asked for; else a free one is chosen at each start.
+    /// The requested IPv4 address. If `None`, each start allocates one.
     #[serde(default)]
     pub addr: Option<Ipv4Addr>,
-    /// The same of IPv6, where the network has it.
+    /// The requested IPv6 address, if the network has IPv6.
     #[serde(default)]
     pub addr6: Option<Ipv6Addr>,
     #[serde(default)]
     pub mac: Option<[u8; 6]>,
-    /// The network with the highest one leads out.
+    /// The network with the highest priority provides the default route.
     #[serde(default)]
     pub priority: i64,
     /// The name of the container's interface, if it was given.
@@ -90,15 +90,15 @@ impl Membership {
     }
 }
 
-/// What is to become of a container.
+/// The requested lifecycle state of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Goal {
     pub state: GoalState,
-    /// How often it was to be started.
+    /// The number of starts that were requested.
     pub starts: u32,
-    /// The boot (random(4)) in which this goal was set.
+    /// The boot id (random(4)) under which this goal was set.
     pub boot: String,
-    /// The machine's start began it, not a user: what cannot start yet is tried again.
+    /// The restart policy requested this start after a reboot, so a failure is retried.
     #[serde(default)]
     pub by_boot: bool,
 }
@@ -117,13 +117,13 @@ impl Goal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GoalState {
     Gone {
-        /// With the volumes that were made for it.
+        /// Also remove its anonymous volumes.
         volumes: bool,
     },
     Stopped {
-        /// `None`: the container's own; 0: it has got one already.
+        /// `None` selects the container's stop signal; 0 means that the signal was already sent.
         signal: Option<i32>,
-        /// Seconds until it is killed; negative: never.
+        /// Seconds until SIGKILL; a negative value waits forever.
         grace: Option<i64>,
     },
     Running,
@@ -133,15 +133,15 @@ pub enum GoalState {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Run {
-    /// Which of the starts that were asked for it belongs to.
+    /// The number of the requested start that this run belongs to.
     pub start: u32,
-    /// How often it was started again since.
+    /// The number of restarts by policy since that start.
     pub restarts: u32,
-    /// The pause before it, in milliseconds.
+    /// The restart delay before this run, in milliseconds.
     pub pause_ms: u64,
     pub started: Option<Timestamp>,
     pub end: Option<End>,
-    /// In the order in which it came into them.
+    /// The container's addresses, in the order in which it joined the networks.
     pub places: Vec<Attachment>,
     pub ports: Vec<PortBinding>,
     pub healthy: bool,
@@ -154,15 +154,15 @@ pub struct End {
     pub at: Timestamp,
     pub code: i32,
     pub oom_killed: bool,
-    /// Why it could not be started; else empty.
+    /// The reason why the container could not be started, or empty.
     pub error: String,
-    /// When it is started again.
+    /// The time of the next restart by policy.
     pub again: Option<Timestamp>,
-    /// The pause before that, in milliseconds.
+    /// The delay before that restart, in milliseconds.
     pub pause_ms: u64,
 }
 
-/// Where a container is in its life, in Docker's words.
+/// A container's status, as Docker reports it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Status {
     #[default]
@@ -171,7 +171,6 @@ pub enum Status {
     Paused,
     Restarting,
     Exited,
-    /// About to be gone.
     Removing,
 }
 
@@ -187,24 +186,24 @@ impl Status {
         }
     }
 
-    /// Processes of it may live, now or in a moment.
+    /// Whether the container has processes, or is about to.
     pub fn is_active(self) -> bool {
         matches!(self, Self::Running | Self::Paused | Self::Restarting)
     }
 }
 
-/// What is known of a container that a user wants.
+/// The observed state of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observed {
     pub status: Status,
     pub run: Run,
-    /// In the node's own pid namespace; 0: it does not run.
+    /// The first process in the node's PID namespace, or 0 if the container is not running.
     pub pid: u32,
     pub health: Option<Health>,
-    /// How many runs have ended since this daemon began.
+    /// The number of runs that have ended since the daemon started.
     pub ends: u64,
-    /// What keeps a step from being done, while it is tried again.
+    /// The error of a step that is being retried.
     pub trouble: String,
-    /// Nothing is left of it.
+    /// The container was removed.
     pub is_gone: bool,
 }

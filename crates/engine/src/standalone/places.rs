@@ -1,4 +1,4 @@
-//! The places of a container in networks: what is wanted, beside what it has.
+//! Compares the networks that a container should be in with those that its run is attached to.
 
 use std::{
     cmp::Reverse,
@@ -12,20 +12,20 @@ use shoal_types::object::ContainerWish;
 use super::{Desired, Membership, Run};
 use crate::network::Member;
 
-/// Where a run of a container is in a network.
+/// The attachment of a run to one network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
-    /// Id of the network.
+    /// The network's id.
     pub network: String,
-    /// What the membership calls a network of the swarm; else empty.
+    /// The name or id by which a swarm network was requested. Empty for a local network.
     #[serde(default)]
     pub wish: String,
-    /// Of the membership.
+    /// See [`Membership::number`].
     pub number: u32,
     pub addr: Ipv4Addr,
     #[serde(default)]
     pub addr6: Option<Ipv6Addr>,
-    /// The network has no way in or out.
+    /// The network has no external connectivity.
     #[serde(default)]
     pub internal: bool,
 }
@@ -40,14 +40,14 @@ impl Run {
     }
 }
 
-/// Memberships that the run has no place for yet.
+/// Returns the networks that the run is not attached to yet.
 pub(crate) fn missing<'a>(desired: &'a Desired, run: &Run) -> Vec<&'a Membership> {
     let all = desired.networks.iter();
     all.filter(|membership| run.place(membership).is_none())
         .collect()
 }
 
-/// Places that are not wanted any more.
+/// Returns the attachments that are no longer desired.
 pub(crate) fn surplus(desired: &Desired, run: &Run) -> Vec<Attachment> {
     let is_wanted = |place: &&Attachment| {
         let mut all = desired.networks.iter();
@@ -57,7 +57,7 @@ pub(crate) fn surplus(desired: &Desired, run: &Run) -> Vec<Attachment> {
     places.cloned().collect()
 }
 
-/// Of both versions.
+/// Returns the IPv4 and IPv6 addresses of these attachments.
 pub(crate) fn addresses(places: &[Attachment]) -> Vec<IpAddr> {
     let of = |place: &Attachment| [Some(place.addr.into()), place.addr6.map(IpAddr::V6)];
     places.iter().flat_map(of).flatten().collect()
@@ -68,7 +68,7 @@ fn asked_for<'a>(desired: &'a Desired, place: &Attachment) -> Option<&'a Members
     own.find(|membership| membership.number == place.number)
 }
 
-/// The places in the order in which they are taken as the way out.
+/// Sorts the attachments by their preference for the default route.
 fn ranked<'a>(desired: &Desired, run: &'a Run) -> Vec<&'a Attachment> {
     let mut places: Vec<&Attachment> = run.places.iter().collect();
     places.sort_by_key(|place| {
@@ -81,14 +81,14 @@ fn ranked<'a>(desired: &Desired, run: &'a Run) -> Vec<&'a Attachment> {
     places
 }
 
-/// Where the default route leaves and published ports come in.
+/// Returns the attachment that carries the default route and the published ports.
 pub(crate) fn way_out<'a>(desired: &Desired, run: &'a Run) -> Option<&'a Attachment> {
     ranked(desired, run)
         .into_iter()
         .find(|place| !place.internal)
 }
 
-/// What others in a network know of the container.
+/// Returns the container's addresses, names and ports in one network.
 pub(crate) fn member(desired: &Desired, run: &Run, network: &str) -> Member {
     let place = run.places.iter().find(|place| place.network == network);
     let mut own = desired.networks.iter();
@@ -113,7 +113,7 @@ pub(crate) fn member(desired: &Desired, run: &Run, network: &str) -> Member {
     }
 }
 
-/// What the managers are asked for: the address `addr`, or the one that the user wants.
+/// Builds the request to the managers, for `addr` or else the address that the user specified.
 pub(crate) fn wish(
     desired: &Desired,
     membership: &Membership,
@@ -128,7 +128,7 @@ pub(crate) fn wish(
     }
 }
 
-/// What other containers call this one: its name first.
+/// Returns the container's DNS names, starting with its own name.
 pub(crate) fn names(desired: &Desired, aliases: &[String]) -> Vec<String> {
     let blueprint = &desired.blueprint;
     let own = [blueprint.name.clone(), blueprint.id.short().to_owned()];

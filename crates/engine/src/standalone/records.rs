@@ -1,12 +1,13 @@
-//! What is on disk of users' containers: one file for each wanted one, and one for its latest run.
+//! Stores standalone containers on disk: one file for the desired state of each, and one for its latest run.
 //!
-//! A container exists from the renaming of its file until the deletion of that file. With `--rm` the file is where a boot
-//! leaves nothing, and is not flushed. Runs are never flushed: a power cut can cost an exit code, not a container.
+//! A container exists from the moment its record is renamed into place until the record is deleted. The record of an `--rm`
+//! container is in the volatile directory and is not flushed. Runs are never flushed, so a power failure can lose an exit code
+//! but not a container.
 //!
-//! A container that is to go has an empty file beside its record. That is not flushed either: file systems keep the order of such
-//! changes, so it is on the disk before anything of the container is gone.
+//! A pending removal is marked by an empty file next to the record. The marker is not flushed either: file systems keep metadata
+//! changes in order, so it reaches the disk before any of the container's files are deleted.
 //!
-//! On a full disk, a stop is stored as a symbolic link beside the record, which needs no data block, and a run is stored in the
+//! On a full disk, a stop is stored as a symbolic link next to the record, which needs no data block, and a run is stored in the
 //! volatile directory. The next successful write replaces them.
 
 use std::{
@@ -23,10 +24,10 @@ use tracing::warn;
 
 use super::{Desired, Goal, GoalState, Lookup, Run};
 
-/// Of files that name the containers which stand still for the engine, not for their users.
+/// The prefix of the files that mark containers which the engine paused for a commit.
 const HELD: &str = "held-";
 
-/// Extensions of the files that say a container is to go, with its volumes or without.
+/// The extensions of the removal markers, without and with volumes.
 const GONE: [&str; 2] = ["gone", "gone-with-volumes"];
 
 /// The extension of the link that marks a container as stopped. Its target is `STARTS BOOT`, of the goal.
@@ -51,20 +52,20 @@ struct Versioned<T> {
     content: T,
 }
 
-/// Directories of records. Cheap to clone.
+/// The directories that hold the records. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Records {
-    /// Outlives the machine's boots.
+    /// Survives a reboot.
     lasting: PathBuf,
-    /// Emptied by each boot.
+    /// Emptied by a reboot.
     volatile: PathBuf,
 }
 
-/// What was found of one container.
+/// The result of loading one container.
 #[derive(Debug)]
 pub(crate) enum Found {
     Whole(Box<Desired>, Run),
-    /// It exists, and cannot be read: nothing of it may be removed.
+    /// The record cannot be read, so none of the container's data may be removed.
     Damaged(ContainerId),
 }
 
@@ -81,7 +82,7 @@ impl Records {
         Ok(records)
     }
 
-    /// All containers that exist.
+    /// Loads all containers.
     pub(crate) fn load(&self) -> Result<Vec<Found>, RecordError> {
         let mut found = Vec::new();
         for root in [&self.lasting, &self.volatile] {
@@ -94,7 +95,7 @@ impl Records {
                 };
                 if path.extension().is_none_or(|kind| kind != "json") {
                     if !path.with_extension("json").exists() || !is_mark(&path) {
-                        // Its writer was cut short before anybody was told of it, or its remover after all else.
+                        // A leftover of an interrupted write or removal.
                         let _ = fs::remove_file(&path);
                     }
                     continue;
@@ -123,7 +124,7 @@ impl Records {
         Ok(found)
     }
 
-    /// Writes what is wanted of a container. Blocks until it is on the disk, if it is to outlive a boot.
+    /// Saves a container's desired state. Blocks until it is flushed, unless the record is volatile.
     pub(crate) fn store(&self, desired: &Desired) -> Result<(), RecordError> {
         if let GoalState::Gone { volumes } = desired.goal.state {
             let mark = self
@@ -137,7 +138,7 @@ impl Records {
         if flushed {
             sync_parent(&path)?;
         }
-        // A mark that stays says the same as the record, or belongs to an earlier start.
+        // A marker that cannot be removed is harmless: it agrees with the record or belongs to an earlier start.
         let _ = fs::remove_file(path.with_extension(STOPPED));
         Ok(())
     }
@@ -167,7 +168,7 @@ impl Records {
         written
     }
 
-    /// Notes that a container is about to be paused for a moment, in case that the engine ends in it.
+    /// Marks a container as paused for a commit, so that the next daemon resumes it after a crash.
     pub(crate) fn hold(&self, id: &ContainerId) -> io::Result<()> {
         fs::write(self.volatile.join(format!("{HELD}{id}")), "")
     }
@@ -176,7 +177,7 @@ impl Records {
         let _ = fs::remove_file(self.volatile.join(format!("{HELD}{id}")));
     }
 
-    /// Containers that an earlier engine paused for a moment, and left so.
+    /// Returns the containers that a previous daemon left paused for a commit.
     pub(crate) fn held(&self) -> Vec<ContainerId> {
         let entries = fs::read_dir(&self.volatile);
         let names = entries.into_iter().flatten().flatten();
@@ -187,13 +188,13 @@ impl Records {
         names.filter_map(id).collect()
     }
 
-    /// From here on the container does not exist.
+    /// Deletes the record, after which the container no longer exists.
     pub(crate) fn remove(&self, desired: &Desired) -> Result<(), RecordError> {
         let record = self.path(desired);
         let marks = [STOPPED, GONE[0], GONE[1]].map(|extension| record.with_extension(extension));
         let runs =
             [&self.lasting, &self.volatile].map(|root| run_path(root, &desired.blueprint.id));
-        // The marks last: without them it would be back.
+        // The markers go last, because a record without them would bring the container back.
         for path in [record.clone()].into_iter().chain(runs).chain(marks) {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -227,7 +228,7 @@ fn is_mark(path: &Path) -> bool {
     extension.is_some_and(|extension| extension == STOPPED || GONE.contains(&extension))
 }
 
-/// What the files beside a record say of the container's goal.
+/// Returns the goal that a removal marker sets, if there is one.
 fn marked(record: &Path) -> Option<GoalState> {
     let is_there = |extension: &str| record.with_extension(extension).exists();
     let found = GONE.iter().rposition(|extension| is_there(extension))?;
@@ -272,7 +273,7 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Record
     Ok(Some(record.content))
 }
 
-/// Replaces a file as a whole.
+/// Replaces a file atomically.
 pub(crate) fn write<T: Serialize>(
     path: &Path,
     content: &T,
@@ -304,7 +305,7 @@ fn write_as<T: Serialize>(
     let temporary = path.with_extension("new");
     let write = || {
         let mut open = fs::File::options();
-        // It may hold passwords, among the variables.
+        // The environment may contain passwords.
         let mut file = open
             .write(true)
             .create(true)
@@ -315,7 +316,7 @@ fn write_as<T: Serialize>(
         if flush {
             file.sync_data()?;
         } else if renameat_with(CWD, &temporary, CWD, path, RenameFlags::EXCHANGE).is_ok() {
-            // ext4 writes a file out at once that is renamed over another.
+            // Avoids a rename over an existing file, which makes ext4 flush at once.
             return fs::remove_file(&temporary);
         }
         fs::rename(&temporary, path)
@@ -341,7 +342,7 @@ pub(crate) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error
     }
 }
 
-/// Another one after each boot (random(4)).
+/// Returns the boot id, which changes with each boot (random(4)).
 pub(crate) fn boot_id() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.unwrap_or_default().trim().to_owned()
@@ -409,11 +410,11 @@ mod tests {
             }
         }
         assert!(!half.exists());
-        // A boot empties one of the directories.
+        // A reboot empties the volatile directory.
         fs::remove_dir_all(&roots[1]).unwrap();
         let records = Records::open(roots[0].clone(), roots[1].clone()).unwrap();
         assert_eq!(records.load().unwrap().len(), 2);
-        // One that was about to go still is.
+        // A pending removal survives the reboot.
         let gone = GoalState::Gone { volumes: true };
         let going = Desired {
             goal: Goal::new(gone, 1, boot_id()),

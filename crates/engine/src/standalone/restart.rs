@@ -1,4 +1,4 @@
-//! Whether and when a container is started again.
+//! Restart policies: whether and when a container is started again.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Goal, GoalState, Run};
 
-/// The pause before the first restart; each one after it waits twice as long.
+/// The delay before the first restart. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_mins(1);
-/// A run of this length resets the pause.
+/// A run of this length resets the delay.
 const GOOD_RUN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,12 +19,12 @@ pub enum RestartPolicy {
     Always,
     UnlessStopped,
     OnFailure {
-        /// 0: as often as it fails.
+        /// The maximum number of restarts; 0 means unlimited.
         most: u32,
     },
 }
 
-/// The pause before a container is restarted after its program ended by itself; `None`: it is not restarted.
+/// Returns the delay before restarting a container that exited by itself, or `None` if it is not restarted.
 pub(crate) fn pause_after(
     policy: RestartPolicy,
     code: i32,
@@ -45,7 +45,7 @@ pub(crate) fn pause_after(
     again.then_some(pause)
 }
 
-/// The goal of a container after the machine was started, when it was set in an earlier boot; `None`: it stays as it is.
+/// Returns the new goal of a container whose goal was set before a reboot, or `None` to keep the current one.
 pub(crate) fn goal_after_boot(
     policy: RestartPolicy,
     goal: &Goal,
@@ -59,7 +59,7 @@ pub(crate) fn goal_after_boot(
     let has_failed = run.start != goal.starts || run.end.as_ref().is_none_or(|end| end.code != 0);
     let again = match policy {
         RestartPolicy::No => false,
-        // Also what the user had stopped, as long as it has ever run.
+        // This includes a container that the user stopped, if it was ever started.
         RestartPolicy::Always => goal.starts > 0,
         RestartPolicy::UnlessStopped => was_running,
         RestartPolicy::OnFailure { .. } => was_running && has_failed,

@@ -9,7 +9,7 @@ use shoal_types::ContainerId;
 use crate::{Engine, EngineError, blueprint::MountSource, files::Priority};
 
 impl Engine {
-    /// Volumes with options are left to the start, which mounts them.
+    /// Skips volumes with options, which are populated when the start mounts them.
     pub(crate) async fn fill_volumes(
         &self,
         id: ContainerId,
@@ -18,7 +18,7 @@ impl Engine {
         self.populate(id, image, false).await
     }
 
-    /// `with_options`: volumes with a file system of their own are mounted and populated, too.
+    /// With `with_options`, also mounts and populates volumes that have their own file system.
     pub(crate) async fn populate(
         &self,
         id: ContainerId,
@@ -59,14 +59,14 @@ impl Engine {
         };
         let _files = entry.files.acquire(Priority::Transfer).await;
         if entry.observed().run.started.is_some() {
-            // The start was faster, and has populated the volumes.
+            // A concurrent start has already populated the volumes.
             return Ok(());
         }
         let filled = tools.runtime.fill(id.as_str(), &rootfs, empty).await;
         filled.map_err(EngineError::failed)
     }
 
-    /// Whether the image's directory has files, or another owner or mode than a new volume.
+    /// Whether the image's directory has files, or a different owner or mode from a new volume.
     fn has_more(&self, image: &Image, directory: &Path) -> std::io::Result<bool> {
         let tree = self.tree(&image.lower)?;
         let real = tree.resolve(directory.as_os_str().as_bytes())?;

@@ -1,9 +1,8 @@
-//! The volumes of a node: directories that outlive containers.
+//! The node's volumes: directories that outlive containers.
 //!
-//! `volumes/NAME` holds `_data`, which containers mount, and `volume.json`. A volume appears and goes by
-//! one rename, so that it is always whole or not there; what a crash leaves half done lies in `.making`
-//! or `.removing`, and is removed when the store is opened again. A volume with options has a file system of its own on
-//! `_data` while containers use it (`mounted`).
+//! `volumes/NAME` holds `_data`, which containers mount, and `volume.json`. A volume is created and removed by a single rename,
+//! so it is never partly there. A crash leaves its remains in `.making` or `.removing`, which are emptied at the next start. A
+//! volume with options has its own file system mounted on `_data` while containers use it; see `mounted`.
 
 mod fill;
 mod mounted;
@@ -27,10 +26,10 @@ pub use self::mounted::Mounted;
 use crate::blueprint::{MountPoint, MountSource};
 use crate::clock;
 
-/// The label Docker gives volumes without a name of their own.
+/// Docker's label for anonymous volumes.
 pub const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
-/// The longest file name.
+/// The maximum length of a file name.
 const NAME_LIMIT: usize = 255;
 
 const MAKING: &str = ".making";
@@ -52,7 +51,7 @@ pub enum VolumeError {
     Options(#[from] VolumeOptionError),
     #[error("get {name}: no such volume")]
     NotFound { name: String },
-    /// `users` are containers' ids.
+    /// `users` holds container ids.
     #[error("remove {name}: volume is in use - [{}]", users.join(", "))]
     InUse { name: String, users: Vec<String> },
     #[error(
@@ -79,13 +78,13 @@ pub struct Volume {
     pub name: String,
     pub created: Timestamp,
     pub labels: BTreeMap<String, String>,
-    /// Of the driver `local`, which is the only one.
+    /// The options of the `local` driver, which is the only one.
     pub options: BTreeMap<String, String>,
-    /// What containers mount.
+    /// The directory that containers mount.
     pub mountpoint: PathBuf,
-    /// The container it was made for, and goes with.
+    /// The container that the volume was created for, and is removed with.
     pub owner: Option<ContainerId>,
-    /// [`Volumes::ensure`] has just made it.
+    /// [`Volumes::ensure`] has just created the volume.
     pub is_new: bool,
 }
 
@@ -95,7 +94,7 @@ impl Volume {
     }
 }
 
-/// `volume.json`.
+/// The contents of `volume.json`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     version: u32,
@@ -108,16 +107,16 @@ struct Record {
 
 const RECORD_VERSION: u32 = 1;
 
-/// The volumes below one directory. One process at a time.
+/// The volumes in one directory. Only one process may use it at a time.
 #[derive(Debug)]
 pub struct Volumes {
     dir: PathBuf,
-    /// Held while volumes are made or removed, and while it is decided whether they may be.
+    /// Held while a volume is created or removed, including the checks before that.
     changing: Mutex<u64>,
 }
 
 impl Volumes {
-    /// Makes `dir` where it is missing, and ends what a crash has cut short.
+    /// Creates `dir` if needed, and cleans up after a crash.
     pub fn open(dir: PathBuf) -> Result<Self, VolumeError> {
         for name in [MAKING, REMOVING] {
             let path = dir.join(name);
@@ -134,18 +133,18 @@ impl Volumes {
         })
     }
 
-    /// The directory with a directory for each volume.
+    /// Returns the parent directory of all volumes.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Whether the volume `name` has a file system of its own, which we mount and unmount.
+    /// Whether the volume `name` has its own file system, which the engine mounts and unmounts.
     fn has_options(&self, name: &str) -> bool {
         self.get(name)
             .is_ok_and(|volume| !volume.options.is_empty())
     }
 
-    /// Where the content of the volume `name` is.
+    /// Returns the data directory of the volume `name`.
     pub fn mountpoint(&self, name: &str) -> PathBuf {
         self.dir.join(name).join("_data")
     }
@@ -160,7 +159,7 @@ impl Volumes {
         }
     }
 
-    /// All volumes, by name. Those whose record cannot be read are left out.
+    /// Returns all volumes, sorted by name. Skips those whose record cannot be read.
     pub fn list(&self) -> Result<Vec<Volume>, VolumeError> {
         self.list_named(|_| true)
     }
@@ -190,7 +189,7 @@ impl Volumes {
         let not_found = || VolumeError::NotFound {
             name: name.to_owned(),
         };
-        // A name that cannot be is not looked for: it could lead out of the directory.
+        // An invalid name could point outside of the directory.
         check_name(name).map_err(|_| not_found())?;
         let path = self.dir.join(name).join("volume.json");
         let bytes = match fs::read(&path) {
@@ -215,18 +214,18 @@ impl Volumes {
         })
     }
 
-    /// Bytes of the files of the volume `name`, as their lengths say.
+    /// Returns the total size of the files in the volume `name`.
     pub fn size(&self, name: &str) -> Result<u64, VolumeError> {
         let mut open = vec![self.get(name)?.mountpoint];
         let mut bytes = 0;
         while let Some(directory) = open.pop() {
             let entries = match fs::read_dir(&directory) {
-                // A container may take anything away meanwhile.
+                // A container may remove files during the scan.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 other => other.map_err(failed("read", &directory))?,
             };
             for entry in entries.flatten() {
-                // Of a link itself, not of what it points to.
+                // This does not follow symbolic links.
                 match entry.metadata() {
                     Ok(metadata) if metadata.is_dir() => open.push(entry.path()),
                     Ok(metadata) => bytes += metadata.len(),
@@ -237,7 +236,7 @@ impl Volumes {
         Ok(bytes)
     }
 
-    /// The volume `name`, made if there is none; one that exists stays as it is.
+    /// Returns the volume `name`, creating it if needed. An existing volume is not modified.
     pub fn ensure(
         &self,
         name: &str,
@@ -272,7 +271,7 @@ impl Volumes {
         })
     }
 
-    /// Has a volume outlive the container it was made for. One that is gone needs no more.
+    /// Lets a volume outlive its owner. Succeeds if the volume does not exist.
     pub fn disown(&self, name: &str) -> Result<(), VolumeError> {
         let _changing = self.changing();
         let volume = match self.get(name) {
@@ -295,9 +294,9 @@ impl Volumes {
 
     fn make(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
         let (making, place) = (self.dir.join(MAKING).join(name), self.dir.join(name));
-        // A try before this one may have failed half-way.
+        // A previous attempt may have failed halfway.
         remove_tree(&making)?;
-        // Others may pass, as the user a container's program runs as does; only root may look around.
+        // A container's user may traverse the directory, but only root may list it.
         make_dir(&making, 0o701).map_err(failed("create", &making))?;
         let data = making.join("_data");
         make_dir(&data, 0o755).map_err(failed("create", &data))?;
@@ -308,8 +307,8 @@ impl Volumes {
         sync.map_err(failed("sync", &self.dir))
     }
 
-    /// Removes the volume `name`, unless `users` names containers that need it; asked under the lock
-    /// that making volumes takes, so that none comes to be used meanwhile.
+    /// Removes the volume `name`, unless `users` returns containers that use it. `users` is called under the lock that creation
+    /// takes, so no new user can appear in between.
     pub fn remove(
         &self,
         name: &str,
@@ -327,7 +326,7 @@ impl Volumes {
                 remove_mountpoint(&volume.mountpoint)?;
             }
             *number += 1;
-            // Without the name, which may be as long as a file name can be.
+            // A number is used because the name may already have the maximum length.
             let aside = self.dir.join(REMOVING).join(number.to_string());
             let place = self.dir.join(name);
             fs::rename(&place, &aside).map_err(failed("remove", &place))?;
@@ -336,7 +335,7 @@ impl Volumes {
         remove_tree(&aside)
     }
 
-    /// Removes what was made for `owner` alone; gives the names of what went, and goes on after an error.
+    /// Removes the volumes of the selected owners, continuing after errors. Returns the removed names and the errors.
     pub fn remove_owned(
         &self,
         is_owner: impl Fn(&ContainerId) -> bool,
@@ -374,12 +373,12 @@ fn write_record(path: &Path, record: &Record) -> io::Result<()> {
     file.sync_all()
 }
 
-/// 64 hex digits.
+/// Whether `name` consists of 64 hexadecimal digits.
 fn is_anonymous_name(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Docker's rule for names.
+/// Validates a name by Docker's rule.
 pub(crate) fn check_name(name: &str) -> Result<(), VolumeError> {
     if name.len() < 2 {
         return Err(VolumeError::TooShort);
@@ -404,8 +403,7 @@ fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
     fs::DirBuilder::new().mode(mode).create(path)
 }
 
-/// Removes the directory on which a volume's file system was mounted. As long as one is, this fails, and nothing of it is
-/// touched.
+/// Removes a volume's mount point. Fails without touching any data while a file system is mounted there.
 fn remove_mountpoint(path: &Path) -> Result<(), VolumeError> {
     match fs::remove_dir(path) {
         Err(error)

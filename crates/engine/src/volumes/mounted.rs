@@ -1,8 +1,8 @@
-//! Volumes with a file system of their own: mounted before the first container that uses one is made, unmounted after the
-//! last one has ended.
+//! Volumes that have their own file system. It is mounted before the first container that uses it is created, and unmounted after
+//! the last one exits.
 //!
-//! What is mounted is asked of the kernel, and who uses it of the tasks: nothing is counted, so a daemon that takes over from
-//! another one has nothing to learn.
+//! There are no reference counts: the kernel is asked what is mounted, and the caller whether a volume is in use. A new daemon
+//! therefore has no state to recover.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use shoal_types::{
 
 use super::{Volume, Volumes};
 
-/// Why a volume has not what its options say. The options themselves, which may hold a password, are not shown.
+/// A failure to mount a volume. The message omits the options, which may contain a password.
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
     #[error("error while mounting volume '{name}'")]
@@ -48,13 +48,13 @@ pub enum MountError {
     },
 }
 
-/// One volume's, held while it is mounted or unmounted.
+/// A per-volume lock, held while the volume is mounted or unmounted.
 type Alone = Arc<tokio::sync::Mutex<()>>;
 
 pub struct Mounted {
     runtime: Runtime,
     volumes: Arc<Volumes>,
-    /// The volumes that may be mounted.
+    /// Returns the volumes that may be mounted.
     known: Mutex<BTreeMap<String, Alone>>,
 }
 
@@ -67,7 +67,7 @@ impl Mounted {
         }
     }
 
-    /// Sees that a volume has its file system. Who calls it is one of the volume's users already.
+    /// Mounts the volume if needed. The caller must already count as one of its users.
     pub async fn provide(self: &Arc<Self>, volume: Volume) -> Result<(), MountError> {
         let wanted = VolumeMount::of(&volume.options).map_err(|source| MountError::Options {
             name: volume.name.clone(),
@@ -76,7 +76,7 @@ impl Mounted {
         let Some(wanted) = wanted else {
             return Ok(());
         };
-        // Goes on when the task is not wanted any more: a mount that has begun must not be forgotten.
+        // Spawned so that cancelling the caller cannot leave an untracked mount.
         let mounting = tokio::spawn(self.clone().mount(volume, wanted));
         let mounted = mounting.await;
         mounted.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
@@ -105,13 +105,13 @@ impl Mounted {
         if found.map_err(failed)?.contains(&target) {
             return Ok(());
         }
-        // A removal that was cut short has begun with this directory.
+        // An interrupted removal may have deleted this directory.
         if let Err(error) = std::fs::create_dir(&target)
             && error.kind() != io::ErrorKind::AlreadyExists
         {
             return Err(failed(HostMountError::Kernel(error)));
         }
-        // Names are asked for with getaddrinfo(3), which takes its time.
+        // Host names are resolved with getaddrinfo(3), which blocks.
         let resolving = tokio::task::spawn_blocking(move || host_mount(wanted, target, resolve));
         let resolved = resolving.await;
         let resolved =
@@ -124,14 +124,14 @@ impl Mounted {
         self.runtime.mount(wanted).await.map_err(failed)
     }
 
-    /// Learns from the kernel what an earlier daemon has mounted.
+    /// Finds the volumes that a previous daemon mounted.
     pub async fn look(&self) -> Result<(), HostMountError> {
         let dir = &self.volumes.dir;
         for target in self.runtime.mounts_below(dir).await? {
             let below = target.strip_prefix(dir).ok();
             let name = below.and_then(|path| path.components().next());
             let name = name.map(|name| name.as_os_str().to_string_lossy());
-            // Others are somebody else's affair.
+            // Mounts on other volumes were not created by the engine.
             if let Some(name) = name.filter(|name| self.volumes.has_options(name)) {
                 self.alone(&name);
             }
@@ -139,12 +139,12 @@ impl Mounted {
         Ok(())
     }
 
-    /// The volumes that may be mounted.
+    /// Returns the volumes that may be mounted.
     pub fn names(&self) -> Vec<String> {
         self.known().keys().cloned().collect()
     }
 
-    /// Unmounts what was mounted for containers that are gone, and alone for them.
+    /// Unmounts the anonymous volumes of the selected owners.
     pub async fn release_owned(
         &self,
         is_owner: impl Fn(&ContainerId) -> bool,
@@ -158,13 +158,13 @@ impl Mounted {
         Ok(())
     }
 
-    /// Unmounts a volume unless it is used, which is asked again when nobody else can mount it.
+    /// Unmounts a volume unless it is in use. `is_used` is checked again under the volume's lock.
     pub async fn release(
         &self,
         name: &str,
         is_used: impl Fn() -> bool,
     ) -> Result<(), HostMountError> {
-        // Whoever mounts it for a user may take long.
+        // Checked before locking, because a mount in progress may take a long time.
         if !self.volumes.has_options(name) || is_used() {
             return Ok(());
         }
@@ -175,14 +175,14 @@ impl Mounted {
         }
         self.runtime.unmount(self.volumes.mountpoint(name)).await?;
         let mut known = self.known();
-        // Who waits for the lock has it from the map, and will want it found there.
+        // A task that waits for the lock took it from the map, and needs the entry to stay.
         if Arc::strong_count(&alone) <= 2 {
             known.remove(name);
         }
         Ok(())
     }
 
-    /// Whether somebody mounts or unmounts a volume.
+    /// Whether the volume is being mounted or unmounted.
     pub fn is_changing(&self, name: &str) -> bool {
         let alone = self.known().get(name).cloned();
         alone.is_some_and(|alone| alone.try_lock().is_err())
@@ -197,8 +197,8 @@ impl Mounted {
     }
 }
 
-/// What the kernel is to mount. It knows no names: those of servers are replaced by their addresses, as Docker does and as
-/// mount.nfs(8) would. An error comes with the name.
+/// Builds the mount request. The kernel cannot resolve host names, so they are replaced by addresses, as Docker and mount.nfs(8)
+/// do. An error includes the host name.
 fn host_mount(
     wanted: VolumeMount,
     target: PathBuf,
@@ -240,7 +240,7 @@ fn host_mount(
     })
 }
 
-/// An address of a host, one of IPv4 if it has any.
+/// Resolves a host name, preferring IPv4.
 fn resolve(host: &str) -> io::Result<IpAddr> {
     let found: Vec<IpAddr> = (host, 0).to_socket_addrs()?.map(|addr| addr.ip()).collect();
     let of_ipv4 = found.iter().find(|addr| addr.is_ipv4());
@@ -252,7 +252,7 @@ fn resolve(host: &str) -> io::Result<IpAddr> {
 mod tests {
     use super::*;
 
-    /// Source and options of what is mounted.
+    /// Returns the source and options of the resulting mount.
     fn given(kind: &str, device: &str, options: &str) -> (String, String) {
         let wanted = VolumeMount {
             kind: kind.to_owned(),
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn servers_are_given_to_the_kernel_by_address() {
         let cases = [
-            // Docker's ways to say it.
+            // Docker's syntax.
             (
                 ("nfs", ":/export", "addr=nas.example,rw,vers=4.1"),
                 (":/export", "addr=192.0.2.7,rw,vers=4.1"),
@@ -289,7 +289,7 @@ mod tests {
                 ("cifs", "//nas/a", "addr=nas.example"),
                 ("//nas/a", "addr=192.0.2.7"),
             ),
-            // As mount.nfs(8) takes it.
+            // The syntax of mount.nfs(8).
             (
                 ("nfs4", "nas.example:/", ""),
                 ("nas.example:/", "addr=192.0.2.7"),
@@ -302,7 +302,7 @@ mod tests {
                 ("nfs", ":/x", "addr=gone.example"),
                 ("no address of", "gone.example"),
             ),
-            // Whatever else has no server.
+            // Other file systems have no server.
             (("none", "/srv:/x", "bind"), ("/srv:/x", "bind")),
             (
                 ("tmpfs", "tmpfs", "size=1m,addr=nas.example"),

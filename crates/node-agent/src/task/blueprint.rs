@@ -1,4 +1,4 @@
-//! From a task to the container that the engine makes: its templates are filled in.
+//! Translates a task into a blueprint for the engine, expanding its templates.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,7 @@ pub(crate) fn blueprint(
     })
 }
 
-/// As the engine takes it: both together, -1 for no limit of swap, and 0 where nothing is limited.
+/// Returns the combined limit of memory and swap: -1 for unlimited swap, and 0 without a memory limit.
 pub(crate) fn memory_and_swap(spec: &TaskSpec) -> i64 {
     let memory = i64::try_from(spec.limits.memory_bytes).unwrap_or(i64::MAX);
     match spec.swap.bytes {
@@ -71,12 +71,12 @@ pub(crate) fn memory_and_swap(spec: &TaskSpec) -> i64 {
     }
 }
 
-/// The directories that an image keeps apart.
+/// Returns the volume paths that an image declares.
 pub(crate) fn volumes_of(image: Option<&Image>) -> Vec<String> {
     image_config(image).volumes().clone().unwrap_or_default()
 }
 
-/// What events tell of a task's container.
+/// Returns the description of a task's container in events.
 pub(crate) fn subject(
     task: &Task,
     image: Option<&Image>,
@@ -88,7 +88,7 @@ pub(crate) fn subject(
         network.map_or_else(|| id.to_string(), |network| network.name.clone())
     };
     let attachments = task.attachments.iter();
-    // A container whose mounts cannot be said was never made.
+    // If the mounts are invalid, the container was never created.
     let mounts = mounts::mounts(task, &volumes_of(image), node).unwrap_or_default();
     let volume = |mount: shoal_engine::blueprint::MountPoint| match mount.source {
         MountSource::Volume(volume) => Some(VolumeMounted {
@@ -110,7 +110,7 @@ pub(crate) fn subject(
     }
 }
 
-/// Of a task's container: the image's, the service's, and Swarm's own.
+/// Returns the labels of a task's container: the image's, the service's and Swarm's own.
 pub(crate) fn labels(task: &Task, image: Option<&Image>) -> BTreeMap<String, String> {
     let mut labels = image_labels(image);
     labels.extend(task.spec.container.labels.clone());

@@ -1,4 +1,4 @@
-//! Secrets and configs of a task as the files its container gets.
+//! Turns a task's secrets and configs into files for its container.
 
 use std::path::Path;
 
@@ -38,7 +38,7 @@ pub(crate) enum FilesError {
     },
 }
 
-/// The files of `task`, with their content from `set`; templates are filled in.
+/// Returns the files of `task`, with their contents from `set` and their templates expanded.
 pub(crate) fn files(
     task: &Task,
     set: &Assignments,
@@ -46,7 +46,7 @@ pub(crate) fn files(
 ) -> Result<Vec<ContainerFile>, FilesError> {
     let spec = &task.spec.container;
     let mut files = Vec::with_capacity(spec.secrets.len() + spec.configs.len());
-    // Kind, name, target as the service has it, and whether it is a template.
+    // For each file: its kind, name and target in the service spec, and whether it is a template.
     let mut origins = Vec::with_capacity(files.capacity());
     for reference in &spec.secrets {
         let found = set.secrets.iter().find(|secret| secret.id == reference.id);
@@ -62,7 +62,7 @@ pub(crate) fn files(
         let templated = found.is_some_and(|config| config.body.templated);
         origins.push(("config", &reference.name, &reference.target, templated));
     }
-    // A template sees the others as they were made, not as they are filled in.
+    // A template sees the unexpanded contents of other templates.
     let mut filled = Vec::new();
     for (at, (kind, name, _, _)) in origins.iter().enumerate().filter(|(_, origin)| origin.3) {
         let other = |kind: &str, target: &str| {
@@ -84,7 +84,7 @@ pub(crate) fn files(
     Ok(files)
 }
 
-/// Where the file of a reference appears; `base` is that of relative targets.
+/// Returns the path of a file in the container. A relative target is resolved against `base`.
 fn target(target: &str, base: &str) -> String {
     let target = Path::new("/").join(base).join(target);
     path_clean::clean(target).to_string_lossy().into_owned()
@@ -109,7 +109,7 @@ fn file<Id: ToString>(
 ) -> Result<ContainerFile, FilesError> {
     let owner = |what, value: &str| match value {
         "" => Ok(0),
-        // The largest number is no id (chown(2)).
+        // The largest value is not a valid id (chown(2)).
         number => number
             .parse()
             .ok()

@@ -1,5 +1,4 @@
-//! A task's mounts as its node makes them: templates filled in, volumes of the image added, outer before
-//! inner.
+//! Resolves a task's mounts: expands templates, adds the image's volumes, and sorts outer mounts before inner ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -87,7 +86,7 @@ pub(crate) fn mounts(
     Ok(mounts)
 }
 
-/// Lets anonymous volumes of the containers that `is_removed` selects outlive them, if a user's container mounts them too
+/// Keeps the anonymous volumes of the containers that `is_removed` selects, if a standalone container mounts them too
 /// (`--volumes-from`).
 pub(crate) fn keep_borrowed(
     engine: &Engine,
@@ -108,7 +107,7 @@ pub(crate) fn keep_borrowed(
     Ok(())
 }
 
-/// Without a slash at the end, so that paths can be compared.
+/// Removes a trailing slash, so that paths can be compared.
 fn normal(path: &Path) -> PathBuf {
     path.components().collect()
 }
@@ -129,7 +128,7 @@ fn volume(task: &Task, target: &Path, name: String) -> VolumeUse {
     }
 }
 
-/// 64 hex digits, as Docker's; derived, so that a task always finds its own again.
+/// Returns 64 hexadecimal digits, as Docker does. The name is derived from the task and target, so that it never changes.
 fn anonymous_name(task: &TaskId, target: &Path) -> String {
     let mut digest = Sha256::new();
     digest.update(b"shoal volume ");

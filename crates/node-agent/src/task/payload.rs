@@ -1,12 +1,12 @@
-//! Secrets and configs that are templates. Beside what `shoal_types::template` knows, they have the functions `env`, `secret`
-//! and `config`.
+//! Expands templated secrets and configs. In addition to the fields of `shoal_types::template`, they can use the functions `env`,
+//! `secret` and `config`.
 
 use shoal_types::{
     object::{NodeDescription, Task},
     template::{fill, value},
 };
 
-/// What is wrong with the template that a secret or config is. Its text stays untold.
+/// An error in a templated secret or config.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PayloadError {
     #[error(
@@ -23,8 +23,7 @@ pub(crate) enum PayloadError {
     Encoding,
 }
 
-/// The data of a secret or config that is a template. `file` gives the data of the task's secret or config, as the first
-/// argument says, that has a target.
+/// Expands a templated secret or config. `file` looks up the data of the task's other secrets and configs, by kind and target.
 pub(crate) fn expand_payload<'a>(
     data: &[u8],
     task: &Task,
@@ -58,7 +57,7 @@ pub(crate) fn expand_payload<'a>(
     filled.map(String::into_bytes)
 }
 
-/// A variable as the service's spec has it; empty when it has none, as in SwarmKit.
+/// Returns an environment variable from the service spec, or an empty string if it is unset, as in SwarmKit.
 fn variable(task: &Task, name: &str) -> String {
     let variables = task.spec.container.env.iter();
     let mut named = variables.filter_map(|variable| variable.split_once('='));
@@ -66,14 +65,14 @@ fn variable(task: &Task, name: &str) -> String {
     found.map_or_else(String::new, |(_, value)| value.to_owned())
 }
 
-/// A string as Go writes it: between quotes with escapes, or between back quotes as it is.
+/// Parses a Go string literal, either quoted with escapes or raw in backquotes.
 fn literal(text: &str) -> Option<String> {
     let raw = text
         .strip_prefix('`')
         .and_then(|rest| rest.strip_suffix('`'));
     match raw {
         Some(raw) => Some(raw.to_owned()),
-        // Of Go's escapes these are the ones that occur.
+        // JSON covers the escapes that occur in practice.
         None => serde_json::from_str(text).ok(),
     }
 }

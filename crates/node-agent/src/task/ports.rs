@@ -1,4 +1,4 @@
-//! Ports of the node that lead to one task: those published in host mode.
+//! The ports that a task publishes in host mode.
 
 use shoal_engine::blueprint::PortBinding;
 use shoal_types::{
@@ -6,7 +6,7 @@ use shoal_types::{
     spec::{PortConfig, PublishMode},
 };
 
-/// The ports that the task asks for in host mode. On the host's own network it has them anyway.
+/// Returns the task's host-mode ports. A task on the host network needs none.
 pub(crate) fn wanted(task: &Task) -> impl Iterator<Item = &PortConfig> {
     let ports = task.endpoint.ports.iter();
     ports.filter(|port| port.mode == PublishMode::Host && !task.spec.host_network)
@@ -22,7 +22,7 @@ pub(crate) fn binding(port: &PortConfig) -> PortBinding {
     }
 }
 
-/// The same ports with the numbers that were taken for them.
+/// Fills in the host port numbers that were reserved.
 pub(crate) fn numbered(mut ports: Vec<PortConfig>, taken: &[PortBinding]) -> Vec<PortConfig> {
     for (port, taken) in ports.iter_mut().zip(taken) {
         port.published = taken.published;

@@ -1,10 +1,11 @@
-//! What a task's container is told of the things of the node that it got.
+//! Exposes a task's generic resources to its container as environment variables.
 
 use std::collections::BTreeMap;
 
 use shoal_types::spec::GenericResource;
 
-/// A variable for each kind, `DOCKER_RESOURCE_GPU=a,b` or `DOCKER_RESOURCE_SSD=3` (SwarmKit `genericresource.EnvFormat`).
+/// Returns one variable per kind, such as `DOCKER_RESOURCE_GPU=a,b` or `DOCKER_RESOURCE_SSD=3` (SwarmKit
+/// `genericresource.EnvFormat`).
 pub(crate) fn resource_variables(assigned: &[GenericResource]) -> BTreeMap<String, String> {
     let mut variables: BTreeMap<String, String> = BTreeMap::new();
     for resource in assigned {

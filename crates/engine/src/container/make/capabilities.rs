@@ -1,4 +1,4 @@
-//! Capabilities by name, as users add and drop them.
+//! Resolves the capabilities that users add and drop by name.
 
 use std::collections::HashSet;
 
@@ -41,13 +41,13 @@ fn capability(name: &str) -> Result<Capability, SpecError> {
         })
 }
 
-/// Whether a mask, as the kernel writes it, has the capability.
+/// Whether a kernel capability mask contains the capability.
 pub(super) fn is_in(capability: Capability, mask: u64) -> bool {
     let number = all_capabilities().position(|known| known == capability);
     number.is_some_and(|number| mask & (1 << number) != 0)
 }
 
-/// The capabilities that this process can give (proc(5), `CapBnd`); `None`: not known.
+/// Returns this process's bounding set (`CapBnd` in proc(5)), or `None` if it cannot be read.
 pub(crate) fn given() -> Option<u64> {
     static GIVEN: std::sync::OnceLock<Option<u64>> = std::sync::OnceLock::new();
     *GIVEN.get_or_init(|| {

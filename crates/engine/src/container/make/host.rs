@@ -1,4 +1,4 @@
-//! What a container shares with the host or another container, and may do with the host's devices.
+//! Namespaces that a container shares with the host or another container, and its access to host devices.
 
 use std::{
     fs, io,
@@ -78,11 +78,11 @@ pub(super) fn apply(oci: &mut Spec, blueprint: &Blueprint, joins: &Joins) -> Res
 
 fn share(oci: &mut Spec, host: &HostOptions, joins: &Joins) {
     if host.uts != Share::Own {
-        // The name is the other's.
+        // The hostname belongs to the shared UTS namespace.
         oci.set_hostname(None).set_domainname(None);
     }
     if host.ipc != Share::Own {
-        // Shared memory goes with the namespace.
+        // `/dev/shm` is shared together with the IPC namespace.
         let whose = joins
             .ipc
             .map_or_else(|| SHM.to_owned(), |pid| format!("/proc/{pid}/root{SHM}"));
@@ -116,14 +116,14 @@ fn share(oci: &mut Spec, host: &HostOptions, joins: &Joins) {
     }
 }
 
-/// Has the container in the host's namespace of this kind.
+/// Runs the container in the host's namespace of this kind.
 pub(super) fn leave_out(linux: &mut Linux, kind: LinuxNamespaceType) {
     if let Some(namespaces) = linux.namespaces_mut() {
         namespaces.retain(|namespace| namespace.typ() != kind);
     }
 }
 
-/// Has the container in the namespace that a process is in.
+/// Runs the container in the namespace of another process.
 pub(super) fn join(linux: &mut Linux, kind: LinuxNamespaceType, name: &str, process: u32) {
     leave_out(linux, kind);
     let namespace = LinuxNamespaceBuilder::default()
@@ -211,7 +211,7 @@ pub(in crate::container) fn rule(
     rule.build().expect("the other fields are optional")
 }
 
-/// The device of a mapping, or all of a directory.
+/// Returns the mapped device, or all devices below the mapped directory.
 fn mapped(mapping: &DeviceMapping) -> Result<Vec<LinuxDevice>, SpecError> {
     let failed = |reason: String| SpecError::Device {
         path: mapping.on_host.display().to_string(),
@@ -228,7 +228,7 @@ fn mapped(mapping: &DeviceMapping) -> Result<Vec<LinuxDevice>, SpecError> {
     Ok(vec![device])
 }
 
-/// Those of the host that a privileged container has: all but terminals and what every container has of its own.
+/// Returns the host devices for a privileged container: all except terminals and those that every container has.
 fn all_devices() -> Vec<LinuxDevice> {
     let own = ["pts", "shm", "fd", "mqueue", "console", "core"];
     let mut devices = Vec::new();
@@ -238,7 +238,7 @@ fn all_devices() -> Vec<LinuxDevice> {
             continue;
         }
         if path.is_dir() {
-            // One that goes meanwhile is not missed.
+            // A device that disappears during the scan is skipped.
             devices.extend(below(&path, &path).unwrap_or_default());
         } else if let Ok(Some(device)) = device(&path, &path) {
             devices.push(device);
@@ -265,7 +265,7 @@ fn below(directory: &Path, target: &Path) -> io::Result<Vec<LinuxDevice>> {
     Ok(devices)
 }
 
-/// `None`: it is something else.
+/// Returns `None` if `path` is not a device node.
 pub(in crate::container) fn device(path: &Path, target: &Path) -> io::Result<Option<LinuxDevice>> {
     let found = fs::metadata(path)?;
     let kind = match found.file_type() {
@@ -344,7 +344,7 @@ pub(super) fn set_limits(linux: &mut Linux, limits: &HostLimits) -> Result<(), S
     Ok(())
 }
 
-/// The numbers of a device that a limit is for.
+/// Returns the major and minor numbers of the device that a limit applies to.
 fn limited(path: &Path) -> Result<(i64, i64), SpecError> {
     let found = fs::metadata(path).map_err(|error| SpecError::Device {
         path: path.display().to_string(),

@@ -1,4 +1,4 @@
-//! From a blueprint and its image to the container the runtime makes: translation, with Docker's defaults.
+//! Translates a blueprint and its image into the runtime's create request, with Docker's defaults.
 
 pub(crate) mod capabilities;
 pub(super) mod host;
@@ -40,13 +40,13 @@ use crate::{
     volumes::Volumes,
 };
 
-/// In a network of its own every user may listen on any port, and ping (moby `daemon/oci_linux.go`).
+/// In a private network namespace, any user may bind any port and send pings (moby `daemon/oci_linux.go`).
 const SYSCTLS: [(&str, &str); 2] = [
     ("net.ipv4.ip_unprivileged_port_start", "0"),
     ("net.ipv4.ping_group_range", "0 2147483647"),
 ];
 
-/// What an image contributes.
+/// The settings that come from the image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ImageDefaults {
     pub entrypoint: Vec<String>,
@@ -73,55 +73,55 @@ impl ImageDefaults {
     }
 }
 
-/// What the node contributes.
+/// The settings that come from the node.
 #[derive(Debug, Clone, Default)]
 pub struct Surroundings {
     pub hostname: String,
     /// `search` line of the node's resolv.conf.
     pub search: Vec<String>,
-    /// Of containers that do not say otherwise.
+    /// The default log driver.
     pub log: LogDriver,
-    /// Read for containers in the node's own network only.
+    /// Read only for containers on the host network.
     pub files: NodeFiles,
-    /// Those that the node can give, as a mask; `None`: all.
+    /// The mask of capabilities that the node can grant; `None` means all.
     pub capabilities: Option<u64>,
-    /// The `AppArmor` profile of the container; `None`: this node knows none.
+    /// The container's `AppArmor` profile, or `None` if the node has no `AppArmor`.
     pub apparmor: Option<String>,
-    /// The program that makes the container in place of the engine.
+    /// The OCI runtime to use instead of the built-in one.
     pub runtime: Option<PathBuf>,
     pub defaults: Arc<Defaults>,
 }
 
-/// Where the container is put.
+/// The settings that are resolved for each run.
 #[derive(Debug, Clone, Default)]
 pub struct RunContext {
-    /// In its networks, in their order.
+    /// The container's addresses, in the order of its networks.
     pub addresses: Vec<IpAddr>,
-    /// Leads from the container to the host: what `host-gateway` stands for.
+    /// The address that `host-gateway` resolves to.
     pub gateway: Option<Ipv4Addr>,
     pub joins: Joins,
-    /// `KEY=value` of what it is linked to; the container's own come first.
+    /// The `KEY=value` variables of linked containers. The container's own variables take precedence.
     pub variables: Vec<String>,
 }
 
-/// First processes of the containers whose namespaces it shares.
+/// The first processes of the containers whose namespaces are joined.
 #[derive(Debug, Clone, Default)]
 pub struct Joins {
     pub pid: Option<u32>,
     pub ipc: Option<u32>,
     pub uts: Option<u32>,
-    /// With the names that go with the network.
+    /// Includes the `/etc` files of the namespace's owner.
     pub network: Option<(u32, EtcFiles)>,
 }
 
-/// The blueprint asks for something that can't be translated; the text says what, and what to do.
+/// An invalid or unsupported setting in a blueprint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     #[error("no command specified: the image has neither an entrypoint nor a cmd")]
     NoCommand,
     #[error("unknown capability {name:?}: see capabilities(7) for the names")]
     Capability { name: String },
-    /// Docker's words.
+    /// Docker's message.
     #[error("invalid signal: {name}")]
     StopSignal { name: String },
     #[error("unknown ulimit {name:?}: see getrlimit(2) for the names")]
@@ -135,7 +135,7 @@ pub enum SpecError {
     Log(#[from] LogDriverError),
     #[error("custom seccomp profile: {reason}")]
     Seccomp { reason: String },
-    /// Docker's words.
+    /// Docker's message.
     #[error("error gathering device information while adding custom device \"{path}\": {reason}")]
     Device { path: String, reason: String },
     #[error("failed to join the network namespace: No such container: {name}")]
@@ -179,7 +179,7 @@ fn check_joins(blueprint: &Blueprint) -> Result<(), SpecError> {
     }
 }
 
-/// The container of a blueprint.
+/// Builds the runtime's create request for a blueprint.
 pub fn request(
     blueprint: &Blueprint,
     image: &ImageDefaults,
@@ -274,7 +274,7 @@ pub fn resources_of(blueprint: &Blueprint) -> Result<LinuxResources, SpecError> 
     Ok(resources)
 }
 
-/// What the container calls its host, which is itself unless it shares the node's network.
+/// Returns the container's hostname. The default is its short id, or the node's hostname on the host network.
 pub fn hostname(blueprint: &Blueprint, node: &str) -> String {
     let own = &blueprint.spec.hostname;
     match blueprint.network {
@@ -284,7 +284,7 @@ pub fn hostname(blueprint: &Blueprint, node: &str) -> String {
     }
 }
 
-/// The files of `/etc` that containers which share this one's network have, too.
+/// Returns the container's `/etc` files, for containers that share its network namespace.
 pub fn etc_of(blueprint: &Blueprint, place: &RunContext, around: &Surroundings) -> EtcFiles {
     let hostname = hostname(blueprint, &around.hostname);
     names::etc(
@@ -345,7 +345,7 @@ fn seccomp(
     })
 }
 
-/// What another runtime does itself: it takes the system calls by name, and notes that are meant for it.
+/// Prepares the spec for another OCI runtime, which takes the seccomp profile by system call name, and the annotations.
 fn for_another(
     oci: &mut Spec,
     blueprint: &Blueprint,
@@ -391,7 +391,7 @@ fn log_config(driver: Option<&LogDriver>, own: &LogDriver) -> Result<LogConfig, 
     })
 }
 
-/// The capabilities a container has that asks for none.
+/// Returns the default capabilities of a container.
 fn default_capabilities(oci: &Spec) -> std::collections::HashSet<Capability> {
     let process = oci.process().as_ref();
     let sets = process.and_then(|process| process.capabilities().clone());

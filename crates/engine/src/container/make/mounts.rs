@@ -1,4 +1,4 @@
-//! Mounts as the OCI spec has them.
+//! Translates mounts into the OCI spec.
 
 use std::path::Path;
 
@@ -77,7 +77,7 @@ pub(super) fn add_mount(
             if tmpfs.size_bytes > 0 {
                 options.push(format!("size={}", tmpfs.size_bytes));
             }
-            // The last word counts.
+            // Later options override earlier ones.
             options.extend(tmpfs.options.iter().cloned());
             MountBuilder::default()
                 .typ("tmpfs")

@@ -1,4 +1,4 @@
-//! The files by which a container finds names, its own among them.
+//! Generates a container's `/etc/hostname`, `/etc/hosts` and `/etc/resolv.conf`.
 
 use std::{
     fmt::Write,
@@ -12,10 +12,10 @@ use shoal_types::spec::DnsConfig;
 use super::Surroundings;
 use crate::blueprint::{Blueprint, NetworkMode};
 
-/// The server every container asks for names; `network` answers there.
+/// The embedded DNS server, which the `network` crate runs.
 const DNS_SERVER: &str = "127.0.0.11";
 
-/// How the node itself finds names.
+/// The node's own name resolution files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeFiles {
     pub hosts: String,
@@ -23,7 +23,7 @@ pub struct NodeFiles {
 }
 
 impl NodeFiles {
-    /// A file that is not there is as good as an empty one (resolver(5)).
+    /// A missing file counts as empty (resolver(5)).
     pub fn read() -> io::Result<Self> {
         let read = |path: &str| match fs::read(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -36,7 +36,7 @@ impl NodeFiles {
     }
 }
 
-/// The container's own files of `/etc`.
+/// Generates the container's `/etc` files.
 pub(super) fn etc(
     blueprint: &Blueprint,
     hostname: &str,
@@ -66,7 +66,7 @@ pub(super) fn etc(
     }
 }
 
-/// What stands behind the container's own addresses in its hosts file: the full name, then its first part.
+/// Returns the names for the container's own addresses in its hosts file: the full name, then its first label.
 pub(crate) fn own_names(blueprint: &Blueprint, hostname: &str) -> String {
     let full = match blueprint.host.domainname.as_str() {
         "" => hostname.to_owned(),
@@ -78,7 +78,7 @@ pub(crate) fn own_names(blueprint: &Blueprint, hostname: &str) -> String {
     }
 }
 
-/// A line with the gateway's address where it says `host-gateway`; `None` where no way leads to the host.
+/// Replaces `host-gateway` in a hosts line with the gateway's address. Returns `None` if there is no route to the host.
 fn resolved(line: &str, gateway: Option<Ipv4Addr>) -> Option<String> {
     match line.strip_prefix("host-gateway ") {
         Some(names) => gateway.map(|gateway| format!("{gateway} {names}")),
@@ -86,7 +86,7 @@ fn resolved(line: &str, gateway: Option<Ipv4Addr>) -> Option<String> {
     }
 }
 
-/// `/etc/hosts` as Docker writes it.
+/// Generates `/etc/hosts` in Docker's format.
 fn hosts(hostname: &str, addresses: &[IpAddr], extra: &[String]) -> String {
     let mut text = "127.0.0.1\tlocalhost\n\
                     ::1\tlocalhost ip6-localhost ip6-loopback\n\
@@ -104,7 +104,7 @@ fn hosts(hostname: &str, addresses: &[IpAddr], extra: &[String]) -> String {
     text
 }
 
-/// The node's own file, with what the container says in the place of what the node has.
+/// Returns the node's `resolv.conf` with the container's DNS settings applied.
 fn nodes_resolv_conf(dns: &DnsConfig, node: &str) -> String {
     let search = dns.search.iter().filter(|domain| *domain != ".");
     let search: Vec<&str> = search.map(String::as_str).collect();
@@ -128,7 +128,7 @@ fn nodes_resolv_conf(dns: &DnsConfig, node: &str) -> String {
     text
 }
 
-/// The embedded server asks the container's own nameservers, so the file always names the former.
+/// The file always names the embedded server, which forwards to the container's name servers.
 fn resolv_conf(dns: &DnsConfig, node_search: &[String]) -> String {
     let search = if dns.search.is_empty() {
         node_search

@@ -1,4 +1,4 @@
-//! The program of a container, and what it may do.
+//! Translates a container's command, environment, capabilities and resource limits into the OCI spec.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ pub(super) fn set_process(
     let mut wanted = wanted_capabilities(blueprint)?;
     let names = &spec.cap_add;
     if blueprint.host.privileged || names.iter().any(|name| name.eq_ignore_ascii_case("all")) {
-        // All that there are: the node itself may not have some.
+        // The node itself may lack some capabilities.
         let given = around.capabilities;
         wanted.retain(|capability| given.is_none_or(|given| is_in(*capability, given)));
     }
@@ -66,7 +66,7 @@ pub(super) fn set_process(
     Ok(wanted)
 }
 
-/// The image's variables under the container's own.
+/// Merges the image's environment with the container's, which takes precedence.
 fn environment(
     blueprint: &Blueprint,
     image: &ImageDefaults,
@@ -84,7 +84,7 @@ fn environment(
         let (key, value) = variable.split_once('=').unwrap_or((variable, ""));
         env.insert(key.to_owned(), value.to_owned());
     }
-    // Only images that ask for them, as `shoal/hello` does, get variables that Docker's containers do not have.
+    // Variables that Docker does not set are added only if the image asks for them, as `shoal/hello` does.
     let own = [
         ("SHOAL_TASK_NAME", blueprint.name.as_str()),
         ("SHOAL_NODE_HOSTNAME", node),
@@ -98,7 +98,7 @@ fn environment(
             Some((key, value)) => {
                 env.insert(key.to_owned(), value.to_owned());
             }
-            // Docker: a name alone takes the variable of the image away.
+            // As in Docker, a name without a value removes the image's variable.
             None => {
                 env.remove(variable);
             }
@@ -163,7 +163,7 @@ fn rlimit(ulimit: &Ulimit) -> Result<PosixRlimit, SpecError> {
     };
     let name = format!("\"RLIMIT_{}\"", ulimit.name.to_ascii_uppercase());
     let kind = serde_json::from_str(&name).map_err(|_| unknown())?;
-    // -1 is "no limit", which the kernel writes as the largest number.
+    // -1 means unlimited, which the kernel represents as the largest number.
     let value = |limit: i64| u64::try_from(limit).unwrap_or(u64::MAX);
     PosixRlimitBuilder::default()
         .typ::<oci_spec::runtime::PosixRlimitType>(kind)

@@ -1,11 +1,11 @@
-//! What a container may use of the node.
+//! Translates resource limits and reservations into the OCI spec.
 
 use oci_spec::runtime::{
     LinuxCpuBuilder, LinuxMemoryBuilder, LinuxPidsBuilder, LinuxResources, Spec,
 };
 use shoal_types::spec::Resources;
 
-/// Scheduling period of processor limits, Docker's and the kernel's default.
+/// The scheduling period for CPU limits. This is the default of both Docker and the kernel.
 const CPU_PERIOD_US: u64 = 100_000;
 
 pub(super) fn set_resources(oci: &mut Spec, limits: &Resources, reservations: &Resources) {

@@ -1,4 +1,4 @@
-//! Numbers the paths of a bundle. A context may have millions, so a path takes about 24 bytes beside its last name.
+//! Interns the paths of a bundle. A build context may have millions, so each takes only about 24 bytes plus its base name.
 
 use std::hash::BuildHasher as _;
 
@@ -11,7 +11,7 @@ pub(super) type PathId = u32;
 pub(super) const ROOT: PathId = 0;
 
 pub(super) struct Paths {
-    /// The last names of all paths, one after the other.
+    /// The base names of all paths, concatenated.
     names: Vec<u8>,
     entries: Vec<Entry>,
     /// A hash table with linear probing, by parent and name. Its length is a power of two, and it is never more than half full.
@@ -38,7 +38,7 @@ impl Paths {
         }
     }
 
-    /// The last name of a path other than the root.
+    /// Returns the base name of a path other than the root.
     pub(super) fn name(&self, id: PathId) -> &[u8] {
         let end = |id: PathId| self.entries[id as usize].name_end as usize;
         &self.names[end(id - 1)..end(id)]
@@ -65,7 +65,7 @@ impl Paths {
         Some(self.slots[self.slot(parent, name)]).filter(|id| *id != ROOT)
     }
 
-    /// The entries of a directory, from the last that was added.
+    /// Returns the entries of a directory, newest first.
     pub(super) fn children(&self, parent: PathId) -> impl Iterator<Item = PathId> {
         let last = self.entries[parent as usize].last_child;
         std::iter::successors(Some(last), |id| {

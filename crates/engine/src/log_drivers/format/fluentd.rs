@@ -1,4 +1,4 @@
-//! Fluentd's forward protocol, version 1: all lines in one message of `MessagePack`.
+//! Fluentd's forward protocol, version 1: each batch is one `MessagePack` message.
 
 use rmp::encode::{
     write_array_len, write_ext_meta, write_map_len, write_sint, write_str, write_uint,
@@ -8,7 +8,7 @@ use shoal_runtime::{LogLine, Stream};
 use super::{Load, is_partial, text};
 use crate::log_drivers::origin::Origin;
 
-/// A time to the nanosecond, among the protocol's own types.
+/// The protocol's extension type for timestamps with nanoseconds.
 const EVENT_TIME: i8 = 0;
 
 pub(super) fn load(origin: &Origin, precise: bool, acknowledged: bool, lines: &[LogLine]) -> Load {
@@ -38,7 +38,7 @@ fn write(
         let seconds = line.at.as_second();
         if precise {
             write_ext_meta(into, 8, EVENT_TIME)?;
-            // It has room for the years up to 2106.
+            // 32 bits last until the year 2106.
             let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
             let nanos = u32::try_from(line.at.subsec_nanosecond()).unwrap_or(0);
             into.extend(seconds.to_be_bytes());
@@ -110,7 +110,7 @@ mod tests {
         // [tag, [[time, {…}], [time, {…}]]]
         assert_eq!(message[..2], [0x92, 0xac]);
         assert_eq!(&message[2..14], b"0123456789ab");
-        // Fixed places: an array of two, one of two, a 32-bit number, a map of four.
+        // At fixed offsets: two arrays of two elements, a 32-bit number and a map of four entries.
         assert_eq!(message[14..17], [0x92, 0x92, 0xce]);
         let seconds = u32::from_be_bytes(message[17..21].try_into().unwrap());
         assert_eq!(seconds, 1_770_091_506);

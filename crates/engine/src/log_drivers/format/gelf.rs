@@ -1,4 +1,4 @@
-//! GELF 1.1, Graylog's format: JSON, packed and cut for datagrams.
+//! GELF 1.1, Graylog's format: JSON that is compressed and chunked for UDP.
 
 use std::io::Write as _;
 
@@ -13,7 +13,7 @@ use shoal_types::spec::Packing;
 use super::{severity, text};
 use crate::log_drivers::origin::Origin;
 
-/// What fits into one packet on any way.
+/// A chunk size that fits the MTU of any common path.
 const CHUNK: usize = 1420;
 const HEADER: usize = 12;
 const MARK: [u8; 2] = [0x1e, 0x0f];
@@ -72,8 +72,8 @@ pub(super) fn packed(message: &[u8], packing: Packing) -> Vec<u8> {
     packed.expect("writing to a Vec cannot fail")
 }
 
-/// A message that is too long for one packet goes in several, with a header each; one that is too long for these has its end
-/// cut off, which only concerns what cannot be packed.
+/// Splits a message into chunks, each with a header. A message that needs too many chunks is truncated, which happens only if it
+/// is incompressible.
 pub(super) fn chunks(message: &[u8]) -> Vec<Vec<u8>> {
     if message.len() <= CHUNK {
         return vec![message.to_vec()];

@@ -1,4 +1,4 @@
-//! Entries of the journal, as systemd's native protocol has them.
+//! Encodes journal entries in systemd's native protocol.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub(super) fn entry(origin: &Origin, line: &LogLine) -> Vec<u8> {
     }
     let mut entry = Vec::new();
     for (name, value) in fields {
-        // With their lengths, so that values may hold anything.
+        // Values are length-prefixed, so they may contain any bytes.
         entry.extend(name.as_bytes());
         entry.push(b'\n');
         entry.extend((value.len() as u64).to_le_bytes());
@@ -40,7 +40,7 @@ pub(super) fn entry(origin: &Origin, line: &LogLine) -> Vec<u8> {
     entry
 }
 
-/// Capitals, digits and underscores, of which the first is none; `None`: nothing is left.
+/// Converts a key to capitals, digits and underscores, with no leading underscore. Returns `None` if nothing is left.
 fn field_name(key: &str) -> Option<String> {
     let name = key.to_ascii_uppercase();
     let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");

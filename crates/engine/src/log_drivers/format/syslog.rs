@@ -1,4 +1,4 @@
-//! Syslog: RFC 3164 and RFC 5424, and as syslog(3) writes to the local socket.
+//! The syslog formats: RFC 3164, RFC 5424, and that of syslog(3) for the local socket.
 
 use jiff::tz::TimeZone;
 use shoal_runtime::LogLine;
@@ -11,7 +11,7 @@ pub(super) struct Writer<'a> {
     pub(super) hostname: &'a str,
     pub(super) facility: u8,
     pub(super) format: SyslogFormat,
-    /// Each message says first how long it is (RFC 5425).
+    /// Each message is prefixed with its length (RFC 5425).
     pub(super) is_counted: bool,
 }
 
@@ -72,7 +72,7 @@ mod tests {
             String::from_utf8(writer.line(&origin(), &line)).unwrap()
         };
         let pid = std::process::id();
-        // The day and the hour are those of the place where the test runs.
+        // The day and hour depend on the local time zone.
         let local = write(SyslogFormat::Local, false);
         assert!(local.starts_with("<27>Feb  "), "{local}");
         let end = format!(":06 0123456789ab[{pid}]: went wrong\n");

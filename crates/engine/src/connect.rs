@@ -89,15 +89,14 @@ impl Engine {
                 desired.request["NetworkingConfig"]["EndpointsConfig"][name] = asked;
             }
         });
-        changed.await.map_err(EngineError::Failed)?;
+        changed.await?;
         let has_joined =
             |observed: &Observed| observed.run.places.iter().any(|place| is_in(place, &id));
         let joined = settled(&entry, has_joined).await;
-        if let Err(trouble) = joined {
+        if joined.is_err() {
             self.leave(&entry, &id).await?;
-            return Err(EngineError::Failed(trouble));
         }
-        Ok(())
+        joined
     }
 
     /// Removes the link `alias`. It takes effect at the container's next start.
@@ -114,7 +113,7 @@ impl Engine {
                 links.retain(|link| !link.as_str().is_some_and(is_it));
             }
         });
-        changed.await.map_err(EngineError::Failed)?;
+        changed.await?;
         Ok(())
     }
 
@@ -139,7 +138,7 @@ impl Engine {
         self.leave(&entry, &membership.network).await?;
         let has_left =
             |observed: &Observed| !observed.run.places.iter().any(|place| is_in(place, id));
-        settled(&entry, has_left).await.map_err(EngineError::Failed)
+        settled(&entry, has_left).await
     }
 
     /// Disconnects a container from the network `none`, so that it can be connected to others.
@@ -152,7 +151,7 @@ impl Engine {
         let changed = self.inner.change(&entry, |desired| {
             desired.blueprint.network = NetworkMode::Own
         });
-        changed.await.map(drop).map_err(EngineError::Failed)
+        changed.await.map(drop)
     }
 
     async fn leave(&self, entry: &Arc<Entry>, network: &str) -> Result<(), EngineError> {
@@ -162,7 +161,7 @@ impl Engine {
                 .networks
                 .retain(|membership| membership.network != network);
         });
-        changed.await.map_err(EngineError::Failed)?;
+        changed.await?;
         Ok(())
     }
 }
@@ -172,7 +171,7 @@ fn is_in(place: &Attachment, network: &str) -> bool {
 }
 
 /// Waits until the condition holds, the container stops, or its worker reports an error.
-async fn settled(entry: &Entry, is_so: impl Fn(&Observed) -> bool) -> Result<(), String> {
+async fn settled(entry: &Entry, is_so: impl Fn(&Observed) -> bool) -> Result<(), EngineError> {
     let mut observed = entry.observed.subscribe();
     // An error from before this request does not count.
     let before = entry.observed().trouble.clone();
@@ -182,7 +181,9 @@ async fn settled(entry: &Entry, is_so: impl Fn(&Observed) -> bool) -> Result<(),
             || !observed.trouble.is_empty() && observed.trouble != before
     };
     match observed.wait_for(is_over).await {
-        Ok(observed) if observed.pid != 0 && !is_so(&observed) => Err(observed.trouble.clone()),
+        Ok(observed) if observed.pid != 0 && !is_so(&observed) => {
+            Err(EngineError::Failed(observed.trouble.clone()))
+        }
         _ => Ok(()),
     }
 }

@@ -28,6 +28,7 @@ use crate::{
     },
     error_chain, names,
     network::{NetworkError, Scope},
+    spawn::blocking,
     standalone::{Desired, Goal, GoalState, Lookup, Membership, RestartPolicy, Run, entry::Entry},
     volumes::VolumeError,
 };
@@ -208,8 +209,7 @@ impl Engine {
             drop(reserved);
             made.map(|_| id)
         };
-        let made = tokio::task::spawn_blocking(make).await;
-        let id = made.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
+        let id = blocking(make).await?;
         if let Err(error) = self.fill_volumes(id, &image).await {
             // The start tries again and reports the error.
             tracing::warn!(container.id = %id, %error, "failed to fill volumes from the image");

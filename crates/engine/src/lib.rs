@@ -34,6 +34,7 @@ mod owner;
 mod row;
 mod shared;
 mod snapshot;
+mod spawn;
 pub mod standalone;
 mod streams;
 mod table;
@@ -43,14 +44,6 @@ mod volume_commands;
 pub mod volumes;
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
-
-use parking_lot::{Mutex, MutexGuard, RwLock};
-use shoal_image::ImageStore;
-use shoal_network::Datapath;
-use shoal_runtime::Runtime;
-use shoal_types::{ContainerId, spec::LogDriver};
-use tokio::{sync::Notify, task::JoinSet};
-use tracing::warn;
 
 pub use self::log_drivers::{Forwarding, LogSource};
 pub use self::{
@@ -91,6 +84,13 @@ use self::{
     table::Table,
     volumes::{Mounted, Volumes},
 };
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use shoal_image::ImageStore;
+use shoal_network::Datapath;
+use shoal_runtime::Runtime;
+use shoal_types::{ContainerId, spec::LogDriver};
+use tokio::{sync::Notify, task::JoinSet};
+use tracing::warn;
 // Other crates reach these through the engine.
 pub use {shoal_image as image, shoal_network as datapath, shoal_runtime as runtime};
 

@@ -15,6 +15,7 @@ use crate::{
     container::{make, signal},
     events::EventKind,
     names,
+    spawn::to_completion,
     standalone::{Desired, Goal, GoalState, Observed, RestartPolicy, Status, entry::Entry, places},
     table::Key,
 };
@@ -66,7 +67,7 @@ impl Engine {
                 desired.goal = Goal::new(GoalState::Running, starts, boot);
             }
         });
-        let desired = started.await.map_err(EngineError::Failed)?;
+        let desired = started.await?;
         if desired.goal.state != GoalState::Running {
             return Err(EngineError::Conflict(format!(
                 "container is marked for removal and cannot be started: {}",
@@ -145,8 +146,7 @@ impl Engine {
                     }
                 };
                 // On a full disk this fails before the container is stopped, since it could not be started again.
-                let prepared = engine.inner.change(&entry, prepare).await;
-                prepared.map_err(EngineError::Failed)?;
+                engine.inner.change(&entry, prepare).await?;
                 entry.until(|observed| !observed.status.is_active()).await?;
                 engine.begin(&entry).await
             }
@@ -157,8 +157,7 @@ impl Engine {
             engine.inner.emit(&entry, EventKind::Restarted);
             Ok(())
         };
-        let done = tokio::spawn(restart).await;
-        done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+        to_completion(restart).await
     }
 
     /// Signals a container's first process. SIGKILL and the stop signal count as a stop, so the restart policy does not apply.
@@ -264,7 +263,7 @@ impl Engine {
         let renamed = self
             .inner
             .change(&entry, move |desired| desired.blueprint.name = to);
-        let desired = renamed.await.map_err(EngineError::Failed)?;
+        let desired = renamed.await?;
         drop(reserved);
         let run = entry.observed().run.clone();
         self.inner.networks.edit(entry.id, |network, member| {
@@ -378,7 +377,7 @@ impl Engine {
                 let runtime = &self.inner.tools.runtime;
                 let _ = runtime.update(entry.id.as_str(), &resources).await;
             }
-            return Err(EngineError::Failed(error));
+            return Err(error);
         }
         self.inner.emit(&entry, EventKind::Updated);
         Ok(())
@@ -413,7 +412,7 @@ impl Engine {
     }
 }
 
-fn unsaved_stop(error: String) -> EngineError {
+fn unsaved_stop(error: EngineError) -> EngineError {
     EngineError::Failed(format!(
         "the container is stopping, but its state could not be saved, so a restart of the daemon may start it again: {error}"
     ))

@@ -7,13 +7,14 @@ use shoal_types::ContainerId;
 use tracing::warn;
 
 use crate::{
-    Inner,
+    EngineError, Inner,
     blueprint::NetworkMode,
     clock,
     container::{StepError, make},
     error_chain,
     events::{Event, EventKind},
     network::NetworkError,
+    spawn::blocking,
     standalone::{
         Attachment, Desired, Goal, GoalState, Run, entry::Entry, places, records::RecordError,
         worker::subject,
@@ -107,7 +108,7 @@ impl Inner {
         self: &Arc<Self>,
         entry: &Arc<Entry>,
         edit: impl FnOnce(&mut Desired) + Send + 'static,
-    ) -> Result<Arc<Desired>, String> {
+    ) -> Result<Arc<Desired>, EngineError> {
         self.change_by(entry, Apply::AfterStore, edit).await
     }
 
@@ -117,7 +118,7 @@ impl Inner {
         self: &Arc<Self>,
         entry: &Arc<Entry>,
         edit: impl FnOnce(&mut Desired) + Send + 'static,
-    ) -> Result<Arc<Desired>, String> {
+    ) -> Result<Arc<Desired>, EngineError> {
         self.change_by(entry, Apply::Ahead, edit).await
     }
 
@@ -126,7 +127,7 @@ impl Inner {
         entry: &Arc<Entry>,
         apply: Apply,
         edit: impl FnOnce(&mut Desired) + Send + 'static,
-    ) -> Result<Arc<Desired>, String> {
+    ) -> Result<Arc<Desired>, EngineError> {
         let (inner, entry) = (self.clone(), entry.clone());
         let change = move || {
             let _alone = entry.changing.lock();
@@ -134,7 +135,10 @@ impl Inner {
                 return match apply {
                     // A removed container counts as stopped.
                     Apply::Always => Ok(entry.desired()),
-                    _ => Err(format!("No such container: {}", entry.id)),
+                    _ => Err(EngineError::Failed(format!(
+                        "No such container: {}",
+                        entry.id
+                    ))),
                 };
             }
             let next = Arc::new(edited(&entry.desired(), edit));
@@ -151,7 +155,7 @@ impl Inner {
             };
             let error = error_chain(&error);
             let next = match apply {
-                Apply::AfterStore => return Err(error),
+                Apply::AfterStore => return Err(EngineError::Failed(error)),
                 Apply::Ahead => Arc::new(edited(&next, |desired| {
                     desired.goal.state = GoalState::Stopped {
                         signal: None,
@@ -168,11 +172,10 @@ impl Inner {
             if is_marked && apply == Apply::Always {
                 Ok(next)
             } else {
-                Err(error)
+                Err(EngineError::Failed(error))
             }
         };
-        let changed = tokio::task::spawn_blocking(change).await;
-        changed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+        blocking(change).await
     }
 
     /// Sets a container's goal, even on a full disk: stopping and removing are how space is freed. An error means that the goal
@@ -181,7 +184,7 @@ impl Inner {
         self: &Arc<Self>,
         entry: &Arc<Entry>,
         state: GoalState,
-    ) -> Result<(), String> {
+    ) -> Result<(), EngineError> {
         self.set_goal_if(entry, state, |_| true).await
     }
 
@@ -202,7 +205,7 @@ impl Inner {
         entry: &Arc<Entry>,
         state: GoalState,
         is_so: impl Fn(&Goal) -> bool + Send + 'static,
-    ) -> Result<(), String> {
+    ) -> Result<(), EngineError> {
         let boot = self.boot().to_owned();
         let edit = move |desired: &mut Desired| {
             if is_so(&desired.goal) {
@@ -242,10 +245,7 @@ impl Inner {
             inner.execs.forget(id);
             Ok(())
         };
-        let forgotten = tokio::task::spawn_blocking(forget).await;
-        let forgotten =
-            forgotten.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        forgotten.map_err(StepError::transient)
+        blocking(forget).await.map_err(StepError::transient)
     }
 
     /// Lets the container's anonymous volumes outlive it; until its record exists they would be removed with it.
@@ -257,6 +257,7 @@ impl Inner {
         {
             if let Err(error) = self.tools.volumes.disown(&volume.name) {
                 warn!(
+                    volume.name,
                     error = error_chain(&error),
                     "failed to keep an anonymous volume"
                 );
@@ -282,6 +283,7 @@ impl Inner {
             }
             if let Err(error) = self.keep_address(desired, run, place) {
                 warn!(
+                    container.id = %desired.blueprint.id,
                     error = error_chain(&error),
                     "failed to reserve the address of a running container"
                 );

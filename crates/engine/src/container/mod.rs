@@ -42,6 +42,7 @@ use crate::{
     error_chain,
     events::{EventKind, Subject},
     log_drivers::{LogSource, Order},
+    spawn::blocking,
 };
 
 /// A container of this node, with the addresses and ports that it holds.
@@ -261,10 +262,7 @@ impl Container {
                 .map(|mount| sources::provide(&volumes, mount, container));
             provided.collect::<Result<Vec<_>, _>>()
         };
-        let provided = tokio::task::spawn_blocking(provide).await;
-        let provided =
-            provided.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        for volume in provided?.into_iter().flatten() {
+        for volume in blocking(provide).await?.into_iter().flatten() {
             if volume.is_new {
                 let volume = volume.name.clone();
                 self.events.emit(EventKind::VolumeCreated { volume });
@@ -449,9 +447,7 @@ impl Container {
         unmounted.await.map_err(StepError::transient)?;
         let volumes = self.tools.volumes.clone();
         let remove = move || volumes.remove_owned(|owner| *owner == container);
-        let removed = tokio::task::spawn_blocking(remove).await;
-        let (removed, errors) =
-            removed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        let (removed, errors) = blocking(remove).await;
         for volume in removed {
             self.events.emit(EventKind::VolumeRemoved { volume });
         }
@@ -507,8 +503,7 @@ impl Tools {
         let apparmor = if apparmor::is_on() {
             let blueprint = blueprint.clone();
             // The profile may have to be compiled.
-            let provided = tokio::task::spawn_blocking(move || apparmor::provide(&blueprint)).await;
-            provided.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?
+            blocking(move || apparmor::provide(&blueprint)).await?
         } else {
             None
         };

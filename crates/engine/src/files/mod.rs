@@ -55,6 +55,7 @@ use crate::{
     clock, error_chain,
     events::{Event, EventKind, Subject},
     snapshot::Snapshot,
+    spawn::{blocking, to_completion},
     standalone::entry::Entry,
 };
 
@@ -290,8 +291,7 @@ impl Files {
             engine: self.engine.clone(),
             of: self.of.clone(),
         };
-        let committed = tokio::spawn(async move { files.commit_whole(new).await }).await;
-        committed.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+        to_completion(async move { files.commit_whole(new).await }).await
     }
 
     async fn commit_whole(&self, new: NewImage) -> Result<String, EngineError> {
@@ -468,11 +468,6 @@ fn check_writable(of: &Contained, root: &Root, path: &[u8]) -> Result<(), Engine
 
 fn open(path: &std::path::Path) -> Result<OwnedFd, Errno> {
     fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
 #[cfg(test)]

@@ -12,10 +12,11 @@ use std::{
 use rustix::io::Errno;
 use shoal_runtime::open_subpath;
 
-use super::{ContainedMount, Files, Opened, blocking, open, root::Root};
+use super::{ContainedMount, Files, Opened, open, root::Root};
 use crate::{
     EngineError,
     blueprint::{Blueprint, MountSource},
+    spawn::blocking,
 };
 
 impl Files {

@@ -5,10 +5,10 @@ use std::{fs::File, io::Read};
 use rustix::fs::OFlags;
 
 use super::{
-    Files, blocking,
+    Files,
     root::{Root, kind, reopen},
 };
-use crate::EngineError;
+use crate::{EngineError, spawn::blocking};
 
 /// The maximum size that is read from either file.
 const LIST_MAX: u64 = 16 << 20;

@@ -23,7 +23,6 @@ use tokio::io::AsyncRead;
 
 use self::index::Index;
 use super::{
-    blocking,
     bundle::{self, Bundle},
     open, owner,
     pack::{Form, PAX_XATTR, attributes, is_opaque, is_portable, is_whiteout, pack},
@@ -31,7 +30,7 @@ use super::{
     stream::{Blocking, PIECE},
     unpack::{Rules, unpack},
 };
-use crate::{Engine, EngineError, error_chain};
+use crate::{Engine, EngineError, error_chain, spawn::blocking};
 
 /// Up to this many layers, asking each one is cheaper than an index.
 const UNINDEXED_MAX: usize = 8;

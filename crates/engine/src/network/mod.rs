@@ -37,6 +37,7 @@ pub use self::{
 use crate::{
     blueprint::PortBinding,
     clock,
+    spawn::blocking,
     standalone::records::{self, RecordError},
 };
 
@@ -410,13 +411,11 @@ impl Networks {
         };
         let path = self.path(&network.id);
         let content = network.clone();
-        let stored = tokio::task::spawn_blocking(move || {
+        let stored = blocking(move || {
             records::write(&path, &*content, true)?;
             records::sync_parent(&path)
         });
-        let stored = stored.await;
-        let stored = stored.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        if let Err(error) = stored {
+        if let Err(error) = stored.await {
             self.inner().own.remove(&network.id);
             return Err(error.into());
         }

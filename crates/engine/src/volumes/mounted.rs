@@ -20,6 +20,7 @@ use shoal_types::{
 };
 
 use super::{Volume, Volumes};
+use crate::spawn::{blocking, to_completion};
 
 /// A failure to mount a volume. The message omits the options, which may contain a password.
 #[derive(Debug, thiserror::Error)]
@@ -77,9 +78,7 @@ impl Mounted {
             return Ok(());
         };
         // Spawned so that cancelling the caller cannot leave an untracked mount.
-        let mounting = tokio::spawn(self.clone().mount(volume, wanted));
-        let mounted = mounting.await;
-        mounted.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+        to_completion(self.clone().mount(volume, wanted)).await
     }
 
     async fn mount(self: Arc<Self>, volume: Volume, wanted: VolumeMount) -> Result<(), MountError> {
@@ -112,10 +111,7 @@ impl Mounted {
             return Err(failed(HostMountError::Kernel(error)));
         }
         // Host names are resolved with getaddrinfo(3), which blocks.
-        let resolving = tokio::task::spawn_blocking(move || host_mount(wanted, target, resolve));
-        let resolved = resolving.await;
-        let resolved =
-            resolved.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        let resolved = blocking(move || host_mount(wanted, target, resolve)).await;
         let wanted = resolved.map_err(|(host, source)| MountError::Resolve {
             name: name.clone(),
             host,

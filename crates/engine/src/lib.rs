@@ -16,7 +16,6 @@ mod containers;
 mod create;
 pub mod defaults;
 pub mod driver;
-mod ending;
 mod error;
 pub mod events;
 mod exec;
@@ -24,7 +23,6 @@ mod files;
 #[doc(hidden)]
 pub mod for_tests;
 mod images;
-mod life;
 mod links;
 mod log_drivers;
 mod logs;
@@ -32,7 +30,7 @@ mod names;
 pub mod network;
 mod owner;
 mod row;
-mod shared;
+mod shutdown;
 mod snapshot;
 mod spawn;
 pub mod standalone;
@@ -45,29 +43,14 @@ pub mod volumes;
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
-pub use self::log_drivers::{Forwarding, LogSource};
-pub use self::{
-    build_container::{Ran, Step, StepNetwork, StepOutput},
-    containers::{Registration, Selection},
-    create::{
-        Entrypoint, NetworkChoice, NetworkRequest, NewContainer, NewMount, VolumesFrom, clean_path,
-        exposed,
-    },
-    ending::Ending,
-    error::{EngineError, error_chain},
-    exec::ExecState,
-    files::{
-        Archive, Bundle, Change, ChangeKind, ContentId, CopyRules, FileContent, FileStatus, Files,
-        NewFile, NewImage, PathStat, Tree, unpack_archive,
-    },
-    life::{Ended, Update, WaitFor},
-    logs::LogRecord,
-    owner::{Command, Owner, Stage},
-    snapshot::{Snapshot, image_config, image_labels},
-    streams::{PendingStreams, StreamRequest, Streams},
-    top::Top,
-    usage::{Packets, Traffic, Usage},
-};
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use shoal_image::ImageStore;
+use shoal_network::Datapath;
+use shoal_runtime::Runtime;
+use shoal_types::{ContainerId, spec::LogDriver};
+use tokio::{sync::Notify, task::JoinSet};
+use tracing::warn;
+
 use self::{
     container::{ports::Holders, stand_ins::StandIns},
     defaults::Defaults,
@@ -84,13 +67,30 @@ use self::{
     table::Table,
     volumes::{Mounted, Volumes},
 };
-use parking_lot::{Mutex, MutexGuard, RwLock};
-use shoal_image::ImageStore;
-use shoal_network::Datapath;
-use shoal_runtime::Runtime;
-use shoal_types::{ContainerId, spec::LogDriver};
-use tokio::{sync::Notify, task::JoinSet};
-use tracing::warn;
+
+pub use self::log_drivers::{Forwarding, LogSource};
+pub use self::{
+    build_container::{Ran, Step, StepNetwork, StepOutput},
+    containers::{Registration, Selection},
+    create::{
+        Entrypoint, NetworkChoice, NetworkRequest, NewContainer, NewMount, VolumesFrom, clean_path,
+        exposed,
+    },
+    error::{EngineError, error_chain},
+    exec::ExecState,
+    files::{
+        Archive, Bundle, Change, ChangeKind, ContentId, CopyRules, FileContent, FileStatus, Files,
+        NewFile, NewImage, PathStat, Tree, unpack_archive,
+    },
+    logs::LogRecord,
+    owner::{Command, Owner, Stage},
+    shutdown::Ending,
+    snapshot::{Snapshot, image_config, image_labels},
+    standalone::commands::{Ended, Update, WaitFor},
+    streams::{PendingStreams, StreamRequest, Streams},
+    top::Top,
+    usage::{Packets, Traffic, Usage},
+};
 // Other crates reach these through the engine.
 pub use {shoal_image as image, shoal_network as datapath, shoal_runtime as runtime};
 

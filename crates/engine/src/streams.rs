@@ -6,8 +6,10 @@ use shoal_runtime::{ContainerOutput, InputWriter, OperationError, TerminalSize};
 use tokio::sync::oneshot;
 
 use crate::{
-    Engine, EngineError, Inner, container::StepError, events::EventKind, life::not_running,
-    standalone::entry::Entry,
+    Engine, EngineError, Inner,
+    container::StepError,
+    events::EventKind,
+    standalone::{commands::not_running, entry::Entry},
 };
 
 /// The streams that a client wants to attach to.

@@ -1,11 +1,13 @@
 //! Standalone containers. Each has a record of its desired state on this node, and a worker that brings it to that state.
 
+pub(crate) mod attachments;
+pub(crate) mod commands;
 pub(crate) mod decide;
 pub(crate) mod entry;
 pub(crate) mod etc;
-pub(crate) mod places;
 pub(crate) mod records;
 pub(crate) mod restart;
+mod updates;
 pub(crate) mod worker;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -13,12 +15,13 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use serde::{Deserialize, Serialize};
 use shoal_types::Timestamp;
 
-pub use self::{places::Attachment, restart::RestartPolicy};
 use crate::{
     blueprint::{Blueprint, PortBinding},
     container::health::Health,
     network::Scope,
 };
+
+pub use self::{attachments::Attachment, restart::RestartPolicy};
 
 /// The desired state of a standalone container, with all references resolved.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! The [`Workload`] of a standalone container: performs the steps that [`decide`] chooses and publishes the result.
 
 mod connections;
-mod ending;
+mod exit;
 
 use std::{
     sync::{Arc, atomic::Ordering},

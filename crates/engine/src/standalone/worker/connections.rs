@@ -10,7 +10,7 @@ use crate::{
     error_chain,
     events::EventKind,
     network::{BRIDGE, NetworkError, Scope},
-    standalone::{Attachment, Desired, Membership, etc, places},
+    standalone::{Attachment, Desired, Membership, attachments, etc},
 };
 
 impl Worker {
@@ -22,13 +22,13 @@ impl Worker {
     }
 
     async fn request_swarm_addresses(&mut self, desired: &Desired) -> Result<(), NetworkError> {
-        let missing = places::missing(desired, &self.run).into_iter();
+        let missing = attachments::missing(desired, &self.run).into_iter();
         let of_swarm = missing.filter(|membership| membership.scope() == Scope::Swarm);
         let of_swarm: Vec<Membership> = of_swarm.cloned().collect();
         let engine = self.engine.clone();
         let networks = &engine.networks;
         for membership in of_swarm {
-            let wish = places::wish(desired, &membership, None);
+            let wish = attachments::wish(desired, &membership, None);
             networks.wish(wish.clone());
             let (network, addr) = match networks.place_of(&wish).await {
                 Ok(given) => given,
@@ -46,15 +46,15 @@ impl Worker {
                 internal: self.is_internal(network.as_str()),
             };
             self.run.places.push(place.clone());
-            let member = places::member(desired, &self.run, &place.network);
+            let member = attachments::member(desired, &self.run, &place.network);
             networks.hold(&place.network, addr, member);
         }
         Ok(())
     }
 
     fn take_local_addresses(&mut self, desired: &Desired) -> Result<(), NetworkError> {
-        for membership in places::missing(desired, &self.run) {
-            let member = places::member(desired, &self.run, &membership.network);
+        for membership in attachments::missing(desired, &self.run) {
+            let member = attachments::member(desired, &self.run, &membership.network);
             let networks = &self.engine.networks;
             let (addr, addr6) = networks.take(&membership.network, membership.addr, member)?;
             self.run.places.push(Attachment {
@@ -98,7 +98,7 @@ impl Worker {
                 "failed to configure some of the node's networks"
             );
         }
-        let endpoints = places::endpoints(desired, &self.run);
+        let endpoints = attachments::endpoints(desired, &self.run);
         ContainerEndpoints {
             names: self.engine.links(desired),
             ..self.container.endpoints(endpoints, &desired.blueprint.spec)
@@ -117,7 +117,7 @@ impl Worker {
             return Ok(());
         }
         // As in Docker, ports are published only once the container is in a network that is not internal.
-        let Some(way) = places::way_out(desired, &self.run) else {
+        let Some(way) = attachments::way_out(desired, &self.run) else {
             return Ok(());
         };
         let network = self.engine.networks.get(&way.network);
@@ -165,8 +165,8 @@ impl Worker {
     pub(super) async fn keep_connected(&mut self, desired: &Desired) -> Result<(), StepError> {
         let was_attached = self.container.is_attached();
         let (left, joined) = (
-            places::surplus(desired, &self.run),
-            places::missing(desired, &self.run),
+            attachments::surplus(desired, &self.run),
+            attachments::missing(desired, &self.run),
         );
         if was_attached && left.is_empty() && joined.is_empty() {
             if !self.container.has_names(&self.engine.links(desired)) {
@@ -217,7 +217,10 @@ impl Worker {
     fn update_hosts(&self, desired: &Desired, left: &[Attachment]) {
         let (blueprint, tools) = (&desired.blueprint, &self.engine.tools);
         let names = make::own_names(blueprint, &make::hostname(blueprint, &tools.hostname));
-        let (addresses, left) = (places::addresses(&self.run.places), places::addresses(left));
+        let (addresses, left) = (
+            attachments::addresses(&self.run.places),
+            attachments::addresses(left),
+        );
         let directory = tools.runtime.places(self.entry.id.as_str()).etc;
         if let Err(error) = etc::set_addresses(&directory, &names, &addresses, &left) {
             warn!(container.id = %self.entry.id, %error, "failed to update the container's hosts file");
@@ -227,7 +230,7 @@ impl Worker {
     /// Updates the container's names and ports in its networks.
     fn update_members(&self, desired: &Desired) {
         self.engine.networks.edit(self.entry.id, |network, member| {
-            *member = places::member(desired, &self.run, network);
+            *member = attachments::member(desired, &self.run, network);
         });
     }
 
@@ -243,7 +246,7 @@ impl Worker {
     }
 
     pub(super) async fn release_networks(&mut self, desired: &Desired) {
-        let endpoints = places::endpoints(desired, &self.run);
+        let endpoints = attachments::endpoints(desired, &self.run);
         self.container.detach(&endpoints).await;
         self.engine.networks.release(self.entry.id, None);
         let has_names = desired.networks.iter().any(|membership| {

@@ -6,6 +6,10 @@ use shoal_runtime::{EtcFiles, OperationError, Phase, Signal};
 use shoal_types::ContainerId;
 use tracing::warn;
 
+use super::{
+    Attachment, Desired, Goal, GoalState, Run, attachments, entry::Entry, records::RecordError,
+    worker::subject,
+};
 use crate::{
     EngineError, Inner,
     blueprint::NetworkMode,
@@ -15,10 +19,6 @@ use crate::{
     events::{Event, EventKind},
     network::NetworkError,
     spawn::blocking,
-    standalone::{
-        Attachment, Desired, Goal, GoalState, Run, entry::Entry, places, records::RecordError,
-        worker::subject,
-    },
 };
 
 /// When a change of a record takes effect.
@@ -81,7 +81,7 @@ impl Inner {
         let first = run.places.iter().min_by_key(|place| place.internal);
         let first = first.and_then(|first| self.networks.get(&first.network));
         make::RunContext {
-            addresses: crate::standalone::places::addresses(&run.places),
+            addresses: crate::standalone::attachments::addresses(&run.places),
             gateway: first.map(|network| network.gateway),
             joins,
             variables: Vec::new(),
@@ -278,7 +278,7 @@ impl Inner {
                 .find(|m| run.place(m) == Some(place))
                 && membership.scope() == crate::network::Scope::Swarm
             {
-                let wish = places::wish(desired, membership, Some(place.addr));
+                let wish = attachments::wish(desired, membership, Some(place.addr));
                 self.networks.wish(wish);
             }
             if let Err(error) = self.keep_address(desired, run, place) {
@@ -298,7 +298,7 @@ impl Inner {
         run: &Run,
         place: &Attachment,
     ) -> Result<(), NetworkError> {
-        let member = places::member(desired, run, &place.network);
+        let member = attachments::member(desired, run, &place.network);
         if place.wish.is_empty() {
             let taken = self.networks.take(&place.network, Some(place.addr), member);
             return taken.map(drop);

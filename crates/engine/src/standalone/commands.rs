@@ -9,6 +9,7 @@ use shoal_runtime::{OperationError, Phase, Signal};
 use shoal_types::spec::Resources;
 use tokio::{sync::watch, time};
 
+use super::{Desired, Goal, GoalState, Observed, RestartPolicy, Status, attachments, entry::Entry};
 use crate::{
     Engine, EngineError,
     blueprint::HostLimits,
@@ -16,7 +17,6 @@ use crate::{
     events::EventKind,
     names,
     spawn::to_completion,
-    standalone::{Desired, Goal, GoalState, Observed, RestartPolicy, Status, entry::Entry, places},
     table::Key,
 };
 
@@ -267,7 +267,7 @@ impl Engine {
         drop(reserved);
         let run = entry.observed().run.clone();
         self.inner.networks.edit(entry.id, |network, member| {
-            *member = places::member(&desired, &run, network);
+            *member = attachments::member(&desired, &run, network);
         });
         self.inner.networks.apply().await;
         self.inner.emit(&entry, EventKind::Renamed { from });

@@ -71,7 +71,7 @@ pub struct HostOptions {
     pub masked_paths: Option<Vec<String>>,
     pub readonly_paths: Option<Vec<String>>,
     pub limits: HostLimits,
-    pub explicit: crate::defaults::Explicit,
+    pub explicit: Explicit,
 }
 
 /// Limits that only standalone containers can set. Zero, empty and `None` keep the kernel's default.
@@ -248,4 +248,13 @@ impl Blueprint {
             MountSource::Bind(_) | MountSource::Tmpfs(_) | MountSource::Volume(_) => None,
         })
     }
+}
+
+/// Security options that a container set explicitly. Their values cannot tell `seccomp=builtin` or
+/// `no-new-privileges=false` from an absent option.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Explicit {
+    pub seccomp: bool,
+    pub no_new_privileges: bool,
 }

@@ -13,16 +13,19 @@ use tokio::{io::AsyncReadExt, runtime::Handle};
 use tracing::warn;
 
 use crate::{
-    Engine, EngineError,
     blueprint::{Blueprint, HostOptions, MountPoint, NetworkMode},
     container::{
         Container, StepError,
-        make::{self, ImageDefaults, RunContext},
+        make::{
+            self,
+            context::{ImageDefaults, RunContext},
+        },
     },
     driver::{self, Flow, Observation, Plan, Recovery, Workload},
-    error_chain,
+    engine::Engine,
+    error::{EngineError, error_chain},
     files::{pack_layer, remove_empty},
-    network::Member,
+    network::model::Member,
 };
 
 /// The most output that is read at once.

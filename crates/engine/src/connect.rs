@@ -3,10 +3,15 @@
 use std::{net::IpAddr, sync::Arc};
 
 use crate::{
-    Engine, EngineError,
     blueprint::NetworkMode,
-    create::{NetworkRequest, membership},
-    network::{BRIDGE, LocalNetwork, NetworkError, Scope},
+    create::{membership, request::NetworkRequest},
+    engine::Engine,
+    error::EngineError,
+    network::{
+        error::NetworkError,
+        model::{BRIDGE, LocalNetwork},
+        scope::Scope,
+    },
     standalone::{Attachment, Membership, Observed, entry::Entry},
 };
 

@@ -7,9 +7,10 @@ use shoal_image::Image;
 use shoal_types::{ContainerId, spec::LogDriver};
 
 use crate::{
-    Ended, Engine, EngineError, WaitFor,
     container::make,
-    owner::{Command, Owner},
+    engine::Engine,
+    error::EngineError,
+    owner::{Command, Ended, Owner, WaitFor},
     row::Row,
     snapshot::Snapshot,
     standalone::{Desired, Observed, Status, entry::Entry},

@@ -1,12 +1,10 @@
 //! Daemon-wide defaults for containers, tasks and build steps.
 
-use std::{net::IpAddr, path::PathBuf, sync::Arc};
+use std::{net::IpAddr, path::PathBuf};
 
-use serde::{Deserialize, Serialize};
 use shoal_types::spec::{DnsConfig, SeccompMode, Ulimit};
 
 use crate::{
-    Tools,
     blueprint::{Blueprint, Share},
     container::runtimes::Runtimes,
 };
@@ -28,15 +26,6 @@ pub struct Defaults {
     pub host_gateway: Vec<IpAddr>,
     /// Directories with CDI specifications, in increasing priority.
     pub cdi_dirs: Vec<PathBuf>,
-}
-
-/// Security options that a container set explicitly. Their values cannot tell `seccomp=builtin` or
-/// `no-new-privileges=false` from an absent option.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Explicit {
-    pub seccomp: bool,
-    pub no_new_privileges: bool,
 }
 
 impl Defaults {
@@ -90,11 +79,5 @@ impl Defaults {
         };
         let addresses = self.host_gateway.iter();
         addresses.map(|ip| format!("{ip} {names}")).collect()
-    }
-}
-
-impl Tools {
-    pub(crate) fn defaults(&self) -> Arc<Defaults> {
-        self.defaults.read().clone()
     }
 }

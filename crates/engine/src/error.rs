@@ -1,6 +1,6 @@
 //! The errors of the engine's API.
 
-use crate::network::NetworkError;
+use crate::network::error::NetworkError;
 
 /// The messages are Docker's wherever Docker has an equivalent.
 #[derive(Debug, thiserror::Error)]

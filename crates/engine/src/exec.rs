@@ -1,33 +1,23 @@
 //! Runs additional processes in containers (`docker exec`), including those of tasks.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+pub(crate) mod table;
 
-use parking_lot::{Mutex, MutexGuard};
-use shoal_runtime::{ExecError, ExecStart, ExecStreams, ExecTerminal, RunningExec, TerminalSize};
+use std::{sync::Arc, time::Duration};
+
+use shoal_runtime::{ExecError, ExecStart, ExecStreams, ExecTerminal, TerminalSize};
 use shoal_types::ContainerId;
 use tokio::{io::BufReader, time};
 
+use self::table::{Exec, ExecState};
 use crate::{
-    Engine, EngineError, clock, error_chain,
+    clock,
+    engine::Engine,
+    error::{EngineError, error_chain},
     events::{Event, EventKind, Subject},
 };
 
 /// How long the exit code of a process is kept.
 const KEPT: Duration = Duration::from_mins(5);
-
-/// The state of an exec instance.
-#[derive(Debug, Clone)]
-pub struct ExecState {
-    pub id: String,
-    pub container: ContainerId,
-    pub start: ExecStart,
-    /// The key sequence that detaches a client. Empty selects the default.
-    pub detach_keys: String,
-    pub pid: u32,
-    pub is_running: bool,
-    /// Set once the process has exited.
-    pub code: Option<i32>,
-}
 
 /// Discards a terminal's output until its process exits.
 async fn discard(terminal: ExecTerminal) {
@@ -35,42 +25,6 @@ async fn discard(terminal: ExecTerminal) {
     let mut shown = BufReader::new(terminal);
     // Reading a closed terminal returns an error.
     drop(tokio::io::copy_buf(&mut shown, &mut sink).await);
-}
-
-struct Exec {
-    state: ExecState,
-    subject: Arc<Subject>,
-    running: Option<Arc<RunningExec>>,
-    /// A client has read the exit code.
-    is_reported: bool,
-    /// The container was removed. The exec only remains for its client to read the exit code.
-    is_orphan: bool,
-}
-
-#[derive(Default)]
-pub(crate) struct Execs(Mutex<BTreeMap<String, Exec>>);
-
-impl Execs {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Exec>> {
-        self.0.lock()
-    }
-
-    /// Drops the finished execs of a container that a user is about to remove.
-    pub(crate) fn forget_ended(&self, container: ContainerId) {
-        self.lock()
-            .retain(|_, Exec { state, .. }| state.container != container || state.code.is_none());
-    }
-
-    /// Drops the execs of a removed container, except those whose clients still need the exit code.
-    pub(crate) fn forget(&self, container: ContainerId) {
-        self.lock().retain(|_, exec| {
-            if exec.state.container != container {
-                return true;
-            }
-            exec.is_orphan = true;
-            exec.state.is_running || exec.state.code.is_some() && !exec.is_reported
-        });
-    }
 }
 
 impl Engine {

@@ -6,7 +6,7 @@ use shoal_image::{ImageConfig, ImageStore};
 use shoal_network::{Datapath, Ipv6Net};
 use shoal_runtime::{Runtime, RuntimeConfig};
 
-use crate::{Engine, EngineConfig, volumes::Volumes};
+use crate::{engine::Engine, startup::EngineConfig, volumes::Volumes};
 
 /// Opens an engine with a fake runtime that keeps its files in `dir`.
 pub async fn fake_engine(dir: &Path) -> Engine {

@@ -8,7 +8,7 @@ use std::{
 use shoal_image::{Image, ImageId, ImageUser, LookupError, Removal, RemoveError, Removed};
 use shoal_types::ContainerId;
 
-use crate::{Engine, blueprint::MountSource, owner::Stage, row::Row};
+use crate::{blueprint::MountSource, engine::Engine, owner::Stage, row::Row};
 
 impl Engine {
     /// Lists the images, each with the number of containers that use it.

@@ -12,11 +12,12 @@ use std::{
 use shoal_types::{ContainerId, spec::Protocol};
 
 use crate::{
-    Engine, EngineError, Inner,
     blueprint::NetworkMode,
     container::{StepError, make},
     create::exposed,
-    network::BRIDGE,
+    engine::{Engine, Inner},
+    error::EngineError,
+    network::model::BRIDGE,
     standalone::{Attachment, Desired, Membership, entry::Entry, etc::LinkHost},
     table::Key,
 };

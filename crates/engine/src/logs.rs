@@ -5,7 +5,7 @@ use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use shoal_runtime::LogError;
 use shoal_types::{ContainerId, Timestamp, wire::LogOptions};
 
-use crate::{Engine, clock};
+use crate::{clock, engine::Engine};
 
 /// A line of output, or a part of a long line.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,15 +1,16 @@
-//! Managed containers: those that another component drives and registers with the engine, as the agent does for tasks.
+//! The commands that every container accepts, and managed containers: those that another component drives and registers with the engine, as the agent does for tasks.
 
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use shoal_image::Image;
 use shoal_runtime::ContainerState;
+use shoal_types::spec::Resources;
 
 use crate::{
-    EngineError, Update, WaitFor,
-    blueprint::MountPoint,
-    standalone::{Desired, Observed},
+    blueprint::{HostLimits, MountPoint},
+    error::EngineError,
+    standalone::{Desired, Observed, RestartPolicy},
 };
 
 /// The owner of one managed container.
@@ -69,4 +70,34 @@ pub enum Command {
         volumes: bool,
     },
     Update(Box<Update>),
+}
+
+/// When [`Engine::wait_for`] is over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WaitFor {
+    /// The container is not running, even if it never ran.
+    NotRunning,
+    /// The next exit.
+    NextExit,
+    /// The container is removed and its name is free.
+    Removed,
+}
+
+/// The result of [`Engine::wait_for`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Ended {
+    pub code: i32,
+    /// The reason why the container could not be started, or empty.
+    pub error: String,
+}
+
+/// A change of a container's settings. Fields that are `None` are left unchanged.
+#[derive(Debug, Clone, Default)]
+pub struct Update {
+    pub limits: Option<Resources>,
+    pub reservations: Option<Resources>,
+    pub host: Option<HostLimits>,
+    pub restart: Option<RestartPolicy>,
+    /// The changed `HostConfig` fields, for `inspect`.
+    pub request: serde_json::Map<String, serde_json::Value>,
 }

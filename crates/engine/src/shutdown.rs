@@ -8,7 +8,7 @@ use shoal_types::ContainerId;
 use tokio::time;
 use tracing::{info, warn};
 
-use crate::{Engine, container::stop_signal, error_chain};
+use crate::{container::stop_signal, engine::Engine, error::error_chain};
 
 /// The stop settings of a container.
 #[derive(Debug, Clone)]

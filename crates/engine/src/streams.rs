@@ -2,31 +2,19 @@
 
 use std::sync::Arc;
 
-use shoal_runtime::{ContainerOutput, InputWriter, OperationError, TerminalSize};
+use shoal_runtime::{OperationError, TerminalSize};
 use tokio::sync::oneshot;
 
 use crate::{
-    Engine, EngineError, Inner,
     container::StepError,
+    engine::{Engine, Inner},
+    error::EngineError,
     events::EventKind,
-    standalone::{commands::not_running, entry::Entry},
+    standalone::{
+        commands::not_running,
+        entry::{Entry, StreamRequest, Streams},
+    },
 };
-
-/// The streams that a client wants to attach to.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct StreamRequest {
-    pub stdin: bool,
-    pub stdout: bool,
-    pub stderr: bool,
-}
-
-/// A container's streams, for one client.
-pub struct Streams {
-    /// Docker's multiplexed stream, or the raw bytes of a terminal. It ends when the container exits.
-    pub output: Option<ContainerOutput>,
-    /// With `StdinOnce`, dropping it closes the container's standard input.
-    pub input: Option<InputWriter>,
-}
 
 /// Streams that become available once the container is created.
 pub struct PendingStreams {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use shoal_runtime::OperationError;
 use shoal_types::ContainerId;
 
-use crate::{Engine, EngineError};
+use crate::{engine::Engine, error::EngineError};
 
 /// A table of processes.
 #[derive(Debug, Clone, PartialEq, Eq)]

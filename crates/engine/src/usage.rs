@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs};
 use shoal_runtime::{OperationError, Phase, Statistics};
 use shoal_types::{ContainerId, Timestamp};
 
-use crate::{Engine, EngineError, clock};
+use crate::{clock, engine::Engine, error::EngineError};
 
 /// The cumulative resource usage of a container.
 #[derive(Debug, Clone, PartialEq)]

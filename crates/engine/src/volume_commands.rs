@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use shoal_types::ContainerId;
 
 use crate::{
-    Engine, EngineError, Inner,
     blueprint::MountPoint,
-    error_chain,
+    engine::{Engine, Inner},
+    error::{EngineError, error_chain},
     owner::Stage,
     row::Row,
     standalone::GoalState,

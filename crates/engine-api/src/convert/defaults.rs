@@ -1,6 +1,6 @@
 //! The daemon's defaults that a container stores at creation, so that `inspect` shows them.
 
-use shoal_engine::defaults::{Defaults, Explicit};
+use shoal_engine::{blueprint::Explicit, defaults::Defaults};
 
 use crate::wire;
 

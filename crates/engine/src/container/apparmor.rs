@@ -11,7 +11,7 @@ use std::{
 
 use tracing::warn;
 
-use super::StepError;
+use super::error::StepError;
 use crate::blueprint::Blueprint;
 
 /// The name of Docker's default profile, which scripts and tools expect.

@@ -12,7 +12,7 @@ use oci_spec::runtime::{
 };
 use serde::Deserialize;
 
-use super::make::host;
+use super::devices;
 
 /// The default directories of specifications, in increasing priority.
 pub const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
@@ -314,7 +314,7 @@ impl DeviceNode {
             None
         } else {
             let found =
-                host::device(on_host, &self.path).map_err(|error| failed(error.to_string()))?;
+                devices::device(on_host, &self.path).map_err(|error| failed(error.to_string()))?;
             Some(found.ok_or_else(|| failed("not a device node".to_owned()))?)
         };
         let found = found.as_ref();
@@ -352,7 +352,7 @@ impl DeviceNode {
         let mut rules = resources.devices().clone().unwrap_or_default();
         let access = self.permissions.as_deref().unwrap_or("rwm");
         let letter = if kind == LinuxDeviceType::B { 'b' } else { 'c' };
-        rules.push(host::rule(letter, Some(major), Some(minor), access));
+        rules.push(devices::rule(letter, Some(major), Some(minor), access));
         resources.set_devices(Some(rules));
         linux.set_resources(Some(resources));
         Ok(())

@@ -2,7 +2,8 @@
 
 pub mod apparmor;
 pub mod cdi;
-mod error;
+mod devices;
+pub(crate) mod error;
 pub mod health;
 pub mod make;
 pub mod ports;
@@ -33,16 +34,17 @@ use tracing::warn;
 
 pub use self::{error::StepError, reporter::Reporter};
 use self::{
-    make::{ImageDefaults, NodeFiles, RunContext, Surroundings},
+    make::context::{ImageDefaults, NodeFiles, RunContext, Surroundings},
     ports::{Held, PortError},
 };
 use crate::{
-    Engine, Tools,
     blueprint::{Blueprint, MountPoint, MountSource, NetworkMode, PortBinding},
-    error_chain,
+    engine::Engine,
+    error::error_chain,
     events::{EventKind, Subject},
     log_drivers::{LogSource, Order},
     spawn::blocking,
+    tools::Tools,
 };
 
 /// A container of this node, with the addresses and ports that it holds.

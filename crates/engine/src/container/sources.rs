@@ -6,7 +6,7 @@ use tracing::warn;
 use super::error::StepError;
 use crate::{
     blueprint::{MountPoint, MountSource},
-    error_chain,
+    error::error_chain,
     volumes::{Volume, VolumeError, Volumes},
 };
 

@@ -2,11 +2,12 @@
 
 use shoal_types::ContainerId;
 
-use super::{NetworkChoice, NewContainer};
+use super::request::{NetworkChoice, NewContainer};
 use crate::{
-    Engine, EngineError, Inner,
     blueprint::{NetworkMode, Share},
-    network::Scope,
+    engine::{Engine, Inner},
+    error::EngineError,
+    network::scope::Scope,
     standalone::{Desired, Lookup},
 };
 

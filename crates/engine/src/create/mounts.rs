@@ -11,31 +11,14 @@ use shoal_types::{
     spec::{Bind, MountKind},
 };
 
-use super::NewContainer;
+use super::request::{NewContainer, NewMount, VolumesFrom};
 use crate::{
-    Engine, EngineError,
     blueprint::{ImageUse, MountPoint, MountSource, VolumeUse},
     container::make,
-    error_chain,
+    engine::Engine,
+    error::{EngineError, error_chain},
     volumes::ANONYMOUS_LABEL,
 };
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewMount {
-    pub kind: MountKind,
-    pub target: PathBuf,
-    pub read_only: bool,
-}
-
-/// Borrows the mounts of another container.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VolumesFrom {
-    pub container: String,
-    /// Makes all borrowed mounts read-only. A read-only mount never becomes writable.
-    pub read_only: bool,
-    /// The mounts of a container that the engine has no record of.
-    pub mounts: Option<Vec<MountPoint>>,
-}
 
 impl VolumesFrom {
     /// Returns the borrower's copy of a mount. A tmpfs cannot be shared.

@@ -4,7 +4,7 @@ use shoal_types::ContainerId;
 use tempfile::TempDir;
 
 use super::*;
-use crate::{Engine, events::Subject, for_tests::fake_engine};
+use crate::{engine::Engine, events::Subject, for_tests::fake_engine};
 
 /// Stops its container if it runs, and otherwise plays back the results of its actions.
 struct Script {

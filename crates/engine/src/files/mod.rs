@@ -1,6 +1,6 @@
 //! Access to the files of any container, running or not, for `docker cp`, `diff`, `export` and `commit`.
 
-mod access;
+pub(crate) mod access;
 mod bundle;
 mod changes;
 mod open;
@@ -14,13 +14,12 @@ mod unpack;
 
 use std::{
     io::{BufWriter, Write},
-    os::fd::OwnedFd,
     path::PathBuf,
     sync::Arc,
 };
 
 use rustix::{
-    fs::{self, FileType, Mode, OFlags},
+    fs::{self, FileType},
     io::Errno,
 };
 use serde_json::{Map, Value};
@@ -32,31 +31,32 @@ use tokio::{
     sync::{OwnedMutexGuard, oneshot},
 };
 
-pub(crate) use self::access::{Access, Priority};
-pub(crate) use self::tree::{pack_layer, remove_empty};
 use self::{
-    access::{Claim, Watchdog},
+    access::{Claim, Priority, Watchdog},
     pack::{Form, pack},
-    root::{Root, kind},
+    root::{Root, kind, open},
     stat::stat,
     stream::{Blocking, PIECE, packed},
     unpack::{Rules, unpack},
 };
+use crate::{
+    blueprint::MountPoint,
+    clock,
+    engine::{Engine, Inner},
+    error::{EngineError, error_chain},
+    events::{Event, EventKind, Subject},
+    snapshot::Snapshot,
+    spawn::{blocking, to_completion},
+    standalone::entry::Entry,
+};
+
+pub(crate) use self::tree::{pack_layer, remove_empty};
 pub use self::{
     bundle::{Bundle, ContentId, NewFile},
     changes::{Change, ChangeKind},
     stat::PathStat,
     stream::Archive,
     tree::{FileContent, FileStatus, Tree, unpack_archive},
-};
-use crate::{
-    Engine, EngineError,
-    blueprint::MountPoint,
-    clock, error_chain,
-    events::{Event, EventKind, Subject},
-    snapshot::Snapshot,
-    spawn::{blocking, to_completion},
-    standalone::entry::Entry,
 };
 
 /// The container whose files are accessed.
@@ -421,7 +421,7 @@ impl Files {
     }
 }
 
-impl crate::Inner {
+impl Inner {
     /// Resumes a container that was paused for a commit.
     pub(crate) async fn resume(&self, id: ContainerId) -> Result<(), EngineError> {
         match self.tools.runtime.unpause(id.as_str()).await {
@@ -464,10 +464,6 @@ fn check_writable(of: &Contained, root: &Root, path: &[u8]) -> Result<(), Engine
         _ => return Ok(()),
     };
     Err(EngineError::Forbidden(refusal.to_owned()))
-}
-
-fn open(path: &std::path::Path) -> Result<OwnedFd, Errno> {
-    fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
 }
 
 #[cfg(test)]

@@ -12,10 +12,14 @@ use std::{
 use rustix::io::Errno;
 use shoal_runtime::open_subpath;
 
-use super::{ContainedMount, Files, Opened, open, root::Root};
+use super::{
+    ContainedMount, Files, Opened,
+    owner::{find, read},
+    root::{Root, open},
+};
 use crate::{
-    EngineError,
     blueprint::{Blueprint, MountSource},
+    error::EngineError,
     spawn::blocking,
 };
 
@@ -131,5 +135,31 @@ fn open_source(
             }
         }
         _ => Ok(Some(source)),
+    }
+}
+
+impl Files {
+    /// Checks that the names in `user[:group]` exist in the container.
+    pub async fn check_user(&self, words: &str) -> Result<(), EngineError> {
+        let (user, group) = words.split_once(':').unwrap_or((words, ""));
+        let is_name = |word: &str| !word.bytes().all(|byte| byte.is_ascii_digit());
+        if !is_name(user) && !is_name(group) {
+            return Ok(());
+        }
+        let opened = self.open().await?;
+        let names = [("user", user, "passwd"), ("group", group, "group")];
+        let names = names.map(|(kind, name, file)| (kind, name.to_owned(), file));
+        blocking(move || {
+            for (kind, name, file) in names.iter().filter(|(_, name, _)| is_name(name)) {
+                let list = read(&opened.root, format!("/etc/{file}").as_bytes());
+                if find(&list.unwrap_or_default(), name).is_none() {
+                    return Err(EngineError::Invalid(format!(
+                        "unable to find {kind} {name}: no matching entries in {file} file"
+                    )));
+                }
+            }
+            Ok(())
+        })
+        .await
     }
 }

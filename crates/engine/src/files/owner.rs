@@ -4,40 +4,10 @@ use std::{fs::File, io::Read};
 
 use rustix::fs::OFlags;
 
-use super::{
-    Files,
-    root::{Root, kind, reopen},
-};
-use crate::{EngineError, spawn::blocking};
+use super::root::{Root, kind, reopen};
 
 /// The maximum size that is read from either file.
 const LIST_MAX: u64 = 16 << 20;
-
-impl Files {
-    /// Checks that the names in `user[:group]` exist in the container.
-    pub async fn check_user(&self, words: &str) -> Result<(), EngineError> {
-        let (user, group) = words.split_once(':').unwrap_or((words, ""));
-        let is_name = |word: &str| !word.bytes().all(|byte| byte.is_ascii_digit());
-        if !is_name(user) && !is_name(group) {
-            return Ok(());
-        }
-        let opened = self.open().await?;
-        let names = [("user", user, "passwd"), ("group", group, "group")];
-        let names = names.map(|(kind, name, file)| (kind, name.to_owned(), file));
-        blocking(move || {
-            for (kind, name, file) in names.iter().filter(|(_, name, _)| is_name(name)) {
-                let list = read(&opened.root, format!("/etc/{file}").as_bytes());
-                if find(&list.unwrap_or_default(), name).is_none() {
-                    return Err(EngineError::Invalid(format!(
-                        "unable to find {kind} {name}: no matching entries in {file} file"
-                    )));
-                }
-            }
-            Ok(())
-        })
-        .await
-    }
-}
 
 /// Resolves `user[:group]`, given by name or number. Returns `None` if a name is unknown.
 pub(super) fn owner(root: &Root, user: &str) -> Option<(u32, u32)> {
@@ -62,14 +32,14 @@ pub(super) fn listed(passwd: &str, groups: &str, user: &str) -> Option<(u32, u32
     Some((uid, gid))
 }
 
-fn find<'a>(list: &'a str, wanted: &str) -> Option<Vec<&'a str>> {
+pub(super) fn find<'a>(list: &'a str, wanted: &str) -> Option<Vec<&'a str>> {
     let mut rows = list
         .lines()
         .map(|line| line.trim().split(':').collect::<Vec<_>>());
     rows.find(|row| row[0] == wanted || row.get(2) == Some(&wanted))
 }
 
-fn read(root: &Root, path: &[u8]) -> Option<String> {
+pub(super) fn read(root: &Root, path: &[u8]) -> Option<String> {
     let found = root.find(&root.resolve(path).ok()?).ok()?;
     let is_file = kind(&rustix::fs::fstat(&found).ok()?) == rustix::fs::FileType::RegularFile;
     let opened = reopen(&found, OFlags::RDONLY).ok().filter(|_| is_file)?;

@@ -4,7 +4,10 @@
 //! paths without links (`openat2(2)` with `RESOLVE_BENEATH` and `RESOLVE_NO_SYMLINKS`), so concurrent changes in the container
 //! cannot lead outside of its root.
 
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::{
+    os::fd::{AsFd, AsRawFd, OwnedFd},
+    path::Path,
+};
 
 use rustix::{
     fs::{
@@ -274,6 +277,10 @@ fn below<'a>(path: &'a [u8], directory: &[u8]) -> Option<&'a [u8]> {
         [b'/', rest @ ..] => Some(rest),
         _ => None,
     }
+}
+
+pub(super) fn open(path: &Path) -> Result<OwnedFd, Errno> {
+    fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
 }
 
 #[cfg(test)]

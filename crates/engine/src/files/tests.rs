@@ -7,7 +7,7 @@ use std::{
 
 use futures_util::StreamExt;
 use proptest::prelude::*;
-use rustix::fs::{CWD, XattrFlags};
+use rustix::fs::{CWD, Mode, XattrFlags};
 
 use super::{root::tests::open, stat::base, *};
 

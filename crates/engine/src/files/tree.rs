@@ -24,13 +24,17 @@ use tokio::io::AsyncRead;
 use self::index::Index;
 use super::{
     bundle::{self, Bundle},
-    open, owner,
+    owner,
     pack::{Form, PAX_XATTR, attributes, is_opaque, is_portable, is_whiteout, pack},
-    root::{Root, follow_links, join, kind, names, open_beneath, reopen},
+    root::{Root, follow_links, join, kind, names, open, open_beneath, reopen},
     stream::{Blocking, PIECE},
     unpack::{Rules, unpack},
 };
-use crate::{Engine, EngineError, error_chain, spawn::blocking};
+use crate::{
+    engine::Engine,
+    error::{EngineError, error_chain},
+    spawn::blocking,
+};
 
 /// Up to this many layers, asking each one is cheaper than an index.
 const UNINDEXED_MAX: usize = 8;

@@ -29,8 +29,8 @@ use tracing::warn;
 pub use self::origin::LogSource;
 use self::{format::Load, link::Link, origin::Origin};
 use crate::{
-    error_chain,
-    standalone::records::{self, RecordError},
+    error::error_chain,
+    json_file::{self, RecordError},
 };
 
 const JOURNAL: &str = "/run/systemd/journal/socket";
@@ -117,7 +117,7 @@ impl Forwarding {
             let Some(id) = id.and_then(|id| id.parse::<ContainerId>().ok()) else {
                 continue;
             };
-            match records::read::<Order>(&path) {
+            match json_file::read::<Order>(&path) {
                 Ok(Some(order)) => forwarding.employ(id, order, 1),
                 Ok(None) => {}
                 Err(error) => {
@@ -264,8 +264,8 @@ impl Inner {
 
     fn save(&self, id: &ContainerId, order: &Order) -> Result<(), RecordError> {
         let made = fs::create_dir_all(&self.dir);
-        made.map_err(records::failed("create", &self.dir))?;
-        records::write(&self.path(id), order, false)
+        made.map_err(json_file::failed("create", &self.dir))?;
+        json_file::write(&self.path(id), order, false)
     }
 }
 

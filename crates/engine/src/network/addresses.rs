@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use shoal_types::spec::Ipv4Net;
 
-use super::{AddressPool, NetworkError};
+use super::error::NetworkError;
 
 /// Docker's pools: the first address and prefix of the range, and the prefix of each network.
 const POOLS: [(Ipv4Addr, u8, u8); 5] = [
@@ -74,6 +74,14 @@ pub(crate) fn free(
     let from = range.unwrap_or(subnet);
     let mut all = (0..from.len()).filter_map(|n| from.nth(n));
     all.find(|addr| is_host(subnet, *addr) && !is_taken(*addr))
+}
+
+/// A range that is divided into subnets for new networks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AddressPool {
+    pub base: Ipv4Net,
+    /// The prefix length of each subnet; at least that of `base`.
+    pub size: u8,
 }
 
 #[cfg(test)]

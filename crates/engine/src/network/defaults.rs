@@ -1,20 +1,15 @@
 //! Daemon-wide settings for local networks: address pools, default options, and the default `bridge` network.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use shoal_types::spec::Ipv4Net;
-use tracing::{info, warn};
 
-use super::{BRIDGE, LocalNetwork, NetworkError, Networks, NewNetwork, addresses, options};
-use crate::standalone::{Run, records};
-
-/// A range that is divided into subnets for new networks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AddressPool {
-    pub base: Ipv4Net,
-    /// The prefix length of each subnet; at least that of `base`.
-    pub size: u8,
-}
+use super::{
+    addresses::{self, AddressPool},
+    error::NetworkError,
+    model::{BRIDGE, LocalNetwork, NewNetwork},
+    options,
+};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkDefaults {
@@ -76,7 +71,7 @@ impl NetworkDefaults {
 
     /// Returns the gateway and subnet for an existing default network. `used` are the subnets of all other networks and
     /// routes.
-    fn addresses_for(
+    pub(super) fn addresses_for(
         &self,
         bridge: &LocalNetwork,
         used: &[Ipv4Net],
@@ -93,59 +88,5 @@ impl NetworkDefaults {
         let subnet = addresses::free_subnet(&self.pools, used);
         let found = subnet.and_then(|subnet| Some((subnet.nth(1)?, subnet)));
         found.ok_or(NetworkError::NoSubnet)
-    }
-}
-
-impl Networks {
-    pub fn defaults(&self) -> &NetworkDefaults {
-        &self.defaults
-    }
-
-    /// Updates the stored default network to the daemon's settings. It keeps its id, by which containers refer to it, and it
-    /// keeps its addresses while any of `running` is attached. `of_host` are the subnets that the host has routes to.
-    pub(crate) fn configure_bridge<'a>(
-        &self,
-        running: impl Iterator<Item = &'a Run>,
-        of_host: &[Ipv4Net],
-    ) -> Result<(), NetworkError> {
-        let (found, others): (Vec<_>, Vec<_>) = self
-            .list()
-            .into_iter()
-            .partition(|network| network.name == BRIDGE);
-        let others: Vec<Ipv4Net> = others.iter().map(|network| network.subnet).collect();
-        let is_new = |subnet: &Ipv4Net| found.iter().all(|old| old.subnet != *subnet);
-        if let Some(subnet) = self.defaults.reserved().filter(is_new) {
-            super::check_free(subnet, &others, of_host)?;
-        }
-        let Some(old) = found.first() else {
-            return Ok(());
-        };
-        let (gateway, subnet) = self
-            .defaults
-            .addresses_for(old, &[&others, of_host].concat())?;
-        let mut new = LocalNetwork {
-            options: self.defaults.bridge_options.clone(),
-            ..LocalNetwork::clone(old)
-        };
-        let mut places = running.flat_map(|run| &run.places);
-        if (gateway, subnet) != (old.gateway, old.subnet)
-            && places.any(|place| place.network == old.id)
-        {
-            warn!(
-                current = %old.subnet,
-                configured = %subnet,
-                "the bridge network keeps its addresses because containers run on it; stop them and restart the daemon"
-            );
-        } else {
-            (new.gateway, new.subnet, new.range) = (gateway, subnet, self.defaults.bridge_range);
-        }
-        if new != **old {
-            let path = self.path(&new.id);
-            records::write(&path, &new, true)?;
-            records::sync_parent(&path)?;
-            info!(subnet = %new.subnet, "updated the bridge network to the daemon's settings");
-            self.inner().own.insert(new.id.clone(), Arc::new(new));
-        }
-        Ok(())
     }
 }

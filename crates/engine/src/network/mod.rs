@@ -4,11 +4,14 @@
 //! A local network works like a swarm network without other nodes. Its namespace is created when its first container starts.
 
 pub(crate) mod addresses;
+mod bridge;
 mod defaults;
+pub(crate) mod error;
+pub(crate) mod model;
 mod of_swarm;
 mod options;
 mod pool6;
-mod scope;
+pub(crate) mod scope;
 mod state;
 
 use std::{
@@ -21,122 +24,37 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
-use shoal_network::{ApplyError, Datapath, Ipv6Net, Net, NetworkState};
-use shoal_types::{ContainerId, Timestamp, spec::Ipv4Net};
+use shoal_network::{ApplyError, Datapath, Ipv6Net, NetworkState};
+use shoal_types::{
+    ContainerId,
+    object::{ContainerPlace, ContainerWish},
+    spec::Ipv4Net,
+};
+use tokio::sync::watch;
 
 use self::{
     addresses::check_free,
     state::{published, state},
 };
+use crate::{clock, error::error_chain, json_file, spawn::blocking};
+
 pub use self::{
-    defaults::{AddressPool, NetworkDefaults},
+    addresses::AddressPool,
+    defaults::NetworkDefaults,
+    error::NetworkError,
+    model::{BRIDGE, KnownNetwork, LocalNetwork, Member, NewNetwork},
     pool6::{NewPool6, Pool6},
     scope::Scope,
 };
-use crate::{
-    blueprint::PortBinding,
-    clock,
-    spawn::blocking,
-    standalone::records::{self, RecordError},
-};
 
-/// The default network. As in Docker, its containers cannot resolve each other's names.
-pub const BRIDGE: &str = "bridge";
-
-/// A network that exists only on this node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LocalNetwork {
-    /// 64 hexadecimal digits.
-    pub id: String,
-    pub name: String,
-    pub created: Timestamp,
-    pub subnet: Ipv4Net,
-    pub gateway: Ipv4Addr,
-    /// The part of the subnet from which addresses are allocated.
-    pub range: Option<Ipv4Net>,
-    #[serde(default)]
-    pub v6: Option<Pool6>,
-    /// Reserved addresses (`--aux-address`), by name.
-    #[serde(default)]
-    pub set_aside: BTreeMap<String, IpAddr>,
-    pub internal: bool,
-    pub attachable: bool,
-    pub labels: BTreeMap<String, String>,
-    pub options: BTreeMap<String, String>,
-    /// IPAM driver options. They have no effect, and are kept for `inspect`.
-    #[serde(default)]
-    pub ipam_options: Option<BTreeMap<String, String>>,
+/// The pending requests for addresses in swarm networks, and the managers' replies.
+#[derive(Default)]
+struct OfSwarm {
+    wishes: watch::Sender<Vec<ContainerWish>>,
+    places: watch::Sender<Vec<ContainerPlace>>,
 }
 
-/// A request to create a local network.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NewNetwork {
-    pub name: String,
-    pub subnet: Option<Ipv4Net>,
-    pub gateway: Option<Ipv4Addr>,
-    pub range: Option<Ipv4Net>,
-    pub v6: Option<NewPool6>,
-    pub set_aside: BTreeMap<String, IpAddr>,
-    pub internal: bool,
-    pub attachable: bool,
-    pub labels: BTreeMap<String, String>,
-    pub options: BTreeMap<String, String>,
-    pub ipam_options: Option<BTreeMap<String, String>>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum NetworkError {
-    /// This message and the following ones are Docker's.
-    #[error("network with name {0} already exists")]
-    Exists(String),
-    #[error("network {0} not found")]
-    NotFound(String),
-    #[error(
-        "invalid pool request: Pool overlaps with other one on this address space: {0} is already in use"
-    )]
-    Overlaps(Net),
-    #[error("all predefined address pools have been fully subnetted: specify a subnet")]
-    NoSubnet,
-    #[error("invalid network config: {0}")]
-    Invalid(String),
-    #[error("error while removing network: network {name} has active endpoints (name: {users})")]
-    InUse { name: String, users: String },
-    #[error("no available IPv4 addresses on network {0}")]
-    Full(String),
-    #[error("no available IPv6 addresses on network {0}")]
-    Full6(String),
-    #[error("Address already in use: {addr} of network {network}")]
-    AddressTaken { network: String, addr: IpAddr },
-    #[error(
-        "Invalid address {addr}: It does not belong to any of the subnets of network {network}"
-    )]
-    AddressOutside { network: String, addr: IpAddr },
-    #[error("{0} is a pre-defined network and cannot be removed")]
-    Predefined(String),
-    /// The managers refused the attachment.
-    #[error("could not attach to network: {0}")]
-    Refused(String),
-    #[error(
-        "could not attach to network {0}: no manager of the swarm has answered; if this node has left the swarm, run `docker network disconnect {0} CONTAINER`"
-    )]
-    NoManager(String),
-    #[error(transparent)]
-    Record(#[from] RecordError),
-}
-
-/// A running container in one of the node's networks.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
-    pub container: ContainerId,
-    /// The requested address at first, then the allocated one.
-    pub addr6: Option<Ipv6Addr>,
-    /// The container's DNS names in the network.
-    pub names: Vec<String>,
-    /// The published ports. Only one of a container's networks has them.
-    pub ports: Vec<PortBinding>,
-}
-
+/// The local networks of the node, and the swarm networks that are present on it.
 pub struct Networks {
     datapath: Datapath,
     /// Holds one file for each local network.
@@ -144,18 +62,8 @@ pub struct Networks {
     inner: Mutex<Inner>,
     /// Held while the datapath is updated, so that the newest state is applied last.
     applying: tokio::sync::Mutex<Option<Applied>>,
-    of_swarm: of_swarm::OfSwarm,
+    of_swarm: OfSwarm,
     defaults: NetworkDefaults,
-}
-
-/// A local or swarm network.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownNetwork {
-    pub name: String,
-    pub subnet: Ipv4Net,
-    pub gateway: Ipv4Addr,
-    pub v6: Option<Pool6>,
-    pub internal: bool,
 }
 
 #[derive(Default)]
@@ -250,21 +158,21 @@ impl Networks {
         dir: PathBuf,
         defaults: NetworkDefaults,
     ) -> Result<Self, NetworkError> {
-        fs::create_dir_all(&dir).map_err(records::failed("create", &dir))?;
+        fs::create_dir_all(&dir).map_err(json_file::failed("create", &dir))?;
         let mut own = BTreeMap::new();
-        for entry in fs::read_dir(&dir).map_err(records::failed("read", &dir))? {
-            let path = entry.map_err(records::failed("read", &dir))?.path();
+        for entry in fs::read_dir(&dir).map_err(json_file::failed("read", &dir))? {
+            let path = entry.map_err(json_file::failed("read", &dir))?.path();
             if path.extension().is_none_or(|kind| kind != "json") {
                 let _ = fs::remove_file(&path);
                 continue;
             }
-            match records::read::<LocalNetwork>(&path) {
+            match json_file::read::<LocalNetwork>(&path) {
                 Ok(Some(network)) => {
                     own.insert(network.id.clone(), Arc::new(network));
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::warn!(error = crate::error_chain(&error), "failed to read network");
+                    tracing::warn!(error = error_chain(&error), "failed to read network");
                 }
             }
         }
@@ -276,7 +184,7 @@ impl Networks {
                 ..Inner::default()
             }),
             applying: tokio::sync::Mutex::default(),
-            of_swarm: of_swarm::OfSwarm::default(),
+            of_swarm: OfSwarm::default(),
             defaults,
         })
     }
@@ -412,8 +320,8 @@ impl Networks {
         let path = self.path(&network.id);
         let content = network.clone();
         let stored = blocking(move || {
-            records::write(&path, &*content, true)?;
-            records::sync_parent(&path)
+            json_file::write(&path, &*content, true)?;
+            json_file::sync_parent(&path)
         });
         if let Err(error) = stored.await {
             self.inner().own.remove(&network.id);
@@ -450,7 +358,7 @@ impl Networks {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 self.inner().own.insert(id.to_owned(), network);
-                return Err(records::failed("remove", &path)(error).into());
+                return Err(json_file::failed("remove", &path)(error).into());
             }
             _ => {}
         }

@@ -9,16 +9,10 @@ use shoal_types::{
 };
 use tokio::{sync::watch, time};
 
-use super::{Member, NetworkError, Networks};
+use super::{Networks, error::NetworkError, model::Member};
 
 /// The timeout for the managers' reply, as in Docker.
 const PATIENCE: Duration = Duration::from_secs(20);
-
-#[derive(Default)]
-pub(super) struct OfSwarm {
-    wishes: watch::Sender<Vec<ContainerWish>>,
-    places: watch::Sender<Vec<ContainerPlace>>,
-}
 
 impl Networks {
     /// Returns the current attachment requests.

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use shoal_types::spec::NetworkSpec;
 
-use super::{LocalNetwork, NetworkError, NewNetwork};
+use super::{
+    error::NetworkError,
+    model::{LocalNetwork, NewNetwork},
+};
 
 const ICC: &str = "com.docker.network.bridge.enable_icc";
 const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";

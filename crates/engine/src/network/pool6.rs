@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use serde::{Deserialize, Serialize};
 use shoal_network::Ipv6Net;
 
-use super::NetworkError;
+use super::error::NetworkError;
 
 /// The prefix length of automatically chosen subnets (RFC 4291).
 const PREFIX: u8 = 64;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use shoal_network::{NetworkState, Published, PublishedTarget, Subnet6};
 
-use super::{BRIDGE, LocalNetwork, Member};
+use super::model::{BRIDGE, LocalNetwork, Member};
 use crate::container::ports;
 
 /// Returns the host ports that are forwarded to standalone containers through a network.

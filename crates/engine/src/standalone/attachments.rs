@@ -2,33 +2,14 @@
 
 use std::{
     cmp::Reverse,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr},
 };
 
-use serde::{Deserialize, Serialize};
 use shoal_network::Endpoint;
 use shoal_types::object::ContainerWish;
 
-use super::{Desired, Membership, Run};
-use crate::network::Member;
-
-/// The attachment of a run to one network.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attachment {
-    /// The network's id.
-    pub network: String,
-    /// The name or id by which a swarm network was requested. Empty for a local network.
-    #[serde(default)]
-    pub wish: String,
-    /// See [`Membership::number`].
-    pub number: u32,
-    pub addr: Ipv4Addr,
-    #[serde(default)]
-    pub addr6: Option<Ipv6Addr>,
-    /// The network has no external connectivity.
-    #[serde(default)]
-    pub internal: bool,
-}
+use super::{Attachment, Desired, Membership, Run};
+use crate::network::model::Member;
 
 impl Run {
     pub fn place(&self, membership: &Membership) -> Option<&Attachment> {

@@ -6,41 +6,22 @@ use std::{
 };
 
 use shoal_runtime::{OperationError, Phase, Signal};
-use shoal_types::spec::Resources;
 use tokio::{sync::watch, time};
 
 use super::{Desired, Goal, GoalState, Observed, RestartPolicy, Status, attachments, entry::Entry};
 use crate::{
-    Engine, EngineError,
-    blueprint::HostLimits,
     container::{make, signal},
+    engine::Engine,
+    error::EngineError,
     events::EventKind,
     names,
+    owner::{Ended, Update, WaitFor},
     spawn::to_completion,
     table::Key,
 };
 
 /// The longest wait for a worker to observe that its container has exited.
 const END_IS_SHOWN: Duration = Duration::from_secs(5);
-
-/// When [`Engine::wait_for`] is over.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WaitFor {
-    /// The container is not running, even if it never ran.
-    NotRunning,
-    /// The next exit.
-    NextExit,
-    /// The container is removed and its name is free.
-    Removed,
-}
-
-/// The result of [`Engine::wait_for`].
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ended {
-    pub code: i32,
-    /// The reason why the container could not be started, or empty.
-    pub error: String,
-}
 
 impl Engine {
     /// Starts a container, and waits until it runs and its ports are published.
@@ -432,17 +413,6 @@ impl Drop for Reserved {
     fn drop(&mut self) {
         self.engine.inner.reserved().remove(&self.name);
     }
-}
-
-/// A change of a container's settings. Fields that are `None` are left unchanged.
-#[derive(Debug, Clone, Default)]
-pub struct Update {
-    pub limits: Option<Resources>,
-    pub reservations: Option<Resources>,
-    pub host: Option<HostLimits>,
-    pub restart: Option<RestartPolicy>,
-    /// The changed `HostConfig` fields, for `inspect`.
-    pub request: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Update {

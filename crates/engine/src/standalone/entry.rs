@@ -3,16 +3,12 @@
 use std::sync::{Arc, atomic::AtomicBool};
 
 use parking_lot::{Mutex, MutexGuard};
-use shoal_runtime::InputWriter;
+use shoal_runtime::{ContainerOutput, InputWriter};
 use shoal_types::ContainerId;
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::{
-    EngineError,
-    files::Access,
-    standalone::{Desired, Observed, Run, Status},
-    streams::{StreamRequest, Streams},
-};
+use super::{Desired, Observed, Run, Status};
+use crate::{error::EngineError, files::access::Access};
 
 pub(crate) struct Entry {
     pub(crate) id: ContainerId,
@@ -94,4 +90,20 @@ impl Entry {
     pub(crate) fn input(&self) -> MutexGuard<'_, Option<InputWriter>> {
         self.input.lock()
     }
+}
+
+/// The streams that a client wants to attach to.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StreamRequest {
+    pub stdin: bool,
+    pub stdout: bool,
+    pub stderr: bool,
+}
+
+/// A container's streams, for one client.
+pub struct Streams {
+    /// Docker's multiplexed stream, or the raw bytes of a terminal. It ends when the container exits.
+    pub output: Option<ContainerOutput>,
+    /// With `StdinOnce`, dropping it closes the container's standard input.
+    pub input: Option<InputWriter>,
 }

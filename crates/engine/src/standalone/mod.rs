@@ -18,10 +18,8 @@ use shoal_types::Timestamp;
 use crate::{
     blueprint::{Blueprint, PortBinding},
     container::health::Health,
-    network::Scope,
+    network::scope::Scope,
 };
-
-pub use self::{attachments::Attachment, restart::RestartPolicy};
 
 /// The desired state of a standalone container, with all references resolved.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -209,4 +207,34 @@ pub struct Observed {
     pub trouble: String,
     /// The container was removed.
     pub is_gone: bool,
+}
+
+/// The attachment of a run to one network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attachment {
+    /// The network's id.
+    pub network: String,
+    /// The name or id by which a swarm network was requested. Empty for a local network.
+    #[serde(default)]
+    pub wish: String,
+    /// See [`Membership::number`].
+    pub number: u32,
+    pub addr: Ipv4Addr,
+    #[serde(default)]
+    pub addr6: Option<Ipv6Addr>,
+    /// The network has no external connectivity.
+    #[serde(default)]
+    pub internal: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestartPolicy {
+    #[default]
+    No,
+    Always,
+    UnlessStopped,
+    OnFailure {
+        /// The maximum number of restarts; 0 means unlimited.
+        most: u32,
+    },
 }

@@ -11,18 +11,19 @@
 //! volatile directory. The next successful write replaces them.
 
 use std::{
-    fs,
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink},
+    fs, io,
+    os::unix::fs::{DirBuilderExt, symlink},
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use shoal_types::ContainerId;
 use tracing::warn;
 
 use super::{Desired, Goal, GoalState, Lookup, Run};
+use crate::{
+    error::error_chain,
+    json_file::{RecordError, failed, read, sync_parent, write, write_as},
+};
 
 /// The prefix of the files that mark containers which the engine paused for a commit.
 const HELD: &str = "held-";
@@ -32,25 +33,6 @@ const GONE: [&str; 2] = ["gone", "gone-with-volumes"];
 
 /// The extension of the link that marks a container as stopped. Its target is `STARTS BOOT`, of the goal.
 const STOPPED: &str = "stopped";
-
-/// The latest version of records. A record is written in the oldest version that can hold it; see [`version_of`].
-const VERSION: u32 = 2;
-
-#[derive(Debug, thiserror::Error)]
-#[error("{action} {path}")]
-pub struct RecordError {
-    action: &'static str,
-    path: PathBuf,
-    #[source]
-    source: io::Error,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Versioned<T> {
-    version: u32,
-    #[serde(flatten)]
-    content: T,
-}
 
 /// The directories that hold the records. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -114,7 +96,7 @@ impl Records {
                     }
                     Ok(None) => {}
                     Err(error) => {
-                        let error = crate::error_chain(&error);
+                        let error = error_chain(&error);
                         warn!(container.id = %id, error, "failed to read a container's record; keeping its data");
                         found.push(Found::Damaged(id));
                     }
@@ -256,32 +238,6 @@ fn run_path(root: &Path, id: &ContainerId) -> PathBuf {
     root.join("runs").join(format!("{id}.json"))
 }
 
-pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, RecordError> {
-    let bytes = match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        other => other.map_err(failed("read", path))?,
-    };
-    let parsed = serde_json::from_slice::<Versioned<T>>(&bytes).map_err(io::Error::from);
-    let record = parsed.map_err(failed("read", path))?;
-    if record.version > VERSION {
-        let later = io::Error::other(format!(
-            "its format version {} is newer than this release supports",
-            record.version
-        ));
-        return Err(failed("read", path)(later));
-    }
-    Ok(Some(record.content))
-}
-
-/// Replaces a file atomically.
-pub(crate) fn write<T: Serialize>(
-    path: &Path,
-    content: &T,
-    flush: bool,
-) -> Result<(), RecordError> {
-    write_as(1, path, content, flush)
-}
-
 /// Version 2 has settings that release 0.2.0 would ignore; it refuses such a record instead.
 fn version_of(desired: &Desired) -> u32 {
     let host = &desired.blueprint.host;
@@ -291,54 +247,6 @@ fn version_of(desired: &Desired) -> u32 {
         2
     } else {
         1
-    }
-}
-
-fn write_as<T: Serialize>(
-    version: u32,
-    path: &Path,
-    content: &T,
-    flush: bool,
-) -> Result<(), RecordError> {
-    let bytes = serde_json::to_vec(&Versioned { version, content });
-    let bytes = bytes.expect("records are plain data with string keys");
-    let temporary = path.with_extension("new");
-    let write = || {
-        let mut open = fs::File::options();
-        // The environment may contain passwords.
-        let mut file = open
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(&bytes)?;
-        if flush {
-            file.sync_data()?;
-        } else if renameat_with(CWD, &temporary, CWD, path, RenameFlags::EXCHANGE).is_ok() {
-            // Avoids a rename over an existing file, which makes ext4 flush at once.
-            return fs::remove_file(&temporary);
-        }
-        fs::rename(&temporary, path)
-    };
-    write().map_err(|error| {
-        let _ = fs::remove_file(&temporary);
-        failed("write", path)(error)
-    })
-}
-
-pub(crate) fn sync_parent(path: &Path) -> Result<(), RecordError> {
-    let parent = path.parent().unwrap_or(path);
-    let synced = fs::File::open(parent).and_then(|directory| directory.sync_all());
-    synced.map_err(failed("flush", parent))
-}
-
-pub(crate) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RecordError {
-    let path = path.to_owned();
-    move |source| RecordError {
-        action,
-        path,
-        source,
     }
 }
 

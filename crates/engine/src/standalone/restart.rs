@@ -2,27 +2,13 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::{Goal, GoalState, Run};
+use super::{Goal, GoalState, RestartPolicy, Run};
 
 /// The delay before the first restart. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_mins(1);
 /// A run of this length resets the delay.
 const GOOD_RUN: Duration = Duration::from_secs(10);
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RestartPolicy {
-    #[default]
-    No,
-    Always,
-    UnlessStopped,
-    OnFailure {
-        /// The maximum number of restarts; 0 means unlimited.
-        most: u32,
-    },
-}
 
 /// Returns the delay before restarting a container that exited by itself, or `None` if it is not restarted.
 pub(crate) fn pause_after(

@@ -7,17 +7,17 @@ use shoal_types::ContainerId;
 use tracing::warn;
 
 use super::{
-    Attachment, Desired, Goal, GoalState, Run, attachments, entry::Entry, records::RecordError,
-    worker::subject,
+    Attachment, Desired, Goal, GoalState, Run, attachments, entry::Entry, worker::subject,
 };
 use crate::{
-    EngineError, Inner,
     blueprint::NetworkMode,
     clock,
     container::{StepError, make},
-    error_chain,
+    engine::Inner,
+    error::{EngineError, error_chain},
     events::{Event, EventKind},
-    network::NetworkError,
+    json_file::RecordError,
+    network::{error::NetworkError, scope::Scope},
     spawn::blocking,
 };
 
@@ -276,7 +276,7 @@ impl Inner {
                 .networks
                 .iter()
                 .find(|m| run.place(m) == Some(place))
-                && membership.scope() == crate::network::Scope::Swarm
+                && membership.scope() == Scope::Swarm
             {
                 let wish = attachments::wish(desired, membership, Some(place.addr));
                 self.networks.wish(wish);

@@ -20,19 +20,19 @@ use super::{
     entry::Entry,
 };
 use crate::{
-    Engine, Inner,
     blueprint::{NetworkMode, Share},
     clock,
     container::{
         Container, StepError,
         health::{Check, Health, HealthStatus},
-        make::{self, Joins},
+        make::{self, context::Joins},
         reporter::unknown_exit,
     },
     driver::{Flow, Observation, Plan, Recovery, Step, Workload},
-    error_chain,
+    engine::{Engine, Inner},
+    error::error_chain,
     events::{EventKind, Subject, VolumeMounted},
-    files::Priority,
+    files::access::Priority,
 };
 
 /// The interval at which a record or run that could not be saved is written again.

@@ -6,7 +6,7 @@ use shoal_image::Image;
 use shoal_runtime::{Population, Rootfs, needs_population};
 use shoal_types::ContainerId;
 
-use crate::{Engine, EngineError, blueprint::MountSource, files::Priority};
+use crate::{blueprint::MountSource, engine::Engine, error::EngineError, files::access::Priority};
 
 impl Engine {
     /// Skips volumes with options, which are populated when the start mounts them.

@@ -5,7 +5,7 @@
 //! volume with options has its own file system mounted on `_data` while containers use it; see `mounted`.
 
 mod fill;
-mod mounted;
+pub(crate) mod mounted;
 
 use std::{
     collections::BTreeMap,
@@ -22,9 +22,11 @@ use shoal_types::{
     spec::{VolumeMount, VolumeOptionError},
 };
 
-pub use self::mounted::Mounted;
-use crate::blueprint::{MountPoint, MountSource};
-use crate::clock;
+use crate::{
+    blueprint::{MountPoint, MountSource},
+    clock,
+    error::error_chain,
+};
 
 /// Docker's label for anonymous volumes.
 pub const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
@@ -177,7 +179,7 @@ impl Volumes {
                 Ok(volume) => volumes.push(volume),
                 Err(VolumeError::NotFound { .. }) => {}
                 Err(error) => {
-                    tracing::warn!(error = crate::error_chain(&error), "failed to read volume");
+                    tracing::warn!(error = error_chain(&error), "failed to read volume");
                 }
             }
         }

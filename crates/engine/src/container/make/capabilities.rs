@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use oci_spec::runtime::Capability;
 
-use super::SpecError;
+use super::error::SpecError;
 
 pub(super) type Capabilities = HashSet<Capability>;
 

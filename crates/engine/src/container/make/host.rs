@@ -1,22 +1,20 @@
 //! Namespaces that a container shares with the host or another container, and its access to host devices.
 
-use std::{
-    fs, io,
-    os::unix::fs::{FileTypeExt, MetadataExt},
-    path::Path,
-};
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use oci_spec::runtime::{
-    Linux, LinuxBlockIoBuilder, LinuxCpu, LinuxDevice, LinuxDeviceBuilder, LinuxDeviceCgroup,
-    LinuxDeviceCgroupBuilder, LinuxDeviceType, LinuxMemory, LinuxNamespaceBuilder,
-    LinuxNamespaceType, LinuxThrottleDevice, LinuxThrottleDeviceBuilder, LinuxWeightDevice,
-    LinuxWeightDeviceBuilder, MountBuilder, Spec,
+    Linux, LinuxBlockIoBuilder, LinuxCpu, LinuxDevice, LinuxDeviceType, LinuxMemory,
+    LinuxNamespaceBuilder, LinuxNamespaceType, LinuxThrottleDevice, LinuxThrottleDeviceBuilder,
+    LinuxWeightDevice, LinuxWeightDeviceBuilder, MountBuilder, Spec,
 };
 
-use super::{Joins, SpecError};
-use crate::blueprint::{
-    Blueprint, DeviceAccess, DeviceMapping, DeviceWeight, HostLimits, HostOptions, Share, Throttle,
-    ThrottleKind,
+use super::{context::Joins, error::SpecError};
+use crate::{
+    blueprint::{
+        Blueprint, DeviceAccess, DeviceMapping, DeviceWeight, HostLimits, HostOptions, Share,
+        Throttle, ThrottleKind,
+    },
+    container::devices::{device, numbers, rule},
 };
 
 const SHM: &str = "/dev/shm";
@@ -187,30 +185,6 @@ fn set_devices(linux: &mut Linux, host: &HostOptions) -> Result<(), SpecError> {
     Ok(())
 }
 
-pub(in crate::container) fn rule(
-    kind: char,
-    major: Option<i64>,
-    minor: Option<i64>,
-    access: &str,
-) -> LinuxDeviceCgroup {
-    let kind = match kind {
-        'b' => LinuxDeviceType::B,
-        'c' => LinuxDeviceType::C,
-        _ => LinuxDeviceType::A,
-    };
-    let mut rule = LinuxDeviceCgroupBuilder::default()
-        .allow(true)
-        .typ(kind)
-        .access(access);
-    if let Some(major) = major {
-        rule = rule.major(major);
-    }
-    if let Some(minor) = minor {
-        rule = rule.minor(minor);
-    }
-    rule.build().expect("the other fields are optional")
-}
-
 /// Returns the mapped device, or all devices below the mapped directory.
 fn mapped(mapping: &DeviceMapping) -> Result<Vec<LinuxDevice>, SpecError> {
     let failed = |reason: String| SpecError::Device {
@@ -263,32 +237,6 @@ fn below(directory: &Path, target: &Path) -> io::Result<Vec<LinuxDevice>> {
         }
     }
     Ok(devices)
-}
-
-/// Returns `None` if `path` is not a device node.
-pub(in crate::container) fn device(path: &Path, target: &Path) -> io::Result<Option<LinuxDevice>> {
-    let found = fs::metadata(path)?;
-    let kind = match found.file_type() {
-        kind if kind.is_block_device() => LinuxDeviceType::B,
-        kind if kind.is_char_device() => LinuxDeviceType::C,
-        _ => return Ok(None),
-    };
-    let (major, minor) = numbers(found.rdev());
-    let device = LinuxDeviceBuilder::default()
-        .path(target)
-        .typ(kind)
-        .major(major)
-        .minor(minor)
-        .file_mode(found.mode() & 0o7777)
-        .uid(found.uid())
-        .gid(found.gid())
-        .build();
-    Ok(Some(device.expect("every field is set")))
-}
-
-fn numbers(device: u64) -> (i64, i64) {
-    let (major, minor) = (nix::libc::major(device), nix::libc::minor(device));
-    (major.into(), minor.into())
 }
 
 pub(super) fn set_limits(linux: &mut Linux, limits: &HostLimits) -> Result<(), SpecError> {

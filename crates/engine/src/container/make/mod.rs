@@ -1,42 +1,32 @@
 //! Translates a blueprint and its image into the runtime's create request, with Docker's defaults.
 
 pub(crate) mod capabilities;
-pub(super) mod host;
+pub(crate) mod context;
+pub(crate) mod error;
+mod host;
 mod mounts;
 mod names;
 mod process;
 mod resources;
 
-use std::{
-    collections::HashMap,
-    net::{IpAddr, Ipv4Addr},
-    path::PathBuf,
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
-use oci_spec::runtime::{
-    Capability, Linux, LinuxNamespaceType, LinuxPidsBuilder, LinuxResources, Spec,
-};
-use shoal_image::Image;
+use oci_spec::runtime::{Linux, LinuxNamespaceType, LinuxPidsBuilder, LinuxResources, Spec};
 use shoal_runtime::{
     ContainerFile, CreateRequest, EtcFiles, Input, Layer, LogConfig, Rootfs, SeccompFilter,
 };
-use shoal_types::{
-    ContainerId,
-    spec::{ContainerSpec, LogDriver, LogDriverError, LogKeeping, SeccompMode},
-};
+use shoal_types::spec::{ContainerSpec, LogDriver, LogDriverError, LogKeeping, SeccompMode};
 
 use self::capabilities::{Capabilities, capability_mask};
 pub use self::mounts::propagation;
-pub use self::names::NodeFiles;
-pub(crate) use self::{names::own_names, process::command};
-use super::{
-    cdi::{self, CdiError},
-    signal,
+pub use self::{
+    context::{ImageDefaults, Joins, NodeFiles, RunContext, Surroundings},
+    error::SpecError,
 };
+pub(crate) use self::{names::own_names, process::command};
+use super::{cdi, signal};
 use crate::{
     blueprint::{Blueprint, NetworkMode, Share},
-    defaults::Defaults,
     volumes::Volumes,
 };
 
@@ -45,109 +35,6 @@ const SYSCTLS: [(&str, &str); 2] = [
     ("net.ipv4.ip_unprivileged_port_start", "0"),
     ("net.ipv4.ping_group_range", "0 2147483647"),
 ];
-
-/// The settings that come from the image.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ImageDefaults {
-    pub entrypoint: Vec<String>,
-    pub cmd: Vec<String>,
-    pub env: Vec<String>,
-    pub user: String,
-    pub dir: String,
-    pub layers_dir: PathBuf,
-    pub lower: Vec<String>,
-}
-
-impl ImageDefaults {
-    pub fn of(image: &Image, layers_dir: PathBuf) -> Self {
-        let config = image.config.oci().config().clone().unwrap_or_default();
-        Self {
-            entrypoint: config.entrypoint().clone().unwrap_or_default(),
-            cmd: config.cmd().clone().unwrap_or_default(),
-            env: config.env().clone().unwrap_or_default(),
-            user: config.user().clone().unwrap_or_default(),
-            dir: config.working_dir().clone().unwrap_or_default(),
-            layers_dir,
-            lower: image.lower.clone(),
-        }
-    }
-}
-
-/// The settings that come from the node.
-#[derive(Debug, Clone, Default)]
-pub struct Surroundings {
-    pub hostname: String,
-    /// `search` line of the node's resolv.conf.
-    pub search: Vec<String>,
-    /// The default log driver.
-    pub log: LogDriver,
-    /// Read only for containers on the host network.
-    pub files: NodeFiles,
-    /// The mask of capabilities that the node can grant; `None` means all.
-    pub capabilities: Option<u64>,
-    /// The container's `AppArmor` profile, or `None` if the node has no `AppArmor`.
-    pub apparmor: Option<String>,
-    /// The OCI runtime to use instead of the built-in one.
-    pub runtime: Option<PathBuf>,
-    pub defaults: Arc<Defaults>,
-}
-
-/// The settings that are resolved for each run.
-#[derive(Debug, Clone, Default)]
-pub struct RunContext {
-    /// The container's addresses, in the order of its networks.
-    pub addresses: Vec<IpAddr>,
-    /// The address that `host-gateway` resolves to.
-    pub gateway: Option<Ipv4Addr>,
-    pub joins: Joins,
-    /// The `KEY=value` variables of linked containers. The container's own variables take precedence.
-    pub variables: Vec<String>,
-}
-
-/// The first processes of the containers whose namespaces are joined.
-#[derive(Debug, Clone, Default)]
-pub struct Joins {
-    pub pid: Option<u32>,
-    pub ipc: Option<u32>,
-    pub uts: Option<u32>,
-    /// Includes the `/etc` files of the namespace's owner.
-    pub network: Option<(u32, EtcFiles)>,
-}
-
-/// An invalid or unsupported setting in a blueprint.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SpecError {
-    #[error("no command specified: the image has neither an entrypoint nor a cmd")]
-    NoCommand,
-    #[error("unknown capability {name:?}: see capabilities(7) for the names")]
-    Capability { name: String },
-    /// Docker's message.
-    #[error("invalid signal: {name}")]
-    StopSignal { name: String },
-    #[error("unknown ulimit {name:?}: see getrlimit(2) for the names")]
-    Ulimit { name: String },
-    #[error("invalid mount {target}: {reason}")]
-    Mount {
-        target: PathBuf,
-        reason: &'static str,
-    },
-    #[error(transparent)]
-    Log(#[from] LogDriverError),
-    #[error("custom seccomp profile: {reason}")]
-    Seccomp { reason: String },
-    /// Docker's message.
-    #[error("error gathering device information while adding custom device \"{path}\": {reason}")]
-    Device { path: String, reason: String },
-    #[error("failed to join the network namespace: No such container: {name}")]
-    NetworkOwnerMissing { name: String },
-    /// Clients match "non-shareable IPC".
-    #[error(
-        "failed to join the IPC namespace of container {id}: non-shareable IPC: create that container with --ipc shareable"
-    )]
-    IpcNotShareable { id: ContainerId },
-    #[error(transparent)]
-    Cdi(#[from] CdiError),
-}
 
 /// Checks everything that does not depend on the image or the node.
 pub fn check(blueprint: &Blueprint) -> Result<(), SpecError> {
@@ -389,14 +276,6 @@ fn log_config(driver: Option<&LogDriver>, own: &LogDriver) -> Result<LogConfig, 
             ..default
         },
     })
-}
-
-/// Returns the default capabilities of a container.
-fn default_capabilities(oci: &Spec) -> std::collections::HashSet<Capability> {
-    let process = oci.process().as_ref();
-    let sets = process.and_then(|process| process.capabilities().clone());
-    sets.and_then(|sets| sets.bounding().clone())
-        .unwrap_or_default()
 }
 
 #[cfg(test)]

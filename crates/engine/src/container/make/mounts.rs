@@ -5,7 +5,7 @@ use std::path::Path;
 use oci_spec::runtime::{MountBuilder, Spec};
 use shoal_types::spec::Bind;
 
-use super::SpecError;
+use super::error::SpecError;
 use crate::{
     blueprint::{MountPoint, MountSource},
     volumes::Volumes,

@@ -2,39 +2,17 @@
 
 use std::{
     fmt::Write,
-    fs, io,
     net::{IpAddr, Ipv4Addr},
 };
 
 use shoal_runtime::EtcFiles;
 use shoal_types::spec::DnsConfig;
 
-use super::Surroundings;
+use super::context::Surroundings;
 use crate::blueprint::{Blueprint, NetworkMode};
 
 /// The embedded DNS server, which the `network` crate runs.
 const DNS_SERVER: &str = "127.0.0.11";
-
-/// The node's own name resolution files.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NodeFiles {
-    pub hosts: String,
-    pub resolv_conf: String,
-}
-
-impl NodeFiles {
-    /// A missing file counts as empty (resolver(5)).
-    pub fn read() -> io::Result<Self> {
-        let read = |path: &str| match fs::read(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            text => Ok(String::from_utf8_lossy(&text.unwrap_or_default()).into_owned()),
-        };
-        Ok(Self {
-            hosts: read("/etc/hosts")?,
-            resolv_conf: read("/etc/resolv.conf")?,
-        })
-    }
-}
 
 /// Generates the container's `/etc` files.
 pub(super) fn etc(

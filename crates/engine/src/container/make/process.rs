@@ -5,12 +5,13 @@ use std::{
     path::PathBuf,
 };
 
-use oci_spec::runtime::{BoxBuilder, PosixRlimit, PosixRlimitBuilder, Spec};
+use oci_spec::runtime::{BoxBuilder, Capability, PosixRlimit, PosixRlimitBuilder, Spec};
 use shoal_types::spec::{ContainerSpec, Ulimit};
 
 use super::{
-    ImageDefaults, SpecError, Surroundings,
     capabilities::{Capabilities, all_capabilities, capability_set, is_in},
+    context::{ImageDefaults, Surroundings},
+    error::SpecError,
 };
 use crate::blueprint::Blueprint;
 
@@ -125,7 +126,7 @@ pub(super) fn add_variables(oci: &mut Spec, variables: &[String]) {
 /// The capabilities of the container. A privileged container has all of them, whatever it drops.
 pub(super) fn wanted_capabilities(blueprint: &Blueprint) -> Result<Capabilities, SpecError> {
     let spec = &blueprint.spec;
-    let defaults = super::default_capabilities(&shoal_runtime::default_spec());
+    let defaults = default_capabilities(&shoal_runtime::default_spec());
     let set = capability_set(&defaults, &spec.cap_add, &spec.cap_drop)?;
     Ok(if blueprint.host.privileged {
         all_capabilities().collect()
@@ -171,4 +172,12 @@ fn rlimit(ulimit: &Ulimit) -> Result<PosixRlimit, SpecError> {
         .hard(value(ulimit.hard))
         .build()
         .map_err(|_| unknown())
+}
+
+/// Returns the default capabilities of a container.
+fn default_capabilities(oci: &Spec) -> std::collections::HashSet<Capability> {
+    let process = oci.process().as_ref();
+    let sets = process.and_then(|process| process.capabilities().clone());
+    sets.and_then(|sets| sets.bounding().clone())
+        .unwrap_or_default()
 }

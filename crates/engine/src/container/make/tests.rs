@@ -1,9 +1,12 @@
-use std::path::Path;
+use std::{net::Ipv4Addr, path::Path};
 
-use oci_spec::runtime::LinuxNamespaceType;
-use shoal_types::spec::{Resources, Ulimit};
+use oci_spec::runtime::{Capability, LinuxNamespaceType};
+use shoal_types::{
+    ContainerId,
+    spec::{Resources, Ulimit},
+};
 
-use super::{capabilities::capability_set, names::NodeFiles, *};
+use super::{capabilities::capability_set, *};
 use crate::blueprint::HostOptions;
 
 pub(crate) fn blueprint() -> Blueprint {

@@ -7,9 +7,9 @@ use super::Worker;
 use crate::{
     blueprint::NetworkMode,
     container::{StepError, make},
-    error_chain,
+    error::error_chain,
     events::EventKind,
-    network::{BRIDGE, NetworkError, Scope},
+    network::{error::NetworkError, model::BRIDGE, scope::Scope},
     standalone::{Attachment, Desired, Membership, attachments, etc},
 };
 

@@ -10,7 +10,7 @@ use crate::{
     container::{StepError, reporter::unknown_exit, stop_signal},
     driver::Stop,
     events::EventKind,
-    files::Priority,
+    files::access::Priority,
     standalone::{Desired, End, GoalState, Status, restart},
 };
 

@@ -1,0 +1,42 @@
+//! The errors of translating a blueprint.
+
+use std::path::PathBuf;
+
+use shoal_types::{ContainerId, spec::LogDriverError};
+
+use crate::container::cdi::CdiError;
+
+/// An invalid or unsupported setting in a blueprint.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SpecError {
+    #[error("no command specified: the image has neither an entrypoint nor a cmd")]
+    NoCommand,
+    #[error("unknown capability {name:?}: see capabilities(7) for the names")]
+    Capability { name: String },
+    /// Docker's message.
+    #[error("invalid signal: {name}")]
+    StopSignal { name: String },
+    #[error("unknown ulimit {name:?}: see getrlimit(2) for the names")]
+    Ulimit { name: String },
+    #[error("invalid mount {target}: {reason}")]
+    Mount {
+        target: PathBuf,
+        reason: &'static str,
+    },
+    #[error(transparent)]
+    Log(#[from] LogDriverError),
+    #[error("custom seccomp profile: {reason}")]
+    Seccomp { reason: String },
+    /// Docker's message.
+    #[error("error gathering device information while adding custom device \"{path}\": {reason}")]
+    Device { path: String, reason: String },
+    #[error("failed to join the network namespace: No such container: {name}")]
+    NetworkOwnerMissing { name: String },
+    /// Clients match "non-shareable IPC".
+    #[error(
+        "failed to join the IPC namespace of container {id}: non-shareable IPC: create that container with --ipc shareable"
+    )]
+    IpcNotShareable { id: ContainerId },
+    #[error(transparent)]
+    Cdi(#[from] CdiError),
+}

@@ -1,0 +1,131 @@
+//! The engine handle and its shared state. Most of its methods are in the modules that they concern.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use parking_lot::{Mutex, MutexGuard};
+use shoal_image::ImageStore;
+use shoal_network::Datapath;
+use shoal_runtime::Runtime;
+use shoal_types::ContainerId;
+use tokio::{sync::Notify, task::JoinSet};
+
+use crate::{
+    defaults::Defaults,
+    events::Events,
+    exec::table::Execs,
+    network::Networks,
+    row::Row,
+    standalone::records::Records,
+    table::Table,
+    tools::Tools,
+    volumes::{Volumes, mounted::Mounted},
+};
+
+/// The node's engine. Clones are handles to the same one.
+#[derive(Clone)]
+pub struct Engine {
+    pub(crate) inner: Arc<Inner>,
+}
+
+pub(crate) struct Inner {
+    pub(crate) tools: Arc<Tools>,
+    pub(crate) records: Records,
+    pub(crate) networks: Networks,
+    pub(crate) boot: String,
+    pub(crate) containers: Mutex<Table<Row>>,
+    /// The names of containers that are being created.
+    pub(crate) reserved: Mutex<BTreeSet<String>>,
+    /// Containers that have no record yet, and build steps.
+    pub(crate) making: Mutex<BTreeSet<ContainerId>>,
+    /// Containers whose records cannot be read. They are kept.
+    pub(crate) damaged: BTreeSet<ContainerId>,
+    pub(crate) workers: Mutex<JoinSet<()>>,
+    pub(crate) execs: Execs,
+    /// Notified whenever an exec process exits.
+    pub(crate) exec_ended: Notify,
+}
+
+impl Engine {
+    /// Stops the workers. Containers and networks keep running.
+    pub async fn shutdown(&self) {
+        let mut workers = std::mem::take(&mut *self.inner.workers.lock());
+        workers.shutdown().await;
+    }
+
+    pub fn images(&self) -> &ImageStore {
+        &self.inner.tools.images
+    }
+
+    pub fn volumes(&self) -> &Arc<Volumes> {
+        &self.inner.tools.volumes
+    }
+
+    /// Returns the volumes that have a file system of their own mounted.
+    pub fn mounted_volumes(&self) -> &Mounted {
+        &self.inner.tools.mounted
+    }
+
+    /// Returns the name of the container that has bound a host port.
+    pub fn port_holder(&self, port: shoal_network::HostPort) -> Option<String> {
+        self.inner.tools.ports.of(port)
+    }
+
+    pub fn runtime(&self) -> &Runtime {
+        &self.inner.tools.runtime
+    }
+
+    pub fn datapath(&self) -> &Datapath {
+        &self.inner.tools.datapath
+    }
+
+    pub fn events(&self) -> &Events {
+        &self.inner.tools.events
+    }
+
+    /// Returns the daemon's current defaults for new containers.
+    pub fn defaults(&self) -> Arc<Defaults> {
+        self.inner.tools.defaults()
+    }
+
+    /// Replaces the defaults. Running containers are not affected.
+    pub fn set_defaults(&self, defaults: Defaults) {
+        *self.inner.tools.defaults.write() = Arc::new(defaults);
+    }
+
+    /// Stops sending container output to log servers, before the daemon exits.
+    pub fn close_log_drivers(&self) {
+        self.inner.tools.forwarding.close();
+    }
+
+    pub fn networks(&self) -> &Networks {
+        &self.inner.networks
+    }
+
+    /// Whether the runtime is fake. Such a node is a load generator for managers: it runs tasks, but no programs.
+    pub fn is_in_memory(&self) -> bool {
+        self.inner.tools.runtime.is_fake()
+    }
+
+    /// Whether any standalone container, running or not, is connected to a local network.
+    pub fn uses_network(&self, id: &str) -> bool {
+        let containers = self.inner.containers();
+        containers.values().any(|entry| {
+            let desired = entry.desired();
+            desired.networks.iter().any(|place| place.network == id)
+        })
+    }
+}
+
+impl Inner {
+    pub(crate) fn containers(&self) -> MutexGuard<'_, Table<Row>> {
+        self.containers.lock()
+    }
+
+    pub(crate) fn reserved(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.reserved.lock()
+    }
+
+    pub(crate) fn boot(&self) -> &str {
+        &self.boot
+    }
+}

@@ -1,0 +1,104 @@
+//! Reads and atomically replaces the versioned JSON files in which the engine keeps its state.
+
+use std::{
+    fs,
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+/// The latest version of records. A record is written in the oldest version that can hold it.
+const VERSION: u32 = 2;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{action} {path}")]
+pub struct RecordError {
+    action: &'static str,
+    path: PathBuf,
+    #[source]
+    source: io::Error,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Versioned<T> {
+    version: u32,
+    #[serde(flatten)]
+    content: T,
+}
+
+pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, RecordError> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        other => other.map_err(failed("read", path))?,
+    };
+    let parsed = serde_json::from_slice::<Versioned<T>>(&bytes).map_err(io::Error::from);
+    let record = parsed.map_err(failed("read", path))?;
+    if record.version > VERSION {
+        let later = io::Error::other(format!(
+            "its format version {} is newer than this release supports",
+            record.version
+        ));
+        return Err(failed("read", path)(later));
+    }
+    Ok(Some(record.content))
+}
+
+/// Replaces a file atomically.
+pub(crate) fn write<T: Serialize>(
+    path: &Path,
+    content: &T,
+    flush: bool,
+) -> Result<(), RecordError> {
+    write_as(1, path, content, flush)
+}
+
+pub(crate) fn write_as<T: Serialize>(
+    version: u32,
+    path: &Path,
+    content: &T,
+    flush: bool,
+) -> Result<(), RecordError> {
+    let bytes = serde_json::to_vec(&Versioned { version, content });
+    let bytes = bytes.expect("records are plain data with string keys");
+    let temporary = path.with_extension("new");
+    let write = || {
+        let mut open = fs::File::options();
+        // The environment may contain passwords.
+        let mut file = open
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&temporary)?;
+        file.write_all(&bytes)?;
+        if flush {
+            file.sync_data()?;
+        } else if renameat_with(CWD, &temporary, CWD, path, RenameFlags::EXCHANGE).is_ok() {
+            // Avoids a rename over an existing file, which makes ext4 flush at once.
+            return fs::remove_file(&temporary);
+        }
+        fs::rename(&temporary, path)
+    };
+    write().map_err(|error| {
+        let _ = fs::remove_file(&temporary);
+        failed("write", path)(error)
+    })
+}
+
+pub(crate) fn sync_parent(path: &Path) -> Result<(), RecordError> {
+    let parent = path.parent().unwrap_or(path);
+    let synced = fs::File::open(parent).and_then(|directory| directory.sync_all());
+    synced.map_err(failed("flush", parent))
+}
+
+pub(crate) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RecordError {
+    let path = path.to_owned();
+    move |source| RecordError {
+        action,
+        path,
+        source,
+    }
+}

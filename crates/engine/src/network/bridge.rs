@@ -1,0 +1,68 @@
+//! Keeps the default `bridge` network in line with the daemon's settings.
+
+use std::sync::Arc;
+
+use shoal_types::spec::Ipv4Net;
+use tracing::{info, warn};
+
+use super::{
+    Networks, addresses,
+    defaults::NetworkDefaults,
+    error::NetworkError,
+    model::{BRIDGE, LocalNetwork},
+};
+use crate::{json_file, standalone::Run};
+
+impl Networks {
+    pub fn defaults(&self) -> &NetworkDefaults {
+        &self.defaults
+    }
+
+    /// Updates the stored default network to the daemon's settings. It keeps its id, by which containers refer to it, and it
+    /// keeps its addresses while any of `running` is attached. `of_host` are the subnets that the host has routes to.
+    pub(crate) fn configure_bridge<'a>(
+        &self,
+        running: impl Iterator<Item = &'a Run>,
+        of_host: &[Ipv4Net],
+    ) -> Result<(), NetworkError> {
+        let (found, others): (Vec<_>, Vec<_>) = self
+            .list()
+            .into_iter()
+            .partition(|network| network.name == BRIDGE);
+        let others: Vec<Ipv4Net> = others.iter().map(|network| network.subnet).collect();
+        let is_new = |subnet: &Ipv4Net| found.iter().all(|old| old.subnet != *subnet);
+        if let Some(subnet) = self.defaults.reserved().filter(is_new) {
+            addresses::check_free(subnet, &others, of_host)?;
+        }
+        let Some(old) = found.first() else {
+            return Ok(());
+        };
+        let (gateway, subnet) = self
+            .defaults
+            .addresses_for(old, &[&others, of_host].concat())?;
+        let mut new = LocalNetwork {
+            options: self.defaults.bridge_options.clone(),
+            ..LocalNetwork::clone(old)
+        };
+        let mut places = running.flat_map(|run| &run.places);
+        if (gateway, subnet) != (old.gateway, old.subnet)
+            && places.any(|place| place.network == old.id)
+        {
+            warn!(
+                current = %old.subnet,
+                configured = %subnet,
+                "the bridge network keeps its addresses because containers run on it; stop them and restart the daemon"
+            );
+        } else {
+            (new.gateway, new.subnet, new.range) = (gateway, subnet, self.defaults.bridge_range);
+        }
+        if new != **old {
+            let path = self.path(&new.id);
+            json_file::write(&path, &new, true)?;
+            json_file::sync_parent(&path)?;
+            info!(subnet = %new.subnet, "updated the bridge network to the daemon's settings");
+            self.inner().own.insert(new.id.clone(), Arc::new(new));
+        }
+        Ok(())
+    }
+}

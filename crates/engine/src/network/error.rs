@@ -1,0 +1,47 @@
+//! The errors of local networks.
+
+use std::net::IpAddr;
+
+use shoal_network::Net;
+
+use crate::json_file::RecordError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum NetworkError {
+    /// This message and the following ones are Docker's.
+    #[error("network with name {0} already exists")]
+    Exists(String),
+    #[error("network {0} not found")]
+    NotFound(String),
+    #[error(
+        "invalid pool request: Pool overlaps with other one on this address space: {0} is already in use"
+    )]
+    Overlaps(Net),
+    #[error("all predefined address pools have been fully subnetted: specify a subnet")]
+    NoSubnet,
+    #[error("invalid network config: {0}")]
+    Invalid(String),
+    #[error("error while removing network: network {name} has active endpoints (name: {users})")]
+    InUse { name: String, users: String },
+    #[error("no available IPv4 addresses on network {0}")]
+    Full(String),
+    #[error("no available IPv6 addresses on network {0}")]
+    Full6(String),
+    #[error("Address already in use: {addr} of network {network}")]
+    AddressTaken { network: String, addr: IpAddr },
+    #[error(
+        "Invalid address {addr}: It does not belong to any of the subnets of network {network}"
+    )]
+    AddressOutside { network: String, addr: IpAddr },
+    #[error("{0} is a pre-defined network and cannot be removed")]
+    Predefined(String),
+    /// The managers refused the attachment.
+    #[error("could not attach to network: {0}")]
+    Refused(String),
+    #[error(
+        "could not attach to network {0}: no manager of the swarm has answered; if this node has left the swarm, run `docker network disconnect {0} CONTAINER`"
+    )]
+    NoManager(String),
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}

@@ -1,0 +1,206 @@
+//! Opens the engine, and adopts the containers of the previous daemon.
+
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
+
+use parking_lot::{Mutex, RwLock};
+use shoal_image::ImageStore;
+use shoal_network::Datapath;
+use shoal_runtime::Runtime;
+use shoal_types::spec::LogDriver;
+use tokio::sync::Notify;
+use tracing::warn;
+
+use crate::{
+    container::{ports::Holders, stand_ins::StandIns},
+    defaults::Defaults,
+    driver,
+    engine::{Engine, Inner},
+    error::error_chain,
+    events::Events,
+    exec::table::Execs,
+    json_file::RecordError,
+    log_drivers::Forwarding,
+    network::{NetworkDefaults, Networks, error::NetworkError},
+    row::Row,
+    standalone::{
+        Desired, GoalState, Run,
+        entry::Entry,
+        records::{Found, Records, boot_id},
+        restart,
+        worker::Worker,
+    },
+    tools::Tools,
+    volumes::{Volumes, mounted::Mounted},
+};
+
+pub struct EngineConfig {
+    /// The directory for records that survive a reboot.
+    pub dir: PathBuf,
+    /// The directory for records that do not.
+    pub volatile: PathBuf,
+    pub volumes: Volumes,
+    pub images: ImageStore,
+    pub runtime: Runtime,
+    pub datapath: Datapath,
+    pub hostname: String,
+    pub search: Vec<String>,
+    pub log: LogDriver,
+    pub defaults: Defaults,
+    pub networks: NetworkDefaults,
+    /// The subnets that the host has routes to.
+    pub host_subnets: Vec<shoal_types::spec::Ipv4Net>,
+    /// The API socket, for containers that mount Docker's socket.
+    pub socket: Option<PathBuf>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    #[error(transparent)]
+    Record(#[from] RecordError),
+    #[error(transparent)]
+    Network(#[from] NetworkError),
+    #[error("failed to load the state of log forwarding")]
+    Forwarding(#[source] std::io::Error),
+}
+
+impl Engine {
+    /// Opens the engine and adopts the containers of the previous daemon. After a reboot, applies their restart policies.
+    pub fn open(mut config: EngineConfig) -> Result<Self, OpenError> {
+        if config.runtime.is_fake() {
+            config.datapath = Datapath::inert(config.datapath.uplinks6());
+        }
+        let volumes = Arc::new(config.volumes);
+        let stand_ins = StandIns {
+            socket: config.socket,
+            volumes: volumes.dir().to_owned(),
+            containers: config.runtime.containers_dir(),
+        };
+        let forwarding = Forwarding::open(
+            config.dir.join("output"),
+            config.runtime.clone(),
+            config.hostname.clone(),
+        );
+        let tools = Tools {
+            mounted: Arc::new(Mounted::new(config.runtime.clone(), volumes.clone())),
+            volumes,
+            images: config.images,
+            runtime: config.runtime,
+            datapath: config.datapath.clone(),
+            events: Events::default(),
+            hostname: config.hostname,
+            search: config.search,
+            log: config.log,
+            forwarding: forwarding.map_err(OpenError::Forwarding)?,
+            defaults: RwLock::new(Arc::new(config.defaults)),
+            stand_ins,
+            ports: Holders::default(),
+        };
+        let records = Records::open(config.dir.clone(), config.volatile)?;
+        let networks = config.dir.join("networks");
+        let networks = Networks::open(config.datapath, networks, config.networks)?;
+        let found = records.load()?;
+        let mut damaged = BTreeSet::new();
+        let mut whole = Vec::new();
+        for found in found {
+            match found {
+                Found::Whole(desired, run) => whole.push((*desired, run)),
+                Found::Damaged(id) => {
+                    damaged.insert(id);
+                }
+            }
+        }
+        let boot = boot_id();
+        let running = whole
+            .iter()
+            .filter(|(desired, run)| desired.goal.boot == boot && run.end.is_none());
+        networks.configure_bridge(running.map(|(_, run)| run), &config.host_subnets)?;
+        let inner = Arc::new(Inner {
+            tools: Arc::new(tools),
+            records,
+            networks,
+            boot,
+            containers: Mutex::default(),
+            reserved: Mutex::default(),
+            making: Mutex::default(),
+            damaged,
+            workers: Mutex::default(),
+            execs: Execs::default(),
+            exec_ended: Notify::new(),
+        });
+        // All existing addresses are reserved before any worker allocates one.
+        let take_over = |(desired, run)| inner.take_over(desired, run);
+        let entries: Vec<_> = whole.into_iter().map(take_over).collect();
+        for entry in entries {
+            inner.clone().employ(entry, false);
+        }
+        for id in inner.records.held() {
+            let inner = inner.clone();
+            inner.clone().workers.lock().spawn(async move {
+                if let Err(error) = inner.resume(id).await {
+                    warn!(container.id = %id, error = error_chain(&error), "failed to resume a container that was paused for a commit");
+                }
+            });
+        }
+        let dropped_lines = inner.tools.runtime.clone().report_dropped_lines();
+        inner.workers.lock().spawn(dropped_lines);
+        Ok(Self { inner })
+    }
+
+    /// Replaces the previous daemon's API socket in the containers that mount it.
+    pub async fn renew_socket(&self) {
+        let tools = &self.inner.tools;
+        let Some(socket) = tools.stand_ins.socket.as_ref() else {
+            return;
+        };
+        if let Err(error) = tools.runtime.renew(socket).await {
+            let error = error_chain(&error);
+            warn!(
+                error,
+                "failed to replace the previous daemon's API socket in containers"
+            );
+        }
+    }
+}
+
+impl Inner {
+    /// Adopts a container of the previous daemon.
+    fn take_over(&self, mut desired: Desired, run: Run) -> Arc<Entry> {
+        let next = restart::goal_after_boot(desired.restart, &desired.goal, &run, &self.boot);
+        let mut is_unsaved = false;
+        if let Some(goal) = next {
+            desired.goal = goal;
+            if let Err(error) = self.records.store(&desired) {
+                is_unsaved = true;
+                warn!(
+                    error = error_chain(&error),
+                    "failed to save the container's goal"
+                );
+            }
+        }
+        // If the daemon died during a start, the record may not count the latest run.
+        desired.goal.starts = desired.goal.starts.max(run.start);
+        if desired.auto_remove && desired.goal.starts == 0 {
+            // The client of `run --rm` lost its connection before the start. Docker removes such containers, too.
+            desired.goal.state = GoalState::Gone { volumes: true };
+        }
+        // If the daemon died while creating the container, this may not have happened yet.
+        if !desired.auto_remove {
+            self.disown_volumes(&desired);
+        }
+        self.keep_addresses(&desired, &run);
+        let mut entry = Entry::new(desired, run);
+        *entry.is_unsaved.get_mut() = is_unsaved;
+        Arc::new(entry)
+    }
+
+    /// Adds the container to the table and spawns its worker.
+    pub(crate) fn employ(self: Arc<Self>, entry: Arc<Entry>, is_new: bool) {
+        let (name, row) = (entry.name(), Row::Standalone(entry.clone()));
+        self.containers().insert(entry.id, name, row);
+        let mut worker = Worker::new(self.clone(), entry, is_new);
+        let mut workers = self.workers.lock();
+        // Frees the workers that have finished.
+        while workers.try_join_next().is_some() {}
+        workers.spawn(async move { driver::drive(&mut worker).await });
+    }
+}

@@ -150,7 +150,7 @@ impl Engine {
             network,
             keeps_layer: false,
         };
-        let node = tools.surroundings(&blueprint).await;
+        let node = tools.node_context(&blueprint).await;
         let node = node.map_err(|error| EngineError::Failed(error.into_text()))?;
         let image = ImageDefaults {
             layers_dir: tools.images.layers_dir().to_owned(),

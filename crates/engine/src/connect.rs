@@ -176,17 +176,17 @@ fn is_in(place: &Attachment, network: &str) -> bool {
 }
 
 /// Waits until the condition holds, the container stops, or its worker reports an error.
-async fn settled(entry: &Entry, is_so: impl Fn(&Observed) -> bool) -> Result<(), EngineError> {
+async fn settled(entry: &Entry, condition: impl Fn(&Observed) -> bool) -> Result<(), EngineError> {
     let mut observed = entry.observed.subscribe();
     // An error from before this request does not count.
     let before = entry.observed().trouble.clone();
     let is_over = |observed: &Arc<Observed>| {
         observed.pid == 0
-            || is_so(observed)
+            || condition(observed)
             || !observed.trouble.is_empty() && observed.trouble != before
     };
     match observed.wait_for(is_over).await {
-        Ok(observed) if observed.pid != 0 && !is_so(&observed) => {
+        Ok(observed) if observed.pid != 0 && !condition(&observed) => {
             Err(EngineError::Failed(observed.trouble.clone()))
         }
         _ => Ok(()),

@@ -108,7 +108,7 @@ impl Engine {
                     for volume in volumes.iter().cloned() {
                         inner.emit(&entry, crate::events::EventKind::VolumeCreated { volume });
                     }
-                    inner.clone().employ(entry, true);
+                    inner.clone().spawn_worker(entry, true);
                 }
                 Err(_) => {
                     // Removes the volumes that were created for it.

@@ -12,7 +12,7 @@ use tokio::{sync::mpsc, time::Instant};
 use crate::container::health::HealthStatus;
 
 /// The capacity of the event queue. Further events are dropped.
-const WAITING: usize = 4096;
+const CAPACITY: usize = 4096;
 
 /// Something that happened to a container.
 #[derive(Debug, Clone)]
@@ -132,7 +132,7 @@ pub struct Events {
 
 impl Default for Events {
     fn default() -> Self {
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(CAPACITY);
         Self {
             sender,
             receiver: Mutex::new(Some(receiver)),

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// How long the exit code of a process is kept.
-const KEPT: Duration = Duration::from_mins(5);
+const RETENTION: Duration = Duration::from_mins(5);
 
 /// Discards a terminal's output until its process exits.
 async fn discard(terminal: ExecTerminal) {
@@ -147,7 +147,7 @@ impl Engine {
         self.inner.exec_ended.notify_waiters();
         let (engine, id) = (self.clone(), id.to_owned());
         tokio::spawn(async move {
-            time::sleep(KEPT).await;
+            time::sleep(RETENTION).await;
             engine.inner.execs.lock().remove(&id);
         });
     }

@@ -27,7 +27,7 @@ use crate::{
 pub(crate) type Link = (String, String);
 
 /// The data of a linked container that is exported as environment variables, prefixed with its alias.
-struct Told {
+struct Exports {
     addr: Ipv4Addr,
     /// `/CONTAINER/ALIAS`.
     name: String,
@@ -158,20 +158,20 @@ impl Inner {
                     "Cannot link to a non running container: /{name} AS /{own}/{alias}"
                 )));
             };
-            let (ports, env) = self.told_of(&entry.desired());
-            let told = Told {
+            let (ports, env) = self.exports_of(&entry.desired());
+            let exports = Exports {
                 addr,
                 name: format!("/{own}/{alias}"),
                 ports,
                 env,
             };
-            all.extend(told.variables(alias));
+            all.extend(exports.variables(alias));
         }
         Ok(all)
     }
 
     /// Returns the exposed ports and the environment of a container, including those of its image.
-    fn told_of(&self, desired: &Desired) -> (BTreeSet<(u16, Protocol)>, Vec<String>) {
+    fn exports_of(&self, desired: &Desired) -> (BTreeSet<(u16, Protocol)>, Vec<String>) {
         let image = self.tools.images.get(&desired.image_id).ok();
         let config = image.and_then(|image| image.config.oci().config().clone());
         let config = config.unwrap_or_default();
@@ -212,7 +212,7 @@ fn address(entry: &Entry, desired: &Desired) -> Option<Ipv4Addr> {
     place.filter(|_| observed.pid != 0).map(|place| place.addr)
 }
 
-impl Told {
+impl Exports {
     fn variables(&self, alias: &str) -> Vec<String> {
         // These variables are specific to the linked container's image, and are not exported.
         const LEFT_OUT: [&str; 2] = ["HOME", "PATH"];
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn variables_are_those_that_programs_know() {
-        let told = Told {
+        let exports = Exports {
             addr: [172, 17, 0, 5].into(),
             name: "/web/my-db".to_owned(),
             ports: [(53, Protocol::Udp), (5432, Protocol::Tcp)].into(),
@@ -258,7 +258,7 @@ mod tests {
                 .map(str::to_owned)
                 .into(),
         };
-        let desired = [
+        let expected = [
             "MY_DB_NAME=/web/my-db",
             "MY_DB_PORT=tcp://172.17.0.5:5432",
             "MY_DB_PORT_53_UDP=udp://172.17.0.5:53",
@@ -271,6 +271,6 @@ mod tests {
             "MY_DB_PORT_5432_TCP_PROTO=tcp",
             "MY_DB_ENV_PGDATA=/data",
         ];
-        assert_eq!(told.variables("my-db"), desired);
+        assert_eq!(exports.variables("my-db"), expected);
     }
 }

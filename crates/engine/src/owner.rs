@@ -1,4 +1,5 @@
-//! The commands that every container accepts, and managed containers: those that another component drives and registers with the engine, as the agent does for tasks.
+//! The commands that every container accepts, and the interface of managed containers. Another component drives a managed
+//! container and registers it with the engine, as the agent does for tasks.
 
 use std::sync::Arc;
 
@@ -72,7 +73,7 @@ pub enum Command {
     Update(Box<Update>),
 }
 
-/// When [`Engine::wait_for`] is over.
+/// The condition that [`crate::Engine::wait_for`] waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitFor {
     /// The container is not running, even if it never ran.

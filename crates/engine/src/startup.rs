@@ -128,10 +128,10 @@ impl Engine {
             exec_ended: Notify::new(),
         });
         // All existing addresses are reserved before any worker allocates one.
-        let take_over = |(desired, run)| inner.take_over(desired, run);
-        let entries: Vec<_> = whole.into_iter().map(take_over).collect();
+        let adopt = |(desired, run)| inner.adopt(desired, run);
+        let entries: Vec<_> = whole.into_iter().map(adopt).collect();
         for entry in entries {
-            inner.clone().employ(entry, false);
+            inner.clone().spawn_worker(entry, false);
         }
         for id in inner.records.held() {
             let inner = inner.clone();
@@ -164,7 +164,7 @@ impl Engine {
 
 impl Inner {
     /// Adopts a container of the previous daemon.
-    fn take_over(&self, mut desired: Desired, run: Run) -> Arc<Entry> {
+    fn adopt(&self, mut desired: Desired, run: Run) -> Arc<Entry> {
         let next = restart::goal_after_boot(desired.restart, &desired.goal, &run, &self.boot);
         let mut is_unsaved = false;
         if let Some(goal) = next {
@@ -194,7 +194,7 @@ impl Inner {
     }
 
     /// Adds the container to the table and spawns its worker.
-    pub(crate) fn employ(self: Arc<Self>, entry: Arc<Entry>, is_new: bool) {
+    pub(crate) fn spawn_worker(self: Arc<Self>, entry: Arc<Entry>, is_new: bool) {
         let (name, row) = (entry.name(), Row::Standalone(entry.clone()));
         self.containers().insert(entry.id, name, row);
         let mut worker = Worker::new(self.clone(), entry, is_new);

@@ -92,12 +92,7 @@ fn what_another_runtime_refuses_and_what_none_can_do_is_said() {
     for (flags, command, code, reason) in [
         ("", "nothing-there", 127, "nothing-there"),
         ("", "/etc", 126, "/etc"),
-        (
-            "--init",
-            "true",
-            125,
-            "cannot be used with --runtime other",
-        ),
+        ("--init", "true", 125, "cannot be used with --runtime other"),
         (
             "--user nobody-knows",
             "true",

@@ -24,10 +24,10 @@ const RETRIES: u32 = 3;
 const OUTPUT_LIMIT: usize = 4096;
 
 /// The number of results that are kept (`maxLogEntries`).
-const LOG: usize = 5;
+const MAX_LOG_ENTRIES: usize = 5;
 
 /// The delay before retrying a probe that could not run because of a problem of the node.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A health check with all defaults applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -157,7 +157,7 @@ impl Health {
     pub fn probed(&mut self, check: &Check, age: Duration, probe: Probe) {
         let healthy = probe.exit_code == 0;
         self.log.push_back(probe);
-        while self.log.len() > LOG {
+        while self.log.len() > MAX_LOG_ENTRIES {
             self.log.pop_front();
         }
         if healthy {
@@ -207,7 +207,7 @@ impl Monitor {
                 time::sleep(pause).await;
                 let age = started.elapsed();
                 let Some(probe) = probe(&runtime, container, &check).await else {
-                    pause = AGAIN.min(check.interval);
+                    pause = RETRY_DELAY.min(check.interval);
                     continue;
                 };
                 let before = health.status;
@@ -250,7 +250,7 @@ async fn probe(runtime: &Runtime, container: ContainerId, check: &Check) -> Opti
     };
     let result = runtime.exec(container.as_str(), spec).await;
     let (exit_code, output) = match result {
-        Ok(outcome) => judge(outcome, check.timeout),
+        Ok(outcome) => probe_result(outcome, check.timeout),
         Err(
             error @ (ExecError::Interrupted
             | ExecError::Operation(
@@ -279,7 +279,7 @@ async fn probe(runtime: &Runtime, container: ContainerId, check: &Check) -> Opti
 }
 
 /// Returns the exit code and output of a probe, as Docker reports them.
-fn judge(outcome: ExecOutcome, timeout: Duration) -> (i32, String) {
+fn probe_result(outcome: ExecOutcome, timeout: Duration) -> (i32, String) {
     let mut text = String::from_utf8_lossy(&outcome.output).into_owned();
     if outcome.truncated {
         text.push_str("...");
@@ -393,11 +393,20 @@ mod tests {
             truncated,
             timed_out,
         };
-        let judge = |outcome| judge(outcome, Duration::from_millis(1500));
-        assert_eq!(judge(outcome("x", true, false)), (137, "x...".to_owned()));
+        let probe_result = |outcome| probe_result(outcome, Duration::from_millis(1500));
+        assert_eq!(
+            probe_result(outcome("x", true, false)),
+            (137, "x...".to_owned())
+        );
         let text = "Health check exceeded timeout (1.5s)";
-        assert_eq!(judge(outcome("", false, true)), (-1, text.to_owned()));
-        assert_eq!(judge(outcome("y", false, true)), (-1, format!("{text}: y")));
+        assert_eq!(
+            probe_result(outcome("", false, true)),
+            (-1, text.to_owned())
+        );
+        assert_eq!(
+            probe_result(outcome("y", false, true)),
+            (-1, format!("{text}: y"))
+        );
         assert_eq!(go_duration(Duration::from_millis(250)), "250ms");
         assert_eq!(go_duration(Duration::from_secs(90)), "1m30s");
     }
@@ -442,7 +451,7 @@ mod tests {
                     health.status == HealthStatus::Starting,
                     never && streak < retries
                 );
-                prop_assert!(health.log.len() == seen.len().min(LOG));
+                prop_assert!(health.log.len() == seen.len().min(MAX_LOG_ENTRIES));
             }
         }
 

@@ -34,7 +34,7 @@ use tracing::warn;
 
 pub use self::{error::StepError, reporter::Reporter};
 use self::{
-    make::context::{ImageDefaults, NodeFiles, RunContext, Surroundings},
+    make::context::{ImageDefaults, NodeContext, NodeFiles, RunContext},
     ports::{Held, PortError},
 };
 use crate::{
@@ -147,7 +147,7 @@ impl Container {
         let with_images = self.with_images(blueprint).await?;
         let blueprint = with_images.as_ref().unwrap_or(blueprint);
         self.provide_volumes(&blueprint.mounts).await?;
-        let node = self.tools.surroundings(blueprint).await?;
+        let node = self.tools.node_context(blueprint).await?;
         let defaults = ImageDefaults::of(image, self.tools.images.layers_dir().to_owned());
         let volumes = &self.tools.volumes;
         let request = make::request(blueprint, &defaults, &node, volumes, context, files);
@@ -493,10 +493,10 @@ impl Tools {
         })
     }
 
-    pub(crate) async fn surroundings(
+    pub(crate) async fn node_context(
         &self,
         blueprint: &Blueprint,
-    ) -> Result<Surroundings, StepError> {
+    ) -> Result<NodeContext, StepError> {
         let files = if blueprint.network == NetworkMode::Host {
             NodeFiles::read().map_err(StepError::transient)?
         } else {
@@ -518,7 +518,7 @@ impl Tools {
             let found = defaults.runtimes.find(name);
             found.map_err(StepError::permanent)?.cloned()
         };
-        Ok(Surroundings {
+        Ok(NodeContext {
             runtime,
             hostname: self.hostname.clone(),
             search: self.search.clone(),

@@ -24,7 +24,7 @@ const NODES_MAX: usize = 2_000_000;
 const DESCRIBED_MAX: usize = 256 << 20;
 /// `PATH_MAX` without the terminating NUL.
 pub(super) const PATH_MAX: usize = 4095;
-const PIECE: usize = 128 << 10;
+const CHUNK_SIZE: usize = 128 << 10;
 /// The mode of parent directories that the client did not send.
 const IMPLIED_MODE: u32 = 0o755;
 
@@ -235,7 +235,7 @@ impl Bundle {
     /// Adds all entries of a tar archive, which may be compressed.
     pub fn add_archive(&mut self, archive: impl Read) -> io::Result<()> {
         let mut tar = TarReader::new(plain(archive)?);
-        let mut buffer = vec![0; PIECE];
+        let mut buffer = vec![0; CHUNK_SIZE];
         while let Some(member) = tar.next().map_err(io::Error::other)? {
             self.add_member(&member, &mut tar, &mut buffer)?;
         }

@@ -36,7 +36,7 @@ use self::{
     pack::{Form, pack},
     root::{Root, kind, open},
     stat::stat,
-    stream::{Blocking, PIECE, packed},
+    stream::{Blocking, CHUNK_SIZE, packed},
     unpack::{Rules, unpack},
 };
 use crate::{
@@ -284,8 +284,8 @@ impl Files {
         }))
     }
 
-    /// Makes an image of the container's own and what it changed; gives its id. Once begun it is carried through, so that no
-    /// failed to resume a container that was paused for a commit because its user went away.
+    /// Creates an image from the container and returns its id. It runs to completion even if the client disconnects, so that the
+    /// container does not stay paused.
     pub async fn commit(&self, new: NewImage) -> Result<String, EngineError> {
         let files = Self {
             engine: self.engine.clone(),
@@ -330,7 +330,7 @@ impl Files {
         let committed = images.commit(commit, move |file| {
             // Released on every path out of here: once the layer is packed, the container may continue.
             let _until_packed = (lock, packing);
-            let mut out = BufWriter::with_capacity(PIECE, file);
+            let mut out = BufWriter::with_capacity(CHUNK_SIZE, file);
             match open(&layer) {
                 // It was never started.
                 Err(Errno::NOENT) => {}

@@ -18,7 +18,7 @@ use super::root::{Root, by_number, join, kind, names, reopen};
 
 /// The kernel file systems that are mounted in every container and hold none of its files: proc, sysfs, cgroup, cgroup2, devpts
 /// and mqueue (`include/uapi/linux/magic.h`).
-const OF_THE_KERNEL: [u64; 6] = [
+const KERNEL_FILE_SYSTEMS: [u64; 6] = [
     0x9fa0,
     0x6265_6572,
     0x0027_e0eb,
@@ -165,7 +165,7 @@ impl Packer<'_> {
         }
         let type_of_system = u64::try_from(fs::fstatfs(&opened)?.f_type).unwrap_or(0);
         let has_devices = path == b"dev" && type_of_system == TMPFS;
-        if OF_THE_KERNEL.contains(&type_of_system) || has_devices {
+        if KERNEL_FILE_SYSTEMS.contains(&type_of_system) || has_devices {
             return Ok(Vec::new());
         }
         Ok(names(found)?)

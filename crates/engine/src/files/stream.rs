@@ -13,7 +13,7 @@ use tokio::{
 use super::access::Watchdog;
 
 /// The size of a chunk, and the number of chunks that are buffered for a client.
-pub(super) const PIECE: usize = 128 << 10;
+pub(super) const CHUNK_SIZE: usize = 128 << 10;
 const PIECES: usize = 4;
 
 /// A stream of archive chunks. An error ends it.
@@ -46,7 +46,7 @@ pub(super) fn packed(
 ) -> Archive {
     let (sender, receiver) = mpsc::channel(PIECES);
     tokio::task::spawn_blocking(move || {
-        let mut out = BufWriter::with_capacity(PIECE, Pieces(&sender, watchdog));
+        let mut out = BufWriter::with_capacity(CHUNK_SIZE, Pieces(&sender, watchdog));
         let written = write(&mut out).and_then(|()| out.flush());
         drop(out);
         if let Err(error) = written {

@@ -27,7 +27,7 @@ use super::{
     owner,
     pack::{Form, PAX_XATTR, attributes, is_opaque, is_portable, is_whiteout, pack},
     root::{Root, follow_links, join, kind, names, open, open_beneath, reopen},
-    stream::{Blocking, PIECE},
+    stream::{Blocking, CHUNK_SIZE},
     unpack::{Rules, unpack},
 };
 use crate::{
@@ -427,7 +427,7 @@ pub(crate) fn remove_empty(layer: &Path, paths: &[Vec<u8>]) -> io::Result<()> {
 
 /// Packs a container's writable layer as an image layer.
 pub(crate) fn pack_layer(layer: &Path, file: &mut File, latest: Option<i64>) -> io::Result<()> {
-    let mut out = BufWriter::with_capacity(PIECE, file);
+    let mut out = BufWriter::with_capacity(CHUNK_SIZE, file);
     pack(
         &Root::new(open(layer)?),
         b"",

@@ -12,7 +12,7 @@ use super::origin::Origin;
 
 /// An encoded batch of lines.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Load {
+pub(super) struct Batch {
     /// Each packet is sent as one datagram, or written whole to a stream.
     pub(super) packets: Vec<Vec<u8>>,
     /// The acknowledgement to expect from the server.
@@ -24,8 +24,8 @@ pub(super) fn load(
     origin: &Origin,
     hostname: &str,
     lines: &[LogLine],
-) -> Load {
-    let plain = |packets| Load {
+) -> Batch {
+    let plain = |packets| Batch {
         packets,
         receipt: None,
     };

@@ -16,10 +16,10 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
-use super::format::Load;
+use super::format::Batch;
 
 /// The maximum size of a server's reply.
-const ANSWER: usize = 4096;
+const MAX_REPLY: usize = 4096;
 
 pub(super) enum Link {
     Udp(UdpSocket),
@@ -54,7 +54,7 @@ impl Link {
 
     /// Sends the remaining packets of `load`, removing each once it is sent. If a stream breaks, all packets are kept, because it
     /// is unknown how many arrived.
-    pub(super) async fn send(&mut self, load: &mut Load) -> io::Result<()> {
+    pub(super) async fn send(&mut self, load: &mut Batch) -> io::Result<()> {
         let stream = match self {
             Self::Udp(socket) => {
                 while let Some(packet) = load.packets.first() {
@@ -73,7 +73,7 @@ impl Link {
             Self::Stream(stream) => stream,
         };
         // Checks for a closed connection, because the first write to one would succeed.
-        let mut answer = vec![0; ANSWER];
+        let mut answer = vec![0; MAX_REPLY];
         if let Some(read) = stream.read(&mut answer).now_or_never()
             && read? == 0
         {

@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 pub use self::origin::LogSource;
-use self::{format::Load, link::Link, origin::Origin};
+use self::{format::Batch, link::Link, origin::Origin};
 use crate::{
     error::error_chain,
     json_file::{self, RecordError},
@@ -38,16 +38,16 @@ const JOURNAL: &str = "/run/systemd/journal/socket";
 const BATCH: usize = 256;
 const LOAD: usize = 64 << 10;
 /// The timeout for a server's response.
-const PATIENCE: Duration = Duration::from_secs(10);
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const LAST_PAUSE: Duration = Duration::from_secs(15);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(15);
 /// The minimum interval between log messages about an unreliable server.
-const MENTION: Duration = Duration::from_mins(1);
+const WARN_INTERVAL: Duration = Duration::from_mins(1);
 /// The interval at which a container's position is saved.
-const SAVE: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long removing a container waits for its last lines, and how long they are retried afterwards.
-const FAREWELL: Duration = Duration::from_secs(2);
-const AFTERWARDS: Duration = Duration::from_mins(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const LINGER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The saved forwarding state of one container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ pub(crate) struct Order {
 
 /// The input of a forwarding job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Told {
+struct Control {
     /// The number of times the container was started.
     starts: u64,
     removed: bool,
@@ -77,7 +77,7 @@ enum Progress {
 }
 
 struct Job {
-    told: watch::Sender<Told>,
+    control: watch::Sender<Control>,
     progress: watch::Receiver<Progress>,
     order: Arc<Mutex<Order>>,
     _task: AbortOnDropHandle<()>,
@@ -118,7 +118,7 @@ impl Forwarding {
                 continue;
             };
             match json_file::read::<Order>(&path) {
-                Ok(Some(order)) => forwarding.employ(id, order, 1),
+                Ok(Some(order)) => forwarding.spawn_job(id, order, 1),
                 Ok(None) => {}
                 Err(error) => {
                     let error = error_chain(&error);
@@ -146,21 +146,21 @@ impl Forwarding {
             }
         }
         self.inner.save(&id, &order)?;
-        self.employ(id, order, 0);
+        self.spawn_job(id, order, 0);
         Ok(())
     }
 
     /// Stops forwarding the container's output.
     pub(crate) fn dismiss(&self, id: &ContainerId) {
         if let Some(job) = self.inner.jobs.lock().remove(id) {
-            job.told.send_modify(|told| told.removed = true);
+            job.control.send_modify(|control| control.removed = true);
             self.inner.forget(id, &job);
         }
     }
 
     pub(crate) fn started(&self, id: &ContainerId) {
         if let Some(job) = self.inner.jobs.lock().get(id) {
-            job.told.send_modify(|told| told.starts += 1);
+            job.control.send_modify(|control| control.starts += 1);
         }
     }
 
@@ -169,16 +169,16 @@ impl Forwarding {
         let Some(job) = self.inner.jobs.lock().remove(id) else {
             return;
         };
-        job.told.send_modify(|told| told.removed = true);
+        job.control.send_modify(|control| control.removed = true);
         self.inner.forget(id, &job);
-        let starts = job.told.borrow().starts;
+        let starts = job.control.borrow().starts;
         let mut progress = job.progress.clone();
         let is_over = |progress: &Progress| match progress {
             Progress::Done(seen) => *seen == starts,
             Progress::Busy => false,
             Progress::Failing => true,
         };
-        let over = time::timeout(FAREWELL, progress.wait_for(is_over)).await;
+        let over = time::timeout(DRAIN_TIMEOUT, progress.wait_for(is_over)).await;
         let is_done = over.is_ok_and(|progress| {
             progress.is_ok_and(|progress| matches!(*progress, Progress::Done(_)))
         });
@@ -186,7 +186,7 @@ impl Forwarding {
             // The job has the files open, so it can finish in the background.
             tokio::spawn(async move {
                 let done = |progress: &Progress| matches!(progress, Progress::Done(_));
-                drop(time::timeout(AFTERWARDS, progress.wait_for(done)).await);
+                drop(time::timeout(LINGER_TIMEOUT, progress.wait_for(done)).await);
                 drop(job);
             });
         }
@@ -197,7 +197,7 @@ impl Forwarding {
         self.inner.jobs.lock().retain(|id, job| {
             let is_wanted = is_wanted(id);
             if !is_wanted {
-                job.told.send_modify(|told| told.removed = true);
+                job.control.send_modify(|control| control.removed = true);
                 self.inner.forget(id, job);
             }
             is_wanted
@@ -215,33 +215,33 @@ impl Forwarding {
         }
     }
 
-    fn employ(&self, id: ContainerId, order: Order, starts: u64) {
+    fn spawn_job(&self, id: ContainerId, order: Order, starts: u64) {
         // The driver was validated when the container was created.
         let Ok(Some(destination)) = order.driver.destination() else {
             return;
         };
-        let told = watch::Sender::new(Told {
+        let control = watch::Sender::new(Control {
             starts,
             removed: false,
         });
         let (progress, seen) = watch::channel(Progress::Done(0));
         let order = Arc::new(Mutex::new(order));
-        let courier = Courier {
+        let forwarder = Forwarder {
             inner: self.inner.clone(),
             id,
             destination,
             order: order.clone(),
-            told: told.subscribe(),
+            control: control.subscribe(),
             progress,
             link: None,
             saved: Instant::now(),
-            mentioned: None,
+            warned_at: None,
         };
         let job = Job {
-            told,
+            control,
             progress: seen,
             order,
-            _task: AbortOnDropHandle::new(tokio::spawn(courier.run())),
+            _task: AbortOnDropHandle::new(tokio::spawn(forwarder.run())),
         };
         self.inner.jobs.lock().insert(id, job);
     }
@@ -287,32 +287,32 @@ fn after(sent: Option<Timestamp>, now: Timestamp) -> LogOptions {
 }
 
 /// Forwards the lines of one container.
-struct Courier {
+struct Forwarder {
     inner: Arc<Inner>,
     id: ContainerId,
     destination: LogDestination,
     order: Arc<Mutex<Order>>,
-    told: watch::Receiver<Told>,
+    control: watch::Receiver<Control>,
     progress: watch::Sender<Progress>,
     link: Option<Link>,
     saved: Instant,
-    mentioned: Option<Instant>,
+    warned_at: Option<Instant>,
 }
 
-impl Courier {
+impl Forwarder {
     async fn run(mut self) {
         let mut done = 0;
         loop {
-            let told = self.told.wait_for(|told| told.starts > done).await;
-            let Ok(starts) = told.map(|told| told.starts) else {
+            let control = self.control.wait_for(|control| control.starts > done).await;
+            let Ok(starts) = control.map(|control| control.starts) else {
                 return;
             };
             done = starts;
             self.progress.send_replace(Progress::Busy);
-            while let Err(error) = self.carry().await {
+            while let Err(error) = self.forward().await {
                 let error = error_chain(&error);
                 warn!(container.id = %self.id, error, "failed to read the container's log for forwarding; retrying");
-                time::sleep(LAST_PAUSE).await;
+                time::sleep(MAX_BACKOFF).await;
             }
             self.save(true);
             self.progress.send_replace(Progress::Done(done));
@@ -320,7 +320,7 @@ impl Courier {
     }
 
     /// Runs until the container has exited and all of its lines are sent.
-    async fn carry(&mut self) -> Result<(), LogError> {
+    async fn forward(&mut self) -> Result<(), LogError> {
         let sent = self.order.lock().sent;
         let lines = self
             .inner
@@ -360,24 +360,24 @@ impl Courier {
     async fn deliver(&mut self, lines: &[LogLine]) {
         let origin = self.order.lock().origin.clone();
         let mut load = format::load(&self.destination, &origin, &self.inner.hostname, lines);
-        let mut pause = FIRST_PAUSE;
+        let mut pause = FIRST_BACKOFF;
         loop {
-            let sent = time::timeout(PATIENCE, self.send(&mut load)).await;
+            let sent = time::timeout(SEND_TIMEOUT, self.send(&mut load)).await;
             let sent = sent.unwrap_or_else(|_late| Err(io::ErrorKind::TimedOut.into()));
             let Err(error) = sent else { break };
             self.link = None;
             self.progress.send_replace(Progress::Failing);
-            if self.mentioned.is_none_or(|at| at.elapsed() > MENTION) {
-                self.mentioned = Some(Instant::now());
+            if self.warned_at.is_none_or(|at| at.elapsed() > WARN_INTERVAL) {
+                self.warned_at = Some(Instant::now());
                 warn!(container.id = %self.id, container.name = origin.name, %error, "failed to reach the log server; lines are kept on the node until it is back");
             }
             time::sleep(pause).await;
-            pause = (pause * 2).min(LAST_PAUSE);
+            pause = (pause * 2).min(MAX_BACKOFF);
         }
         self.progress.send_replace(Progress::Busy);
     }
 
-    async fn send(&mut self, load: &mut Load) -> io::Result<()> {
+    async fn send(&mut self, load: &mut Batch) -> io::Result<()> {
         if self.link.is_none() {
             self.link = Some(match &self.destination {
                 LogDestination::Journald => {
@@ -395,13 +395,13 @@ impl Courier {
     }
 
     fn save(&mut self, now: bool) {
-        if !now && self.saved.elapsed() < SAVE {
+        if !now && self.saved.elapsed() < SAVE_INTERVAL {
             return;
         }
         self.saved = Instant::now();
         let order = self.order.lock();
         // The state of a removed container must not be written again.
-        if self.told.borrow().removed {
+        if self.control.borrow().removed {
             return;
         }
         if let Err(error) = self.inner.save(&self.id, &order) {

@@ -12,7 +12,7 @@ use tokio::{sync::watch, time};
 use super::{Networks, error::NetworkError, model::Member};
 
 /// The timeout for the managers' reply, as in Docker.
-const PATIENCE: Duration = Duration::from_secs(20);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Networks {
     /// Returns the current attachment requests.
@@ -54,7 +54,7 @@ impl Networks {
             Some(found.given.clone())
         };
         let answered = places.wait_for(|places| answer(places).is_some());
-        let answered = match time::timeout(PATIENCE, answered).await {
+        let answered = match time::timeout(REPLY_TIMEOUT, answered).await {
             Ok(Ok(places)) => answer(&places),
             _ => None,
         };

@@ -63,7 +63,7 @@ fn ranked<'a>(desired: &Desired, run: &'a Run) -> Vec<&'a Attachment> {
 }
 
 /// Returns the attachment that carries the default route and the published ports.
-pub(crate) fn way_out<'a>(desired: &Desired, run: &'a Run) -> Option<&'a Attachment> {
+pub(crate) fn default_route<'a>(desired: &Desired, run: &'a Run) -> Option<&'a Attachment> {
     ranked(desired, run)
         .into_iter()
         .find(|place| !place.internal)
@@ -86,7 +86,7 @@ pub(crate) fn member(desired: &Desired, run: &Run, network: &str) -> Member {
             desired,
             membership.map_or(&[], |membership| &membership.aliases),
         ),
-        ports: if way_out(desired, run).is_some_and(|way| way.network == network) {
+        ports: if default_route(desired, run).is_some_and(|way| way.network == network) {
             run.ports.clone()
         } else {
             Vec::new()

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The longest wait for a worker to observe that its container has exited.
-const END_IS_SHOWN: Duration = Duration::from_secs(5);
+const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Engine {
     /// Starts a container, and waits until it runs and its ports are published.
@@ -264,7 +264,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         if !force {
-            self.notice_end(&entry).await;
+            self.await_exit_report(&entry).await;
         }
         let observed = entry.observed();
         let name = entry.name();
@@ -289,7 +289,7 @@ impl Engine {
 
     /// If the program has exited, waits until the worker reports that. A client that has read the last output or the exit code
     /// may be ahead of the worker.
-    async fn notice_end(&self, entry: &Entry) {
+    async fn await_exit_report(&self, entry: &Entry) {
         let runs = |observed: &Arc<Observed>| observed.status == Status::Running;
         if !runs(&entry.observed()) {
             return;
@@ -300,8 +300,11 @@ impl Engine {
         {
             let mut observed = entry.observed.subscribe();
             // The restart policy may already have started the container again.
-            let _ =
-                time::timeout(END_IS_SHOWN, observed.wait_for(|observed| !runs(observed))).await;
+            let _ = time::timeout(
+                EXIT_REPORT_TIMEOUT,
+                observed.wait_for(|observed| !runs(observed)),
+            )
+            .await;
         }
     }
 

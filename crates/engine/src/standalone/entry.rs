@@ -70,11 +70,14 @@ impl Entry {
     }
 
     /// Waits until the worker reports a state, or a persistent error. The worker keeps retrying after such an error.
-    pub(crate) async fn until(&self, is_so: impl Fn(&Observed) -> bool) -> Result<(), EngineError> {
+    pub(crate) async fn until(
+        &self,
+        condition: impl Fn(&Observed) -> bool,
+    ) -> Result<(), EngineError> {
         let (mut observed, mut stuck) = (self.observed.subscribe(), self.stuck.subscribe());
         tokio::select! {
             biased;
-            _ = observed.wait_for(|observed| observed.is_gone || is_so(observed)) => Ok(()),
+            _ = observed.wait_for(|observed| observed.is_gone || condition(observed)) => Ok(()),
             _ = stuck.changed() => Err(EngineError::Failed(self.stuck.borrow().clone())),
         }
     }

@@ -10,12 +10,14 @@ use std::{
 use shoal_runtime::EtcFiles;
 
 /// The maximum size of a file.
-const MOST: usize = 1 << 20;
+const MAX_SIZE: usize = 1 << 20;
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    File::open(path)?.take(MOST as u64).read_to_end(&mut text)?;
-    if text.len() == MOST {
+    File::open(path)?
+        .take(MAX_SIZE as u64)
+        .read_to_end(&mut text)?;
+    if text.len() == MAX_SIZE {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
     Ok(text)

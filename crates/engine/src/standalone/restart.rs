@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::{Goal, GoalState, RestartPolicy, Run};
 
 /// The delay before the first restart. It doubles with each further one.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_mins(1);
+const FIRST_DELAY: Duration = Duration::from_millis(100);
+const MAX_DELAY: Duration = Duration::from_mins(1);
 /// A run of this length resets the delay.
-const GOOD_RUN: Duration = Duration::from_secs(10);
+const STABLE_RUN: Duration = Duration::from_secs(10);
 
 /// Returns the delay before restarting a container that exited by itself, or `None` if it is not restarted.
 pub(crate) fn pause_after(
@@ -23,10 +23,10 @@ pub(crate) fn pause_after(
         RestartPolicy::Always | RestartPolicy::UnlessStopped => true,
         RestartPolicy::OnFailure { most } => code != 0 && (most == 0 || restarts < most),
     };
-    let pause = if lasted >= GOOD_RUN || last_pause.is_zero() {
-        FIRST_PAUSE
+    let pause = if lasted >= STABLE_RUN || last_pause.is_zero() {
+        FIRST_DELAY
     } else {
-        (last_pause * 2).min(LONGEST_PAUSE)
+        (last_pause * 2).min(MAX_DELAY)
     };
     again.then_some(pause)
 }
@@ -71,7 +71,7 @@ mod tests {
     fn policies_are_dockers_and_pauses_grow() {
         let short = Duration::from_secs(1);
         let pause = |policy, code, restarts, last| pause_after(policy, code, restarts, short, last);
-        let first = Some(FIRST_PAUSE);
+        let first = Some(FIRST_DELAY);
         assert_eq!(pause(RestartPolicy::No, 1, 0, Duration::ZERO), None);
         assert_eq!(pause(RestartPolicy::Always, 0, 99, Duration::ZERO), first);
         let on_failure = RestartPolicy::OnFailure { most: 2 };
@@ -81,12 +81,12 @@ mod tests {
         let mut last = Duration::ZERO;
         for _ in 0..20 {
             let next = pause(RestartPolicy::Always, 1, 0, last).expect("always");
-            assert!(next >= last && next <= LONGEST_PAUSE);
+            assert!(next >= last && next <= MAX_DELAY);
             last = next;
         }
-        assert_eq!(last, LONGEST_PAUSE);
+        assert_eq!(last, MAX_DELAY);
         assert_eq!(
-            pause_after(RestartPolicy::Always, 1, 0, GOOD_RUN, last),
+            pause_after(RestartPolicy::Always, 1, 0, STABLE_RUN, last),
             first
         );
     }

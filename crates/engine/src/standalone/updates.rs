@@ -67,12 +67,12 @@ impl Inner {
         let (desired, observed) = (entry.desired(), entry.observed());
         let place = self.place(&observed.run, make::Joins::default());
         let tools = &self.tools;
-        let around = make::Surroundings {
+        let around = make::NodeContext {
             hostname: tools.hostname.clone(),
             search: tools.search.clone(),
             defaults: tools.defaults(),
             files: make::NodeFiles::read().unwrap_or_default(),
-            ..make::Surroundings::default()
+            ..make::NodeContext::default()
         };
         make::etc_of(&desired.blueprint, &place, &around)
     }
@@ -130,7 +130,7 @@ impl Inner {
     ) -> Result<Arc<Desired>, EngineError> {
         let (inner, entry) = (self.clone(), entry.clone());
         let change = move || {
-            let _alone = entry.changing.lock();
+            let _guard = entry.changing.lock();
             if inner.containers().get(&entry.id).is_none() {
                 return match apply {
                     // A removed container counts as stopped.
@@ -195,20 +195,20 @@ impl Inner {
         start: u32,
         state: GoalState,
     ) {
-        let is_so = move |goal: &Goal| goal.starts == start && goal.state == GoalState::Running;
+        let condition = move |goal: &Goal| goal.starts == start && goal.state == GoalState::Running;
         // No client waits for this, and the worker retries the write.
-        let _ = self.set_goal_if(entry, state, is_so).await;
+        let _ = self.set_goal_if(entry, state, condition).await;
     }
 
     async fn set_goal_if(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
         state: GoalState,
-        is_so: impl Fn(&Goal) -> bool + Send + 'static,
+        condition: impl Fn(&Goal) -> bool + Send + 'static,
     ) -> Result<(), EngineError> {
         let boot = self.boot().to_owned();
         let edit = move |desired: &mut Desired| {
-            if is_so(&desired.goal) {
+            if condition(&desired.goal) {
                 let starts = desired.goal.starts;
                 desired.goal = Goal::new(state, starts, boot);
             }
@@ -239,7 +239,7 @@ impl Inner {
                     }
                 }
             }
-            let _alone = entry.changing.lock();
+            let _guard = entry.changing.lock();
             inner.records.remove(&desired)?;
             inner.containers().remove(&id);
             inner.execs.forget(id);

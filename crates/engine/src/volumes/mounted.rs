@@ -50,13 +50,13 @@ pub enum MountError {
 }
 
 /// A per-volume lock, held while the volume is mounted or unmounted.
-type Alone = Arc<tokio::sync::Mutex<()>>;
+type VolumeLock = Arc<tokio::sync::Mutex<()>>;
 
 pub struct Mounted {
     runtime: Runtime,
     volumes: Arc<Volumes>,
     /// Returns the volumes that may be mounted.
-    known: Mutex<BTreeMap<String, Alone>>,
+    known: Mutex<BTreeMap<String, VolumeLock>>,
 }
 
 impl Mounted {
@@ -83,8 +83,8 @@ impl Mounted {
 
     async fn mount(self: Arc<Self>, volume: Volume, wanted: VolumeMount) -> Result<(), MountError> {
         let (name, target) = (volume.name, volume.mountpoint);
-        let alone = self.alone(&name);
-        let _alone = alone.lock().await;
+        let lock = self.lock_of(&name);
+        let _guard = lock.lock().await;
         let (kind, device) = (wanted.kind.clone(), wanted.device.clone());
         let failed = |source| match &source {
             HostMountError::Kernel(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => {
@@ -129,7 +129,7 @@ impl Mounted {
             let name = name.map(|name| name.as_os_str().to_string_lossy());
             // Mounts on other volumes were not created by the engine.
             if let Some(name) = name.filter(|name| self.volumes.has_options(name)) {
-                self.alone(&name);
+                self.lock_of(&name);
             }
         }
         Ok(())
@@ -164,15 +164,15 @@ impl Mounted {
         if !self.volumes.has_options(name) || is_used() {
             return Ok(());
         }
-        let alone = self.alone(name);
-        let _alone = alone.lock().await;
+        let lock = self.lock_of(name);
+        let _guard = lock.lock().await;
         if is_used() {
             return Ok(());
         }
         self.runtime.unmount(self.volumes.mountpoint(name)).await?;
         let mut known = self.known();
         // A task that waits for the lock took it from the map, and needs the entry to stay.
-        if Arc::strong_count(&alone) <= 2 {
+        if Arc::strong_count(&lock) <= 2 {
             known.remove(name);
         }
         Ok(())
@@ -180,15 +180,15 @@ impl Mounted {
 
     /// Whether the volume is being mounted or unmounted.
     pub fn is_changing(&self, name: &str) -> bool {
-        let alone = self.known().get(name).cloned();
-        alone.is_some_and(|alone| alone.try_lock().is_err())
+        let lock = self.known().get(name).cloned();
+        lock.is_some_and(|lock| lock.try_lock().is_err())
     }
 
-    fn alone(&self, name: &str) -> Alone {
+    fn lock_of(&self, name: &str) -> VolumeLock {
         self.known().entry(name.to_owned()).or_default().clone()
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Alone>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<String, VolumeLock>> {
         self.known.lock()
     }
 }

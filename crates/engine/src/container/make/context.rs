@@ -42,7 +42,7 @@ impl ImageDefaults {
 
 /// The settings that come from the node.
 #[derive(Debug, Clone, Default)]
-pub struct Surroundings {
+pub struct NodeContext {
     pub hostname: String,
     /// `search` line of the node's resolv.conf.
     pub search: Vec<String>,

@@ -20,7 +20,7 @@ use shoal_types::spec::{ContainerSpec, LogDriver, LogDriverError, LogKeeping, Se
 use self::capabilities::{Capabilities, capability_mask};
 pub use self::mounts::propagation;
 pub use self::{
-    context::{ImageDefaults, Joins, NodeFiles, RunContext, Surroundings},
+    context::{ImageDefaults, Joins, NodeContext, NodeFiles, RunContext},
     error::SpecError,
 };
 pub(crate) use self::{names::own_names, process::command};
@@ -70,7 +70,7 @@ fn check_joins(blueprint: &Blueprint) -> Result<(), SpecError> {
 pub fn request(
     blueprint: &Blueprint,
     image: &ImageDefaults,
-    around: &Surroundings,
+    around: &NodeContext,
     volumes: &Volumes,
     place: RunContext,
     files: Vec<ContainerFile>,
@@ -104,7 +104,7 @@ pub fn request(
     let seccomp = if around.runtime.is_none() {
         seccomp(blueprint, &capabilities)?
     } else {
-        for_another(&mut oci, blueprint, &capabilities)?;
+        for_external_runtime(&mut oci, blueprint, &capabilities)?;
         None
     };
     let user = if spec.user.is_empty() {
@@ -172,7 +172,7 @@ pub fn hostname(blueprint: &Blueprint, node: &str) -> String {
 }
 
 /// Returns the container's `/etc` files, for containers that share its network namespace.
-pub fn etc_of(blueprint: &Blueprint, place: &RunContext, around: &Surroundings) -> EtcFiles {
+pub fn etc_of(blueprint: &Blueprint, place: &RunContext, around: &NodeContext) -> EtcFiles {
     let hostname = hostname(blueprint, &around.hostname);
     names::etc(
         &around.defaults.apply(blueprint, false),
@@ -233,7 +233,7 @@ fn seccomp(
 }
 
 /// Prepares the spec for another OCI runtime, which takes the seccomp profile by system call name, and the annotations.
-fn for_another(
+fn for_external_runtime(
     oci: &mut Spec,
     blueprint: &Blueprint,
     capabilities: &Capabilities,

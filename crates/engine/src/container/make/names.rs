@@ -8,7 +8,7 @@ use std::{
 use shoal_runtime::EtcFiles;
 use shoal_types::spec::DnsConfig;
 
-use super::context::Surroundings;
+use super::context::NodeContext;
 use crate::blueprint::{Blueprint, NetworkMode};
 
 /// The embedded DNS server, which the `network` crate runs.
@@ -20,7 +20,7 @@ pub(super) fn etc(
     hostname: &str,
     addresses: &[IpAddr],
     gateway: Option<Ipv4Addr>,
-    around: &Surroundings,
+    around: &NodeContext,
 ) -> EtcFiles {
     let spec = &blueprint.spec;
     let is_on_host = blueprint.network == NetworkMode::Host;

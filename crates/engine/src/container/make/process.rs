@@ -10,7 +10,7 @@ use shoal_types::spec::{ContainerSpec, Ulimit};
 
 use super::{
     capabilities::{Capabilities, all_capabilities, capability_set, is_in},
-    context::{ImageDefaults, Surroundings},
+    context::{ImageDefaults, NodeContext},
     error::SpecError,
 };
 use crate::blueprint::Blueprint;
@@ -20,7 +20,7 @@ pub(super) fn set_process(
     blueprint: &Blueprint,
     image: &ImageDefaults,
     hostname: &str,
-    around: &Surroundings,
+    around: &NodeContext,
 ) -> Result<Capabilities, SpecError> {
     let spec = &blueprint.spec;
     let args = command(spec.command.as_slice(), spec.args.as_slice(), image)?;

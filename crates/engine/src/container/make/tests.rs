@@ -37,8 +37,8 @@ fn image() -> ImageDefaults {
     }
 }
 
-fn around() -> Surroundings {
-    Surroundings {
+fn around() -> NodeContext {
+    NodeContext {
         hostname: "host-a".to_owned(),
         search: words(&["example.org"]),
         log: LogDriver {

@@ -5,19 +5,19 @@ use rmp::encode::{
 };
 use shoal_runtime::{LogLine, Stream};
 
-use super::{Load, is_partial, text};
+use super::{Batch, is_partial, text};
 use crate::log_drivers::origin::Origin;
 
 /// The protocol's extension type for timestamps with nanoseconds.
 const EVENT_TIME: i8 = 0;
 
-pub(super) fn load(origin: &Origin, precise: bool, acknowledged: bool, lines: &[LogLine]) -> Load {
+pub(super) fn load(origin: &Origin, precise: bool, acknowledged: bool, lines: &[LogLine]) -> Batch {
     let id: [u8; 16] = rand::random();
     let receipt = acknowledged.then(|| id.map(|byte| format!("{byte:02x}")).concat());
     let mut message = Vec::new();
     write(&mut message, origin, precise, receipt.as_deref(), lines)
         .expect("writing to a Vec cannot fail");
-    Load {
+    Batch {
         packets: vec![message],
         receipt: receipt.map(String::into_bytes),
     }

@@ -117,7 +117,7 @@ impl Worker {
             return Ok(());
         }
         // As in Docker, ports are published only once the container is in a network that is not internal.
-        let Some(way) = attachments::way_out(desired, &self.run) else {
+        let Some(way) = attachments::default_route(desired, &self.run) else {
             return Ok(());
         };
         let network = self.engine.networks.get(&way.network);

@@ -11,7 +11,10 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::{Frame, Incoming};
 use serde_json::Value;
-use shoal_api_types::client::{API_VERSION, Endpoint, Hijacked, exchange};
+use shoal_api_types::{
+    client::{API_VERSION, Endpoint, Hijacked, exchange},
+    wire::ErrorBody,
+};
 
 use crate::{
     error::{CliError, Result},
@@ -248,19 +251,7 @@ impl Api {
             .await
             .map(http_body_util::Collected::to_bytes);
         let body = body.unwrap_or_default();
-        let message = serde_json::from_slice::<Value>(&body)
-            .ok()
-            .and_then(|body| Some(body.get("message")?.as_str()?.to_owned()))
-            .unwrap_or_else(|| String::from_utf8_lossy(&body).trim().to_owned());
-        let message = if message.is_empty() {
-            status.to_string()
-        } else {
-            own_commands(&without_layers(bare(&message)))
-        };
-        Err(CliError::Refused {
-            status: status.as_u16(),
-            message,
-        })
+        Err(CliError::refused(status, ErrorBody::parse(status, &body)))
     }
 
     /// Sends `request`, and takes over its connection.
@@ -395,31 +386,6 @@ fn escape(text: &str, keep: &[u8], out: &mut String) {
     }
 }
 
-/// A message without the words that the manager's errors have in front for programs: `rpc error: code = … desc = `.
-fn bare(message: &str) -> &str {
-    message
-        .strip_prefix("rpc error: code = ")
-        .and_then(|rest| rest.split_once(" desc = "))
-        .map_or(message, |(_, said)| said)
-}
-
-/// The reason of a failed start alone. The daemon wraps it as dockerd's layers do, whose words Docker's clients read.
-fn without_layers(message: &str) -> String {
-    match message.split_once("unable to start container process: ") {
-        Some((_, reason)) => reason.strip_suffix(": unknown").unwrap_or(reason),
-        None => message,
-    }
-    .replace(" set in config.json", "")
-}
-
-/// A message whose commands are this program's: the daemon tells Docker's clients to use `docker`.
-pub(crate) fn own_commands(message: &str) -> String {
-    let quoted = ["\"", "'", "`"].into_iter();
-    quoted.fold(message.to_owned(), |message, quote| {
-        message.replace(&format!("{quote}docker "), &format!("{quote}shoal "))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::{
@@ -450,23 +416,6 @@ mod tests {
             request.uri(),
             format!("/v{API_VERSION}/services/a%20b%3Fc%23d/logs?x=a%26b%3D%C3%A9")
         );
-    }
-
-    #[test]
-    fn the_daemon_s_advice_names_this_program() {
-        assert_eq!(
-            own_commands("Use \"docker swarm init\" or 'docker login' for docker.io/a"),
-            "Use \"shoal swarm init\" or 'shoal login' for docker.io/a"
-        );
-    }
-
-    #[test]
-    fn a_failed_start_says_its_reason_alone() {
-        let reason = "exec: \"ehco\": executable file not found in $PATH";
-        let wrapped = format!(
-            "OCI runtime create failed: unable to start container process: {reason}: unknown"
-        );
-        assert_eq!(without_layers(&wrapped), reason);
     }
 
     #[tokio::test]

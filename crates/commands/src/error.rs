@@ -1,10 +1,15 @@
-//! What a command fails with, and the exit code that scripts see for it.
+//! The errors of commands, and their exit statuses.
 
 use std::{io, process::ExitCode};
 
-use shoal_api_types::client::Endpoint;
+use http::StatusCode;
+use shoal_api_types::{
+    client::Endpoint,
+    wire::{ErrorBody, ErrorCode, ObjectRef, docker_phrases},
+};
 
 use crate::{
+    error_hints,
     opts::{BadValue, list::lower_os},
     template::TemplateError,
 };
@@ -13,9 +18,20 @@ pub type Result<T = (), E = CliError> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// The daemon's own words.
-    #[error("Error response from daemon: {message}")]
-    Refused { status: u16, message: String },
+    /// An error response of the daemon.
+    #[error("Error response from daemon: {}", .body.message)]
+    Refused { status: u16, body: Box<ErrorBody> },
+    /// A name that the command itself looked up in vain.
+    #[error("{}", .0.message)]
+    NotFound(Box<ErrorBody>),
+    /// Another error with text around it, and optionally another exit status.
+    #[error("{before}{error}{after}")]
+    Wrapped {
+        before: String,
+        error: Box<Self>,
+        after: String,
+        exit_status: Option<u8>,
+    },
     #[error(
         "Cannot connect to the Shoal daemon at {endpoint}. Is the daemon running? Start it with: shoal daemon"
     )]
@@ -28,7 +44,7 @@ pub enum CliError {
         "permission denied while trying to connect to the Shoal daemon socket at {endpoint}. Run this as root or join the group that owns the socket (the daemon's --group)"
     )]
     Forbidden { endpoint: Endpoint },
-    #[error("error during connect: {method} {path}: {source}")]
+    #[error("error during connect: {method} {path}: {source}{}", error_hints::for_transport(.source))]
     Transport {
         method: http::Method,
         path: String,
@@ -95,6 +111,70 @@ impl CliError {
         Self::Message(text.into())
     }
 
+    /// Converts an error response, without the wrappers that the daemon adds for Docker's clients.
+    pub(crate) fn refused(status: StatusCode, mut body: ErrorBody) -> Self {
+        body.message = own_commands(&docker_phrases::reason(&body.message));
+        Self::Refused {
+            status: status.as_u16(),
+            body: Box::new(body),
+        }
+    }
+
+    pub(crate) fn not_found(kind: &str, name: &str, message: String) -> Self {
+        Self::NotFound(Box::new(ErrorBody {
+            code: Some(ErrorCode::NotFound),
+            object: Some(ObjectRef::new(kind, name)),
+            ..ErrorBody::new(message)
+        }))
+    }
+
+    /// Puts text around the error. Unlike formatting it into a new message, this keeps its code and its hints.
+    pub(crate) fn wrap(self, before: impl Into<String>, after: impl Into<String>) -> Self {
+        Self::Wrapped {
+            before: before.into(),
+            error: Box::new(self),
+            after: after.into(),
+            exit_status: None,
+        }
+    }
+
+    /// The code of the daemon's response. dockerd and Shoal 0.2.0 send none.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Refused { body, .. } | Self::NotFound(body) => body.code,
+            Self::Wrapped { error, .. } => error.code(),
+            _ => None,
+        }
+    }
+
+    /// Whether an update may have lost a race with another one. A daemon without codes reports that as an internal error.
+    pub(crate) fn is_out_of_sequence(&self) -> bool {
+        matches!(self, Self::Refused { status: 500, .. })
+            && matches!(self.code(), None | Some(ErrorCode::OutOfSequence))
+    }
+
+    /// Whether creating a container failed for lack of its image. From a daemon without codes, any 404 means that.
+    pub(crate) fn is_missing_image(&self) -> bool {
+        let Self::Refused { status: 404, body } = self else {
+            return false;
+        };
+        body.code.is_none()
+            || body
+                .object
+                .as_ref()
+                .is_some_and(|object| object.kind == "image")
+    }
+
+    /// Returns the bodies of all errors that this one contains, so that hints can be added to their messages.
+    pub(crate) fn bodies(&mut self) -> Vec<&mut ErrorBody> {
+        match self {
+            Self::Refused { body, .. } | Self::NotFound(body) => vec![&mut **body],
+            Self::Wrapped { error, .. } => error.bodies(),
+            Self::Several(errors) => errors.iter_mut().flat_map(Self::bodies).collect(),
+            _ => Vec::new(),
+        }
+    }
+
     pub fn file(path: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { path, source }
@@ -116,7 +196,11 @@ impl CliError {
 
     pub fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Ended { code, .. } => ExitCode::from(*code),
+            Self::Ended { code, .. }
+            | Self::Wrapped {
+                exit_status: Some(code),
+                ..
+            } => ExitCode::from(*code),
             Self::Usage(_) => ExitCode::from(USAGE),
             error if error.is_broken_pipe() => ExitCode::from(BROKEN_PIPE),
             _ => ExitCode::FAILURE,
@@ -141,9 +225,43 @@ impl CliError {
     }
 }
 
+/// Replaces quoted `docker` commands in a message with `shoal` commands.
+pub(crate) fn own_commands(message: &str) -> String {
+    let quotes = ["\"", "'", "`"].into_iter();
+    quotes.fold(message.to_owned(), |message, quote| {
+        message.replace(&format!("{quote}docker "), &format!("{quote}shoal "))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn response(status: u16, json: &str) -> CliError {
+        let status = StatusCode::from_u16(status).unwrap();
+        CliError::refused(status, ErrorBody::parse(status, json.as_bytes()))
+    }
+
+    #[test]
+    fn advice_from_the_daemon_names_this_program() {
+        assert_eq!(
+            own_commands("Use \"docker swarm init\" or 'docker login' for docker.io/a"),
+            "Use \"shoal swarm init\" or 'shoal login' for docker.io/a"
+        );
+    }
+
+    #[test]
+    fn the_status_decides_when_the_daemon_sends_no_code() {
+        let image = r#"{"message":"m","code":"not_found","object":{"kind":"image","name":"a"}}"#;
+        assert!(response(404, image).is_missing_image());
+        assert!(response(404, r#"{"message":"m"}"#).is_missing_image());
+        assert!(!response(404, r#"{"message":"m","code":"not_found"}"#).is_missing_image());
+
+        assert!(response(500, r#"{"message":"m","code":"out_of_sequence"}"#).is_out_of_sequence());
+        assert!(response(500, r#"{"message":"m"}"#).is_out_of_sequence());
+        assert!(!response(500, r#"{"message":"m","code":"internal"}"#).is_out_of_sequence());
+        assert!(!response(400, r#"{"message":"m"}"#).is_out_of_sequence());
+    }
 
     #[test]
     fn errors_of_the_system_read_as_elsewhere() {

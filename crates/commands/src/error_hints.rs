@@ -1,8 +1,22 @@
-//! Turns what the daemon says to every client into what helps at this command line: flags for fields, and ways out.
+//! Hints that follow an error: the flag that set a rejected field, and how to fix the mistake.
+//!
+//! Hints for the daemon's errors are chosen by error code. A command that rejects a value itself appends the hint directly.
 
 use std::ffi::OsString;
 
-/// Fields whose flags have other names, with these.
+use shoal_api_types::wire::{ErrorBody, ErrorCode};
+
+pub(crate) const EXTRA_HOST: &str = "\nWrite NAME=ADDRESS";
+pub(crate) const FLAG_AFTER_IMAGE: &str =
+    "\nFlags go before the image: everything after it is the container's command";
+pub(crate) const PROTOCOL: &str = "\nThe protocols are tcp, udp and sctp";
+pub(crate) const REFERENCE: &str = "\nWrite [REGISTRY/]NAME[:TAG] with a lowercase name and without http://; a digest is @sha256: and 64 hex digits";
+pub(crate) const SECURITY_OPTION: &str =
+    "\nFor example: no-new-privileges, seccomp=FILE or apparmor=PROFILE";
+pub(crate) const SIZE: &str = "\nWrite a size such as 512m, with the unit b, k, m, g or t";
+pub(crate) const ULIMIT: &str = "\nFor example: nofile=1024:4096. See getrlimit(2) for the names";
+
+/// The flags of each field that is not named like its flag.
 const FLAGS: &[(&str, &[&str])] = &[
     ("Binds", &["--volume", "-v"]),
     ("CapabilityAdd", &["--cap-add"]),
@@ -22,93 +36,61 @@ const FLAGS: &[(&str, &[&str])] = &[
     ("WorkingDir", &["--workdir", "-w"]),
 ];
 
-/// Words of an error, and the line that follows it.
-const WAYS_OUT: &[(&str, &str)] = &[
-    (
-        "invalid suffix: '",
-        "Sizes are written as 512m, with b, k, m, g or t",
-    ),
-    (
-        "A valid join token is necessary",
-        "On a manager, shoal swarm join-token worker prints the one that counts now",
-    ),
-    (
-        "must not be an absolute path",
-        "A folder of the node is mounted with type=bind",
-    ),
-    (
-        "invalid reference format",
-        "Write [REGISTRY/]NAME[:TAG], the name in lower case, without http://; behind @sha256: stand 64 digits",
-    ),
-    (
-        "nvalid --security-opt",
-        "Such as no-new-privileges, seccomp=FILE or apparmor=PROFILE",
-    ),
-    (
-        "invalid ulimit",
-        "Such as nofile=1024:4096, with the names of getrlimit(2)",
-    ),
-    ("invalid proto:", "There are tcp, udp and sctp"),
-    ("bad format for add-host", "Write NAME=ADDRESS"),
-    (
-        "no log driver named",
-        "shoal info lists the drivers, under Plugins",
-    ),
-    (
-        " for the swarm: Address already in use",
-        "End what has the port (ss -ltnp names it), or choose another with --listen-addr",
-    ),
-    (
-        "subnet size must be",
-        "--default-addr-pool-mask-length sets the size of each subnet",
-    ),
-    (
-        "invalid HTTP version parsed",
-        "That port does not serve the API; 2377 is for nodes alone",
-    ),
-    (
-        "unknown capability",
-        "Capabilities are named as in capabilities(7), such as NET_ADMIN",
-    ),
-    (
-        "nvalid signal",
-        "Signals are numbers, or names such as TERM, HUP and KILL",
-    ),
-    (
-        "exec: \"-",
-        "Flags go before the image: what follows it is the container's command",
-    ),
-];
-
-/// `words` are those that were typed.
-pub(crate) fn amended(message: &str, words: &[OsString]) -> String {
-    let amend = |line: &str| {
-        let mut amended = with_flag(line, words).unwrap_or_else(|| line.to_owned());
-        let way_out = WAYS_OUT.iter().find(|(error, _)| line.contains(error));
-        amended.extend(way_out.map(|(_, way)| format!("\n{way}")));
-        amended
-    };
-    message
-        .split('\n')
-        .map(amend)
-        .collect::<Vec<_>>()
-        .join("\n")
+/// Returns the text to append to an error with this code; empty if there is no hint.
+pub(crate) fn for_code(code: ErrorCode) -> &'static str {
+    match code {
+        ErrorCode::AbsoluteVolumeName => "\nTo mount a directory of the node, use type=bind",
+        ErrorCode::AdvertiseAddressRequired => " - specify one with --advertise-addr",
+        ErrorCode::InvalidCapability => "\nUse a name from capabilities(7), such as NET_ADMIN",
+        ErrorCode::InvalidExtraHost => EXTRA_HOST,
+        ErrorCode::InvalidJoinToken => {
+            "\nTo print the current token, run on a manager: shoal swarm join-token worker"
+        }
+        ErrorCode::InvalidLogDriver => "\nshoal info lists the drivers, under Plugins",
+        ErrorCode::InvalidReference => REFERENCE,
+        ErrorCode::InvalidSecurityOption => SECURITY_OPTION,
+        ErrorCode::InvalidSignal => "\nUse a number, or a name such as TERM, HUP or KILL",
+        ErrorCode::InvalidSubnetSize => {
+            "\n--default-addr-pool-mask-length sets the size of each subnet"
+        }
+        ErrorCode::InvalidUlimit => ULIMIT,
+        ErrorCode::ListenAddressInUse => {
+            "\nStop the process that uses the port (see ss -ltnp), or choose another port with --listen-addr"
+        }
+        _ => "",
+    }
 }
 
-/// `… (HostConfig.Ulimits[0].Name)` with `: check --ulimit`, if that flag was typed.
-fn with_flag(line: &str, words: &[OsString]) -> Option<String> {
-    let (_, field) = line.strip_suffix(')')?.rsplit_once(" (")?;
-    if !field.starts_with(|c: char| c.is_ascii_uppercase()) || field.contains(' ') {
-        return None;
+/// Returns the text to append to a failed HTTP exchange.
+pub(crate) fn for_transport(error: &hyper::Error) -> &'static str {
+    if error.is_parse() {
+        "\nThat port does not serve the API; port 2377 is only for traffic between nodes"
+    } else {
+        ""
     }
+}
+
+/// Adds the hints for an error after the first line of its message. `words` is the command line.
+pub(crate) fn add(body: &mut ErrorBody, words: &[OsString]) {
+    let flag = body
+        .field
+        .as_ref()
+        .and_then(|field| typed_flag(field, words));
+    let check = flag.map(|flag| format!(": check {flag}"));
+    let hints = check.unwrap_or_default() + body.code.map_or("", for_code);
+    let end = body.message.find('\n').unwrap_or(body.message.len());
+    body.message.insert_str(end, &hints);
+}
+
+/// Returns the flag among `words` that sets `field`, such as `--ulimit` for `HostConfig.Ulimits[0].Name`.
+fn typed_flag(field: &str, words: &[OsString]) -> Option<String> {
     let typed = words
         .iter()
         .filter_map(|word| word.to_str()?.split('=').next());
     let names = field.rsplit('.').filter_map(|part| part.split('[').next());
-    let flag = names
+    names
         .flat_map(flags_of)
-        .find(|flag| typed.clone().any(|word| word == flag))?;
-    Some(format!("{line}: check {flag}"))
+        .find(|flag| typed.clone().any(|word| word == flag))
 }
 
 fn flags_of(field: &str) -> Vec<String> {
@@ -128,9 +110,10 @@ fn flags_of(field: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn said(message: &str, line: &str) -> String {
+    fn hinted(mut body: ErrorBody, line: &str) -> String {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();
-        amended(message, &words)
+        add(&mut body, &words);
+        body.message
     }
 
     #[test]
@@ -150,24 +133,97 @@ mod tests {
                 "--constraint-add",
             ),
         ] {
-            let error = format!("no ({field})");
-            assert_eq!(said(&error, line), format!("{error}: check {flag}"));
-            assert_eq!(said(&error, "run a"), error);
+            let body = ErrorBody {
+                field: Some(field.to_owned()),
+                ..ErrorBody::new("no")
+            };
+            assert_eq!(hinted(body.clone(), line), format!("no: check {flag}"));
+            assert_eq!(hinted(body, "run a"), "no");
         }
         assert_eq!(
-            said("no (see the name)", "run --name a"),
-            "no (see the name)"
+            hinted(ErrorBody::new("no (Name)"), "run --name a"),
+            "no (Name)"
         );
     }
 
     #[test]
-    fn a_way_out_stands_right_below_its_error() {
-        let text = said(
-            "exec: \"-d\": executable file not found\n\nRun it",
-            "run a -d",
-        );
-        let lines: Vec<_> = text.lines().collect();
-        assert!(lines[1].starts_with("Flags go before the image"), "{text}");
-        assert_eq!(lines[2..], ["", "Run it"]);
+    fn each_code_has_its_hint_directly_after_the_error() {
+        for (code, expected) in [
+            (ErrorCode::AbsoluteVolumeName, "type=bind"),
+            (ErrorCode::AdvertiseAddressRequired, "--advertise-addr"),
+            (ErrorCode::InvalidCapability, "NET_ADMIN"),
+            (ErrorCode::InvalidExtraHost, "NAME=ADDRESS"),
+            (ErrorCode::InvalidJoinToken, "swarm join-token worker"),
+            (ErrorCode::InvalidLogDriver, "shoal info"),
+            (ErrorCode::InvalidReference, "NAME[:TAG]"),
+            (ErrorCode::InvalidSecurityOption, "no-new-privileges"),
+            (ErrorCode::InvalidSignal, "TERM"),
+            (
+                ErrorCode::InvalidSubnetSize,
+                "--default-addr-pool-mask-length",
+            ),
+            (ErrorCode::InvalidUlimit, "nofile=1024:4096"),
+            (ErrorCode::ListenAddressInUse, "--listen-addr"),
+        ] {
+            let body = ErrorBody {
+                code: Some(code),
+                ..ErrorBody::new("first\nlast")
+            };
+            let text = hinted(body, "run a");
+            let hint = text
+                .strip_prefix("first")
+                .and_then(|rest| rest.strip_suffix("\nlast"));
+            assert!(hint.unwrap().contains(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn values_that_a_command_rejects_have_hints() {
+        use crate::opts::{Bytes, Ports, Ulimit, isolation::security, list};
+        for (error, hint) in [
+            ("1x".parse::<Bytes>().unwrap_err().to_string(), SIZE),
+            ("1mx".parse::<Bytes>().unwrap_err().to_string(), SIZE),
+            ("nofile".parse::<Ulimit>().unwrap_err().to_string(), ULIMIT),
+            ("files=1".parse::<Ulimit>().unwrap_err().to_string(), ULIMIT),
+            (
+                "80:80/ftp".parse::<Ports>().unwrap_err().to_string(),
+                PROTOCOL,
+            ),
+            (
+                security(&["fly".to_owned()]).unwrap_err().to_string(),
+                SECURITY_OPTION,
+            ),
+            (list::extra_host("db").unwrap_err().to_string(), EXTRA_HOST),
+            (
+                crate::image::parse("http://a").unwrap_err().to_string(),
+                REFERENCE,
+            ),
+        ] {
+            assert!(error.ends_with(hint), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_port_that_does_not_speak_http_has_a_hint() {
+        use shoal_api_types::client::{Endpoint, exchange};
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("socket");
+        let listener = tokio::net::UnixListener::bind(&path).unwrap();
+        let server = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            // A TLS alert, as the cluster port sends it.
+            stream
+                .write_all(b"\x15\x03\x03\x00\x02\x02\x32")
+                .await
+                .unwrap();
+            stream
+        };
+        let connection = Endpoint::Unix(path).connect().await.unwrap();
+        let request = exchange(connection, http::Request::new(String::new()));
+        let (response, _stream) = tokio::join!(request, server);
+        let error = response.unwrap_err();
+        assert!(for_transport(&error).contains("2377"), "{error:?}");
     }
 }

@@ -22,6 +22,7 @@ pub(crate) use self::{
 use crate::{
     api::Request,
     error::{CliError, Result},
+    error_hints::REFERENCE,
     inspect,
     json::text,
     opts::{Filter, Filters, ObjectFormat, reference::Reference},
@@ -224,9 +225,11 @@ pub(crate) fn parse(name: &str) -> Result<Reference> {
         CliError::message(if let Some(limit) = Reference::too_long(name) {
             limit
         } else if name.chars().any(char::is_uppercase) {
-            format!("invalid reference format: repository name ({name}) must be lowercase")
+            format!(
+                "invalid reference format: repository name ({name}) must be lowercase{REFERENCE}"
+            )
         } else {
-            "invalid reference format".into()
+            format!("invalid reference format{REFERENCE}")
         })
     })
 }

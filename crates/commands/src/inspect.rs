@@ -173,11 +173,11 @@ pub(crate) async fn any(
     for name in names {
         match find(api, name, kind, size, &mut cluster).await? {
             Some(document) => documents.push(document),
-            None => errors.push(CliError::message(if kind.is_empty() {
-                format!("error: no such object: {name}")
-            } else {
-                format!("error: no such {kind}: {name}")
-            })),
+            None => {
+                let kind = if kind.is_empty() { "object" } else { kind };
+                let message = format!("error: no such {kind}: {name}");
+                errors.push(CliError::not_found(kind, name, message));
+            }
         }
     }
     show(&documents, format)?;

@@ -77,9 +77,12 @@ pub fn run_command_line<S: Subcommand>(words: &[OsString], run_local: fn(S) -> R
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
+        Err(mut error) => {
+            for body in error.bodies() {
+                error_hints::add(body, words);
+            }
             if !error.is_silent() {
-                output::note(error_hints::amended(&error.to_string(), words));
+                output::note(error.to_string());
             }
             error.exit_code()
         }

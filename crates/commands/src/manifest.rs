@@ -1,10 +1,11 @@
-//! `shoal manifest …`: what registries have under a name. Asked for from here, not by the daemon.
+//! `shoal manifest …`: shows manifests. The command contacts the registry itself, without the daemon.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
-use shoal_image::{Manifests, RegistryAuth, RegistryConfig};
+use shoal_image::{Manifests, RegistryAuth, RegistryConfig, ResolveError};
+use shoal_types::text::error_chain;
 
 use crate::{
     error::{CliError, Result},
@@ -44,7 +45,8 @@ pub(crate) async fn run(session: &Session, command: ManifestCommand) -> Result {
         insecure: Vec::from_iter(args.insecure.then_some(domain)),
         ..RegistryConfig::default()
     };
-    let manifests = Manifests::new(config, auth).map_err(|error| failure(&error))?;
+    let manifests =
+        Manifests::new(config, auth).map_err(|error| CliError::Message(error_chain(&error)))?;
     let (descriptor, raw) = read(&manifests, &full).await?;
     let document: Value =
         serde_json::from_slice(&raw).map_err(|error| CliError::message(error.to_string()))?;
@@ -69,7 +71,7 @@ pub(crate) async fn run(session: &Session, command: ManifestCommand) -> Result {
     output::line(indented(&Value::Array(all))?)
 }
 
-/// Of an index the entries, each under the repository's name.
+/// Returns the reference of an index entry.
 fn pinned(reference: &Reference, digest: &str) -> String {
     format!("{}@{digest}", reference.full_name())
 }
@@ -79,18 +81,13 @@ async fn read(manifests: &Manifests, name: &str) -> Result<(Value, Vec<u8>)> {
     Ok((json!(descriptor), raw.to_vec()))
 }
 
-fn failure(error: &dyn std::error::Error) -> CliError {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    // This command asks the registry itself, whatever the daemon was told.
-    match text.split_once("start the daemon with") {
-        Some((front, _)) => CliError::message(format!("{front}add --insecure")),
-        None => CliError::message(text),
-    }
+fn failure(error: &ResolveError) -> CliError {
+    // This command contacts the registry itself, so the daemon's settings do not apply.
+    let message = match error {
+        ResolveError::Registry(error) => error.client_message("add --insecure"),
+        _ => None,
+    };
+    CliError::Message(message.unwrap_or_else(|| error_chain(error)))
 }
 
 fn verbose(name: &str, descriptor: &Value, raw: &[u8], document: Value) -> Value {

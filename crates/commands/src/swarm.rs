@@ -279,18 +279,7 @@ fn init_request(args: &InitArgs) -> Result<Value> {
 
 async fn init(session: &Session, args: &InitArgs) -> Result {
     let request = Request::post(&["swarm", "init"]).json(&init_request(args)?);
-    let node = session.api.json(request).await.map_err(|error| {
-        let words = error.to_string();
-        let ambiguous = [
-            "could not choose an IP address to advertise",
-            "could not find the system's IP address",
-        ];
-        if ambiguous.iter().any(|known| words.contains(known)) {
-            CliError::message(format!("{words} - specify one with --advertise-addr"))
-        } else {
-            error
-        }
-    })?;
+    let node = session.api.json(request).await?;
     let node = node.as_str().unwrap_or("");
     output::line(format!(
         "Swarm initialized: current node ({node}) is now a manager.\n"
@@ -423,8 +412,7 @@ async fn change(session: &Session, request: impl Fn(&Value) -> Request) -> Resul
         let swarm = session.api.json(Request::get(&["swarm"])).await?;
         attempts += 1;
         match session.api.done(request(&swarm)).await {
-            Err(CliError::Refused { message, .. })
-                if message.contains("update out of sequence") && attempts < ATTEMPTS => {}
+            Err(error) if error.is_out_of_sequence() && attempts < ATTEMPTS => {}
             done => return done.map(|()| swarm),
         }
     }

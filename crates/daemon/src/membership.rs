@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
-use shoal_api_types::wire::Diagnosis;
+use shoal_api_types::wire::{Diagnosis, ErrorCode};
 use shoal_engine::error_chain;
 use shoal_engine_api::engine::{
     ActiveSwarm, BoxDuplex, Control, ControlError, EngineError, Forward, InitRequest, JoinRequest,
@@ -201,13 +201,12 @@ impl SwarmMembership {
             let forced = tokio::spawn(async move { node.force_new_cluster(addresses).await });
             let forced = forced.await.map_err(failed("force a new cluster"))?;
             return forced.map_err(|error| match error {
-                InitError::Member(MemberError::Address(error)) => {
-                    EngineError::Invalid(error.to_string())
-                }
+                InitError::Member(MemberError::Address(error)) => address_error(&error),
                 InitError::NoSwarm
                 | InitError::Member(MemberError::NoManager | MemberError::Local) => {
                     EngineError::Unavailable(error.to_string())
                 }
+                InitError::Member(error) => member_error("force a new cluster", error),
                 other => failed("force a new cluster")(other),
             });
         }
@@ -232,13 +231,14 @@ impl SwarmMembership {
         let initialised = initialised.await.map_err(failed("initialise the swarm"))?;
         initialised.map_err(|error| match error {
             InitError::AlreadyMember => EngineError::Unavailable(error.to_string()),
-            InitError::Address(error) => EngineError::Invalid(error.to_string()),
+            InitError::Address(error) => address_error(&error),
             InitError::Member(error @ MemberError::InMemory) => {
                 EngineError::Invalid(error.to_string())
             }
             InitError::Init(error @ shoal_manager::InitError::Invalid { .. }) => {
                 EngineError::Invalid(error.to_string())
             }
+            InitError::Member(error) => member_error("initialise the swarm", error),
             other => failed("initialise the swarm")(other),
         })
     }
@@ -264,14 +264,15 @@ impl SwarmMembership {
             | JoinError::Failed(_)
             | JoinError::Unreachable(_)
             | JoinError::Pending(_) => EngineError::Unavailable(error.to_string()),
-            JoinError::Address(_) | JoinError::Refused(_) => {
-                EngineError::Invalid(error.to_string())
+            JoinError::Address(_) => EngineError::Invalid(error.to_string()),
+            JoinError::Refused(reason) | JoinError::Member(MemberError::Refused(reason)) => {
+                join_refused(reason)
             }
-            JoinError::Member(MemberError::Refused(reason)) => EngineError::Invalid(reason),
             JoinError::Member(error @ MemberError::InMemory) => {
                 EngineError::Invalid(error.to_string())
             }
-            other => failed("join the swarm")(other),
+            JoinError::Member(error) => member_error("join the swarm", error),
+            JoinError::Directory(_) => failed("join the swarm")(error),
         })
     }
 
@@ -300,6 +301,32 @@ impl SwarmMembership {
             LeaveError::Directory(_) => failed("leave the swarm")(error),
         })
     }
+}
+
+fn address_error(error: &address::AddressError) -> EngineError {
+    let invalid = EngineError::Invalid(error.to_string());
+    match error {
+        address::AddressError::None | address::AddressError::Several { .. } => {
+            invalid.with_code(ErrorCode::AdvertiseAddressRequired)
+        }
+        _ => invalid,
+    }
+}
+
+fn member_error(action: &'static str, error: MemberError) -> EngineError {
+    match &error {
+        MemberError::Listen { source, .. } if source.kind() == std::io::ErrorKind::AddrInUse => {
+            failed(action)(error).with_code(ErrorCode::ListenAddressInUse)
+        }
+        _ => failed(action)(error),
+    }
+}
+
+fn join_refused(reason: String) -> EngineError {
+    if reason == shoal_types::wire::INVALID_JOIN_TOKEN {
+        return EngineError::Invalid(reason).with_code(ErrorCode::InvalidJoinToken);
+    }
+    EngineError::Invalid(reason)
 }
 
 fn listening(text: Option<&str>) -> Result<SocketAddr> {

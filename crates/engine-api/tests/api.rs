@@ -200,6 +200,10 @@ async fn bad_requests_are_answered_as_docker_does() {
             (*status, *message),
             "{method} {path}"
         );
+        assert!(error.code.is_some(), "{text}");
+        if let Some(field) = &error.field {
+            assert!(message.contains(field), "{text}");
+        }
         assert!(
             head.contains("content-type: application/json\r\n"),
             "{head}"

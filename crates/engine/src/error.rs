@@ -17,6 +17,12 @@ pub enum EngineError {
     /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
+    #[error("{0}")]
+    InvalidSignal(String),
+    #[error(
+        "Conflict. The container name \"/{name}\" is already in use by container \"{user}\". You have to remove (or rename) that container to be able to reuse that name."
+    )]
+    NameInUse { name: String, user: String },
     /// The request conflicts with the current state.
     #[error("{0}")]
     Conflict(String),

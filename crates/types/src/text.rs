@@ -1,6 +1,20 @@
-//! Texts for people.
+//! Formats errors for people.
 
-/// Without the numbers that Rust puts behind the system's words: `No such file or directory (os error 2)`.
+use std::error::Error;
+
+/// Joins an error and its causes into one line. A cause that the line already quotes is not repeated.
+pub fn error_chain(error: &(impl Error + ?Sized)) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+/// Removes the error numbers that Rust appends to OS errors: `No such file or directory (os error 2)`.
 #[must_use]
 pub fn without_error_numbers(text: &str) -> String {
     let mut parts = text.split(" (os error ");
@@ -22,6 +36,20 @@ pub fn without_error_numbers(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_chain_has_each_cause_once() {
+        #[derive(Debug, thiserror::Error)]
+        enum Step {
+            #[error("failed to start")]
+            Start(#[source] Box<Self>),
+            #[error("failed to read: {0}")]
+            Read(#[source] std::io::Error),
+        }
+        let read = Step::Read(std::io::Error::other("bad disk"));
+        let chain = error_chain(&Step::Start(Box::new(read)));
+        assert_eq!(chain, "failed to start: failed to read: bad disk");
+    }
 
     #[test]
     fn only_numbers_of_errors_are_taken_out() {

@@ -87,6 +87,9 @@ pub struct RenewRequest {
     pub signing_request: Vec<u8>,
 }
 
+/// The reason in [`JoinAnswer::Refused`] for a wrong token. Nodes of different releases compare it, so it cannot change.
+pub const INVALID_JOIN_TOKEN: &str = "A valid join token is necessary to join this cluster";
+
 /// Answer to [`JoinRequest`] and [`RenewRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinAnswer {

@@ -108,6 +108,23 @@ fn who_has_a_port_or_a_volume_is_named() {
         &said(&host, "service logs first"),
         &["first is a container"],
     );
+    for (line, hint) in [
+        ("stop frist", "Did you mean first?"),
+        ("inspect frist", "Did you mean first?"),
+        ("volume rm dta", "Did you mean data?"),
+        ("create --name first busybox:1 true", " is first"),
+        ("kill --signal TREM first", "such as TERM"),
+        (
+            "create --log-driver jsno busybox:1 true",
+            "shoal info lists the drivers",
+        ),
+        (
+            "create --security-opt a=b busybox:1 true",
+            "no-new-privileges",
+        ),
+    ] {
+        contains_all(&said(&host, line), &[hint]);
+    }
     shoal(
         &host,
         "service create -d --name web -p 8080:80 -p 8081:80 shoal/hello",

@@ -166,18 +166,7 @@ impl Client {
             .await
             .map(http_body_util::Collected::to_bytes)
             .unwrap_or_default();
-        let message = json::from_slice::<wire::ErrorBody>(&text)
-            .map(|body| body.message)
-            .ok();
-        let message = message.filter(|m| !m.is_empty()).unwrap_or_else(|| {
-            let text = String::from_utf8_lossy(&text);
-            let text = text.trim();
-            if text.is_empty() {
-                status.to_string()
-            } else {
-                text.to_owned()
-            }
-        });
+        let message = wire::ErrorBody::parse(status, &text).message;
         Err(ClientError::Refused { status, message })
     }
 

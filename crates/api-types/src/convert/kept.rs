@@ -6,6 +6,10 @@ use shoal_types::NetworkId;
 use super::{Resolve, SpecError, service_spec, service_spec_out};
 use crate::wire::{self, json};
 
+fn malformed(error: impl std::error::Error) -> SpecError {
+    SpecError::invalid("", error.to_string())
+}
+
 struct Nowhere;
 
 impl Resolve for Nowhere {
@@ -17,7 +21,7 @@ impl Resolve for Nowhere {
 /// The spec in the API's own words, the same for all specs that mean the same, and without what it refers to by id: networks,
 /// secrets and configs. An error says what is wrong with it whatever cluster it is sent to; `None` if it asks for more than this
 /// build can do.
-pub fn kept_spec(spec: &Value) -> Result<Option<Value>, String> {
+pub fn kept_spec(spec: &Value) -> Result<Option<Value>, SpecError> {
     let mut spec = spec.clone();
     let task = &mut spec["TaskTemplate"];
     if let Some(task) = task.as_object_mut() {
@@ -27,16 +31,16 @@ pub fn kept_spec(spec: &Value) -> Result<Option<Value>, String> {
         container.remove("Secrets");
         container.remove("Configs");
     }
-    let spec: wire::ServiceSpec = json::from_value(spec).map_err(|error| error.to_string())?;
+    let spec: wire::ServiceSpec = json::from_value(spec).map_err(malformed)?;
     match service_spec(spec, None, &Nowhere) {
         Ok(mut spec) => {
             spec.extensions.client_diff = None;
             // By way of the text, in which a ratio has its shortest digits.
             let text = json::to_bytes(&service_spec_out(&spec, false));
             let kept = serde_json::from_slice(&text);
-            kept.map(Some).map_err(|error| error.to_string())
+            kept.map(Some).map_err(malformed)
         }
-        Err(error @ SpecError::Invalid { .. }) => Err(error.to_string()),
+        Err(error @ SpecError::Invalid { .. }) => Err(error),
         Err(_) => Ok(None),
     }
 }

@@ -16,7 +16,10 @@ mod swarm;
 
 use std::time::Duration;
 
-use shoal_types::{object::Meta, spec::check_name};
+use shoal_types::{
+    object::Meta,
+    spec::{LogDriverError, check_name},
+};
 
 pub use self::{
     attachment::{Resolve, service_warnings},
@@ -34,13 +37,17 @@ pub use self::{
         unlock_key,
     },
 };
-use crate::wire::{Time, Version};
+use crate::wire::{ErrorCode, Time, Version};
 
 /// Why a spec was refused. The message is Docker's where Docker has one; the field follows it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    #[error("{message} ({field})")]
-    Invalid { field: String, message: String },
+    #[error("{}", with_field(message, field))]
+    Invalid {
+        field: String,
+        message: String,
+        code: ErrorCode,
+    },
     #[error("{message} ({field})")]
     Forbidden { field: String, message: String },
     /// Docker knows it, Shoal does not yet.
@@ -59,6 +66,43 @@ impl SpecError {
         Self::Invalid {
             field: field.into(),
             message: message.into(),
+            code: ErrorCode::InvalidArgument,
+        }
+    }
+
+    /// Sets a specific code on an invalid value.
+    #[must_use]
+    pub fn with_code(mut self, specific: ErrorCode) -> Self {
+        if let Self::Invalid { code, .. } = &mut self {
+            *code = specific;
+        }
+        self
+    }
+
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::Invalid { code, .. } => *code,
+            Self::Forbidden { .. } => ErrorCode::Forbidden,
+            Self::Unsupported { .. } => ErrorCode::NotImplemented,
+            Self::NotFound { .. } => ErrorCode::NotFound,
+        }
+    }
+
+    /// The path of the field at fault; empty if it is not known.
+    pub fn field(&self) -> &str {
+        let (Self::Invalid { field, .. }
+        | Self::Forbidden { field, .. }
+        | Self::Unsupported { field, .. }
+        | Self::NotFound { field, .. }) = self;
+        field
+    }
+
+    /// Reports a log driver or option that does not exist, or a bad value of an option.
+    pub fn log_driver(field: impl Into<String>, error: &LogDriverError) -> Self {
+        let invalid = Self::invalid(field, error.to_string());
+        match error {
+            LogDriverError::Driver { .. } => invalid.with_code(ErrorCode::InvalidLogDriver),
+            _ => invalid,
         }
     }
 
@@ -74,6 +118,14 @@ impl SpecError {
             field: field.into(),
             message: message.into(),
         }
+    }
+}
+
+/// Appends the path of a field to a message, unless the path is empty.
+pub fn with_field(message: &str, field: &str) -> String {
+    match field {
+        "" => message.to_owned(),
+        field => format!("{message} ({field})"),
     }
 }
 

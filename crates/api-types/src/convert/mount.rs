@@ -111,7 +111,8 @@ fn volume(name: String, options: wire::VolumeOptions, base: &str) -> Result<Moun
     let field = |name: &str| format!("{base}.VolumeOptions.{name}");
     if name.starts_with('/') {
         let message = format!("invalid volume mount source, must not be an absolute path: {name}");
-        return Err(SpecError::invalid(format!("{base}.Source"), message));
+        let error = SpecError::invalid(format!("{base}.Source"), message);
+        return Err(error.with_code(wire::ErrorCode::AbsoluteVolumeName));
     }
     within(&options.subpath, "volume", &field("Subpath"))?;
     let driver = options.driver_config.unwrap_or_default();

@@ -9,6 +9,7 @@ use shoal_types::{
 };
 
 use super::{Result, SpecError};
+use crate::wire::ErrorCode;
 
 const FIELD: &str = "TaskTemplate.ContainerSpec";
 
@@ -53,7 +54,7 @@ pub fn for_container(mut error: SpecError) -> SpecError {
         ("Ulimits", "HostConfig.Ulimits"),
         ("Sysctls", "HostConfig.Sysctls"),
     ];
-    if let SpecError::Invalid { field, message } = &mut error
+    if let SpecError::Invalid { field, message, .. } = &mut error
         && let Some(own) = field.strip_prefix(&format!("{FIELD}."))
     {
         let renamed = NAMES
@@ -80,18 +81,21 @@ fn runnable(spec: &ContainerSpec) -> Result<()> {
                     format!("{field}[{n}]"),
                     format!("unknown capability: {name:?}"),
                 )
-            })?;
+            })
+            .map_err(|error| error.with_code(ErrorCode::InvalidCapability))?;
         }
     }
     let signal = spec.stop_signal.as_str();
     refuse(!signal.is_empty() && !is_signal(signal), || {
         ("StopSignal".into(), format!("invalid signal: {signal:?}"))
-    })?;
+    })
+    .map_err(|error| error.with_code(ErrorCode::InvalidSignal))?;
     for (n, limit) in spec.ulimits.iter().enumerate() {
         let field = || format!("Ulimits[{n}]");
         refuse(!is_in(LIMITS, &limit.name), || {
             (field(), format!("invalid ulimit type: {:?}", limit.name))
-        })?;
+        })
+        .map_err(|error| error.with_code(ErrorCode::InvalidUlimit))?;
         let is_above = limit.hard != -1 && (limit.soft == -1 || limit.soft > limit.hard);
         refuse(is_above, || {
             (
@@ -314,7 +318,38 @@ mod tests {
             .as_object_mut()
             .unwrap()
             .extend(fields);
-        kept_spec(&spec).map(drop)
+        kept_spec(&spec)
+            .map(drop)
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn invalid_values_have_specific_codes() {
+        use serde_json::json;
+        let volume = json!([{"Type": "volume", "Source": "/a", "Target": "/b"}]);
+        for (key, value, code) in [
+            (
+                "CapabilityAdd",
+                json!(["FOO"]),
+                ErrorCode::InvalidCapability,
+            ),
+            ("StopSignal", json!("FOO"), ErrorCode::InvalidSignal),
+            (
+                "Ulimits",
+                json!([{"Name": "foo"}]),
+                ErrorCode::InvalidUlimit,
+            ),
+            ("Mounts", volume, ErrorCode::AbsoluteVolumeName),
+            ("Dir", json!("here"), ErrorCode::InvalidArgument),
+        ] {
+            let task = json!({"ContainerSpec": {"Image": "x", key: value}});
+            let error = kept_spec(&json!({"Name": "x", "TaskTemplate": task})).unwrap_err();
+            assert_eq!(error.code(), code, "{error}");
+            assert!(
+                error.field().starts_with(&format!("{FIELD}.{key}")),
+                "{error}"
+            );
+        }
     }
 
     #[test]

@@ -190,7 +190,7 @@ fn log_driver(driver: wire::DriverConfig) -> Result<LogDriver> {
                 LogDriverError::Option { option, .. } => format!("{FIELD}.Options.{option}"),
                 LogDriverError::Value { option, .. } => format!("{FIELD}.Options.{option}"),
             };
-            Err(SpecError::invalid(field, error.to_string()))
+            Err(SpecError::log_driver(field, &error))
         }
     }
 }

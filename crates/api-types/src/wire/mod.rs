@@ -9,6 +9,8 @@
 //! message instead of a parse error. Durations are nanoseconds.
 
 mod container;
+pub mod docker_phrases;
+mod error;
 mod event;
 mod files;
 mod image;
@@ -37,6 +39,7 @@ pub use self::{
         RestartPolicyName, SummaryHostConfig, SummaryNetworks, ThrottleDevice, TopList, WaitError,
         WaitResult, WeightDevice,
     },
+    error::{ErrorBody, ErrorCode, ObjectRef},
     event::{Actor, Event},
     files::{Committed, FilesystemChange, PathStat},
     image::{
@@ -107,13 +110,6 @@ pub type Map = BTreeMap<String, String>;
 pub struct Version {
     #[serde(rename = "Index")]
     pub index: u64,
-}
-
-/// The body of every answer that is an error.
-#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(default)]
-pub struct ErrorBody {
-    pub message: String,
 }
 
 /// Go's `omitempty`.

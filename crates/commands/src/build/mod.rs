@@ -40,8 +40,8 @@ use self::{
     output::Output,
 };
 use crate::{
-    api::{Request, own_commands},
-    error::{CliError, Result},
+    api::Request,
+    error::{CliError, Result, own_commands},
     json::text,
     output as terminal,
     session::Session,

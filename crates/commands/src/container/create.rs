@@ -36,14 +36,16 @@ pub(super) fn body(session: &Session, flags: &ContainerFlags, command: &str) -> 
             "invalid pull option: '{other}': must be one of \"always\", \"missing\" or \"never\""
         ))),
     };
-    checked.map_err(|error| refusal(&error, command, USAGE))
+    checked.map_err(|error| refusal(error, command, USAGE))
 }
 
 /// An error of `run` or `create`, with the way to their flags.
-pub(super) fn refusal(error: &CliError, command: &str, code: u8) -> CliError {
-    CliError::Ended {
-        code,
-        message: format!("shoal: {error}\n\nRun 'shoal {command} --help' for more information"),
+pub(super) fn refusal(error: CliError, command: &str, exit_status: u8) -> CliError {
+    CliError::Wrapped {
+        before: "shoal: ".to_owned(),
+        error: Box::new(error),
+        after: format!("\n\nRun 'shoal {command} --help' for more information"),
+        exit_status: Some(exit_status),
     }
 }
 
@@ -77,15 +79,9 @@ pub(super) async fn make(
             .json(body)
     };
     let made = match session.api.json(request()).await {
-        Err(CliError::Refused {
-            status: 404,
-            message,
-        }) if flags.pull == "missing" && message.starts_with("No such image") => {
+        Err(error) if flags.pull == "missing" && error.is_missing_image() => {
             let Some(reference) = &reference else {
-                return Err(CliError::Refused {
-                    status: 404,
-                    message,
-                });
+                return Err(error);
             };
             if !flags.quiet {
                 output::note(format!("Unable to find image '{reference}' locally"));

@@ -122,9 +122,10 @@ pub(super) async fn rename(session: &Session, args: &RenameArgs) -> Result {
         .done(request)
         .await
         .map_err(|error| match error {
-            CliError::Refused { .. } => CliError::Message(format!(
-                "{error}\nError: failed to rename container named {old}"
-            )),
+            CliError::Refused { .. } => error.wrap(
+                "",
+                format!("\nError: failed to rename container named {old}"),
+            ),
             error => error,
         })
 }

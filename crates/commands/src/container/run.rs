@@ -1,6 +1,7 @@
 //! `shoal run`.
 
 use clap::Args;
+use shoal_api_types::wire::docker_phrases;
 
 use super::{
     args::ContainerFlags,
@@ -12,8 +13,8 @@ use super::{
 };
 use crate::{
     api::Request,
-    error::{CliError, Result, USAGE},
-    output,
+    error::{CliError, Result},
+    error_hints, output,
     session::Session,
 };
 
@@ -52,7 +53,9 @@ pub(super) async fn run(session: &Session, args: &RunArgs) -> Result {
     );
     terminal::check(input, flags.tty)?;
 
-    let id = create::make(session, flags, &body).await.map_err(failed)?;
+    let id = create::make(session, flags, &body)
+        .await
+        .map_err(|error| failed(error, &[]))?;
     if !stdout && !stderr {
         output::line(&id)?;
     }
@@ -63,7 +66,7 @@ pub(super) async fn run(session: &Session, args: &RunArgs) -> Result {
             .await;
         return match started {
             Ok(()) => Ok(()),
-            Err(error) => Err(given_up(session, &id, flags.rm, error).await),
+            Err(error) => Err(given_up(session, &id, flags, error).await),
         };
     }
 
@@ -83,14 +86,19 @@ pub(super) async fn run(session: &Session, args: &RunArgs) -> Result {
     let attended = async {
         match attached::start(&session.api, &id, streams, flags.rm).await {
             Ok(code) => attached::end_with(code.unwrap_or(0)),
-            Err(error) => Err(given_up(session, &id, flags.rm, error).await),
+            Err(error) => Err(given_up(session, &id, flags, error).await),
         }
     };
     Forwarding::during(forwarding, attended).await
 }
 
 /// What to say of a container that did not start. One that removes itself has gone by then: a script may want its name.
-async fn given_up(session: &Session, id: &str, is_removed: bool, error: CliError) -> CliError {
+async fn given_up(
+    session: &Session,
+    id: &str,
+    flags: &ContainerFlags,
+    error: CliError,
+) -> CliError {
     if matches!(error, CliError::Lost(_)) {
         let id = output::human::short_id(id);
         return CliError::Message(format!(
@@ -100,7 +108,7 @@ async fn given_up(session: &Session, id: &str, is_removed: bool, error: CliError
     if !matches!(error, CliError::Refused { .. }) {
         return error;
     }
-    if is_removed {
+    if flags.rm {
         // The daemon removes `--rm` containers only after a start.
         let remove = Request::delete(&["containers", id]).flag("v", true);
         let _ = session.api.done(remove).await;
@@ -108,21 +116,16 @@ async fn given_up(session: &Session, id: &str, is_removed: bool, error: CliError
         // If it has gone already, there is nothing to wait for.
         let _ = session.api.done(wait).await;
     }
-    failed(error)
+    failed(error, &flags.words)
 }
 
-/// Tells scripts whether there is no such program (127), it cannot be run (126), or something else is wrong (125).
-fn failed(error: CliError) -> CliError {
-    let message = error.to_string();
-    let says = |words: &[&str]| words.iter().any(|words| message.contains(words));
-    let code = if says(&["executable file not found", "no such file or directory"]) {
-        127
-    } else if says(&["permission denied", "is a directory"]) {
-        126
-    } else {
-        USAGE
-    };
-    create::refusal(&error, "run", code)
+/// Gives `error` the exit status of `docker run`. `words` are the image and the command.
+fn failed(mut error: CliError, words: &[String]) -> CliError {
+    let status = docker_phrases::run_exit_status(&error.to_string());
+    if status == 127 && words.get(1).is_some_and(|word| word.starts_with('-')) {
+        error = error.wrap("", error_hints::FLAG_AFTER_IMAGE);
+    }
+    create::refusal(error, "run", status)
 }
 
 #[cfg(test)]
@@ -130,12 +133,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_flag_after_the_image_has_a_hint() {
+        let error = CliError::message("exec: \"-d\": executable file not found");
+        let text = failed(error, &["app".to_owned(), "-d".to_owned()]).to_string();
+        let lines: Vec<_> = text.lines().collect();
+        assert!(lines[1].starts_with("Flags go before the image"), "{text}");
+        assert_eq!(
+            lines[2..],
+            ["", "Run 'shoal run --help' for more information"]
+        );
+    }
+
+    #[test]
     fn a_script_can_tell_why_nothing_ran() {
-        let code = |message: &str| match failed(CliError::Refused {
-            status: 400,
-            message: message.to_owned(),
-        }) {
-            CliError::Ended { code, .. } => code,
+        let code = |message: &str| match failed(CliError::message(message), &[]) {
+            CliError::Wrapped { exit_status, .. } => exit_status.unwrap(),
             other => panic!("{other:?}"),
         };
         assert_eq!(code("exec: \"x\": executable file not found in $PATH"), 127);

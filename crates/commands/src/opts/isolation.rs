@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::BadValue;
+use crate::error_hints::SECURITY_OPTION;
 
 /// What all `--security-opt` of a command say.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub(crate) fn security(options: &[String]) -> Result<Security, BadValue> {
         let pair = option.split_once('=').or_else(|| option.split_once(':'));
         let (key, value) = pair.unwrap_or((option, ""));
         if value.is_empty() && !matches!(key, "no-new-privileges" | "writable-cgroups") {
-            let message = format!("Invalid --security-opt: {option:?}");
+            let message = format!("Invalid --security-opt: {option:?}{SECURITY_OPTION}");
             return Err(BadValue::new(message));
         }
         let is_file = key == "seccomp" && !matches!(value, "builtin" | "unconfined");

@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::BadValue;
+use crate::error_hints::EXTRA_HOST;
 use crate::input_files;
 
 /// Checks `KEY[=VALUE]` of a label.
@@ -65,7 +66,9 @@ pub(crate) fn extra_host(text: &str) -> Result<String, BadValue> {
         None => ("", ""),
     };
     if host.is_empty() {
-        return Err(BadValue::new(format!("bad format for add-host: {text:?}")));
+        return Err(BadValue::new(format!(
+            "bad format for add-host: {text:?}{EXTRA_HOST}"
+        )));
     }
     let bare = ip
         .strip_prefix('[')
@@ -296,7 +299,10 @@ mod tests {
         assert_eq!(error(ip("x")), "IP address is not correctly formatted: x");
         assert_eq!(error(domain("-x")), "-x is not a valid domain");
         assert_eq!(domain("example.com."), Ok("example.com".into()));
-        assert_eq!(error(extra_host("x")), "bad format for add-host: \"x\"");
+        assert_eq!(
+            error(extra_host("x")),
+            format!("bad format for add-host: \"x\"{EXTRA_HOST}")
+        );
         assert_eq!(
             error(extra_host("a:b")),
             "invalid IP address in add-host: \"b\""

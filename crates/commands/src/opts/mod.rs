@@ -50,19 +50,22 @@ const NO_UINT: &str = "must be a whole number, not below zero";
 const NO_INT: &str = "must be a whole number";
 const TOO_LARGE: &str = "is too large";
 
+/// Splits an unsigned number in Go's notation into its digits and their radix.
+fn digits(text: &str) -> Option<(&str, u32)> {
+    let (digits, radix) = match text.as_bytes() {
+        [b'0', b'x' | b'X', ..] => (&text[2..], 16),
+        [b'0', b'b' | b'B', ..] => (&text[2..], 2),
+        [b'0', b'o' | b'O', ..] => (&text[2..], 8),
+        [b'0', _, ..] => (&text[1..], 8),
+        _ => (text, 10),
+    };
+    let is_number = !digits.is_empty() && digits.chars().all(|c| c.is_digit(radix));
+    is_number.then_some((digits, radix))
+}
+
 /// Unsigned number in Go's notation with base prefixes (`strconv.ParseUint(s, 0, 64)`).
 pub(crate) fn uint(text: &str) -> Result<u64, BadValue> {
-    let lower = text.to_ascii_lowercase();
-    let (digits, radix) = match lower.as_bytes() {
-        [b'0', b'x', ..] => (&lower[2..], 16),
-        [b'0', b'b', ..] => (&lower[2..], 2),
-        [b'0', b'o', ..] => (&lower[2..], 8),
-        [b'0', _, ..] => (&lower[1..], 8),
-        _ => (lower.as_str(), 10),
-    };
-    if digits.is_empty() || !digits.chars().all(|c| c.is_digit(radix)) {
-        return Err(BadValue::new(NO_UINT));
-    }
+    let (digits, radix) = digits(text).ok_or_else(|| BadValue::new(NO_UINT))?;
     u64::from_str_radix(digits, radix).map_err(|_| BadValue::new(TOO_LARGE))
 }
 
@@ -72,13 +75,8 @@ pub(crate) fn int(text: &str) -> Result<i64, BadValue> {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let magnitude = uint(rest).map_err(|BadValue(why)| {
-        BadValue(if why == TOO_LARGE {
-            why
-        } else {
-            NO_INT.to_owned()
-        })
-    })?;
+    let (digits, radix) = digits(rest).ok_or_else(|| BadValue::new(NO_INT))?;
+    let magnitude = u64::from_str_radix(digits, radix).map_err(|_| BadValue::new(TOO_LARGE))?;
     let value = i128::from(magnitude) * if negative { -1 } else { 1 };
     i64::try_from(value).map_err(|_| BadValue::new(TOO_LARGE))
 }

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use serde_json::{Map, Value};
 
 use super::{BadValue, csv};
+use crate::error_hints::PROTOCOL;
 
 /// The ports that one `--publish` asks for; a range gives several.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,7 +166,9 @@ impl<'a> Short<'a> {
         }
         let lower = protocol.to_lowercase();
         if !matches!(lower.as_str(), "tcp" | "udp" | "sctp") {
-            return Err(BadValue::new(format!("invalid proto: {protocol}")));
+            return Err(BadValue::new(format!(
+                "invalid proto: {protocol}{PROTOCOL}"
+            )));
         }
         Ok(Self {
             ip: bare,
@@ -355,7 +358,7 @@ mod tests {
             ("x:y", "invalid containerPort: y"),
             ("x:80", "invalid hostPort: x"),
             ("", "no port specified: <empty>"),
-            ("80/http", "invalid proto: http"),
+            ("80/http", &*format!("invalid proto: http{PROTOCOL}")),
             (
                 "127.0.0.1:80:80",
                 "hostip is not supported: a service's port is published on all addresses; leave the address out",

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use super::BadValue;
+use crate::error_hints::SIZE;
 
 /// Bytes; binary multiples whatever the spelling (`64m`, `64MB` and `64MiB` are the same).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -45,7 +46,7 @@ impl FromStr for Bytes {
             _ => {
                 let (unit, rest) = suffix.split_at(1);
                 if !matches!(rest, "" | "b" | "ib") {
-                    return Err(BadValue::new(format!("invalid suffix: '{suffix}'")));
+                    return Err(BadValue::new(format!("invalid suffix: '{suffix}'{SIZE}")));
                 }
                 match unit {
                     "k" => 10,
@@ -53,7 +54,7 @@ impl FromStr for Bytes {
                     "g" => 30,
                     "t" => 40,
                     "p" => 50,
-                    _ => return Err(BadValue::new(format!("invalid suffix: '{suffix}'"))),
+                    _ => return Err(BadValue::new(format!("invalid suffix: '{suffix}'{SIZE}"))),
                 }
             }
         };
@@ -129,7 +130,7 @@ mod tests {
         }
         let error = |text: &str| text.parse::<Bytes>().unwrap_err().to_string();
         assert_eq!(error("x"), "invalid size: 'x'");
-        assert_eq!(error("1y"), "invalid suffix: 'y'");
+        assert_eq!(error("1y"), format!("invalid suffix: 'y'{SIZE}"));
         assert_eq!(error(""), "invalid size: ''");
     }
 

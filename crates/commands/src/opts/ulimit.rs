@@ -5,6 +5,7 @@ use std::str::FromStr;
 use serde_json::{Value, json};
 
 use super::BadValue;
+use crate::error_hints::ULIMIT;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ulimit {
@@ -45,9 +46,11 @@ impl FromStr for Ulimit {
     fn from_str(text: &str) -> Result<Self, BadValue> {
         let (name, limits) = text
             .split_once('=')
-            .ok_or_else(|| BadValue::new(format!("invalid ulimit argument: {text}")))?;
+            .ok_or_else(|| BadValue::new(format!("invalid ulimit argument: {text}{ULIMIT}")))?;
         if !NAMES.contains(&name) || name == "as" {
-            return Err(BadValue::new(format!("invalid ulimit type: {name}")));
+            return Err(BadValue::new(format!(
+                "invalid ulimit type: {name}{ULIMIT}"
+            )));
         }
         let parts: Vec<&str> = limits.split(':').collect();
         if parts.len() > 2 {
@@ -94,8 +97,11 @@ mod tests {
         let limit: Ulimit = "core=-1".parse().unwrap();
         assert_eq!((limit.soft, limit.hard), (-1, -1));
         let cases = [
-            ("nofile", "invalid ulimit argument: nofile"),
-            ("foo=1", "invalid ulimit type: foo"),
+            (
+                "nofile",
+                &*format!("invalid ulimit argument: nofile{ULIMIT}"),
+            ),
+            ("foo=1", &*format!("invalid ulimit type: foo{ULIMIT}")),
             (
                 "nofile=1:2:3",
                 "too many limit value arguments - 1:2:3, can only have up to two, `soft[:hard]`",

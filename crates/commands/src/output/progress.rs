@@ -10,10 +10,7 @@ use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 
 use super::human;
-use crate::{
-    api::own_commands,
-    error::{CliError, Result},
-};
+use crate::error::{CliError, Result, own_commands};
 
 /// How far a line has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

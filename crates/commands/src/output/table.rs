@@ -99,12 +99,13 @@ fn raw(columns: &Columns, quiet: bool) -> String {
 /// Names the columns that there are, where a template asks for another.
 fn with_columns(error: TemplateError, columns: &Columns) -> TemplateError {
     match error {
-        TemplateError::Execute { at, message } if message.ends_with(columns.kind) => {
+        TemplateError::UnknownField { at, field, kind } if kind == columns.kind => {
             let names = columns.titles.iter().map(|(name, _)| format!(".{name}"));
             let names: Vec<String> = names.collect();
-            let message = message.trim_end_matches(columns.kind);
-            let message = message.trim_end_matches(" in type ");
-            let message = format!("{message}. There are: {}", names.join(", "));
+            let message = format!(
+                "can't evaluate field {field}. There are: {}",
+                names.join(", ")
+            );
             TemplateError::Execute { at, message }
         }
         other => other,

@@ -55,7 +55,8 @@ pub(crate) struct LogsArgs {
 
 /// The task that `service ps` calls `name`.
 async fn named_task(api: &Api, name: &str) -> Result<Value> {
-    let missing = || CliError::message(format!("no such task or service: {name}"));
+    let missing =
+        || CliError::not_found("service", name, format!("no such task or service: {name}"));
     let (service, place) = name.split_once('.').ok_or_else(missing)?;
     let service = match api.json(Request::get(&["services", service])).await {
         Err(error) if error.is_not_found() => return Err(missing()),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use shoal_api_types::wire::ErrorCode;
 
 use crate::{
     api::{Api, Request},
@@ -106,7 +107,13 @@ fn id_of(found: &[Value], kind: References, name: &str) -> Result<String> {
         .iter()
         .find(|item| text(item, "/Spec/Name") == name)
         .map(|item| text(item, "/ID").to_owned())
-        .ok_or_else(|| CliError::message(format!("{} not found: {name}", kind.word())))
+        .ok_or_else(|| {
+            CliError::not_found(
+                kind.word(),
+                name,
+                format!("{} not found: {name}", kind.word()),
+            )
+        })
 }
 
 /// Gives the spec's image its tag and, with `ask_registry`, its digest and platforms. Answers with a warning when
@@ -125,18 +132,19 @@ pub(crate) async fn pin_image(
         return None;
     }
     let request = Request::get(&["distribution", &image, "json"]).registry_auth(auth);
-    let answer = api.json(request).await.map_err(|error| error.to_string());
+    let answer = api.json(request).await;
     let Ok(distribution) = answer else {
         // Other answers are usual for an image that is in no registry.
-        let matters = |why: &String| {
-            ["toomanyrequests", "manifest for "]
-                .iter()
-                .any(|words| why.contains(words))
+        let matters = |error: &CliError| {
+            matches!(
+                error.code(),
+                Some(ErrorCode::RateLimited | ErrorCode::ManifestUnknown)
+            )
         };
         let reason = answer
             .err()
             .filter(matters)
-            .map(|why| why + "\n")
+            .map(|error| format!("{error}\n"))
             .unwrap_or_default();
         return Some(format!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n{reason}"

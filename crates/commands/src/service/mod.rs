@@ -19,6 +19,7 @@ use serde_json::Value;
 use crate::{
     api::Request,
     error::{CliError, Result},
+    error_hints::REFERENCE,
     inspect,
     json::{number, text},
     opts::{ListArgs, ObjectFormat, reference::Reference},
@@ -163,7 +164,9 @@ pub(crate) fn registry_auth(
     let image = text(spec, "/TaskTemplate/ContainerSpec/Image");
     let reference = Reference::parse(image).ok_or_else(|| {
         let limit = Reference::too_long(image);
-        CliError::message(limit.unwrap_or_else(|| format!("invalid reference format: {image}")))
+        CliError::message(
+            limit.unwrap_or_else(|| format!("invalid reference format: {image}{REFERENCE}")),
+        )
     })?;
     session.config.registry_auth(reference.registry()).map(Some)
 }
@@ -255,16 +258,14 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
     }
     let mut errors = Vec::new();
     let mut scaled = Vec::new();
-    let failed = |service: &str, error: &dyn std::fmt::Display| {
-        CliError::message(format!("{service}: {error}"))
-    };
+    let failed = |service: &str, error: CliError| error.wrap(format!("{service}: "), "");
     for scale in &args.scales {
         let (service, replicas) = scale.split_once('=').unwrap_or((scale, ""));
         let Ok(count) = replicas.parse::<u64>() else {
             let why = format!(
                 "invalid replicas value {replicas}: must be a whole number, not below zero"
             );
-            errors.push(failed(service, &why));
+            errors.push(failed(service, CliError::Message(why)));
             continue;
         };
         match scale_one(session, service, count).await {
@@ -272,7 +273,7 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
                 output::line(format!("{service} scaled to {count}"))?;
                 scaled.push(service);
             }
-            Err(error) => errors.push(failed(service, &error)),
+            Err(error) => errors.push(failed(service, error)),
         }
     }
     if !args.detach {
@@ -280,7 +281,7 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
             match wait(&session.api, service, args.quiet, Asked::Rollout).await {
                 Ok(()) => {}
                 Err(error) if error.is_silent() => return Err(error.after(errors)),
-                Err(error) => errors.push(failed(service, &error)),
+                Err(error) => errors.push(failed(service, error)),
             }
         }
     }

@@ -72,7 +72,11 @@ pub(super) async fn run(session: &Session, names: &[String], args: &TaskListArgs
     for name in names {
         match find(name, &by_id, &by_name)? {
             Some(id) => filters.add("service", id),
-            None => missing.push(CliError::message(format!("no such service: {name}"))),
+            None => missing.push(CliError::not_found(
+                "service",
+                name,
+                format!("no such service: {name}"),
+            )),
         }
     }
     if missing.len() == names.len() {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use serde_json::Value;
+use shoal_api_types::wire::ErrorCode;
 
 use super::{
     compose,
@@ -266,8 +267,8 @@ impl Deployment<'_> {
                         .json(spec);
                     let what = format!("update {word}");
                     match api.done(request).await.map_err(failed(&what, name)) {
-                        Err(error) if error.to_string().contains("only updates to Labels") => {
-                            return Err(CliError::message(format!("{error}: {}", fixed::CONTENT)));
+                        Err(error) if error.code() == Some(ErrorCode::ImmutableContent) => {
+                            return Err(error.wrap("", format!(": {}", fixed::CONTENT)));
                         }
                         result => result?,
                     }
@@ -290,8 +291,7 @@ impl Deployment<'_> {
         for service in &self.wanted.services {
             let name = text(&service.spec, "/Name");
             let spec = self.spec(service).await;
-            specs
-                .push(spec.map_err(|error| CliError::message(format!("service {name}: {error}")))?);
+            specs.push(spec.map_err(|error| error.wrap(format!("service {name}: "), ""))?);
         }
         let existing = self.existing("services").await?;
         let mut names = Vec::new();
@@ -409,7 +409,7 @@ impl Deployment<'_> {
 
 /// Says of an error what was to be done to which object.
 fn failed<'a>(what: &'a str, name: &'a str) -> impl FnOnce(CliError) -> CliError + 'a {
-    move |error| CliError::message(format!("failed to {what} {name}: {error}"))
+    move |error| error.wrap(format!("failed to {what} {name}: "), "")
 }
 
 #[cfg(test)]

@@ -42,7 +42,8 @@ pub(super) async fn check(
             let key = key(&loaded.project, stack, &kind, text(problem, "/Name"));
             let message = text(problem, "/Message");
             let mut path = vec![kind.as_str(), key.as_str()];
-            path.extend(key_of(message).split('.').filter(|part| !part.is_empty()));
+            let field = text(problem, "/Field");
+            path.extend(key_of(field).split('.').filter(|part| !part.is_empty()));
             loaded.report.problem(&path, message);
         }
     }

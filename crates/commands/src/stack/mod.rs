@@ -171,9 +171,11 @@ async fn ps(session: &Session, stack: &str, args: &TaskListArgs) -> Result {
     let services = session.api.list(own.query("status", "true")).await?;
     service::explain_unplaced(&services);
     if tasks.is_empty() {
-        return Err(CliError::message(format!(
-            "nothing found in stack: {stack}"
-        )));
+        return Err(CliError::not_found(
+            "stack",
+            stack,
+            format!("nothing found in stack: {stack}"),
+        ));
     }
     service::print_tasks(session, tasks, args).await
 }
@@ -254,7 +256,7 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
 
 /// No error, as in Docker.
 async fn say_nothing_found(session: &Session, stack: &str) {
-    let said = CliError::message(format!("Nothing found in stack: {stack}"));
+    let said = CliError::not_found("stack", stack, format!("Nothing found in stack: {stack}"));
     output::note(suggest::with_names(&session.api, said).await.to_string());
 }
 

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     error::Result,
+    error_hints,
     json::text,
     opts::{FileReference, reference::Reference},
     service::References,
@@ -62,7 +63,10 @@ impl Wanted {
                     if wrong.0.is_empty()
                         && let Err(why) = shoal_api_types::convert::kept_spec(&spec)
                     {
-                        wrong.0.push((key_of(&why).to_owned(), why));
+                        let hint = error_hints::for_code(why.code());
+                        wrong
+                            .0
+                            .push((key_of(why.field()).to_owned(), format!("{why}{hint}")));
                     }
                     wanted.services.push(WantedService {
                         spec,
@@ -101,8 +105,8 @@ impl Wanted {
     }
 }
 
-/// The key below a service that an error of the API is about, by the field at its end.
-pub(super) fn key_of(error: &str) -> &'static str {
+/// Returns the Compose key, below the service, that sets the API field `field`.
+pub(super) fn key_of(field: &str) -> &'static str {
     const KEYS: [(&str, &str); 14] = [
         ("TaskTemplate.ContainerSpec.CapabilityAdd", "cap_add"),
         ("TaskTemplate.ContainerSpec.CapabilityDrop", "cap_drop"),
@@ -119,7 +123,6 @@ pub(super) fn key_of(error: &str) -> &'static str {
         ("EndpointSpec.Ports", "ports"),
         ("EndpointSpec.Mode", "deploy.endpoint_mode"),
     ];
-    let field = error.rsplit_once(" (").map_or("", |(_, field)| field);
     let found = KEYS.iter().find(|(start, _)| field.starts_with(start));
     found.map_or("", |(_, key)| key)
 }
@@ -131,7 +134,7 @@ fn image_fault(service: &Service) -> Option<String> {
                 .to_owned(),
         ),
         "" => Some("no image specified".to_owned()),
-        image if Reference::parse(image).is_none() => Reference::too_long(image).or_else(|| Some("invalid reference format".to_owned())),
+        image if Reference::parse(image).is_none() => Reference::too_long(image).or_else(|| Some(format!("invalid reference format{}", error_hints::REFERENCE))),
         _ => None,
     }
 }

@@ -522,7 +522,11 @@ fn find<'a>(map: &'a Map<String, Value>, name: &str, missing: Missing) -> Option
 }
 
 fn cannot(shown: &str, name: &str, kind: &str) -> TemplateError {
-    fail(shown, format!("can't evaluate field {name} in type {kind}"))
+    TemplateError::UnknownField {
+        at: shown.to_owned(),
+        field: name.to_owned(),
+        kind: kind.to_owned(),
+    }
 }
 
 fn fail(at: &str, message: impl Into<String>) -> TemplateError {

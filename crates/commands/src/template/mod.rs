@@ -51,6 +51,12 @@ pub enum TemplateError {
     Parse { line: usize, message: String },
     #[error("template: :1: executing \"\" at <{at}>: {message}")]
     Execute { at: String, message: String },
+    #[error("template: :1: executing \"\" at <{at}>: can't evaluate field {field} in type {kind}")]
+    UnknownField {
+        at: String,
+        field: String,
+        kind: String,
+    },
 }
 
 impl Template {

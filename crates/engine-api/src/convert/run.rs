@@ -356,10 +356,7 @@ fn log(config: &wire::LogConfig) -> Result<Option<LogDriver>> {
     };
     match driver.check() {
         Ok(()) => Ok(Some(driver)),
-        Err(error) => Err(SpecError::invalid(
-            "HostConfig.LogConfig",
-            error.to_string(),
-        )),
+        Err(error) => Err(SpecError::log_driver("HostConfig.LogConfig", &error)),
     }
 }
 
@@ -369,6 +366,7 @@ fn hosts(extra: &[String]) -> Result<Vec<String>> {
         let invalid = || {
             let message = format!("bad format for add-host: {text:?}");
             SpecError::invalid("HostConfig.ExtraHosts", message)
+                .with_code(wire::ErrorCode::InvalidExtraHost)
         };
         let (name, addr) = text
             .split_once('=')

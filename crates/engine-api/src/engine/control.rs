@@ -19,7 +19,7 @@ pub type ControlResult<T> = Result<T, ControlError>;
 /// Why the managers refused, or did not answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
-    #[error("{message}{}", place(field))]
+    #[error("{}", shoal_api_types::convert::with_field(message, field))]
     Invalid { field: String, message: String },
     #[error("{kind} {reference} not found")]
     NotFound { kind: String, reference: String },
@@ -45,15 +45,6 @@ pub enum ControlError {
     NotLeader,
     #[error("{0}")]
     Unavailable(String),
-}
-
-/// Where to look, when that is known.
-fn place(field: &str) -> String {
-    if field.is_empty() {
-        String::new()
-    } else {
-        format!(" ({field})")
-    }
 }
 
 /// One commit: when, and what it did.

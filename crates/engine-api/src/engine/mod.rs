@@ -12,7 +12,7 @@ use futures_util::{Stream, future::BoxFuture};
 use shoal_engine::LogRecord;
 use shoal_types::{NodeId, TaskId, object::UnlockKey, wire::LogOptions};
 
-use crate::wire;
+use crate::wire::{self, ErrorCode};
 
 pub use self::{
     control::{Change, Changes, ClusterSettings, Control, ControlError, ControlResult, Rotation},
@@ -48,6 +48,17 @@ pub enum EngineError {
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// Another of these errors, with a specific code for clients.
+    #[error("{error}")]
+    Coded { code: ErrorCode, error: Box<Self> },
+}
+
+impl EngineError {
+    #[must_use]
+    pub fn with_code(self, code: ErrorCode) -> Self {
+        let error = Box::new(self);
+        Self::Coded { code, error }
+    }
 }
 
 impl From<shoal_engine::runtime::LogError> for EngineError {

@@ -7,6 +7,7 @@ use shoal_engine::{
 };
 
 use super::error::{ApiError, with_causes};
+use crate::wire::{ErrorCode, docker_phrases};
 
 impl From<shoal_engine::network::NetworkError> for ApiError {
     fn from(error: shoal_engine::network::NetworkError) -> Self {
@@ -22,9 +23,9 @@ impl From<EngineError> for ApiError {
             | EngineError::NoImage(_)
             | EngineError::Missing(_)
             | EngineError::Network(NetworkError::NotFound(_)) => StatusCode::NOT_FOUND,
-            EngineError::Conflict(_) | EngineError::Network(NetworkError::Exists(_)) => {
-                StatusCode::CONFLICT
-            }
+            EngineError::Conflict(_)
+            | EngineError::NameInUse { .. }
+            | EngineError::Network(NetworkError::Exists(_)) => StatusCode::CONFLICT,
             EngineError::Unchanged(_) => StatusCode::NOT_MODIFIED,
             EngineError::Forbidden(_)
             | EngineError::Network(
@@ -36,6 +37,7 @@ impl From<EngineError> for ApiError {
 
             EngineError::Ambiguous(_)
             | EngineError::Invalid(_)
+            | EngineError::InvalidSignal(_)
             | EngineError::Start { .. }
             | EngineError::Network(
                 NetworkError::Invalid(_) | NetworkError::AddressOutside { .. },
@@ -43,22 +45,23 @@ impl From<EngineError> for ApiError {
             EngineError::Network(_) | EngineError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let message = match &error {
-            EngineError::Start { message, .. } => start_error(message),
+            EngineError::Start { message, .. } => docker_phrases::start_error(message),
             other => shoal_engine::error_chain(other),
         };
-        Self::new(status, message)
+        let response = Self::new(status, message);
+        match &error {
+            EngineError::NotFound(name) => response.with_object("container", name),
+            EngineError::NoImage(name) => response.with_object("image", name),
+            EngineError::Network(NetworkError::NotFound(name)) => {
+                response.with_object("network", name)
+            }
+            EngineError::InvalidSignal(_) => response.with_code(ErrorCode::InvalidSignal),
+            EngineError::NameInUse { .. } | EngineError::Network(NetworkError::InUse { .. }) => {
+                response.with_code(ErrorCode::InUse)
+            }
+            _ => response,
+        }
     }
-}
-
-/// Wraps the message as Docker does, because Docker's CLI derives its exit code from the text.
-fn start_error(message: &str) -> String {
-    if !message.contains("exec: ") && !message.contains("unable to find user") {
-        return message.to_owned();
-    }
-    format!(
-        "failed to create task for container: failed to create shim task: OCI runtime create failed: \
-         unable to start container process: {message}: unknown"
-    )
 }
 
 impl From<LookupError> for ApiError {
@@ -88,12 +91,17 @@ pub(super) fn resolve_error(reference: &str, error: ResolveError) -> ApiError {
 }
 
 fn registry_error(reference: &str, error: &RegistryError) -> ApiError {
-    match error {
+    let response = match error {
         RegistryError::Unauthorized { .. } => {
             ApiError::new(StatusCode::UNAUTHORIZED, with_causes(error))
         }
         _ if error.is_not_found() => ApiError::new(StatusCode::NOT_FOUND, with_causes(error)),
         _ => failed(&format!("ask the registry for {reference}"), error),
+    };
+    match error {
+        RegistryError::ManifestUnknown { .. } => response.with_code(ErrorCode::ManifestUnknown),
+        RegistryError::TooManyRequests { .. } => response.with_code(ErrorCode::RateLimited),
+        _ => response,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Errors as Docker's clients expect them: a status and `{"message": …}`.
+//! Error responses: the status and message that Docker's clients expect, and a code for programs.
 
 use std::error::Error;
 
@@ -9,19 +9,22 @@ use shoal_types::text::without_error_numbers;
 use crate::{
     convert::SpecError,
     engine::{ControlError, EngineError},
-    wire::{ErrorBody, json},
+    wire::{ErrorBody, ErrorCode, ObjectRef, docker_phrases, json},
 };
 
-/// An answer that is an error.
+/// An error response. See [`ErrorBody`] for the fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
     pub(crate) message: String,
-    /// It is so because this manager does not lead, and the request has had no effect.
+    pub(crate) code: ErrorCode,
+    pub(crate) field: Option<String>,
+    pub(crate) object: Option<ObjectRef>,
+    /// This manager is not the leader, and the request had no effect.
     pub(crate) not_leader: bool,
 }
 
-/// In the extensions of an answer that is an [`ApiError`] with `not_leader`.
+/// Marks the response of an [`ApiError`] with `not_leader`, in its extensions.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NotLeader;
 
@@ -32,13 +35,35 @@ impl ApiError {
         Self {
             status,
             message: message.into(),
+            code: status.into(),
+            field: None,
+            object: None,
             not_leader: false,
         }
     }
 
-    /// Of a request that had done `what` before it failed.
-    pub(crate) fn after_effect(self, what: &str) -> Self {
-        Self::new(self.status, format!("{what}: {}", self.message))
+    pub(crate) fn with_code(self, code: ErrorCode) -> Self {
+        Self { code, ..self }
+    }
+
+    pub(crate) fn with_field(self, field: &str) -> Self {
+        let field = (!field.is_empty()).then(|| field.to_owned());
+        Self { field, ..self }
+    }
+
+    /// Names the object that was not found.
+    pub(crate) fn with_object(self, kind: &str, name: &str) -> Self {
+        let object = Some(ObjectRef::new(kind, name));
+        Self { object, ..self }
+    }
+
+    /// Reports that the request had `effect` before it failed, so that it is not retried on another manager.
+    pub(crate) fn after_effect(self, effect: &str) -> Self {
+        Self {
+            message: format!("{effect}: {}", self.message),
+            not_leader: false,
+            ..self
+        }
     }
 
     pub(crate) fn bad_request(message: impl Into<String>) -> Self {
@@ -49,14 +74,19 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 
+    /// A missing network or swarm object, in Docker's wording.
     pub(crate) fn not_found(kind: &str, reference: &str) -> Self {
-        Self::new(
-            StatusCode::NOT_FOUND,
-            format!("{kind} {reference} not found"),
-        )
+        let message = format!("{kind} {reference} not found");
+        Self::new(StatusCode::NOT_FOUND, message).with_object(kind, reference)
     }
 
-    /// Docker has it, Shoal does not yet.
+    /// A missing container or image, in Docker's wording.
+    pub(crate) fn no_such(kind: &str, reference: &str) -> Self {
+        let message = format!("No such {kind}: {reference}");
+        Self::new(StatusCode::NOT_FOUND, message).with_object(kind, reference)
+    }
+
+    /// A feature of Docker that Shoal does not have yet.
     pub(crate) fn not_yet(what: &str) -> Self {
         let message = format!("{what} is not supported by shoal yet");
         Self::new(StatusCode::NOT_IMPLEMENTED, message)
@@ -69,7 +99,6 @@ impl ApiError {
         )
     }
 
-    /// Docker's words.
     pub(crate) fn locked() -> Self {
         Self::unavailable(
             "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to \
@@ -77,7 +106,7 @@ impl ApiError {
         )
     }
 
-    /// It may become one of its managers.
+    /// The node is being promoted.
     pub(crate) fn not_yet_a_manager() -> Self {
         Self::unavailable(
             "This node is not a swarm manager. Manager is being prepared or has trouble connecting \
@@ -94,7 +123,7 @@ impl ApiError {
     }
 }
 
-/// Longer messages repeat what was sent, which its sender knows.
+/// Longer messages only quote the request, so their middle is cut out.
 const MESSAGE_LIMIT: usize = 4096;
 
 fn clipped(mut message: String) -> String {
@@ -111,6 +140,11 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let body = json::to_bytes(&ErrorBody {
             message: clipped(without_error_numbers(&self.message)),
+            code: Some(self.code),
+            field: self.field.map(clipped),
+            object: self
+                .object
+                .filter(|object| object.name.len() <= MESSAGE_LIMIT),
         });
         let mut response = (self.status, body).into_response();
         let kind = HeaderValue::from_static("application/json");
@@ -130,7 +164,14 @@ impl From<SpecError> for ApiError {
             SpecError::Unsupported { .. } => StatusCode::NOT_IMPLEMENTED,
             SpecError::NotFound { .. } => StatusCode::NOT_FOUND,
         };
-        Self::new(status, error.to_string())
+        let response = Self::new(status, error.to_string());
+        let response = response.with_code(error.code()).with_field(error.field());
+        match &error {
+            SpecError::NotFound {
+                kind, reference, ..
+            } => response.with_object(kind, reference),
+            _ => response,
+        }
     }
 }
 
@@ -147,9 +188,7 @@ impl From<ControlError> for ApiError {
             ControlError::Invalid { .. } | ControlError::Ambiguous { .. } => {
                 (StatusCode::BAD_REQUEST, "InvalidArgument")
             }
-            ControlError::NotFound { .. } => {
-                return Self::new(StatusCode::NOT_FOUND, error.to_string());
-            }
+            ControlError::NotFound { kind, reference } => return Self::not_found(kind, reference),
             ControlError::NameConflict { .. } => (StatusCode::CONFLICT, "AlreadyExists"),
             ControlError::InUse(_) => (StatusCode::BAD_REQUEST, "FailedPrecondition"),
             ControlError::OutOfSequence => (StatusCode::INTERNAL_SERVER_ERROR, "Unknown"),
@@ -159,22 +198,30 @@ impl From<ControlError> for ApiError {
             }
         };
         let text = match &error {
-            // Of these two SwarmKit says no more, and programs compare it.
+            // Clients compare SwarmKit's shorter message for these two kinds.
             ControlError::NameConflict { kind, name } if kind == "secret" || kind == "config" => {
                 format!("{kind} {name} already exists")
             }
             error => error.to_string(),
         };
-        Self {
-            not_leader: matches!(error, ControlError::NoLeader | ControlError::NotLeader),
-            ..Self::new(status, format!("rpc error: code = {code} desc = {text}"))
+        let response = Self::new(status, docker_phrases::rpc_error(code, &text));
+        match error {
+            ControlError::Invalid { field, .. } => response.with_field(&field),
+            ControlError::InUse(_) => response.with_code(ErrorCode::InUse),
+            ControlError::OutOfSequence => response.with_code(ErrorCode::OutOfSequence),
+            ControlError::NoLeader | ControlError::NotLeader => Self {
+                not_leader: true,
+                ..response
+            },
+            _ => response,
         }
     }
 }
 
 impl From<EngineError> for ApiError {
     fn from(error: EngineError) -> Self {
-        let status = match &error {
+        let status = match error {
+            EngineError::Coded { code, error } => return Self::from(*error).with_code(code),
             EngineError::Missing(_) => StatusCode::NOT_FOUND,
             EngineError::Invalid(_) => StatusCode::BAD_REQUEST,
             EngineError::Unauthorized(_) => StatusCode::UNAUTHORIZED,

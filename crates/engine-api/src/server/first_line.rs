@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::wire::{ErrorBody, json};
+use crate::wire::{ErrorBody, ErrorCode, json};
 
 const PIECE: usize = 4096;
 /// A longer request head is passed on unchanged.
@@ -80,7 +80,8 @@ impl<Io> FirstLine<Io> {
         let message = "the request is no HTTP/1.1: its first line must be METHOD PATH HTTP/1.1, and blanks and control characters \
                        in the path and the query must be encoded (%20 is a blank)";
         let body = json::to_bytes(&ErrorBody {
-            message: message.to_owned(),
+            code: Some(ErrorCode::InvalidArgument),
+            ..ErrorBody::new(message)
         });
         let head = format!(
             "HTTP/1.1 400 Bad Request\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",

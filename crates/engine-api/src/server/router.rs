@@ -165,11 +165,10 @@ fn escape_name(route: &Route, method: &Method, path: &str) -> Option<String> {
 
 /// Docker returns the same error for an unknown path and for a wrong method.
 async fn not_found(method: Method, uri: Uri) -> ApiError {
-    let message = match container_name_with_slash(&method, uri.path()) {
-        Some(name) => format!("No such container: {}", query::of_path(name)),
-        None => "page not found".to_owned(),
-    };
-    ApiError::new(StatusCode::NOT_FOUND, message)
+    match container_name_with_slash(&method, uri.path()) {
+        Some(name) => ApiError::no_such("container", &query::of_path(name)),
+        None => ApiError::new(StatusCode::NOT_FOUND, "page not found"),
+    }
 }
 
 /// Returns the name in a container path if it contains a slash. It is usually an image name given by mistake.

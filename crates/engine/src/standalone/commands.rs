@@ -153,7 +153,7 @@ impl Engine {
         let own = &desired.blueprint.spec.stop_signal;
         let image = self.inner.tools.images.get(&desired.image_id).ok();
         let stop = crate::container::stop_signal(own, image.as_deref());
-        let invalid = || EngineError::Invalid(format!("invalid signal: {signal}"));
+        let invalid = || EngineError::InvalidSignal(format!("invalid signal: {signal}"));
         let signal = shoal_runtime::signal(number).ok_or_else(invalid)?;
         let is_stop = signal == Signal::KILL || signal == stop;
         let stop_with = |signal| {
@@ -385,9 +385,8 @@ impl Engine {
         };
         if !is_free {
             let user = user.unwrap_or_default();
-            return Err(EngineError::Conflict(format!(
-                "Conflict. The container name \"/{name}\" is already in use by container \"{user}\". You have to remove (or rename) that container to be able to reuse that name."
-            )));
+            let name = name.to_owned();
+            return Err(EngineError::NameInUse { name, user });
         }
         Ok(Reserved {
             engine: self.clone(),
@@ -476,5 +475,5 @@ async fn ended(
 
 fn number(text: &str) -> Result<i32, EngineError> {
     let found = signal::number(text);
-    found.ok_or_else(|| EngineError::Invalid(format!("Invalid signal: {text}")))
+    found.ok_or_else(|| EngineError::InvalidSignal(format!("Invalid signal: {text}")))
 }

@@ -35,7 +35,7 @@ pub enum RegistryError {
         status: StatusCode,
         cause: String,
     },
-    #[error("{} {url:?}: {}", title(.method), connection_cause(.failure, .url, .proxy.as_deref()))]
+    #[error("{}", connection_message(.method, .url, .proxy.as_deref(), .failure, None))]
     Connection {
         method: Method,
         url: String,
@@ -126,6 +126,27 @@ impl RegistryError {
         matches!(self, Self::Connection { failure, .. } if failure.is_connect() || failure.is_builder())
     }
 
+    /// Returns the message for a client that contacts the registry itself. `how_to_allow` replaces the advice to
+    /// start the daemon with `--insecure-registry`.
+    pub fn client_message(&self, how_to_allow: &str) -> Option<String> {
+        let Self::Connection {
+            method,
+            url,
+            proxy,
+            failure,
+        } = self
+        else {
+            return None;
+        };
+        Some(connection_message(
+            method,
+            url,
+            proxy.as_deref(),
+            failure,
+            Some(how_to_allow),
+        ))
+    }
+
     /// What was asked for is not there, or not for this user: HTTP 404 in Docker's API.
     pub fn is_not_found(&self) -> bool {
         matches!(
@@ -135,23 +156,28 @@ impl RegistryError {
     }
 }
 
-fn connection_cause(error: &reqwest::Error, url: &str, proxy: Option<&str>) -> String {
-    match proxy {
-        // Go's first word, which people search for.
-        Some(proxy) => format!(
-            "proxyconnect: failed to connect through the proxy {proxy}: {}",
-            cause(error, url)
-        ),
-        None => cause(error, url),
-    }
-}
-
-/// Why a connection failed, without the sentences around it that say where in the client that was noticed.
-fn cause(error: &reqwest::Error, url: &str) -> String {
-    let cause = root_cause(error);
+/// Describes a failed connection by its root cause, without the layers of the HTTP client.
+fn connection_message(
+    method: &Method,
+    url: &str,
+    proxy: Option<&str>,
+    failure: &reqwest::Error,
+    how_to_allow: Option<&str>,
+) -> String {
+    let cause = root_cause(failure);
     let host = url.split('/').nth(2).unwrap_or("HOST");
-    let way_out = cause.downcast_ref().and_then(|tls| tls_trouble(tls, host));
-    way_out.unwrap_or_else(|| cause.to_string())
+    let tls = cause
+        .downcast_ref()
+        .and_then(|tls| tls_trouble(tls, host, how_to_allow));
+    let cause = tls.unwrap_or_else(|| cause.to_string());
+    // People search for Go's word `proxyconnect`.
+    let through =
+        proxy.map(|proxy| format!("proxyconnect: failed to connect through the proxy {proxy}: "));
+    format!(
+        "{} {url:?}: {}{cause}",
+        title(method),
+        through.unwrap_or_default()
+    )
 }
 
 fn root_cause(error: &reqwest::Error) -> &(dyn std::error::Error + 'static) {
@@ -170,8 +196,9 @@ fn held<'a>(
 }
 
 /// Begins with Go's words, which people search for.
-fn tls_trouble(error: &rustls::Error, host: &str) -> Option<String> {
-    let allow = format!("start the daemon with --insecure-registry {host}");
+fn tls_trouble(error: &rustls::Error, host: &str, how_to_allow: Option<&str>) -> Option<String> {
+    let for_daemon = format!("start the daemon with --insecure-registry {host}");
+    let allow = how_to_allow.unwrap_or(&for_daemon);
     Some(match error {
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             format!("http: server gave HTTP response to HTTPS client; to do without TLS, {allow}")
@@ -271,9 +298,17 @@ mod tests {
             .use_preconfigured_tls(tls);
         let url = format!("https://{host}/v2/");
         let asked = client.build().unwrap().get(&url);
-        let said = cause(&asked.send().await.unwrap_err(), &url);
+        let error = RegistryError::Connection {
+            method: Method::GET,
+            failure: asked.send().await.unwrap_err(),
+            url,
+            proxy: None,
+        };
+        let for_client = error.client_message("add --insecure").unwrap();
+        assert!(for_client.ends_with(", add --insecure"), "{for_client}");
+        let said = error.to_string();
         assert!(
-            said.starts_with("http: server gave HTTP response"),
+            said.contains("/v2/\": http: server gave HTTP response"),
             "{said}"
         );
         assert!(

@@ -78,8 +78,8 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
 /// Returns the role for the request's secret, or the reason for refusing the node.
 fn check_join(state: &State, request: &JoinRequest, now: Timestamp) -> Result<Role, String> {
     let cluster = state.cluster().ok_or("the swarm is not initialised yet")?;
-    let role = role_of(&cluster.trust, &request.secret)
-        .ok_or("A valid join token is necessary to join this cluster")?;
+    let role =
+        role_of(&cluster.trust, &request.secret).ok_or(shoal_types::wire::INVALID_JOIN_TOKEN)?;
     let difference = now.since(request.now).max(request.now.since(now));
     if difference > MAX_CLOCK_DIFFERENCE {
         return Err(format!(

@@ -357,5 +357,5 @@ fn has_ended(shown: &Shown) -> bool {
 
 fn parse(text: &str) -> Result<Signal> {
     let found = signal::number(text).and_then(runtime::signal);
-    found.ok_or_else(|| EngineError::Invalid(format!("Invalid signal: {text}")))
+    found.ok_or_else(|| EngineError::InvalidSignal(format!("Invalid signal: {text}")))
 }

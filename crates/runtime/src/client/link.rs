@@ -22,7 +22,7 @@ use super::watches::Watches;
 use crate::Phase;
 use crate::paths::Paths;
 use crate::protocol::{PROTOCOL, Reply, Request};
-use crate::supervisor::TRY_AGAIN;
+use crate::supervisor::{ALREADY_RUNNING, TRY_AGAIN};
 use crate::sys::process::pidfd_exit_status;
 
 /// For how long a request is tried again on new connections.
@@ -279,15 +279,15 @@ impl Inner {
             tracing::info!("supervisor started");
             return Ok(());
         }
-        let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        // Somebody else was faster: theirs is as good as ours.
-        if text.contains("another supervisor holds") {
+        // Another client started a supervisor first.
+        if output.status.code() == Some(i32::from(ALREADY_RUNNING)) {
             return Ok(());
         }
         let killed = output.status.signal().is_some();
         if killed || output.status.code() == Some(i32::from(TRY_AGAIN)) {
             return Err(OpenError::Ended);
         }
+        let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         Err(OpenError::Refused(if text.is_empty() {
             output.status.to_string()
         } else {

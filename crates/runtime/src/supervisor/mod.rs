@@ -48,6 +48,13 @@ const RESUME: &str = "--resume";
 /// The exit code when the supervisor was killed before it served: `EX_TEMPFAIL` of sysexits(3). Another one may do better.
 pub(crate) const TRY_AGAIN: u8 = 75;
 
+/// The exit code when another supervisor already holds the lock of the exec root.
+pub(crate) const ALREADY_RUNNING: u8 = 76;
+
+/// The reports of the forked supervisor to its parent. Any other report is an error message.
+const READY: &str = "ok";
+const LOCKED: &str = "locked";
+
 /// Why a supervisor could not start.
 #[derive(Debug, thiserror::Error)]
 enum StartError {
@@ -92,6 +99,7 @@ pub fn supervisor_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             let _ = io::stderr().write_all(text.as_bytes());
             match error {
                 StartError::Ended => ExitCode::from(TRY_AGAIN),
+                StartError::Locked(_) => ExitCode::from(ALREADY_RUNNING),
                 _ => ExitCode::FAILURE,
             }
         }
@@ -124,12 +132,11 @@ fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError>
         drop(writer);
         let mut answer = String::new();
         let read = fs::File::from(reader).read_to_string(&mut answer);
-        return if let (Ok(_), Some(_)) = (read, answer.strip_prefix("ok")) {
-            Ok(())
-        } else if answer.is_empty() {
-            Err(StartError::Ended)
-        } else {
-            Err(StartError::Reported(answer))
+        return match answer.as_str() {
+            READY if read.is_ok() => Ok(()),
+            LOCKED => Err(StartError::Locked(paths.lock())),
+            "" => Err(StartError::Ended),
+            _ => Err(StartError::Reported(answer)),
         };
     }
     drop(reader);
@@ -137,14 +144,18 @@ fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError>
     match start(&paths, &cgroup_parent, false) {
         Ok(mut server) => {
             // The waiting process may have been killed: the supervisor serves whoever comes.
-            let _ = writer.write_all(b"ok");
+            let _ = writer.write_all(READY.as_bytes());
             drop(writer);
             server.arguments = args;
             server.run();
             process::exit_now(0)
         }
         Err(error) => {
-            let _ = writer.write_all(create::chain(&error).as_bytes());
+            let report = match error {
+                StartError::Locked(_) => LOCKED.to_owned(),
+                error => create::chain(&error),
+            };
+            let _ = writer.write_all(report.as_bytes());
             process::exit_now(1)
         }
     }

@@ -1,5 +1,6 @@
 //! `--security-opt`.
 
+use shoal_api_types::wire::ErrorCode;
 use shoal_types::spec::{Privileges, SeccompMode};
 
 use crate::convert::{Result, SpecError};
@@ -24,6 +25,7 @@ impl Security {
             all.add(key, value).ok_or_else(|| {
                 let message = format!("invalid --security-opt: {option:?}");
                 SpecError::invalid("HostConfig.SecurityOpt", message)
+                    .with_code(ErrorCode::InvalidSecurityOption)
             })?;
         }
         Ok(all)

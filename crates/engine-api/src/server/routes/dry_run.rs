@@ -48,7 +48,13 @@ pub(super) async fn check(
         for object in list(kind) {
             if let Err(error) = check(&mut run, object) {
                 let name = &object.get("Spec").unwrap_or(object)["Name"];
-                problems.push(json!({"Kind": kind, "Name": name, "Message": error.message}));
+                problems.push(json!({
+                    "Kind": kind,
+                    "Name": name,
+                    "Message": error.message,
+                    "Code": error.code,
+                    "Field": error.field,
+                }));
             }
         }
         // Services would only report that the refused objects are missing.

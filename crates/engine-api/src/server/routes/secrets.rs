@@ -54,9 +54,9 @@ impl<K: FileKind> Resource for K {
         let keeps_name = spec.name.is_empty() || spec.name == object.name;
         let keeps_data = spec.data.is_empty() || spec.data == object.body.data;
         if !(keeps_name && keeps_data) {
-            return Err(ApiError::bad_request(
-                "rpc error: code = InvalidArgument desc = only updates to Labels are allowed",
-            ));
+            let reason = "only updates to Labels are allowed";
+            let message = wire::docker_phrases::rpc_error("InvalidArgument", reason);
+            return Err(ApiError::bad_request(message).with_code(wire::ErrorCode::ImmutableContent));
         }
         object.labels = spec.labels;
         Ok(())

@@ -31,7 +31,7 @@ const HEARTBEAT_PERIODS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(1);
 
 fn wrong(field: &str, why: impl std::fmt::Display) -> ApiError {
-    ApiError::bad_request(format!("{why} ({field})"))
+    ApiError::bad_request(format!("{why} ({field})")).with_field(field)
 }
 
 pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest> {
@@ -67,6 +67,7 @@ pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest>
             "SubnetSize",
             format!("subnet size must be between {largest} and 29: {prefix}"),
         )
+        .with_code(wire::ErrorCode::InvalidSubnetSize)
     })?;
     Ok(InitRequest {
         listen: listen_addr(&request.listen_addr)?,

@@ -54,7 +54,17 @@ pub(crate) async fn inspect(
     State(engine): State<Engine>,
     Path(name): Path<String>,
 ) -> ApiResult<Json<wire::Volume>> {
-    Ok(Json(shown(engine.engine.inspect_volume(&name).await?)))
+    let volume = engine.engine.inspect_volume(&name).await;
+    Ok(Json(shown(volume.map_err(|error| about(&name, error))?)))
+}
+
+/// Adds the details for clients to an error about the volume `name`.
+fn about(name: &str, error: EngineError) -> ApiError {
+    match error {
+        EngineError::Missing(_) => ApiError::from(error).with_object("volume", name),
+        EngineError::Conflict(_) => ApiError::from(error).with_code(wire::ErrorCode::InUse),
+        _ => error.into(),
+    }
 }
 
 pub(crate) async fn create(
@@ -98,7 +108,7 @@ pub(crate) async fn remove(
         // As in Docker, `force` ignores a missing volume but does not remove one that is in use.
         Err(EngineError::Missing(_)) if query.flag("force") => {}
         other => {
-            other?;
+            other.map_err(|error| about(&name, error))?;
             note(&engine, "destroy", &name);
         }
     }

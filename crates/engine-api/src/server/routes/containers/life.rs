@@ -130,7 +130,10 @@ fn of_platform(own: &shoal_engine::Engine, image: &str, platform: &str) -> ApiRe
 /// Turns a 404 into a 400, because clients respond to any 404 here by pulling the image.
 fn unless_image(error: ApiError) -> ApiError {
     if error.status == StatusCode::NOT_FOUND {
-        ApiError::bad_request(error.message)
+        ApiError {
+            status: StatusCode::BAD_REQUEST,
+            ..error
+        }
     } else {
         error
     }

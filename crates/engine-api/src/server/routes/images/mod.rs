@@ -111,7 +111,8 @@ fn check_reference(text: &str) -> ApiResult<()> {
             error.to_string()
         }
         _ => format!("invalid reference format: {text:?}"),
-    }))
+    })
+    .with_code(wire::ErrorCode::InvalidReference))
 }
 
 /// Refuses a name that cannot be given to an image.
@@ -247,9 +248,10 @@ pub(crate) async fn tag(
     let (repository, tag) = (query.text("repo"), query.text("tag"));
     let target = with_tag(repository, tag);
     if repository.is_empty() || target.contains('@') {
-        return Err(ApiError::bad_request(format!(
-            "invalid reference format: {target:?}"
-        )));
+        return Err(
+            ApiError::bad_request(format!("invalid reference format: {target:?}"))
+                .with_code(wire::ErrorCode::InvalidReference),
+        );
     }
     check_target(&target)?;
     let tagged = engine.engine.images().tag(&name, &target).await;

@@ -12,7 +12,7 @@
 //!   characters, because overlay's mount options share one page of 4096 bytes.
 //! - **Nothing is written outside a layer**, whatever its archive says (see `unpack`).
 //! - **What is used stays.** Removal deletes only what no image needs and no running operation
-//!   holds.
+//!   holds. An image with a [`Lease`] is not removed.
 //!
 //! ```text
 //! root/index.redb            which images, names and layers there are
@@ -43,6 +43,7 @@ mod image;
 mod import;
 mod index;
 mod layers;
+mod lease;
 mod load;
 mod locks;
 mod outgoing;
@@ -74,6 +75,7 @@ pub use image::{HistoryEntry, Image};
 pub use import::ImportError;
 pub use index::IndexError;
 pub use layers::LayerError;
+pub use lease::Lease;
 pub use load::{LoadError, Loaded};
 pub use progress::{Progress, ProgressSink};
 pub use pull::PullError;

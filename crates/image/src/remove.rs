@@ -73,14 +73,15 @@ pub enum RemoveError {
 }
 
 impl ImageStore {
-    /// Removes a name or an image. `used_by` returns the containers of an image; it is
-    /// asked before anything changes, about the image and its parents.
+    /// Removes a name or an image. `used_by` returns the containers of an image. It is called for the image and its
+    /// parents, and no lease is granted from then until the removal is visible.
     pub async fn remove(
         &self,
         name_or_id: &str,
         how: Removal,
         used_by: &(dyn Fn(&ImageId) -> Vec<ImageUser> + Sync),
     ) -> Result<Vec<Removed>, RemoveError> {
+        let exclusive = self.inner.leases.begin_removal().await;
         let users = {
             let catalog = self.inner.catalog();
             let mut users = BTreeMap::new();
@@ -92,13 +93,21 @@ impl ImageStore {
                 if users.contains_key(&id) {
                     break;
                 }
-                users.insert(id.clone(), used_by(&id));
+                // Leases first: a lease ends only after `used_by` knows its container.
+                let holders = self.inner.leases.holders(&id);
+                let mut containers = used_by(&id);
+                containers.extend(holders.into_iter().map(|container| ImageUser {
+                    container,
+                    is_running: true,
+                }));
+                users.insert(id, containers);
             }
             users
         };
         let name = name_or_id.to_owned();
         self.blocking(move |inner| {
             let removed = inner.update(|catalog| decide(catalog, &name, how, &users))?;
+            drop(exclusive);
             inner.sweep();
             Ok(removed)
         })

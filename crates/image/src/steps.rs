@@ -153,10 +153,20 @@ impl ImageStore {
 }
 
 impl Workshop {
-    /// Sees to it that an image's files stay; `None`: they have gone already.
+    /// Keeps the layers of an image for this build, even if the image is removed. Returns `None` if it already was.
     pub fn hold(&self, image: &Image) -> Option<Arc<Image>> {
-        self.pin(image.diff_ids());
-        self.images.inner.catalog().image(&image.id)
+        self.pin_image(&image.id)
+    }
+
+    /// Pins all layers of an image. Returns `None` if it was removed before they were pinned.
+    fn pin_image(&self, id: &ImageId) -> Option<Arc<Image>> {
+        let catalog = self.images.inner.catalog();
+        let stored = catalog.stored(id)?;
+        self.pin(stored.document.diff_ids());
+        if let Some(cover) = &stored.record.cover {
+            self.operation.pins.add(cover);
+        }
+        self.images.inner.catalog().image(id)
     }
 
     /// Pins layers. Each step has those of the step before it, which are pinned already.
@@ -177,8 +187,7 @@ impl Workshop {
         // Without it the step is pruned sooner.
         let file = self.images.inner.blobs.open_blob(&id.0);
         let _ = file.and_then(|file| file.set_modified(jiff::Timestamp::now().into()));
-        self.pin(catalog.stored(id)?.document.diff_ids());
-        self.images.inner.catalog().image(id)
+        self.pin_image(id)
     }
 
     /// Waits until no other stage or build works on the step of this key.
@@ -268,8 +277,11 @@ impl Workshop {
         });
         let tags: Vec<String> = tags.collect::<Result<_, _>>()?;
         let operation = self.operation.clone();
+        // The image has no name at first, so a prune would remove it.
+        let no_removal = self.images.inner.leases.block_removals().await;
         self.images
             .blocking(move |inner| {
+                let _no_removal = no_removal;
                 let id = record_image(inner, &configuration, &operation.pins, Names::default())?;
                 inner.update(|catalog| {
                     let changes = tags

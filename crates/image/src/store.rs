@@ -23,6 +23,7 @@ use crate::{
     import::ImportError,
     index::{Index, IndexError},
     layers,
+    lease::{Lease, Leases},
     locks::{KeyedLocks, PinSet, Pins},
     reference::{ParseReferenceError, Reference},
     registry::{Registry, RegistryConfig, RegistryConfigError},
@@ -104,6 +105,7 @@ pub(crate) struct Inner {
     pub(crate) sync_layers: bool,
     pub(crate) registry: Registry,
     pub(crate) pins: Arc<Pins>,
+    pub(crate) leases: Leases,
     pub(crate) layer_locks: KeyedLocks,
     pub(crate) downloads: Semaphore,
     pub(crate) unpackers: Arc<Semaphore>,
@@ -133,6 +135,12 @@ impl ImageStore {
         catalog
             .image(id)
             .ok_or_else(|| LookupError::NotFound(name_or_id.to_owned()))
+    }
+
+    /// Finds an image as [`Self::get`] does, and leases it to a container that is being created.
+    pub async fn lease(&self, name_or_id: &str, container: &str) -> Result<Lease, LookupError> {
+        let find = || self.get(name_or_id);
+        self.inner.leases.acquire(container, find).await
     }
 
     /// All images, newest first.
@@ -254,6 +262,7 @@ impl ImageStore {
             sync_layers,
             registry: Registry::new(registry)?,
             pins: Arc::default(),
+            leases: Leases::default(),
             layer_locks: KeyedLocks::default(),
             downloads: Semaphore::new(DOWNLOADS),
             unpackers: Arc::new(Semaphore::new(unpackers)),

@@ -9,6 +9,7 @@ mod full_disk;
 mod hello;
 mod killed;
 mod layers;
+mod leases;
 mod misbehaving;
 mod patches;
 mod push;

@@ -1,0 +1,87 @@
+//! Leases keep an image from being removed while a container is created from it.
+//!
+//! A removal asks its caller which containers use the image. A container that is still being created is not among them
+//! yet, so its creator holds a lease from the lookup of the image until the container is listed.
+
+use std::{collections::BTreeMap, ops::Deref, sync::Arc};
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
+
+use crate::{digest::ImageId, image::Image};
+
+/// The number of leases for each image and container.
+type Holders = Arc<Mutex<BTreeMap<(ImageId, String), usize>>>;
+
+/// The leases of a store.
+#[derive(Default)]
+pub(crate) struct Leases {
+    /// Held exclusively by a removal, from its check for users until its change is visible.
+    removal: Arc<RwLock<()>>,
+    holders: Holders,
+}
+
+/// An image that counts as used by a running container until this value is dropped.
+#[must_use = "the image can be removed as soon as the lease is dropped"]
+pub struct Lease {
+    image: Arc<Image>,
+    container: String,
+    holders: Holders,
+}
+
+impl Leases {
+    /// Waits for a running removal, and keeps others from starting.
+    pub(crate) async fn block_removals(&self) -> OwnedRwLockReadGuard<()> {
+        Arc::clone(&self.removal).read_owned().await
+    }
+
+    /// Excludes other removals and new leases.
+    pub(crate) async fn begin_removal(&self) -> OwnedRwLockWriteGuard<()> {
+        Arc::clone(&self.removal).write_owned().await
+    }
+
+    /// Leases the image that `find` returns. No removal runs between the two steps.
+    pub(crate) async fn acquire<E>(
+        &self,
+        container: &str,
+        find: impl FnOnce() -> Result<Arc<Image>, E>,
+    ) -> Result<Lease, E> {
+        let _no_removal = self.block_removals().await;
+        let image = find()?;
+        let key = (image.id.clone(), container.to_owned());
+        *self.holders.lock().entry(key).or_default() += 1;
+        Ok(Lease {
+            image,
+            container: container.to_owned(),
+            holders: Arc::clone(&self.holders),
+        })
+    }
+
+    /// Returns the containers that hold a lease on an image.
+    pub(crate) fn holders(&self, image: &ImageId) -> Vec<String> {
+        let holders = self.holders.lock();
+        let of_image = holders.keys().filter(|(leased, _)| leased == image);
+        of_image.map(|(_, container)| container.clone()).collect()
+    }
+}
+
+impl Deref for Lease {
+    type Target = Arc<Image>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.image
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let key = (self.image.id.clone(), std::mem::take(&mut self.container));
+        let mut holders = self.holders.lock();
+        match holders.get_mut(&key) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => {
+                holders.remove(&key);
+            }
+        }
+    }
+}

@@ -328,7 +328,7 @@ mod tests {
                 "several platforms at once",
             ),
             ("FROM a", "windows/amd64", "for linux only"),
-            ("FROM a", "linux/", "is no platform"),
+            ("FROM a", "linux/", "invalid platform"),
         ] {
             let error = plan_for(text, "", platform).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

@@ -121,7 +121,7 @@ impl Drop for TemporaryPath {
         if let Some(path) = self.0.take()
             && let Err(errno) = crate::unpack::tree::remove_tree(&path)
         {
-            tracing::warn!(path = %path.display(), %errno, "temporary file left behind until the next start");
+            tracing::warn!(path = %path.display(), %errno, "failed to remove a temporary file; the next start removes it");
         }
     }
 }

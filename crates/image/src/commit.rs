@@ -46,11 +46,11 @@ pub enum CommitError {
     DigestReference,
     #[error(transparent)]
     Change(#[from] ChangeError),
-    #[error("pack the container's layer")]
+    #[error("failed to pack the container's layer")]
     Pack(#[source] io::Error),
-    #[error("commit image")]
+    #[error("failed to commit the image")]
     Layer(#[from] LayerError),
-    #[error("commit image")]
+    #[error("failed to commit the image")]
     Record(#[from] RecordError),
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn add_layer(
     let as_patch = |base| {
         let patch = File::open(&path).and_then(|archive| patch::unpack(inner, archive, base));
         patch.unwrap_or_else(|error| {
-            tracing::debug!(%error, "failed to compare layers; unpacking the whole one");
+            tracing::debug!(%error, "failed to compare layers; unpacking the whole layer");
             None
         })
     };

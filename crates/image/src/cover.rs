@@ -47,7 +47,7 @@ pub(crate) fn ensure(
         return Ok(None);
     }
     let io_error = |source| LayerError::Io {
-        action: "comparing directories",
+        action: "compare the directories of",
         layer: diff_ids.last().map(ToString::to_string).unwrap_or_default(),
         source,
     };
@@ -144,7 +144,9 @@ impl<'a> Stack<'a> {
         implied.dedup();
         for path in implied {
             if self.looks > LOOKS_MAX {
-                tracing::warn!("too many directories without entries; the rest look as new ones");
+                tracing::warn!(
+                    "too many directories have no archive entry; the rest get default attributes"
+                );
                 break;
             }
             let Some((shown, right)) = self.merged(&path)? else {

@@ -15,13 +15,13 @@ use crate::{
 /// The bytes are not an image configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum DocumentError {
-    #[error("image configuration is not valid JSON of the expected shape")]
+    #[error("malformed image configuration")]
     Parse(#[from] ReadError),
     #[error("image configuration has no rootfs")]
     NoRootFs,
-    #[error("image configuration names {count} layers; overlay stacks at most {max}", max = MAX_LAYERS)]
+    #[error("the image has {count} layers; overlayfs supports at most {max}", max = MAX_LAYERS)]
     TooManyLayers { count: usize },
-    #[error("image configuration")]
+    #[error("invalid image configuration")]
     DiffId(#[from] crate::digest::ParseDigestError),
     #[error("image is for operating system {0:?}; only linux images can run")]
     OperatingSystem(String),

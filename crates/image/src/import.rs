@@ -36,19 +36,21 @@ pub enum ImportError {
     DigestReference,
     #[error(transparent)]
     Change(#[from] ChangeError),
-    #[error("import image: {action}")]
+    #[error("failed to import the image: cannot {action}")]
     Io {
         action: &'static str,
         #[source]
         source: io::Error,
     },
-    #[error("import image: archive is larger than {limit} bytes")]
+    #[error("failed to import the image: the archive is larger than {limit} bytes")]
     TooLarge { limit: u64 },
-    #[error("import image: this is not a tar archive, plain or packed by gzip, zstd, bzip2 or xz")]
+    #[error(
+        "failed to import the image: this is not a tar archive (plain, gzip, zstd, bzip2 or xz)"
+    )]
     NoArchive,
-    #[error("import image")]
+    #[error("failed to import the image")]
     Layer(#[from] LayerError),
-    #[error("import image")]
+    #[error("failed to import the image")]
     Record(#[from] RecordError),
 }
 

@@ -39,7 +39,7 @@ const FENCE: &str = "this image store needs Shoal 0.2.0 or later";
 /// The index file cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum IndexError {
-    #[error("image index")]
+    #[error("failed to access the image index")]
     Database(#[source] Box<redb::Error>),
     #[error("image index: entry {0:?} was written by a newer release or is damaged")]
     Format(String),

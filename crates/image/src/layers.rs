@@ -22,14 +22,14 @@ use crate::{
 pub enum LayerError {
     #[error(transparent)]
     Unpack(#[from] UnpackError),
-    #[error("{action} of layer {layer}")]
+    #[error("failed to {action} layer {layer}")]
     Io {
         action: &'static str,
         layer: String,
         #[source]
         source: io::Error,
     },
-    #[error("record layer")]
+    #[error("failed to record the layer")]
     Index(#[from] IndexError),
 }
 
@@ -59,11 +59,11 @@ impl Inner {
         DirBuilder::new()
             .mode(0o755)
             .create(directory.path())
-            .map_err(|error| io_error("make directory", error))?;
+            .map_err(|error| io_error("create the directory of", error))?;
         // The umask must not decide how the root of a container looks.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         std::fs::set_permissions(directory.path(), mode)
-            .map_err(|error| io_error("make directory", error))?;
+            .map_err(|error| io_error("create the directory of", error))?;
         let unpacked = unpack(&Job {
             layer: name,
             archive,
@@ -106,7 +106,7 @@ impl Inner {
             let short = base36(number);
             let target = self.layers_dir.join(&short);
             let io_error = |source| LayerError::Io {
-                action: "naming",
+                action: "rename",
                 layer: unpacked.diff_id.to_string(),
                 source,
             };
@@ -174,9 +174,9 @@ pub(crate) fn heal(inner: &Arc<Inner>) -> Result<(), IndexError> {
             continue;
         }
         match restore(inner, layer) {
-            Ok(()) => tracing::warn!(layer = %layer.diff_id, "missing layer unpacked again"),
+            Ok(()) => tracing::warn!(layer = %layer.diff_id, "restored a missing layer"),
             Err(error) => {
-                tracing::warn!(layer = %layer.diff_id, error = &error as &dyn std::error::Error, "missing layer cannot be restored");
+                tracing::warn!(layer = %layer.diff_id, error = &error as &dyn std::error::Error, "failed to restore a missing layer");
                 lost.push(layer.diff_id.clone());
             }
         }
@@ -197,7 +197,7 @@ pub(crate) fn heal(inner: &Arc<Inner>) -> Result<(), IndexError> {
         };
         for image in catalog.stored_images() {
             if !intact(&image.record.id) {
-                tracing::warn!(image.id = %image.record.id, "image dropped: a layer is missing");
+                tracing::warn!(image.id = %image.record.id, "removing an image because one of its layers is missing");
                 changes.push(Change::DropImage(image.record.id.clone()));
             }
         }
@@ -208,7 +208,7 @@ pub(crate) fn heal(inner: &Arc<Inner>) -> Result<(), IndexError> {
 
 fn restore(inner: &Inner, layer: &LayerRecord) -> Result<(), LayerError> {
     let io_error = |source| LayerError::Io {
-        action: "restoring",
+        action: "restore",
         layer: layer.diff_id.to_string(),
         source,
     };
@@ -250,7 +250,7 @@ fn remove_strangers(inner: &Inner, catalog: &Catalog) {
     );
     for path in strangers {
         if let Err(errno) = crate::unpack::tree::remove_tree(&path) {
-            tracing::warn!(path = %path.display(), %errno, "leftover not removed");
+            tracing::warn!(path = %path.display(), %errno, "failed to remove an unused layer directory");
         }
     }
 }

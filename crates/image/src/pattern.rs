@@ -29,7 +29,7 @@ enum Token {
 /// A pattern or a list of patterns cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
-    #[error("syntax error in pattern {0:?}: a [ needs its ], and a \\ something behind it")]
+    #[error("syntax error in pattern {0:?}: unclosed [ or trailing \\")]
     Syntax(String),
     #[error("a path or pattern is longer than the limit of {LENGTH_MAX} bytes")]
     TooLong,

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 /// One line of progress. Docker's JSON is `{status, id, progressDetail: {current, total}}`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Progress {
     pub status: String,
     /// The short digest of the layer, or the tag; absent on lines about the whole operation.
@@ -12,15 +12,8 @@ pub struct Progress {
     pub current: Option<u64>,
     /// Bytes to do; absent when the sender did not say.
     pub total: Option<u64>,
-}
-
-const DELAY: &str = " is busy and asks to wait for ";
-
-impl Progress {
-    /// Whether it says that a registry has us wait.
-    pub fn is_delay(&self) -> bool {
-        self.id.is_none() && self.status.contains(DELAY)
-    }
+    /// The line reports that the registry asked the client to wait.
+    pub is_delay: bool,
 }
 
 /// Where progress goes. Called from any thread, so it must not block: an HTTP stream should drop
@@ -43,7 +36,13 @@ impl ProgressSink {
     }
 
     pub(crate) fn delay(&self, host: &str, span: &str) {
-        self.line(format!("{host}{DELAY}{span}"));
+        if let Some(sink) = &self.0 {
+            sink(Progress {
+                status: format!("{host} is busy and asks to wait for {span}"),
+                is_delay: true,
+                ..Progress::default()
+            });
+        }
     }
 
     pub(crate) fn item(&self, id: &str, status: impl Into<String>) {
@@ -62,6 +61,7 @@ impl ProgressSink {
                 id: id.map(str::to_owned),
                 current,
                 total,
+                is_delay: false,
             });
         }
     }

@@ -32,38 +32,38 @@ pub enum PullError {
     Reference(#[from] ParseReferenceError),
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    #[error("pull {reference}")]
+    #[error("failed to pull {reference}")]
     Manifest {
         reference: String,
         #[source]
         source: ManifestError,
     },
-    #[error("pull {reference}")]
+    #[error("failed to pull {reference}")]
     Document {
         reference: String,
         #[source]
         source: DocumentError,
     },
-    #[error("pull {reference}")]
+    #[error("failed to pull {reference}")]
     Layer {
         reference: String,
         #[source]
         source: LayerError,
     },
-    #[error("pull {reference}: {action}")]
+    #[error("failed to pull {reference}: cannot {action}")]
     Io {
         reference: String,
         action: &'static str,
         #[source]
         source: io::Error,
     },
-    #[error("pull {reference}")]
+    #[error("failed to pull {reference}")]
     Record {
         reference: String,
         #[source]
         source: RecordError,
     },
-    #[error("pull {reference}")]
+    #[error("failed to pull {reference}")]
     Tag {
         reference: String,
         #[source]
@@ -349,7 +349,7 @@ impl Pull {
                 // layer must not start on it meanwhile, nor a sweep take what is being made.
                 let _held = (guard, permit, operation);
                 let io_error = |source| LayerError::Io {
-                    action: "reading",
+                    action: "read",
                     layer: blob.digest.to_string(),
                     source,
                 };
@@ -401,7 +401,7 @@ impl Pull {
         self.store
             .blocking(move |inner| inner.blobs.keep(temporary, &digest))
             .await
-            .map_err(|source| io_error("keep layer", source))?;
+            .map_err(|source| io_error("store a layer", source))?;
         self.progress.item(id, "Download complete");
         Ok(())
     }

@@ -46,13 +46,13 @@ pub enum PushError {
     Lookup(#[from] LookupError),
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    #[error("push {reference}: read the image")]
+    #[error("failed to read {reference} for the push")]
     Io {
         reference: String,
         #[source]
         source: io::Error,
     },
-    #[error("push {reference}: record it")]
+    #[error("failed to record the pushed digest of {reference}")]
     Index {
         reference: String,
         #[source]

@@ -24,11 +24,11 @@ use crate::{
 pub enum RecordError {
     #[error(transparent)]
     Document(#[from] DocumentError),
-    #[error("keep image configuration")]
+    #[error("failed to store the image configuration")]
     Blob(#[source] io::Error),
     #[error(transparent)]
     Layer(#[from] LayerError),
-    #[error("record image")]
+    #[error("failed to record the image")]
     Index(#[from] IndexError),
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn add_unpacked_by(
     let open = || File::open(archive.path());
     let compression = open()
         .and_then(|mut file| Compression::sniff(&mut file))
-        .map_err(|error| io_error("reading", error))?;
+        .map_err(|error| io_error("read", error))?;
     let packed = inner.blobs.temporary_path("packed");
     let (unpacked, stored) = std::thread::scope(|scope| {
         let store = scope.spawn(|| {
@@ -73,12 +73,12 @@ pub(crate) fn add_unpacked_by(
             compress_zstd(&mut plain, File::create_new(packed.path())?)
         });
         let unpacked = open()
-            .map_err(|error| io_error("reading", error))
+            .map_err(|error| io_error("read", error))
             .and_then(unpack);
         (unpacked, store.join().expect("packing does not panic"))
     });
     let pending = unpacked?;
-    let (digest, size) = stored.map_err(|error| io_error("packing", error))?;
+    let (digest, size) = stored.map_err(|error| io_error("compress", error))?;
     let diff_id = pending.unpacked.diff_id.clone();
     pins.add(&diff_id);
     pins.add(&digest);
@@ -94,7 +94,7 @@ pub(crate) fn add_unpacked_by(
     inner
         .blobs
         .keep(blob, &digest)
-        .map_err(|error| io_error("keeping", error))?;
+        .map_err(|error| io_error("store", error))?;
     let descriptor = Descriptor {
         media_type: media_type.to_owned(),
         digest,

@@ -68,7 +68,7 @@ pub enum RemoveError {
         "conflict: unable to delete {image} (cannot be forced) - image has dependent child images"
     )]
     HasChildren { image: String },
-    #[error("remove image")]
+    #[error("failed to remove the image")]
     Index(#[from] IndexError),
 }
 

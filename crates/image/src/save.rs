@@ -29,7 +29,7 @@ use crate::{
 pub enum SaveError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
-    #[error("save image")]
+    #[error("failed to save the image")]
     Io(#[from] io::Error),
 }
 

@@ -34,7 +34,7 @@ impl SpaceGuard {
         let spare = free.saturating_sub(self.keep_free);
         if spare < bytes {
             let text = format!(
-                "no space left: less than {} bytes would stay free; make room, for example by removing images",
+                "no space left: less than {} bytes would stay free; free disk space, for example by removing images",
                 self.keep_free
             );
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));

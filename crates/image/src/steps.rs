@@ -40,9 +40,9 @@ pub enum AssembleError {
     Reference(#[from] ParseReferenceError),
     #[error("refusing to create a tag with a digest reference")]
     Digest,
-    #[error("record image")]
+    #[error("failed to record the image")]
     Record(#[from] RecordError),
-    #[error("name image")]
+    #[error("failed to tag the image")]
     Index(#[from] IndexError),
 }
 

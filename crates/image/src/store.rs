@@ -60,22 +60,22 @@ impl ImageConfig {
 /// The store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("{action} {path}")]
+    #[error("failed to {action} {path}")]
     Io {
         action: &'static str,
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    #[error("open image store in {root}")]
+    #[error("failed to open the image store in {root}")]
     Index {
         root: PathBuf,
         #[source]
         source: IndexError,
     },
-    #[error("registry settings")]
+    #[error("invalid registry settings")]
     Registry(#[from] RegistryConfigError),
-    #[error("make the built-in image")]
+    #[error("failed to create the built-in image")]
     Hello(#[source] ImportError),
 }
 
@@ -88,7 +88,7 @@ pub enum TagError {
     Reference(#[from] ParseReferenceError),
     #[error("refusing to create a tag with a digest reference")]
     Digest,
-    #[error("tag image")]
+    #[error("failed to tag the image")]
     Index(#[from] IndexError),
 }
 
@@ -205,12 +205,12 @@ impl ImageStore {
             source,
         };
         let layers_dir = root.join("layers");
-        std::fs::create_dir_all(&layers_dir).map_err(|e| io_error("make", &layers_dir, e))?;
-        private(&root).map_err(|e| io_error("close to others", &root, e))?;
+        std::fs::create_dir_all(&layers_dir).map_err(|e| io_error("create", &layers_dir, e))?;
+        private(&root).map_err(|e| io_error("restrict access to", &root, e))?;
         // First of all, since it locks out a second daemon.
         let mut index = Index::open(&root.join("index.redb")).map_err(index_error)?;
         let contents = index.read().map_err(index_error)?;
-        let blobs = Blobs::open(&root).map_err(|e| io_error("make", &root, e))?;
+        let blobs = Blobs::open(&root).map_err(|e| io_error("create", &root, e))?;
         empty_directory(blobs.temporary()).map_err(|e| io_error("empty", blobs.temporary(), e))?;
 
         let mut catalog = Catalog::default();
@@ -230,7 +230,7 @@ impl ImageStore {
                 changes.push(Change::PutImage(record, document));
             } else {
                 // Its names are dropped with those of all images that cannot be healed.
-                tracing::warn!(image.id = %record.id, "configuration is gone, image dropped");
+                tracing::warn!(image.id = %record.id, "removing an image because its configuration is missing");
                 lost.push(Change::DropImage(record.id));
             }
         }
@@ -320,12 +320,12 @@ impl Inner {
                         match std::fs::rename(&directory, temporary.path()) {
                             Ok(()) => trash.push(temporary),
                             Err(error) => {
-                                tracing::warn!(path = %directory.display(), %error, "layer not removed");
+                                tracing::warn!(path = %directory.display(), %error, "failed to remove a layer");
                             }
                         }
                     }
                 }
-                Err(error) => tracing::warn!(%error, "unused layers not removed"),
+                Err(error) => tracing::warn!(%error, "failed to remove unused layers"),
             }
             let needed = self.catalog().needed_blobs();
             match self.blobs.list() {
@@ -335,11 +335,11 @@ impl Inner {
                             && !pins.contains_key(&digest)
                             && let Err(error) = self.blobs.delete(&digest)
                         {
-                            tracing::warn!(%digest, %error, "blob not removed");
+                            tracing::warn!(%digest, %error, "failed to remove a blob");
                         }
                     }
                 }
-                Err(error) => tracing::warn!(%error, "blobs not listed"),
+                Err(error) => tracing::warn!(%error, "failed to list blobs"),
             }
         }
         // Deleting many files takes long; nobody waits for it but the caller.

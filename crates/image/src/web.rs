@@ -19,7 +19,7 @@ use crate::{
 pub enum DownloadError {
     #[error("invalid URL: {0}")]
     Url(String),
-    #[error("the server answered {0}")]
+    #[error("the server returned {0}")]
     Refused(StatusCode),
     #[error(transparent)]
     Client(#[from] RegistryConfigError),
@@ -30,7 +30,7 @@ pub enum DownloadError {
         proxy: String,
         source: reqwest::Error,
     },
-    #[error("store the download")]
+    #[error("failed to store the download")]
     Io(#[from] io::Error),
 }
 

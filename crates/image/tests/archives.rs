@@ -181,9 +181,7 @@ async fn an_oci_layout_is_loaded_and_its_digests_are_checked() {
     let before = (t.count("layers"), t.count("blobs/sha256"));
     let error = t.load(archive(&wrong, &named)).await.unwrap_err();
     assert!(
-        error
-            .to_string()
-            .contains("does not have the content its name promises"),
+        error.to_string().contains("does not match its digest"),
         "{error}"
     );
     assert_eq!((t.count("layers"), t.count("blobs/sha256")), before);
@@ -235,7 +233,7 @@ async fn archives_that_are_no_images_say_so() {
         .await
         .unwrap_err();
     assert!(
-        chain(&error).contains("0 layers, its configuration 1"),
+        chain(&error).contains("0 layers, but the image configuration has 1"),
         "{}",
         chain(&error)
     );
@@ -475,7 +473,10 @@ async fn a_store_survives_reopening_and_heals_after_an_unclean_end() {
 
     let second = ImageStore::open(config(root)).await;
     let error = chain(&second.err().expect("two daemons cannot share a store"));
-    assert!(error.contains("open image store in"), "{error}");
+    assert!(
+        error.contains("failed to open the image store in"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

@@ -217,7 +217,7 @@ async fn paths_and_links_cannot_leave_the_layer() {
         (Tar::new().file("a/../../x", b"x"), "points outside"),
         (
             Tar::new().symlink("l", out).file("l/x", b"x"),
-            "cannot be used",
+            "cannot open its parent directory",
         ),
         (
             Tar::new()
@@ -226,14 +226,14 @@ async fn paths_and_links_cannot_leave_the_layer() {
                 .file("m/proc/x", b"x")
                 .symlink("z", "z")
                 .file("z/x", b""),
-            "cannot be used",
+            "cannot open its parent directory",
         ),
         (
             Tar::new()
                 .symlink("a", "b")
                 .symlink("b", "a")
                 .file("a/x", b"x"),
-            "cannot be used",
+            "cannot open its parent directory",
         ),
         (Tar::new().hardlink("h", "/etc/passwd"), "not in this layer"),
         (
@@ -249,7 +249,7 @@ async fn paths_and_links_cannot_leave_the_layer() {
         (Tar::new().file("a/.wh...", b""), "whiteout"),
         (
             Tar::new().symlink("l", out).file("l/.wh..wh..opq", b""),
-            "cannot be used",
+            "cannot open its parent directory",
         ),
     ] {
         let text = refuse(layer.done()).await;
@@ -343,7 +343,7 @@ async fn a_small_packed_bomb_is_stopped_while_it_inflates() {
     let archive = docker_archive(&image_config(&[&plain]), &[gzip(&plain)], &["evil:1"]);
     let text = chain(&t.load(archive).await.unwrap_err());
     assert!(
-        text.contains("inflates to more than") || text.contains("larger than"),
+        text.contains("decompresses to more than") || text.contains("larger than"),
         "{text}"
     );
     t.assert_clean();

@@ -175,7 +175,7 @@ async fn a_registry_is_searched_by_its_old_protocol() {
     assert_eq!(found[0].star_count, 3);
     let error = t.store.search(&term, 3).await.unwrap_err().to_string();
     assert!(
-        error.ends_with("this registry cannot be searched"),
+        error.ends_with("this registry does not support search"),
         "{error}"
     );
 }

@@ -784,7 +784,7 @@ async fn all_pages_of_a_repositorys_tags_are_read() {
     assert_eq!(tags("app").await.unwrap(), ["1", "2", "3"]);
     assert!(tags("empty").await.unwrap().is_empty());
     let odd = tags("odd").await.unwrap_err().to_string();
-    assert!(odd.ends_with("the answer holds no list of tags"), "{odd}");
+    assert!(odd.ends_with("the response contains no tag list"), "{odd}");
     let missing = tags("none").await.unwrap_err().to_string();
     assert!(missing.contains("none not found"), "{missing}");
     assert_eq!(t.store.tags("shoal/hello", None).await.unwrap(), ["latest"]);

@@ -228,9 +228,9 @@ pub(crate) struct Decoder {
 /// The stream does not follow the protocol; the connection is of no more use.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProtocolError {
-    #[error("a frame of {0} bytes is longer than any message")]
+    #[error("a frame of {0} bytes exceeds the size limit")]
     TooLong(usize),
-    #[error("a frame announced more descriptors than came")]
+    #[error("a frame has fewer file descriptors than it declares")]
     MissingDescriptors,
     #[error("malformed message")]
     Malformed(#[from] serde_json::Error),

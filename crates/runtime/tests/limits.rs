@@ -92,7 +92,7 @@ async fn a_limit_that_leaves_no_process_for_the_program_is_the_stated_reason() {
         panic!("{error:?}");
     };
     assert!(
-        message.contains("fork the program from init: resource temporarily unavailable"),
+        message.contains("failed to fork the command from init: resource temporarily unavailable"),
         "{message}"
     );
     node.finish().await;

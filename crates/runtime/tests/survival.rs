@@ -439,12 +439,7 @@ async fn an_end_that_nobody_saw_is_said_to_be_unknown() {
     other.finish().await;
     let status = within(node.runtime.wait(&id)).await.expect("ends");
     assert_eq!(status.code, 255);
-    assert!(
-        status
-            .reason
-            .expect("a reason")
-            .contains("supervisor had died")
-    );
+    assert!(status.reason.expect("a reason").contains("supervisor died"));
     node.finish().await;
 }
 

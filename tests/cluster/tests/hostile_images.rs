@@ -47,15 +47,15 @@ fn layers_that_reach_outside_are_refused_by_entry_and_leave_nothing() {
         ),
         (
             vec![format!("l -> {out}"), "l/new".into()],
-            "cannot be used",
+            "cannot open its parent directory",
         ),
         (
             vec![format!("l -> {up}"), "l/precious".into()],
-            "cannot be used",
+            "cannot open its parent directory",
         ),
         (
             vec!["a -> b".into(), "b -> a".into(), "a/new".into()],
-            "cannot be used",
+            "cannot open its parent directory",
         ),
         (
             vec![format!("stolen = {out}/precious")],

@@ -371,7 +371,7 @@ fn terminals_go_to_the_console_socket() {
     );
     let refused = bundle.failure(&["create", "--console-socket", "none", "box"]);
     assert!(
-        refused.1.contains("the process has no terminal"),
+        refused.1.contains("requires a process with a terminal"),
         "{refused:?}"
     );
     bundle.change(|spec| {

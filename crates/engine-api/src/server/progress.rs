@@ -68,6 +68,7 @@ mod tests {
             id: Some(id.into()),
             current,
             total: None,
+            is_delay: false,
         }
     }
 
@@ -106,6 +107,7 @@ mod tests {
                 id: None,
                 current: None,
                 total: None,
+                is_delay: false,
             });
         }
         assert!(lines.unread.lock().len() <= MAX_UNREAD);

@@ -145,6 +145,7 @@ mod tests {
                 id: id.map(str::to_owned),
                 current: None,
                 total: None,
+                is_delay: false,
             };
             let sent = String::from_utf8(encode(&progress(line)).into()).unwrap();
             assert_eq!(sent.contains("progressDetail"), has_details, "{sent}");

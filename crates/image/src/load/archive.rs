@@ -69,7 +69,7 @@ impl Archive {
         let limit = inner.limits.bytes;
         let too_large = || LoadError::TooLarge { limit };
         let directory = inner.blobs.temporary_path("load");
-        std::fs::create_dir(directory.path()).map_err(io_error("make temporary directory"))?;
+        std::fs::create_dir(directory.path()).map_err(io_error("create temporary directory"))?;
 
         let mut input = BufReader::with_capacity(128 * 1024, input);
         let start = input.fill_buf().map_err(io_error("receive archive"))?;

@@ -49,31 +49,31 @@ impl std::fmt::Display for Loaded {
 /// The archive could not be loaded. Images before the faulty one stay loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    #[error("load: read archive")]
+    #[error("failed to read the image archive")]
     Archive(#[from] TarError),
-    #[error("load: {action}")]
+    #[error("failed to load the image: cannot {action}")]
     Io {
         action: &'static str,
         #[source]
         source: io::Error,
     },
-    #[error("load: archive is larger than {limit} bytes or has more than {FILES_MAX} files")]
+    #[error("the image archive is larger than {limit} bytes or has more than {FILES_MAX} files")]
     TooLarge { limit: u64 },
     #[error(
-        "load: archive holds neither manifest.json nor index.json: it is no image archive; to make an image of a root filesystem, import it"
+        "not an image archive: it has neither manifest.json nor index.json; to create an image from a root filesystem, import it"
     )]
     NotAnImage,
     #[error("the archive has no image for {0}")]
     NoPlatform(String),
-    #[error("load: {file} is missing from the archive")]
+    #[error("{file} is missing from the archive")]
     Missing { file: String },
-    #[error("load: {file} is not of the expected shape")]
+    #[error("{file} in the archive is malformed")]
     Json {
         file: String,
         #[source]
         source: shoal_go_json::ReadError,
     },
-    #[error("load: {file} does not have the content its name promises: {actual}")]
+    #[error("{file} in the archive does not match its digest: the content is {actual}")]
     WrongContent { file: String, actual: Digest },
     #[error("load: {file}")]
     Manifest {
@@ -81,21 +81,21 @@ pub enum LoadError {
         #[source]
         source: ManifestError,
     },
-    #[error("load: image configuration {file}")]
+    #[error("failed to read the image configuration {file}")]
     Document {
         file: String,
         #[source]
         source: DocumentError,
     },
-    #[error("load: image name {name:?}")]
+    #[error("invalid image name {name:?} in the archive")]
     Reference {
         name: String,
         #[source]
         source: ParseReferenceError,
     },
-    #[error("load image")]
+    #[error("failed to load the image")]
     Layer(#[from] LayerError),
-    #[error("load image")]
+    #[error("failed to load the image")]
     Record(#[from] RecordError),
 }
 
@@ -405,7 +405,7 @@ impl Loader<'_> {
         let copy = self.copy(&blob_name(digest))?;
         let kept = self.inner.blobs.keep(copy, digest);
         kept.map_err(|source| LoadError::Io {
-            action: "keep blob",
+            action: "store a blob",
             source,
         })
     }

@@ -65,15 +65,15 @@ pub enum RegistryConfigError {
         .certificate.with_extension("key").display(), .certificate.display()
     )]
     MissingKey { certificate: PathBuf },
-    #[error("read {}", .path.display())]
+    #[error("failed to read {}", .path.display())]
     Pem {
         path: PathBuf,
         #[source]
         source: rustls::pki_types::pem::Error,
     },
-    #[error("set up TLS")]
+    #[error("failed to set up TLS")]
     Tls(#[source] rustls::Error),
-    #[error("set up the HTTP client")]
+    #[error("failed to set up the HTTP client")]
     Client(#[source] reqwest::Error),
 }
 

@@ -47,7 +47,7 @@ pub enum RegistryError {
     #[error("{https}; and without TLS: {http}")]
     BothSchemes { https: Box<Self>, http: Box<Self> },
     /// The connection broke again and again.
-    #[error("{url}: broken off after {received} of {size} bytes")]
+    #[error("{url}: transfer interrupted after {received} of {size} bytes")]
     Interrupted {
         url: String,
         received: u64,
@@ -55,39 +55,39 @@ pub enum RegistryError {
     },
     #[error("{url}: redirect {problem}")]
     Redirect { url: String, problem: &'static str },
-    #[error("{url}: the registry takes an upload and does not say where")]
+    #[error("{url}: the registry accepted the upload but returned no location")]
     NoPlace { url: String },
-    #[error("{url}: the answer comes too slowly")]
+    #[error("{url}: the response is too slow")]
     TooSlow { url: String },
-    #[error("{url}: token server {realm:?} must be reached by https")]
+    #[error("{url}: token server {realm:?} must use https")]
     InsecureRealm { url: String, realm: String },
-    #[error("{url}: the token server's answer holds no token")]
+    #[error("{url}: the token server returned no token")]
     NoToken { url: String },
-    #[error("{url}: this registry cannot be searched")]
+    #[error("{url}: this registry does not support search")]
     NoSearch { url: String },
-    #[error("{url}: the answer holds no list of tags")]
+    #[error("{url}: the response contains no tag list")]
     NoTags { url: String },
     /// Docker's words for the same.
     #[error("filesystem layer verification failed for digest {expected}: content is {actual}")]
     WrongContent { expected: Digest, actual: Digest },
     #[error("manifest verification failed for digest {expected}: content is {actual}")]
     WrongManifest { expected: Digest, actual: Digest },
-    #[error("{url}: more than {limit} bytes")]
+    #[error("{url}: the response has more than {limit} bytes")]
     TooLarge { url: String, limit: u64 },
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     #[error(transparent)]
     Config(#[from] RegistryConfigError),
-    #[error("make the built-in image")]
+    #[error("failed to create the built-in image")]
     Builtin(#[source] Box<crate::import::ImportError>),
     /// Of an upload that the registry took in and then did not want.
-    #[error("{url}: the registry has {actual}, not {expected}")]
+    #[error("{url}: the registry stored {actual} instead of {expected}")]
     Stored {
         url: String,
         expected: Digest,
         actual: String,
     },
-    #[error("keep what {url} sends")]
+    #[error("failed to store the download from {url}")]
     Disk {
         url: String,
         #[source]
@@ -201,7 +201,9 @@ fn tls_trouble(error: &rustls::Error, host: &str, how_to_allow: Option<&str>) ->
     let allow = how_to_allow.unwrap_or(&for_daemon);
     Some(match error {
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            format!("http: server gave HTTP response to HTTPS client; to do without TLS, {allow}")
+            format!(
+                "http: server gave HTTP response to HTTPS client; to connect without TLS, {allow}"
+            )
         }
         rustls::Error::InvalidCertificate(problem) => {
             let problem = match problem {
@@ -210,7 +212,9 @@ fn tls_trouble(error: &rustls::Error, host: &str, how_to_allow: Option<&str>) ->
                 }
                 _ => error.to_string(),
             };
-            format!("{problem}; put its authority in /etc/docker/certs.d/{host}/ca.crt, or {allow}")
+            format!(
+                "{problem}; put the CA certificate in /etc/docker/certs.d/{host}/ca.crt, or {allow}"
+            )
         }
         _ => return None,
     })
@@ -227,11 +231,11 @@ fn title(method: &Method) -> String {
 pub enum ResolveError {
     #[error(transparent)]
     Reference(ParseReferenceError),
-    #[error("{0:?} is no registry's address: it needs a dot or a port")]
+    #[error("{0:?} is not a registry address: it needs a dot or a port")]
     Server(String),
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    #[error("image configuration in registry")]
+    #[error("failed to read the image configuration from the registry")]
     Document(#[from] DocumentError),
 }
 

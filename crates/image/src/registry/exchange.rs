@@ -255,7 +255,7 @@ impl Exchange {
         }
         Err(RegistryError::Redirect {
             url: shown(url),
-            problem: "after redirect, without an end",
+            problem: "limit exceeded",
         })
     }
 

@@ -33,7 +33,7 @@ pub(crate) const MANIFEST_MAX: u64 = 4 << 20;
 /// The bytes are not a manifest that can be run.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    #[error("manifest is not valid JSON of the expected shape")]
+    #[error("malformed manifest")]
     Parse(#[from] shoal_go_json::ReadError),
     #[error(
         "Docker Image Format v1 and Docker Image manifest version 2, schema 1 support has been removed: push the image again with a current client"
@@ -42,13 +42,13 @@ pub enum ManifestError {
     /// One document that is both would be read differently by different tools (CVE-2021-41190).
     #[error("manifest has both layers and manifests")]
     Ambiguous,
-    #[error("unsupported media type {0}: this is no container image")]
+    #[error("unsupported media type {0}: not a container image")]
     MediaType(String),
     #[error("no matching manifest for {platform} in the manifest list entries")]
     NoPlatform { platform: String },
     #[error("manifest lists nest too deeply")]
     Nested,
-    #[error("manifest has {layers} layers, its configuration {diff_ids}")]
+    #[error("the manifest has {layers} layers, but the image configuration has {diff_ids}")]
     LayerCount { layers: usize, diff_ids: usize },
 }
 

@@ -33,11 +33,11 @@ const ARCHITECTURES: [&str; 15] = [
 /// The text names no platform.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParsePlatformError {
-    #[error("{0:?} is no platform: expected os[/arch[/variant]], such as linux/amd64")]
+    #[error("invalid platform {0:?}: expected os[/arch[/variant]], such as linux/amd64")]
     Form(String),
     /// Docker's words, and then the way out.
     #[error(
-        "{0:?}: unknown operating system or architecture: invalid argument; there are linux/amd64, linux/arm64 and the like"
+        "{0:?}: unknown operating system or architecture: invalid argument; use a platform such as linux/amd64 or linux/arm64"
     )]
     Word(String),
 }

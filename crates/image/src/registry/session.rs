@@ -78,7 +78,7 @@ impl Session {
             return Ok(());
         }
         let (shown, status) = (url.to_string(), response.status());
-        let cause = "there is no registry of version 2".to_owned();
+        let cause = "the server does not provide the registry API v2".to_owned();
         let not_found = |_, _: &str| RegistryError::Status {
             url: shown,
             status,
@@ -379,7 +379,7 @@ impl Session {
                         size,
                     });
                 }
-                tracing::debug!(%url, received, size = blob.size, "download broken off, resuming");
+                tracing::debug!(%url, received, size = blob.size, "blob download interrupted; resuming");
                 back_off(failures).await;
             }
         }

@@ -127,7 +127,7 @@ impl Session {
                 if attempt >= ATTEMPTS || matches!(error, RegistryError::Disk { .. }) {
                     return Err(error);
                 }
-                tracing::debug!(digest = %blob.digest, "upload broken off, resuming");
+                tracing::debug!(digest = %blob.digest, "blob upload interrupted; resuming");
                 back_off(attempt).await;
             }
             (place, offset) = self.resume(blob, place).await?;

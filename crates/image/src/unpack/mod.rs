@@ -72,22 +72,22 @@ impl Default for UnpackLimits {
 /// A layer could not be unpacked.
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
-    #[error("unpack layer {layer}, entry {entry:?}")]
+    #[error("failed to unpack layer {layer}, entry {entry:?}")]
     Entry {
         layer: String,
         entry: String,
         #[source]
         problem: EntryProblem,
     },
-    #[error("unpack layer {layer}")]
+    #[error("failed to unpack layer {layer}")]
     Archive {
         layer: String,
         #[source]
         problem: TarError,
     },
-    #[error("unpack layer {layer}: more than {limit} entries")]
+    #[error("failed to unpack layer {layer}: more than {limit} entries")]
     TooManyEntries { layer: String, limit: u64 },
-    #[error("unpack layer {layer}: inflates to more than {limit} bytes")]
+    #[error("failed to unpack layer {layer}: it decompresses to more than {limit} bytes")]
     TooLarge { layer: String, limit: u64 },
     /// Docker's words for the same.
     #[error(
@@ -98,7 +98,7 @@ pub enum UnpackError {
         expected: Digest,
         actual: Digest,
     },
-    #[error("unpack layer {layer}: {action}")]
+    #[error("failed to unpack layer {layer}: cannot {action}")]
     Io {
         layer: String,
         action: &'static str,
@@ -114,13 +114,13 @@ pub enum EntryProblem {
     Outside,
     #[error("path or name is too long")]
     PathTooLong,
-    #[error("path holds a zero byte")]
+    #[error("path contains a NUL byte")]
     ZeroByte,
     #[error("the names of all directories are longer than {NAMES_MAX} bytes")]
     TooManyNames,
     #[error("is not a valid whiteout")]
     Whiteout,
-    #[error("the directory it is in cannot be used")]
+    #[error("cannot open its parent directory")]
     Parent(#[source] Errno),
     #[error("hard link to {target:?}, which is not in this layer")]
     LinkTarget {
@@ -130,15 +130,15 @@ pub enum EntryProblem {
     },
     #[error("symbolic link target is empty or too long")]
     SymlinkTarget,
-    #[error("file is larger than the {limit} bytes that a layer may have")]
+    #[error("file is larger than the layer size limit of {limit} bytes")]
     TooLarge { limit: u64 },
     #[error(
-        "no space left: less than {keep_free} bytes would stay free; make room, for example by removing images"
+        "no space left: less than {keep_free} bytes would stay free; free disk space, for example by removing images"
     )]
     NoSpace { keep_free: u64 },
-    #[error("{0}")]
+    #[error("cannot {0}")]
     Kernel(&'static str, #[source] Errno),
-    #[error("{0}")]
+    #[error("cannot {0}")]
     Io(&'static str, #[source] io::Error),
 }
 
@@ -199,8 +199,8 @@ pub(crate) fn unpack(job: &Job<'_>) -> Result<Unpacked, UnpackError> {
                 layer: job.layer.to_owned(),
                 limit: job.limits.bytes,
             }),
-            Err(error) => Err(io_error("inflate", error)),
-            Ok(Decoded::Abandoned) => Err(written.expect_err("the writer gave up")),
+            Err(error) => Err(io_error("decompress the archive", error)),
+            Ok(Decoded::Abandoned) => Err(written.expect_err("the unpacker stopped reading")),
             Ok(Decoded::Whole(actual)) => {
                 let written = written?;
                 match job.expected {
@@ -357,7 +357,7 @@ impl<'a> Writer<'a> {
                     return Err(EntryProblem::SymlinkTarget);
                 }
                 rfs::symlinkat(member.link.as_slice(), &parent, name)
-                    .map_err(|errno| EntryProblem::Kernel("make symbolic link", errno))?;
+                    .map_err(|errno| EntryProblem::Kernel("create symbolic link", errno))?;
                 finish_special(&parent, name, &member, true)
             }
             (Kind::Char, _) => node(&parent, name, &member, FileType::CharacterDevice),
@@ -479,7 +479,7 @@ impl<'a> Writer<'a> {
 
     fn check_space(&mut self, file: &File) -> Result<(), EntryProblem> {
         let stat = rfs::fstatvfs(file)
-            .map_err(|errno| EntryProblem::Kernel("ask for free space", errno))?;
+            .map_err(|errno| EntryProblem::Kernel("check the free space", errno))?;
         let free = stat.f_bavail.saturating_mul(stat.f_frsize);
         let keep_free = self.job.limits.keep_free;
         if free < keep_free {
@@ -516,7 +516,7 @@ fn node(
         _ => rfs::makedev(member.device.0, member.device.1),
     };
     rfs::mknodat(parent, name, kind, Mode::RUSR | Mode::WUSR, device)
-        .map_err(|errno| EntryProblem::Kernel("make device or pipe", errno))?;
+        .map_err(|errno| EntryProblem::Kernel("create device or pipe", errno))?;
     finish_special(parent, name, member, false)
 }
 

@@ -210,7 +210,7 @@ impl LayerRoot {
         if !is_directory {
             hides_lower = self.displace(parent, name)?;
             fs::mkdirat(parent, name, Mode::RWXU)
-                .map_err(|errno| EntryProblem::Kernel("make directory", errno))?;
+                .map_err(|errno| EntryProblem::Kernel("create directory", errno))?;
         }
         let directory = fs::openat(parent, name, DIRECTORY, Mode::empty())
             .map_err(|errno| EntryProblem::Kernel("open directory", errno))?;
@@ -239,7 +239,7 @@ impl LayerRoot {
             Err(Errno::NOENT) => {
                 let kind = FileType::CharacterDevice;
                 fs::mknodat(parent, name, kind, Mode::empty(), fs::makedev(0, 0))
-                    .map_err(|errno| EntryProblem::Kernel("make whiteout", errno))
+                    .map_err(|errno| EntryProblem::Kernel("create whiteout", errno))
             }
             Err(errno) => Err(EntryProblem::Kernel("inspect", errno)),
         }
@@ -349,13 +349,13 @@ pub(crate) fn set_xattr(
 ) -> Result<(), EntryProblem> {
     let shown = String::from_utf8_lossy(name);
     if !xattrs::is_safe(name) {
-        tracing::debug!(name = %shown, "extended attribute left out");
+        tracing::debug!(name = %shown, "skipping an extended attribute of a layer entry");
         return Ok(());
     }
     match set() {
         // As Docker: most images run without.
         Err(errno @ (Errno::NOTSUP | Errno::PERM)) => {
-            tracing::warn!(name = %shown, %errno, "extended attribute not set");
+            tracing::warn!(name = %shown, %errno, "failed to set an extended attribute of a layer entry");
             Ok(())
         }
         done => done.map_err(|errno| EntryProblem::Kernel("set extended attribute", errno)),

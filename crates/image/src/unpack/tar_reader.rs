@@ -37,7 +37,7 @@ pub enum TarError {
     ExtendedTooLarge(u64),
     #[error("malformed sparse map: {0}")]
     Sparse(&'static str),
-    #[error("the archive ends, and more than {} MiB follow", REST_MAX >> 20)]
+    #[error("more than {} MiB of data follow the end of the archive", REST_MAX >> 20)]
     Endless,
 }
 

@@ -149,7 +149,7 @@ impl Cgroup {
         let Some(v2) = &self.v2 else {
             let source = io::Error::from(io::ErrorKind::Unsupported);
             return Err(failed(
-                "freeze without a v2 tree",
+                "use the cgroup v2 freezer for",
                 Path::new("/sys/fs/cgroup"),
             )(source));
         };

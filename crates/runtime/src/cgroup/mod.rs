@@ -62,7 +62,7 @@ const KEEPER: &str = "shoal-keeper";
 
 /// A control group operation that failed.
 #[derive(Debug, thiserror::Error)]
-#[error("cgroup: {operation} {}", path.display())]
+#[error("failed to {operation} cgroup path {}", path.display())]
 pub(crate) struct CgroupError {
     operation: &'static str,
     path: PathBuf,
@@ -163,9 +163,9 @@ impl CgroupHost {
                         .map_err(failed("enable controllers in", &file))?;
                 }
                 Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
-                    let text = "it has processes of its own; name a group that has none";
+                    let text = "the cgroup contains processes; choose an empty cgroup";
                     let error = io::Error::new(error.kind(), text);
-                    return Err(failed("use the parent", group)(error));
+                    return Err(failed("create a child of", group)(error));
                 }
                 other => other.map_err(failed("enable controllers in", &file))?,
             }
@@ -408,7 +408,7 @@ fn needed(limits: &Limits) -> Vec<&'static str> {
 fn make_dir(path: &Path) -> Result<(), CgroupError> {
     match fs::create_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            Err(failed("make", path)(error))
+            Err(failed("create", path)(error))
         }
         _ => Ok(()),
     }
@@ -416,7 +416,7 @@ fn make_dir(path: &Path) -> Result<(), CgroupError> {
 
 /// A group with all that it is in.
 fn make_dirs(path: &Path) -> Result<(), CgroupError> {
-    fs::create_dir_all(path).map_err(failed("make", path))
+    fs::create_dir_all(path).map_err(failed("create", path))
 }
 
 fn open_dir(path: &Path) -> Result<OwnedFd, CgroupError> {

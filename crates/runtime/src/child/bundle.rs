@@ -68,7 +68,7 @@ pub(crate) fn run(making: Making<'_>) -> ! {
     let closed = process::close_from_all_but(3 + making.kept, &keep);
     let plan = making.plan;
     let prepared = closed
-        .doing(|| "close what the caller has open".to_owned())
+        .doing(|| "close inherited file descriptors".to_owned())
         .and_then(|()| {
             let [start, report] = [making.start, making.report]
                 .map(|path| open_fifo(path).doing(|| format!("open {}", path.display())));
@@ -115,10 +115,10 @@ fn build(
     maker: &mut fs::File,
 ) -> Result<rootfs::Unprotected, ChildFailure> {
     let container = &plan.container;
-    rustix::process::setsid().doing(|| "make a session".to_owned())?;
+    rustix::process::setsid().doing(|| "create a session".to_owned())?;
     join_v1(cgroup)?;
     if container.namespaces.cgroup {
-        unshare(CloneFlags::CLONE_NEWCGROUP).doing(|| "make a cgroup namespace".to_owned())?;
+        unshare(CloneFlags::CLONE_NEWCGROUP).doing(|| "create a cgroup namespace".to_owned())?;
     }
     let sources = sources::sources(&container.mounts)?;
     // No device can be made in a user namespace: those of the host are shown.
@@ -217,7 +217,7 @@ fn settle(
     // The caller attaches networks before this point.
     sysctl::write(&container.sysctls, None)?.map_or(Ok(()), sysctl::Deferred::write)?;
     if container.namespaces.owns(libc::CLONE_NEWNET) {
-        process::loopback_up().doing(|| "bring lo up".to_owned())?;
+        process::loopback_up().doing(|| "bring up the loopback interface".to_owned())?;
     }
     let cwd = &plan.process.plan.cwd;
     let made = fs::create_dir_all(cwd);
@@ -237,11 +237,11 @@ fn settle(
         rootfs::protect_root()?;
     }
     if !Path::new(cwd).is_dir() {
-        made.doing(|| format!("make working directory {cwd:?}"))?;
+        made.doing(|| format!("create working directory {cwd:?}"))?;
     }
     if own_keyring {
         process::new_session_keyring(&format!("_ses.{}", container.id))
-            .doing(|| "make a session keyring".to_owned())?;
+            .doing(|| "create a session keyring".to_owned())?;
     }
     // The program may be given by a path from there.
     enter_cwd(cwd)?;
@@ -252,7 +252,7 @@ fn settle(
 pub(super) fn give_terminal(user: &user::User) -> Result<(), ChildFailure> {
     let owner = Some(rustix::fs::Uid::from_raw(user.uid));
     rustix::fs::fchown(rustix::stdio::stdin(), owner, None)
-        .doing(|| "hand over the terminal".to_owned())
+        .doing(|| "send the terminal's file descriptor".to_owned())
 }
 
 /// Waits for the start and becomes the program.
@@ -266,7 +266,7 @@ fn begin(
 ) -> Result<Infallible, ChildFailure> {
     start
         .read_exact(&mut [0])
-        .doing(|| "wait for the start".to_owned())?;
+        .doing(|| "wait for the start signal".to_owned())?;
     let hooks = plan.hooks.start_container().as_deref();
     let state = HookState {
         status: "created",

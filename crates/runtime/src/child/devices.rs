@@ -58,7 +58,7 @@ pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> 
             mode,
             rustix::fs::makedev(major, minor),
         ))
-        .doing(|| format!("make /dev/{name}"))?;
+        .doing(|| format!("create /dev/{name}"))?;
     }
     rustix::process::umask(umask);
     link_devices(root)
@@ -100,7 +100,7 @@ pub(super) fn make_device(root: BorrowedFd<'_>, device: &DeviceNode) -> Result<(
     if device.path == "/dev/ptmx" {
         return Ok(());
     }
-    let what = || format!("make device {}", device.path);
+    let what = || format!("create device {}", device.path);
     let (parent, name) = split(&device.path);
     let parent = ensure_directory(root, parent).doing(what)?;
     let kind = rustix::fs::FileType::from_raw_mode(device.mode);

@@ -67,7 +67,7 @@ pub(crate) fn enter(entry: Entry<'_>) -> ! {
         terminal @ Streams::Terminal(_) => terminal,
     };
     let mut report = fs::File::from(report);
-    let entered = hidden.doing(|| "hide the supervisor".to_owned());
+    let entered = hidden.doing(|| "make the supervisor non-dumpable".to_owned());
     let Err(failure) = entered.and_then(|()| {
         go_in(
             entry.confinement,
@@ -97,7 +97,7 @@ fn go_in(
     streams: &Streams,
     report: BorrowedFd<'_>,
 ) -> Result<user::User, ChildFailure> {
-    rustix::process::setsid().doing(|| "make a session".to_owned())?;
+    rustix::process::setsid().doing(|| "create a session".to_owned())?;
     // All of this is done through the host's files, which are out of sight afterwards.
     join_v1(cgroup)?;
     let score = plan.oom_score_adj.unwrap_or(0);
@@ -109,7 +109,7 @@ fn go_in(
         | CloneFlags::CLONE_NEWCGROUP;
     // The root of its mount namespace becomes our root and working directory.
     setns(container, namespaces).doing(|| "join the container's namespaces".to_owned())?;
-    process::close_all_but(&[report]).doing(|| "close the container's handle".to_owned())?;
+    process::close_all_but(&[report]).doing(|| "close the container's pidfd".to_owned())?;
     let user = user::resolve(plan)?;
     for limit in [&confinement.descriptors].into_iter().chain(&plan.rlimits) {
         set_rlimit(limit.resource, limit.soft, limit.hard)?;
@@ -117,13 +117,13 @@ fn go_in(
     if let Streams::Terminal(size) = streams {
         terminal::make_for_session(*size, report)?;
     }
-    hand_over(&user).doing(|| "hand over the standard streams".to_owned())?;
+    hand_over(&user).doing(|| "change the owner of the standard streams".to_owned())?;
     let mut go = [0];
     if !matches!(rustix::io::read(report, &mut go), Ok(1)) {
         // The supervisor has gone, and nobody knows this process.
         process::exit_now(255);
     }
-    process::new_session_keyring("_ses.exec").doing(|| "make a session keyring".to_owned())?;
+    process::new_session_keyring("_ses.exec").doing(|| "create a session keyring".to_owned())?;
     confine(plan, confinement.seccomp.as_ref(), &user, 0)?;
     Ok(user)
 }

@@ -35,7 +35,10 @@ pub(super) fn become_program(
     process::block_signals();
     if plan.init {
         init::start(&args, &env).map_err(|error| {
-            ChildFailure::new(format!("fork the program from init: {}", describe(&error)))
+            ChildFailure::new(format!(
+                "failed to fork the command from init: {}",
+                describe(&error)
+            ))
         })?;
     }
     process::restore_signals();

@@ -21,7 +21,7 @@ pub(super) fn make(files: &[ContainerFile], place: &Path) -> Result<Vec<OwnedFd>
     if files.is_empty() {
         return Ok(Vec::new());
     }
-    let what = || "make a tmpfs for files".to_owned();
+    let what = || "create a tmpfs for files".to_owned();
     let tmpfs = make_tmpfs().doing(what)?;
     for (number, file) in files.iter().enumerate() {
         write(tmpfs.as_fd(), &number.to_string(), file)

@@ -47,7 +47,10 @@ pub(super) fn run(plan: &Plan, root: &Path) -> Result<(), ChildFailure> {
         let ran = run_one(hook, &state.to_string());
         // It would be no better the next time.
         let (status, said) = ran.map_err(|error| {
-            ChildFailure::new(format!("run the hook {name}: {}", describe(&error)))
+            ChildFailure::new(format!(
+                "failed to run the hook {name}: {}",
+                describe(&error)
+            ))
         })?;
         if !status.success() {
             let text = format!("the hook {name} failed: {status}: {}", said.trim());
@@ -96,7 +99,7 @@ fn wait(child: &mut Child, timeout: Option<u32>) -> io::Result<ExitStatus> {
         if poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&patience))? == 0 {
             child.kill()?;
             child.wait()?;
-            let text = format!("it took more than {seconds} seconds");
+            let text = format!("timed out after {seconds} seconds");
             return Err(io::Error::new(io::ErrorKind::TimedOut, text));
         }
     }

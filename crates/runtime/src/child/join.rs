@@ -45,7 +45,7 @@ pub(crate) fn join(joining: Joining<'_>) -> ! {
     ];
     let keep: Vec<BorrowedFd<'_>> = keep.into_iter().flatten().collect();
     let closed = process::close_from_all_but(3 + joining.kept, &keep)
-        .doing(|| "close what the caller has open".to_owned());
+        .doing(|| "close inherited file descriptors".to_owned());
     let entered = closed.and_then(|()| {
         go_in(
             joining.process,
@@ -84,7 +84,7 @@ fn go_in(
     cgroup: &Cgroup,
     console: Option<BorrowedFd<'_>>,
 ) -> Result<user::User, ChildFailure> {
-    rustix::process::setsid().doing(|| "make a session".to_owned())?;
+    rustix::process::setsid().doing(|| "create a session".to_owned())?;
     join_v1(cgroup)?;
     let mut namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWNET
@@ -103,7 +103,7 @@ fn go_in(
         terminal::make_for_caller(console, process.plan.terminal_size, false)?;
         give_terminal(&user)?;
     }
-    process::new_session_keyring("_ses.exec").doing(|| "make a session keyring".to_owned())?;
+    process::new_session_keyring("_ses.exec").doing(|| "create a session keyring".to_owned())?;
     enter_cwd(&process.plan.cwd)?;
     exec::find(&process.plan.args[0], &process.plan.env)?;
     Ok(user)

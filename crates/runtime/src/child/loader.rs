@@ -22,7 +22,7 @@ pub(super) fn why_not(path: &str, errno: i32) -> Option<String> {
 fn explain(head: &[u8], errno: i32) -> Option<String> {
     match errno {
         libc::ENOENT if head.starts_with(ELF) => Some(format!(
-            "it needs the loader {:?}, which the image lacks: link it statically, or use the image it was built for",
+            "it needs the dynamic loader {:?}, which is not in the image: link it statically, or use the image it was built for",
             String::from_utf8_lossy(loader(head)?)
         )),
         libc::ENOENT => {
@@ -33,15 +33,15 @@ fn explain(head: &[u8], errno: i32) -> Option<String> {
             let mut words = line.split(|byte| b" \t".contains(byte));
             let name = String::from_utf8_lossy(words.find(|word| !word.is_empty())?);
             Some(if name.ends_with('\r') {
-                "its lines end as on Windows (CRLF): save it with LF".to_owned()
+                "it has Windows line endings (CRLF): save it with LF".to_owned()
             } else {
-                format!("its first line asks for {name:?}, which the image lacks")
+                format!("its first line asks for {name:?}, which is not in the image")
             })
         }
         libc::ENOEXEC if head.starts_with(ELF) => {
             let (made_for, here) = (processor(number(head, 18, 2)?), std::env::consts::ARCH);
             (made_for != here)
-                .then(|| format!("it is made for {made_for}, and this node is {here}"))
+                .then(|| format!("it is built for {made_for}, but this node is {here}"))
         }
         libc::ENOEXEC if head.starts_with("\u{feff}#!".as_bytes()) => {
             Some("it begins with a byte-order mark: save it without one".to_owned())
@@ -60,7 +60,7 @@ fn processor(machine: usize) -> &'static str {
         62 => "x86_64",
         183 => "aarch64",
         243 => "riscv64",
-        _ => "another processor",
+        _ => "another architecture",
     }
 }
 

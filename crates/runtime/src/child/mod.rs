@@ -88,6 +88,13 @@ impl ChildFailure {
             is_lasting: true,
         }
     }
+
+    fn of_io(context: &str, error: &io::Error) -> Self {
+        Self {
+            is_lasting: is_lasting(error),
+            ..Self::new(format!("{context}: {}", describe(error)))
+        }
+    }
 }
 
 /// Adds what was being done to an I/O error.
@@ -97,13 +104,7 @@ trait Doing<T> {
 
 impl<T, E: Into<io::Error>> Doing<T> for Result<T, E> {
     fn doing(self, what: impl FnOnce() -> String) -> Result<T, ChildFailure> {
-        self.map_err(|error| {
-            let error = error.into();
-            ChildFailure {
-                is_lasting: is_lasting(&error),
-                ..ChildFailure::new(format!("{}: {}", what(), describe(&error)))
-            }
-        })
+        self.map_err(|error| ChildFailure::of_io(&format!("failed to {}", what()), &error.into()))
     }
 }
 
@@ -229,10 +230,10 @@ impl Pipes {
 
 /// Takes its place in session, groups and namespaces.
 fn settle(namespaces: &Namespaces, cgroup: &Cgroup) -> Result<(), ChildFailure> {
-    rustix::process::setsid().doing(|| "make a session".to_owned())?;
+    rustix::process::setsid().doing(|| "create a session".to_owned())?;
     join_v1(cgroup)?;
     if namespaces.cgroup {
-        unshare(CloneFlags::CLONE_NEWCGROUP).doing(|| "make a cgroup namespace".to_owned())?;
+        unshare(CloneFlags::CLONE_NEWCGROUP).doing(|| "create a cgroup namespace".to_owned())?;
     }
     for (flag, path) in &namespaces.joined {
         let what = || format!("join the namespace {}", path.display());
@@ -264,7 +265,7 @@ fn complete(
     // The rest of the stage is dropped here: nothing of the host is to be left in reach.
     let deferred = sysctl::write(&plan.sysctls, stage.map(|stage| stage.sysctls))?;
     if plan.namespaces.owns(libc::CLONE_NEWNET) && !is_staged {
-        process::loopback_up().doing(|| "bring lo up".to_owned())?;
+        process::loopback_up().doing(|| "bring up the loopback interface".to_owned())?;
     }
     // Docker makes a missing working directory, as root, with the umask of the daemon.
     let made = fs::create_dir_all(&plan.process.cwd);
@@ -279,7 +280,7 @@ fn complete(
         && !Path::new(&plan.process.cwd).is_dir()
     {
         return Err(ChildFailure::new(format!(
-            "make working directory {:?}: {}",
+            "failed to create working directory {:?}: {}",
             plan.process.cwd,
             describe(&error)
         )));
@@ -296,7 +297,7 @@ fn complete(
     let once = (plan.process.input == Input::Once)
         .then(io::pipe)
         .transpose();
-    let once = once.doing(|| "make the stdin pipe".to_owned())?;
+    let once = once.doing(|| "create the stdin pipe".to_owned())?;
     let once = once.map(|(reader, writer)| (fs::File::from(OwnedFd::from(reader)), writer));
     let own_input = once.as_ref().map_or(&pipes.input[0], |(reader, _)| reader);
     let [out, err] = &pipes.output;
@@ -309,17 +310,17 @@ fn complete(
     for file in [own_input, out, err] {
         // So that /dev/stdout and its like can be opened again by the user the program runs as.
         rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None)
-            .doing(|| "hand over the FIFOs".to_owned())?;
+            .doing(|| "change the owner of the FIFOs".to_owned())?;
     }
     process::new_session_keyring(&format!("_ses.{}", plan.id))
-        .doing(|| "make a session keyring".to_owned())?;
+        .doing(|| "create a session keyring".to_owned())?;
     rustix::stdio::dup2_stdin(input).doing(|| "set stdin".to_owned())?;
     rustix::stdio::dup2_stdout(out).doing(|| "set stdout".to_owned())?;
     rustix::stdio::dup2_stderr(err).doing(|| "set stderr".to_owned())?;
 
     report
         .write_all(&[READY])
-        .doing(|| "report ready".to_owned())?;
+        .doing(|| "report readiness".to_owned())?;
     // It goes with the exec, while somebody waits for the program; what is still needed comes back page by page.
     memory::forget_program();
     let filter = plan.seccomp.as_ref();
@@ -329,7 +330,7 @@ fn complete(
         .then(|| confine(&plan.process, filter, &user, 0));
     (&pipes.start)
         .read_exact(&mut [0])
-        .doing(|| "wait for the start".to_owned())?;
+        .doing(|| "wait for the start signal".to_owned())?;
     deferred.map_or(Ok(()), sysctl::Deferred::write)?;
     confined.unwrap_or_else(|| confine(&plan.process, filter, &user, 0))?;
     exec::become_program(&plan.process, &user, report)
@@ -407,7 +408,7 @@ fn confine(
     // As in runc, the runtime tries first: the program's user may lack access to its own working directory.
     let is_in_cwd = enter_cwd(&process.cwd)?;
     // A filter need not allow it.
-    process::cloexec_from(3 + kept).doing(|| "close what is open on exec".to_owned())?;
+    process::cloexec_from(3 + kept).doing(|| "set close-on-exec on file descriptors".to_owned())?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(process.umask));
     if !process.no_new_privileges {
         load()?;
@@ -416,11 +417,14 @@ fn confine(
         .doing(|| "drop bounding capabilities".to_owned())?;
     process::keep_capabilities_over_setuid().doing(|| "keep capabilities".to_owned())?;
     process::set_ids(user.uid, user.gid, &user.groups)
-        .doing(|| format!("become user {}:{}", user.uid, user.gid))?;
+        .doing(|| format!("switch to user {}:{}", user.uid, user.gid))?;
     process::set_capabilities(process.capabilities).doing(|| "set capabilities".to_owned())?;
     if !is_in_cwd {
-        rustix::process::chdir(&process.cwd)
-            .doing(|| format!("chdir to cwd ({:?}) set in config.json failed", process.cwd))?;
+        rustix::process::chdir(&process.cwd).map_err(|errno| {
+            // runc's wording.
+            let action = format!("chdir to cwd ({:?}) set in config.json failed", process.cwd);
+            ChildFailure::of_io(&action, &errno.into())
+        })?;
         check_cwd(&process.cwd)?;
     }
     if process.no_new_privileges {

@@ -78,7 +78,7 @@ fn begin(
     report: &mut fs::File,
 ) -> Result<Pid, ChildFailure> {
     let (plan, paths) = (keeping.plan, keeping.paths);
-    rustix::process::setsid().doing(|| "make a session".to_owned())?;
+    rustix::process::setsid().doing(|| "create a session".to_owned())?;
     super::set_oom_score(plan.process.oom_score_adj.unwrap_or(0));
     let view = View::of_host(&plan.rootfs, paths);
     let (bound, user) = mount(plan, &view, &paths.bound())?;
@@ -98,36 +98,36 @@ fn begin(
 
     rustix::process::chdir(&paths.bundle).doing(|| "enter the bundle".to_owned())?;
     let console = match &pipes.relay {
-        Some(_) => Some(UnixListener::bind(CONSOLE).doing(|| "make a socket".to_owned())?),
+        Some(_) => Some(UnixListener::bind(CONSOLE).doing(|| "create a socket".to_owned())?),
         None => None,
     };
     become_streams(plan, &pipes, user.uid)?;
-    process::take_in_orphans().doing(|| "take in orphans".to_owned())?;
+    process::take_in_orphans().doing(|| "become a child subreaper".to_owned())?;
     runtime.create(console.is_some())?;
     if let (Some(console), Some(relay)) = (console, &pipes.relay) {
-        hand_over(&console, relay.as_fd()).doing(|| "take the terminal".to_owned())?;
+        hand_over(&console, relay.as_fd()).doing(|| "receive the terminal".to_owned())?;
     }
     let first = paths.first_process();
     let first = first.ok_or_else(|| {
         let name = runtime.program.display();
-        ChildFailure::new(format!("{name} has not said which process it made"))
+        ChildFailure::new(format!("{name} did not write the container's PID"))
     })?;
     let first = i32::try_from(first).ok().and_then(Pid::from_raw);
     let first = first.ok_or_else(|| ChildFailure::new("the container has no process"))?;
     report
         .write_all(&[READY])
-        .doing(|| "report ready".to_owned())?;
+        .doing(|| "report readiness".to_owned())?;
     let mut start = &pipes.start;
     start
         .read_exact(&mut [0])
-        .doing(|| "wait for the start".to_owned())?;
+        .doing(|| "wait for the start signal".to_owned())?;
     runtime.start()?;
     // What the container writes ends with its own processes.
     let null = &pipes.null;
     rustix::stdio::dup2_stdin(null)
         .and_then(|()| rustix::stdio::dup2_stdout(null))
         .and_then(|()| rustix::stdio::dup2_stderr(null))
-        .doing(|| "let go of the container's streams".to_owned())?;
+        .doing(|| "close the container's streams".to_owned())?;
     Ok(first)
 }
 
@@ -144,7 +144,7 @@ fn mount(
     super::overlay::mount(&plan.rootfs.lower, view, plan.layer)?;
     let root = places::open_directory(&view.root).doing(|| "open the root".to_owned())?;
     sources::complete_sources(&plan.mounts, &mut sources, root.as_fd(), view)?;
-    fs::create_dir_all(place).doing(|| format!("make {}", place.display()))?;
+    fs::create_dir_all(place).doing(|| format!("create {}", place.display()))?;
     let attach = |(number, source): (usize, &Option<sources::Source>)| {
         let Some(source) = source else {
             return Ok(None);
@@ -198,7 +198,7 @@ fn become_streams(plan: &Plan, pipes: &Pipes, uid: u32) -> Result<(), ChildFailu
     };
     for file in [both_ways, out, err] {
         rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(uid)), None)
-            .doing(|| "hand over the FIFOs".to_owned())?;
+            .doing(|| "change the owner of the FIFOs".to_owned())?;
     }
     rustix::stdio::dup2_stdin(input)
         .and_then(|()| rustix::stdio::dup2_stdout(out))
@@ -214,7 +214,8 @@ fn hand_over(console: &UnixListener, relay: BorrowedFd<'_>) -> std::io::Result<(
     let mut fds = Vec::new();
     fdpass::receive(socket.as_fd(), &mut [0; 4096], &mut fds)?;
     let master = fds.pop();
-    let master = master.ok_or_else(|| std::io::Error::other("the runtime has sent none"))?;
+    let master =
+        master.ok_or_else(|| std::io::Error::other("the runtime sent no file descriptor"))?;
     fdpass::send(relay, &[0], &[master.as_fd()]).map(drop)
 }
 
@@ -313,14 +314,17 @@ impl<'a> Runtime<'a> {
     fn run(&self, mut command: Command) -> Result<(), ChildFailure> {
         let name = self.program.display();
         let status = command.arg(self.id).status().map_err(|error| {
-            let message = format!("run the runtime {name}: {}", super::describe(&error));
+            let message = format!(
+                "failed to run the runtime {name}: {}",
+                super::describe(&error)
+            );
             ChildFailure::new(message)
         })?;
         if status.success() {
             return Ok(());
         }
         let log = fs::read_to_string(self.log()).unwrap_or_default();
-        let message = last_error(&log).unwrap_or_else(|| format!("{name} ended with {status}"));
+        let message = last_error(&log).unwrap_or_else(|| format!("{name} failed with {status}"));
         let message = as_go_says(&message);
         Err(ChildFailure {
             exit_code: code_of(&message),

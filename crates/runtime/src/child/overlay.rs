@@ -68,7 +68,7 @@ fn renew(view: &View) -> Result<(), ChildFailure> {
     for directory in [&view.upper, &view.work] {
         fs::remove_dir_all(directory)
             .and_then(|()| fs::DirBuilder::new().mode(0o755).create(directory))
-            .doing(|| format!("make {} anew", directory.display()))?;
+            .doing(|| format!("recreate {}", directory.display()))?;
     }
     Ok(())
 }
@@ -149,7 +149,7 @@ pub(crate) fn mount_detached(
     paths: &ContainerPaths,
 ) -> Result<OwnedFd, ChildFailure> {
     // It takes a working directory of its own along.
-    unshare(CloneFlags::CLONE_NEWNS).doing(|| "make a mount namespace".to_owned())?;
+    unshare(CloneFlags::CLONE_NEWNS).doing(|| "create a mount namespace".to_owned())?;
     rootfs::make_private()?;
     let view = View {
         // Nobody else sees what is mounted over it here.

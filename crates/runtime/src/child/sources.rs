@@ -117,7 +117,7 @@ fn clone_within(
 ) -> Result<Source, ChildFailure> {
     let what = || {
         format!(
-            "the subpath of the mount at {} must be there before it is mounted: find {path} in {}",
+            "find the subpath of the mount at {}: {path} must exist in {}",
             mount.target,
             directory.display()
         )

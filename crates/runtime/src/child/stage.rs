@@ -88,7 +88,7 @@ fn go_on(
     super::set_oom_score(0);
     report
         .write_all(&[WARM])
-        .doing(|| "report ready".to_owned())?;
+        .doing(|| "report readiness".to_owned())?;
     let mut fds = Vec::new();
     let _ = poll(&mut [PollFd::new(&waiting.wake, PollFlags::IN)], None);
     if !fdpass::receive(waiting.wake.as_fd(), &mut [0], &mut fds).is_ok_and(|count| count > 0) {
@@ -145,23 +145,23 @@ fn build(waiting: &Waiting<'_>, states: &Path) -> Result<Stage, ChildFailure> {
         rustix::mount::MountFlags::NOSUID | rustix::mount::MountFlags::NODEV,
         c"mode=0700",
     )
-    .doing(|| "mount a waiting root".to_owned())?;
-    let root = places::open_directory(&place).doing(|| "open the waiting root".to_owned())?;
+    .doing(|| "mount the sandbox's root".to_owned())?;
+    let root = places::open_directory(&place).doing(|| "open the sandbox's root".to_owned())?;
     rootfs::show(root.as_fd(), &shape.layers_dir, LAYERS)?;
     rootfs::show(root.as_fd(), states, STATES)?;
     rootfs::show(root.as_fd(), &waiting.paths.base, BASE)?;
     rootfs::mount_staged(root.as_fd(), &shape.mounts, &groups)?;
     rootfs::pivot(&place)?;
-    fs::create_dir(ROOT).doing(|| format!("make {ROOT}"))?;
+    fs::create_dir(ROOT).doing(|| format!("create {ROOT}"))?;
     let sysctls = Procfs::sysctls().doing(|| "open /proc/sys".to_owned())?;
     let own =
         fs::File::open("/proc/self/ns/mnt").doing(|| "open the mount namespace".to_owned())?;
     rootfs::hide(&shape.readonly_paths, &shape.masked_paths)?;
-    process::loopback_up().doing(|| "bring lo up".to_owned())?;
+    process::loopback_up().doing(|| "bring up the loopback interface".to_owned())?;
     let host = waiting
         .host
         .try_clone()
-        .doing(|| "keep the host".to_owned())?;
+        .doing(|| "duplicate the host's mount namespace descriptor".to_owned())?;
     let state = waiting.paths.state.file_name().expect("a state has a name");
     let view = view(waiting.paths, state.as_ref());
     Ok(Stage {

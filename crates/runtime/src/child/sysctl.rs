@@ -62,10 +62,10 @@ fn report(path: &str, result: io::Result<()>) -> Result<(), ChildFailure> {
         // Clients take the system's message for a missing program.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let reason = interface(path).map_or_else(
-                || "the kernel has none of that name for containers".to_owned(),
+                || "the kernel has no such sysctl for containers".to_owned(),
                 |name| format!("the container has no interface {name} with such a setting"),
             );
-            Err(ChildFailure::new(format!("{}: {reason}", what())))
+            Err(ChildFailure::new(format!("failed to {}: {reason}", what())))
         }
         other => other.doing(what),
     }

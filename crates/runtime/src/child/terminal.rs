@@ -27,7 +27,7 @@ pub(super) fn make(
         let name = format!("/dev/pts/{}", terminal::number(master.as_fd())?);
         Ok((own, name))
     };
-    let what = || "make a terminal".to_owned();
+    let what = || "create a terminal".to_owned();
     let (own, name) = make().doing(what)?;
     rootfs::show_as_console(&name)?;
     fdpass::send(relay, &[0], &[master.as_fd()]).doing(what)?;
@@ -42,7 +42,7 @@ pub(super) fn make_for_caller(
     is_first: bool,
 ) -> Result<(), ChildFailure> {
     let master = open_master()?;
-    let what = || "make a terminal".to_owned();
+    let what = || "create a terminal".to_owned();
     let name = become_terminal(master.as_fd(), size).doing(what)?;
     if is_first {
         rootfs::show_as_console(&name)?;
@@ -75,7 +75,7 @@ pub(super) fn make_for_session(
         become_terminal(master.as_fd(), size)?;
         fdpass::send(report, &[0], &[master.as_fd()]).map(drop)
     };
-    make().doing(|| "make a terminal".to_owned())
+    make().doing(|| "create a terminal".to_owned())
 }
 
 fn open_master() -> Result<OwnedFd, ChildFailure> {

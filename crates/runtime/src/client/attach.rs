@@ -193,7 +193,9 @@ fn socket(fd: OwnedFd) -> Result<UnixStream, OperationError> {
     socket
         .set_nonblocking(true)
         .and_then(|()| UnixStream::from_std(socket))
-        .map_err(|error| OperationError::Step(format!("read the container's output: {error}")))
+        .map_err(|error| {
+            OperationError::Step(format!("failed to read the container's output: {error}"))
+        })
 }
 
 #[cfg(test)]

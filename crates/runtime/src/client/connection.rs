@@ -90,7 +90,7 @@ impl Connection {
                     }
                 }
                 Err(error) => {
-                    tracing::error!(%error, "supervisor connection closed on a malformed message");
+                    tracing::error!(%error, "failed to decode a message from the supervisor; closing the connection");
                     return false;
                 }
             }

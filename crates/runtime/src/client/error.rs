@@ -19,7 +19,7 @@ pub enum OpenError {
         reason: &'static str,
     },
     /// A directory could not be made or cleaned.
-    #[error("prepare {path}")]
+    #[error("failed to prepare {path}")]
     Prepare {
         /// The directory.
         path: PathBuf,
@@ -28,7 +28,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The supervisor's executable could not be run.
-    #[error("run supervisor {exe}")]
+    #[error("failed to run the supervisor {exe}")]
     Run {
         /// The configured executable.
         exe: PathBuf,
@@ -37,10 +37,10 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The supervisor ran and refused to serve.
-    #[error("the supervisor did not start: {0}")]
+    #[error("failed to start the supervisor: {0}")]
     Refused(String),
     /// The socket is there and does not answer.
-    #[error("connect to {path}")]
+    #[error("failed to connect to {path}")]
     Connect {
         /// The supervisor's socket.
         path: PathBuf,
@@ -49,14 +49,14 @@ pub enum OpenError {
         source: io::Error,
     },
     /// Supervisors that live on this machine could not be looked for, or one that nobody can reach not be ended.
-    #[error("look for supervisors that lost their sockets")]
+    #[error("failed to find or stop supervisors whose sockets were deleted")]
     Find(#[source] io::Error),
     /// The supervisor ended before it answered.
-    #[error("the supervisor ended before it answered")]
+    #[error("the supervisor exited before it replied")]
     Ended,
     /// The living supervisor is of another version, and could not be upgraded.
     #[error(
-        "the supervisor speaks version {theirs} of the protocol, not {}: {reason}",
+        "the supervisor uses protocol version {theirs} instead of {}: {reason}",
         crate::protocol::PROTOCOL
     )]
     Outdated {
@@ -66,13 +66,13 @@ pub enum OpenError {
         reason: String,
     },
     /// Supervisors came and went for too long.
-    #[error("no supervisor answered for {0:?}")]
+    #[error("timed out after {0:?} waiting for a supervisor")]
     GaveUp(Duration),
     /// The operation needs a supervisor process, which a fake runtime does not have.
     #[error("the containers of this node exist in memory only")]
     Fake,
     /// What answers at the socket is no supervisor of ours.
-    #[error("the supervisor's answer makes no sense")]
+    #[error("unexpected reply from the supervisor")]
     Protocol(#[source] Option<Box<dyn std::error::Error + Send + Sync>>),
 }
 
@@ -103,7 +103,7 @@ impl From<ProtocolError> for OpenError {
 #[derive(Debug, thiserror::Error)]
 pub enum OperationError {
     /// There is no such container.
-    #[error("no container {0}")]
+    #[error("no such container: {0}")]
     NotFound(String),
     /// The container is in another state.
     #[error("{0}")]
@@ -112,7 +112,7 @@ pub enum OperationError {
     #[error("{0}")]
     Step(String),
     /// No supervisor could be reached.
-    #[error("reach the supervisor")]
+    #[error("failed to reach the supervisor")]
     Supervisor(#[from] OpenError),
 }
 
@@ -123,16 +123,16 @@ pub enum CreateError {
     #[error("invalid container")]
     Invalid(#[from] InvalidSpec),
     /// Making it failed for what it is to be, such as a user that its image lacks; everything made was removed.
-    #[error("create container: {0}")]
+    #[error("failed to create the container: {0}")]
     Impossible(String),
     /// Making it failed, and may work another time; everything made was removed.
-    #[error("create container: {0}")]
+    #[error("failed to create the container: {0}")]
     Failed(String),
     /// A container of this id has already ended; delete it first.
-    #[error("create container: {0}")]
+    #[error("failed to create the container: {0}")]
     State(String),
     /// No supervisor could be reached.
-    #[error("reach the supervisor")]
+    #[error("failed to reach the supervisor")]
     Supervisor(#[from] OpenError),
 }
 
@@ -181,7 +181,7 @@ pub enum DeleteError {
     #[error(transparent)]
     Operation(#[from] OperationError),
     /// Its data could not be removed.
-    #[error("remove {path}")]
+    #[error("failed to remove {path}")]
     Remove {
         /// The directory.
         path: PathBuf,
@@ -198,7 +198,7 @@ pub enum HostMountError {
     #[error(transparent)]
     Kernel(io::Error),
     /// No supervisor could be reached.
-    #[error("reach the supervisor")]
+    #[error("failed to reach the supervisor")]
     Supervisor(#[from] OpenError),
 }
 
@@ -214,7 +214,7 @@ pub enum LogError {
     #[error(transparent)]
     Id(#[from] InvalidSpec),
     /// Reading failed.
-    #[error("read log {path}")]
+    #[error("failed to read the log {path}")]
     Read {
         /// The log file.
         path: PathBuf,
@@ -223,7 +223,7 @@ pub enum LogError {
         source: io::Error,
     },
     /// Whether the container has ended could not be learnt.
-    #[error("follow the container")]
+    #[error("failed to wait for the container")]
     Wait(#[source] OperationError),
 }
 

@@ -81,7 +81,7 @@ pub(super) fn plan(spec: ExecSpec) -> Result<ExecPlan, ExecError> {
     }
     if spec.cwd.as_ref().is_some_and(|cwd| !cwd.starts_with('/')) {
         return Err(ExecError::Invalid(
-            "the working directory is no absolute path",
+            "the working directory is not an absolute path",
         ));
     }
     let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);

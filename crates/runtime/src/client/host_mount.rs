@@ -66,7 +66,9 @@ impl Runtime {
             let root = File::open(target)?;
             let status = statx(&root, "", AtFlags::EMPTY_PATH, StatxFlags::empty())?;
             if !status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
-                return Err(io::Error::other("it was unmounted meanwhile: try again"));
+                return Err(io::Error::other(
+                    "the file system was unmounted concurrently; try again",
+                ));
             }
             Ok(root.into())
         })
@@ -99,7 +101,7 @@ impl Runtime {
             .name("mount".to_owned())
             .spawn(enter_and_work)
             .map_err(HostMountError::Kernel)?;
-        let ended = |_| HostMountError::Kernel(io::Error::other("the thread that mounts ended"));
+        let ended = |_| HostMountError::Kernel(io::Error::other("the mount thread exited"));
         result.await.map_err(ended)?.map_err(HostMountError::Kernel)
     }
 

@@ -28,9 +28,9 @@ impl Runtime {
             Ok(open_tree(&root, "", flags)?)
         };
         self.among_mounts(copy).await.map_err(|error| match error {
-            HostMountError::Kernel(error) => {
-                OperationError::Step(format!("copy the mount of the container's root: {error}"))
-            }
+            HostMountError::Kernel(error) => OperationError::Step(format!(
+                "failed to clone the container's root mount: {error}"
+            )),
             HostMountError::Supervisor(error) => error.into(),
         })
     }

@@ -246,7 +246,7 @@ impl Inner {
                 pid = supervisor.pid,
                 exec_root = %supervisor.exec_root.display(),
                 state_root = %supervisor.state_root.display(),
-                "ending a supervisor that lost its directories; containers without a record end too"
+                "stopping a supervisor whose directories were deleted, and its containers that have no record"
             );
             supervisor.end().await.map_err(OpenError::Find)?;
         }
@@ -307,7 +307,9 @@ fn reconnect(inner: Weak<Inner>) {
             }
             match inner.connect().await {
                 Ok(_) => return,
-                Err(error) => tracing::warn!(error = %error, "no supervisor; trying again"),
+                Err(error) => {
+                    tracing::warn!(error = %error, "failed to connect to the supervisor; retrying")
+                }
             }
             drop(inner);
             tokio::time::sleep(backoff).await;

@@ -115,7 +115,7 @@ impl LivingSupervisor {
         let deadline = Instant::now() + DEATH_PATIENCE;
         while !has_ended(&pidfd)? {
             if Instant::now() > deadline {
-                let text = format!("supervisor {} was killed and does not end", self.pid);
+                let text = format!("supervisor {} did not exit after SIGKILL", self.pid);
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             tokio::time::sleep(Duration::from_millis(2)).await;

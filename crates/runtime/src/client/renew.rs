@@ -29,10 +29,19 @@ impl Runtime {
                     .among_mounts(move || replace(&file, pid, &target))
                     .await;
                 match replaced {
-                    Ok(()) => tracing::debug!(container.id, target = shown, "mount renewed"),
+                    Ok(()) => tracing::debug!(
+                        container.id,
+                        target = shown,
+                        "remounted a replaced file in the container"
+                    ),
                     Err(error) => {
                         let error = error.to_string();
-                        tracing::warn!(container.id, target = shown, error, "mount not renewed");
+                        tracing::warn!(
+                            container.id,
+                            target = shown,
+                            error,
+                            "failed to remount a replaced file in the container"
+                        );
                     }
                 }
             }

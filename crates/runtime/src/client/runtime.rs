@@ -131,7 +131,7 @@ impl Runtime {
                 Ok(result) => return result,
                 Err(_elapsed) => tracing::warn!(
                     exec_root = %self.inner.config.exec_root.display(),
-                    "still waiting for the supervisor, which does not answer; it may be stopped, or wait for a disk"
+                    "still waiting for the supervisor to reply; it may be stopped or blocked on disk I/O"
                 ),
             }
         }
@@ -184,7 +184,7 @@ impl Runtime {
             Ok(()) => tracing::info!(exe = %exe.display(), "supervisor upgraded"),
             Err(OperationError::Supervisor(error)) if error.is_passing() => return Err(error),
             Err(error) if understood => {
-                tracing::warn!(%error, exe = %exe.display(), "supervisor not upgraded");
+                tracing::warn!(%error, exe = %exe.display(), "failed to upgrade the supervisor");
             }
             Err(error) => {
                 return Err(OpenError::Outdated {
@@ -390,7 +390,7 @@ impl Runtime {
             let after = self.inner.peer();
             match build_of(exe) {
                 Ok(build) if build != after.build && before == after => Err(OperationError::Step(
-                    format!("the supervisor did not become {}", exe.display()),
+                    format!("the supervisor did not re-execute as {}", exe.display()),
                 )),
                 _ => Ok(()),
             }
@@ -448,12 +448,15 @@ fn check(config: &RuntimeConfig, paths: &Paths) -> Result<(), OpenError> {
     if paths.socket().as_os_str().len() > SOCKET_PATH_LIMIT {
         return unusable(
             &config.exec_root,
-            "a socket below it would have a path of more than 107 bytes; choose a shorter one",
+            "socket paths in it would exceed 107 bytes; choose a shorter path",
         );
     }
     let parent = &config.cgroup_parent;
     if parent.is_empty() || parent.contains('/') || parent.starts_with('.') {
-        return unusable(Path::new(parent), "a cgroup parent is one name, not a path");
+        return unusable(
+            Path::new(parent),
+            "a cgroup parent must be a single name, not a path",
+        );
     }
     Ok(())
 }

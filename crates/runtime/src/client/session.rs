@@ -113,7 +113,9 @@ impl Runtime {
                         pipes_of(fds, wanted)
                     };
                     let streams = streams.map_err(|error| {
-                        OperationError::Step(format!("connect the process's streams: {error}"))
+                        OperationError::Step(format!(
+                            "failed to connect the process's streams: {error}"
+                        ))
                     })?;
                     let terminal = match &streams {
                         ExecStreams::Terminal(terminal) => Arc::downgrade(&terminal.0),

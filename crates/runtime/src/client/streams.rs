@@ -45,7 +45,7 @@ impl Runtime {
         }
         match pipe::OpenOptions::new().open_sender(path) {
             Ok(sender) => Ok(InputWriter(sender)),
-            Err(error) => Err(self.refusal(id, "reads no input", error).await),
+            Err(error) => Err(self.refusal(id, "has no open stdin", error).await),
         }
     }
 
@@ -85,7 +85,7 @@ impl Runtime {
             Some(libc::ENOENT | libc::ENXIO) => {
                 OperationError::State(format!("the container {lacks}"))
             }
-            _ => OperationError::Step(format!("write to the container: {error}")),
+            _ => OperationError::Step(format!("failed to write to the container: {error}")),
         }
     }
 }

@@ -108,7 +108,7 @@ impl Containers {
         let is_plain = |part: &str| !matches!(part, "." | "..");
         let clean: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         if clean.is_empty() || !clean.iter().copied().all(is_plain) {
-            let reason = format!("{path:?} is not the path of a group below the root");
+            let reason = format!("{path:?} is not a cgroup path below the root");
             return Err(InvalidSpec::invalid("linux.cgroupsPath", reason).into());
         }
         Ok((clean.join("/"), None))
@@ -137,7 +137,10 @@ impl Making<'_> {
     fn make(&mut self) -> Result<Made, BundleError> {
         let (mut host, name) = CgroupHost::of_path(&self.record.cgroup)?;
         if host.of(&name).is_populated() {
-            let text = format!("the cgroup {} has processes of others", self.record.cgroup);
+            let text = format!(
+                "the cgroup {} already contains processes",
+                self.record.cgroup
+            );
             return Err(BundleError::State(text));
         }
         let directory = match &self.scope {
@@ -193,8 +196,8 @@ impl Making<'_> {
             uid.into_iter().for_each(maker::hand_over_streams);
         }
         // Others may see the process before it has hidden itself, and its memory is ours.
-        process::set_not_dumpable().doing(|| "hide the runtime".to_owned())?;
-        let (own, other) = UnixStream::pair().doing(|| "make a socket".to_owned())?;
+        process::set_not_dumpable().doing(|| "make the runtime non-dumpable".to_owned())?;
+        let (own, other) = UnixStream::pair().doing(|| "create a socket".to_owned())?;
         let mut flags = plan.container.namespaces.clone_flags;
         if plan.mappings.is_some() {
             flags |= u64::from(libc::CLONE_NEWUSER.cast_unsigned());

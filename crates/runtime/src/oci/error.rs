@@ -18,7 +18,7 @@ pub enum BundleError {
     Exists,
     /// An id names directories and cgroups.
     #[error(
-        "invalid container ID {0:?}: it begins with a letter, a digit or _, and has only these and + - . after that"
+        "invalid container ID {0:?}: it must match [a-zA-Z0-9_][a-zA-Z0-9_+.-]* and have at most 255 characters"
     )]
     Id(String),
     /// The bundle has no valid `config.json`.
@@ -55,7 +55,7 @@ pub enum BundleError {
 
 /// A system call or file operation that failed.
 #[derive(Debug, thiserror::Error)]
-#[error("{doing}: {}", crate::child::describe(source))]
+#[error("failed to {doing}: {}", crate::child::describe(source))]
 pub struct NotDone {
     doing: String,
     #[source]

@@ -40,7 +40,7 @@ impl Containers {
         match record.status(&place) {
             BundleStatus::Stopped => return refused("cannot exec in a stopped container"),
             BundleStatus::Creating => {
-                return refused("cannot exec in a container that is being made");
+                return refused("cannot exec in a container that is being created");
             }
             BundleStatus::Paused if !options.ignore_paused => {
                 return refused(
@@ -94,8 +94,8 @@ fn clone_process(
     let group = group.of_process(first.pid);
     let directory = group.open_v2()?;
     // The container's processes see it as soon as it is there, and its memory is ours.
-    process::set_not_dumpable().doing(|| "hide the runtime".to_owned())?;
-    let (own, other) = UnixStream::pair().doing(|| "make a socket".to_owned())?;
+    process::set_not_dumpable().doing(|| "make the runtime non-dumpable".to_owned())?;
+    let (own, other) = UnixStream::pair().doing(|| "create a socket".to_owned())?;
     let visit = Visit::pids_of(container.as_fd())?;
     let cloned = clone_child(0, directory.as_ref().map(AsFd::as_fd));
     if matches!(cloned, Ok(Cloned::Child)) {

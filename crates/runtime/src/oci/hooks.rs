@@ -28,7 +28,7 @@ pub enum HookError {
         source: io::Error,
     },
     /// It ended with an error.
-    #[error("error running {name} hook {}: {status}, it said: {said}", path.display())]
+    #[error("error running {name} hook {}: {status}, output: {said}", path.display())]
     Failed {
         /// The point of the container's life.
         name: &'static str,
@@ -40,7 +40,7 @@ pub enum HookError {
         said: String,
     },
     /// It was killed.
-    #[error("error running {name} hook {}: it took more than {seconds} s", path.display())]
+    #[error("error running {name} hook {}: timed out after {seconds} s", path.display())]
     Late {
         /// The point of the container's life.
         name: &'static str,

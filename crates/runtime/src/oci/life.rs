@@ -27,7 +27,7 @@ impl Containers {
         match record.status(&place) {
             BundleStatus::Created => {}
             BundleStatus::Creating => {
-                return refused("cannot start a container that is being made");
+                return refused("cannot start a container that is being created");
             }
             BundleStatus::Running | BundleStatus::Paused => {
                 return refused("cannot start an already running container");
@@ -194,7 +194,7 @@ fn freeze(record: &Record, frozen: bool) -> Result<(), BundleError> {
     while frozen && !group.stands_still() {
         if Instant::now() > deadline {
             group.freeze(false)?;
-            let text = "a process of the container does not stop: it waits for the kernel";
+            let text = "failed to freeze the container: a process is blocked in the kernel";
             return Err(BundleError::State(text.to_owned()));
         }
         std::thread::sleep(Duration::from_millis(1));

@@ -56,12 +56,12 @@ impl Way {
             (Console::None | Console::Caller, false) => (None, None),
             (Console::None, true) => {
                 return Err(BundleError::Options(
-                    "cannot allocate a terminal without --console-socket: nobody would have its other end",
+                    "cannot allocate a terminal without --console-socket: its master side needs a receiver",
                 ));
             }
             (Console::Socket(_), false) => {
                 return Err(BundleError::Options(
-                    "--console-socket is given, and the process has no terminal (process.terminal, --tty)",
+                    "--console-socket requires a process with a terminal (process.terminal, --tty)",
                 ));
             }
             (Console::Socket(path), true) => {
@@ -69,7 +69,7 @@ impl Way {
                 (Some(connect(path).doing(what)?.into()), None)
             }
             (Console::Caller, true) => {
-                let (console, own) = UnixStream::pair().doing(|| "make a socket".to_owned())?;
+                let (console, own) = UnixStream::pair().doing(|| "create a socket".to_owned())?;
                 (Some(console.into()), Some(own.into()))
             }
         };
@@ -116,7 +116,7 @@ pub(super) fn keep(count: u32, process: &mut BundleProcess) -> Result<u32, Bundl
     let is_open = |number: u32| Path::new(&format!("/proc/self/fd/{number}")).is_symlink();
     match (3..kept.saturating_add(3)).find(|number| !is_open(*number)) {
         Some(number) => Err(BundleError::State(format!(
-            "descriptor {number} is to be kept (--preserve-fds, $LISTEN_FDS), and is not open"
+            "cannot preserve file descriptor {number} (--preserve-fds, $LISTEN_FDS): it is not open"
         ))),
         None => Ok(kept),
     }
@@ -238,7 +238,7 @@ pub(super) fn set_limits(pid: u32, process: &BundleProcess) -> Result<(), Bundle
 /// What a process has to say until it is made: `true` for [`READY`], `false` for what its maker is to do first.
 pub(super) fn hear(socket: &mut File) -> Result<bool, BundleError> {
     let mut byte = [0];
-    let what = || "hear from the container's process".to_owned();
+    let what = || "read from the container's process".to_owned();
     if socket.read(&mut byte).doing(what)? == 0 {
         let reason = "it ended before it was ready; has the kernel killed it for want of memory?";
         return Err(BundleError::Process(reason.to_owned()));
@@ -265,7 +265,7 @@ pub(super) fn told(text: &[u8]) -> String {
 pub(super) fn answer(socket: &mut File) -> Result<(), BundleError> {
     socket
         .write_all(&[0])
-        .doing(|| "speak to the container's process".to_owned())
+        .doing(|| "write to the container's process".to_owned())
 }
 
 /// Writes the number of a process where a caller looks for it, at once and complete.
@@ -283,7 +283,7 @@ pub(super) fn await_end(is_alive: impl Fn() -> bool) -> Result<(), BundleError> 
     let deadline = Instant::now() + ENDING;
     while is_alive() {
         if Instant::now() > deadline {
-            let text = "the container's process was killed and does not end".to_owned();
+            let text = "the container's process did not exit after SIGKILL".to_owned();
             return Err(BundleError::State(text));
         }
         std::thread::sleep(Duration::from_millis(1));

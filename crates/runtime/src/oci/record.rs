@@ -286,12 +286,12 @@ impl Containers {
             Ok(())
         };
         let made = make()
-            .doing(|| format!("make {}", fresh.0.display()))
+            .doing(|| format!("create {}", fresh.0.display()))
             .and_then(|()| fresh.save(record))
             .and_then(|()| match fs::rename(&fresh.0, &place.0) {
                 // It replaces an empty directory, which a killed command may have left.
                 Err(error) if is_taken(&error) => Err(BundleError::Exists),
-                other => other.doing(|| format!("make {}", place.0.display())),
+                other => other.doing(|| format!("create {}", place.0.display())),
             });
         if made.is_err() {
             let _ = fs::remove_dir_all(&fresh.0);

@@ -75,7 +75,7 @@ impl Scope {
 
     /// Creates the scope, with a process in it.
     pub(super) fn start(&self, pid: u32, limits: &[Property]) -> Result<(), BundleError> {
-        let what = || format!("have systemd make {}", self.unit);
+        let what = || format!("create the systemd unit {}", self.unit);
         let mut call = Body::default();
         call.text(&self.unit);
         call.text("replace");
@@ -149,7 +149,7 @@ fn manager(method: &str, signature: &str, body: &[u8]) -> io::Result<()> {
     reader.read_line(&mut line)?;
     if !line.starts_with("OK ") {
         return Err(io::Error::other(format!(
-            "it answers {:?}",
+            "unexpected reply {:?}",
             line.trim_end()
         )));
     }

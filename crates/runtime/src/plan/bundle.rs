@@ -147,7 +147,7 @@ fn check_version(version: &str) -> Result<(), InvalidSpec> {
     }
     Err(InvalidSpec::invalid(
         "ociVersion",
-        format!("{version:?} is not a version 1 of the runtime specification"),
+        format!("unsupported version {version:?}: expected 1.x"),
     ))
 }
 
@@ -216,10 +216,10 @@ fn mappings(linux: &mut Linux) -> Result<Option<Mappings>, InvalidSpec> {
         (false, true, true) => Ok(None),
         (false, ..) => invalid(
             "linux.uidMappings/gidMappings",
-            "are given, and no user namespace for them is made; that of another process cannot be joined",
+            "need a new user namespace; joining an existing one is not supported",
         ),
-        (true, true, _) => invalid("linux.uidMappings", "a user namespace needs them"),
-        (true, _, true) => invalid("linux.gidMappings", "a user namespace needs them"),
+        (true, true, _) => invalid("linux.uidMappings", "required for a user namespace"),
+        (true, _, true) => invalid("linux.gidMappings", "required for a user namespace"),
         (true, false, false) => Ok(Some(Mappings { uids, gids })),
     }
 }
@@ -255,7 +255,7 @@ fn flags(word: &str) -> Result<u64, InvalidSpec> {
         "unbindable" => libc::MS_UNBINDABLE,
         "runbindable" => libc::MS_UNBINDABLE | libc::MS_REC,
         other => {
-            let reason = format!("{other:?} is no kind of mount propagation");
+            let reason = format!("unknown mount propagation {other:?}");
             return Err(InvalidSpec::invalid("linux.rootfsPropagation", reason));
         }
     };
@@ -369,7 +369,7 @@ mod tests {
         mapped["linux"]["uidMappings"] = range.clone();
         mapped["linux"]["gidMappings"] = range;
         let text = plan(mapped.clone()).expect_err("refused").to_string();
-        assert!(text.contains("no user namespace"), "{text}");
+        assert!(text.contains("need a new user namespace"), "{text}");
         mapped["linux"]["namespaces"] = json!([{"type": "mount"}, {"type": "user"}]);
         let mappings = plan(mapped.clone()).expect("valid").mappings.expect("some");
         assert_eq!(mappings.host_uid(33), Some(100_033));
@@ -377,7 +377,7 @@ mod tests {
         assert_eq!(Mappings::lines(&mappings.gids), "0 100000 1000\n");
         mapped["linux"]["gidMappings"] = json!([]);
         let text = plan(mapped).expect_err("refused").to_string();
-        assert_eq!(text, "linux.gidMappings: a user namespace needs them");
+        assert_eq!(text, "linux.gidMappings: required for a user namespace");
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub(super) fn check(file: &ContainerFile) -> Result<(), InvalidSpec> {
     }
     // As an id, the largest number means "leave it as it is" to the kernel.
     if file.uid == u32::MAX || file.gid == u32::MAX {
-        return Err(invalid("4294967295 is no user or group"));
+        return Err(invalid("4294967295 is not a valid user or group ID"));
     }
     Ok(())
 }

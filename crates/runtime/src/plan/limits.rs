@@ -63,7 +63,7 @@ pub(super) fn limits(resources: &LinuxResources) -> Result<Limits, InvalidSpec> 
             return Err(InvalidSpec::invalid(
                 "linux.resources.memory.swap",
                 format!(
-                    "{swap} is memory and swap together and must be at least the memory limit {memory}"
+                    "the limit for memory plus swap ({swap}) must be at least the memory limit ({memory})"
                 ),
             ));
         }
@@ -161,13 +161,13 @@ pub(super) fn device_rule(rule: &LinuxDeviceCgroup) -> Result<DeviceRule, Invali
         None | Some(LinuxDeviceType::A) => None,
         Some(LinuxDeviceType::B) => Some(DeviceKind::Block),
         Some(LinuxDeviceType::C | LinuxDeviceType::U) => Some(DeviceKind::Character),
-        Some(LinuxDeviceType::P) => return Err(invalid("a FIFO is no device".to_owned())),
+        Some(LinuxDeviceType::P) => return Err(invalid("a FIFO is not a device".to_owned())),
     };
     let number = |value: Option<i64>| match value {
         None | Some(-1) => Ok(None),
         Some(value) => u32::try_from(value)
             .map(Some)
-            .map_err(|_| invalid(format!("{value} is no device number"))),
+            .map_err(|_| invalid(format!("{value} is not a valid device number"))),
     };
     let access = rule
         .access()
@@ -175,7 +175,9 @@ pub(super) fn device_rule(rule: &LinuxDeviceCgroup) -> Result<DeviceRule, Invali
         .filter(|access| !access.is_empty())
         .unwrap_or("rwm");
     if let Some(unknown) = access.chars().find(|letter| !"rwm".contains(*letter)) {
-        return Err(invalid(format!("access {unknown:?} is none of r, w, m")));
+        return Err(invalid(format!(
+            "invalid access {unknown:?}: expected r, w or m"
+        )));
     }
     Ok(DeviceRule {
         allow: rule.allow(),

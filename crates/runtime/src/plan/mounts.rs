@@ -49,7 +49,7 @@ pub(super) fn mount_plan(
             },
             _ => {
                 return Err(invalid(
-                    "an image needs its lowerdir and nothing else".to_owned(),
+                    "an image mount takes only the lowerdir option".to_owned(),
                 ));
             }
         },

@@ -115,7 +115,7 @@ impl Plan {
         if seccomp.is_some() && request.seccomp.is_some() {
             return Err(InvalidSpec::invalid(
                 "seccomp",
-                "give either a ready filter or linux.seccomp, not both".to_owned(),
+                "set either a compiled filter or linux.seccomp, not both".to_owned(),
             ));
         }
         let other = match request.runtime {

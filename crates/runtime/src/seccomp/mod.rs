@@ -152,7 +152,9 @@ pub enum SeccompError {
     #[error("linux.seccomp.syscalls: argument index {0} is not in 0..=5")]
     Argument(usize),
     /// The profile needs more instructions than the kernel takes (`BPF_MAXINSNS`, 4096).
-    #[error("linux.seccomp: the profile needs {0} filter instructions, the kernel takes 4096")]
+    #[error(
+        "linux.seccomp: the profile needs {0} filter instructions, but the kernel's limit is 4096"
+    )]
     TooLong(usize),
 }
 

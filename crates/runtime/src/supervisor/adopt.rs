@@ -45,7 +45,9 @@ pub(super) fn adopt(paths: &Paths, cgroups: &CgroupHost) -> io::Result<Found> {
             Ok(Some(container)) => found.containers.push(container),
             Ok(None) => found.errors.extend(discard(&id, paths, cgroups)),
             Err(error) => {
-                found.errors.push(format!("adopt {id}: {error}"));
+                found
+                    .errors
+                    .push(format!("failed to adopt container {id}: {error}"));
                 let readable = error.kind() != io::ErrorKind::InvalidData;
                 if readable || cgroups.of(&paths.container(&id).group()).is_populated() {
                     found.postponed.insert(id);
@@ -90,7 +92,7 @@ fn parse(bytes: &[u8]) -> io::Result<Record> {
     let record: Record = serde_json::from_slice(bytes)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     if record.version > container::RECORD_VERSION {
-        let text = format!("its record has the later version {}", record.version);
+        let text = format!("its record has the newer version {}", record.version);
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
     Ok(record)

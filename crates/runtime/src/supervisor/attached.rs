@@ -69,7 +69,8 @@ impl Server {
         streams: [bool; 2],
         resumable: bool,
     ) -> Result<(Reply, Vec<OwnedFd>), Failure> {
-        let failed = |error: io::Error| Failure::Step(format!("attach to the container: {error}"));
+        let failed =
+            |error: io::Error| Failure::Step(format!("failed to attach to the container: {error}"));
         let owner = self.key(id)?;
         let container = self
             .containers

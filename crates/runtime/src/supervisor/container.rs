@@ -204,8 +204,9 @@ impl Container {
     pub(super) fn first_process(&self) -> Result<OwnedFd, Failure> {
         let ended = || Failure::State("the container is not running".to_owned());
         let keeper = self.pidfd.as_ref().ok_or_else(ended)?;
-        let failed =
-            |error: io::Error| Failure::Step(format!("find the container's process: {error}"));
+        let failed = |error: io::Error| {
+            Failure::Step(format!("failed to find the container's process: {error}"))
+        };
         if !self.record.kept {
             return keeper.try_clone().map_err(failed);
         }

@@ -53,7 +53,11 @@ pub(super) fn make(
     };
     let moved = sandbox.and_then(|sandbox| {
         let moved = move_in(plan, &own, cgroups, descriptors, made_state, sandbox);
-        let failed = |failure: &Failure| note(&format!("move into a sandbox: {failure:?}"));
+        let failed = |failure: &Failure| {
+            note(&format!(
+                "failed to create the container in a sandbox: {failure:?}"
+            ))
+        };
         moved.inspect_err(failed).ok()
     });
     // What is moved in already only needs them when it is started.
@@ -149,8 +153,9 @@ fn make_at_once(
         }
         _ => clone_child(flags, directory),
     };
-    let cloned =
-        cloned.map_err(|error| Failure::Step(format!("clone the container's process: {error}")))?;
+    let cloned = cloned.map_err(|error| {
+        Failure::Step(format!("failed to clone the container's process: {error}"))
+    })?;
     let Cloned::Parent { pid, pidfd } = cloned else {
         match &plan.other {
             None => child::run(plan, own, &group, descriptors, relay),
@@ -197,7 +202,7 @@ fn move_in(
         .map_err(step("relay the terminal of", &sandbox.paths.bundle))
         .and_then(|relay| {
             let given = sandbox.give(plan, relay);
-            given.map_err(step("give its plan to", &sandbox.paths.bundle))
+            given.map_err(step("send the container's plan to", &sandbox.paths.bundle))
         })
         .and_then(|()| write_records(plan, &sandbox.paths, &record, descriptors))
         .and_then(|()| {
@@ -206,7 +211,7 @@ fn move_in(
                 .map_err(|error| Failure::Step(chain(&error)))
         })
         .and_then(|()| {
-            fs::rename(&sandbox.paths.bundle, &own.bundle).map_err(step("make", &own.bundle))
+            fs::rename(&sandbox.paths.bundle, &own.bundle).map_err(step("create", &own.bundle))
         });
     if let Err(failure) = moved {
         sandbox.retire();
@@ -249,7 +254,7 @@ fn make_state(
     let made = match mkdir(&own.state, 0o710) {
         Ok(()) => true,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
-        Err(error) => return Err(step("make", &own.state)(error)),
+        Err(error) => return Err(step("create", &own.state)(error)),
     };
     let filled = fill_state(plan, own, made);
     if filled.is_err() && made {
@@ -304,7 +309,7 @@ fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
         // The container's process will see to it that the layer is mounted nowhere else.
         match mkdir(&own.trial(), 0o700) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(step("make", &own.trial())(error));
+                return Err(step("create", &own.trial())(error));
             }
             _ => {}
         }
@@ -321,7 +326,7 @@ pub(crate) fn with_layer<T>(
     let made = match mkdir(&own.state, 0o710) {
         Ok(()) => true,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
-        Err(error) => return Err(step("make", &own.state)(error)),
+        Err(error) => return Err(step("create", &own.state)(error)),
     };
     let done = renew_layer(own, Layer::Kept)
         .and_then(|()| make_directories(own))
@@ -345,7 +350,7 @@ fn make_directories(own: &ContainerPaths) -> Result<(), Failure> {
     for directory in [own.upper(), own.work()] {
         match mkdir(&directory, 0o755) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(step("make", &directory)(error));
+                return Err(step("create", &directory)(error));
             }
             _ => {}
         }
@@ -378,12 +383,12 @@ pub(super) struct Data(Option<ContainerPaths>);
 
 impl Data {
     pub(super) fn make(paths: &ContainerPaths) -> Result<Self, Failure> {
-        mkdir(&paths.state, 0o710).map_err(step("make", &paths.state))?;
+        mkdir(&paths.state, 0o710).map_err(step("create", &paths.state))?;
         let data = Self(Some(paths.clone()));
         make_directories(paths)?;
         for name in ETC {
             let path = paths.state.join(name);
-            fs::write(&path, "").map_err(step("make", &path))?;
+            fs::write(&path, "").map_err(step("create", &path))?;
         }
         Ok(data)
     }
@@ -413,7 +418,7 @@ pub(super) fn make_bundle(own: &ContainerPaths) -> Result<(), Failure> {
         super::make_private(parent).map_err(|error| Failure::Step(chain(&error)))?;
     }
     for directory in [&own.bundle, &own.rootfs()] {
-        mkdir(directory, 0o700).map_err(step("make", directory))?;
+        mkdir(directory, 0o700).map_err(step("create", directory))?;
     }
     let fifos = [
         own.fifo(Stream::Stdout),
@@ -424,7 +429,7 @@ pub(super) fn make_bundle(own: &ContainerPaths) -> Result<(), Failure> {
     ];
     for path in &fifos {
         rustix::fs::mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o600), 0)
-            .map_err(|errno| step("make", path)(errno.into()))?;
+            .map_err(|errno| step("create", path)(errno.into()))?;
     }
     Ok(())
 }
@@ -516,7 +521,10 @@ pub(super) fn remove(paths: &ContainerPaths, cgroup: &Cgroup) -> Vec<String> {
     }
     match fs::remove_dir_all(&paths.bundle) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            errors.push(format!("remove {}: {error}", paths.bundle.display()));
+            errors.push(format!(
+                "failed to remove {}: {error}",
+                paths.bundle.display()
+            ));
         }
         _ => {}
     }
@@ -528,7 +536,7 @@ fn mkdir(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 fn step(what: &str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
-    move |error| Failure::Step(format!("{what} {}: {error}", path.display()))
+    move |error| Failure::Step(format!("failed to {what} {}: {error}", path.display()))
 }
 
 /// An error with its causes, for the wire.

@@ -24,7 +24,8 @@ const DEATH_PATIENCE: Duration = Duration::from_secs(10);
 const LAST_WORDS: Duration = Duration::from_secs(1);
 /// The exit code of a container that nobody saw end.
 pub(super) const UNKNOWN_CODE: i32 = 255;
-const UNSEEN: &str = "its supervisor had died before it ended, so its exit code is not known";
+const UNSEEN: &str =
+    "the exit code is unknown because the supervisor died before the container exited";
 
 impl Server {
     /// Reads what the container's process says of itself before it is the program.
@@ -91,7 +92,10 @@ impl Server {
         container.stage = Stage::Created;
         container.record.ready = true;
         if let Err(error) = container.save() {
-            note(&format!("record of {}: {error}", container.record.id));
+            note(&format!(
+                "failed to save the record of container {}: {error}",
+                container.record.id
+            ));
         }
         for asker in std::mem::take(&mut container.creating) {
             self.reply_created(asker, key);
@@ -110,7 +114,10 @@ impl Server {
                 Ok(Some(code)) => Some(code),
                 Ok(None) => return,
                 Err(error) => {
-                    note(&format!("wait for {}: {error}", container.record.id));
+                    note(&format!(
+                        "failed to wait for container {}: {error}",
+                        container.record.id
+                    ));
                     Some(UNKNOWN_CODE)
                 }
             }
@@ -190,7 +197,10 @@ impl Server {
             // The process has been waited for: nobody else can tell.
             container.record.code = Some(code);
             if let Err(error) = container.save() {
-                note(&format!("record of {}: {error}", container.record.id));
+                note(&format!(
+                    "failed to save the record of container {}: {error}",
+                    container.record.id
+                ));
             }
         }
     }
@@ -221,7 +231,7 @@ impl Server {
             }
             let id = &container.record.id;
             note(&format!(
-                "processes of {id} do not end, though they were killed"
+                "processes of container {id} did not exit after SIGKILL"
             ));
         }
         // The relay of a terminal may be just bringing them: it closes the stream when it has.
@@ -230,7 +240,9 @@ impl Server {
                 return;
             }
             let id = &container.record.id;
-            note(&format!("the terminal of {id} is still open after its end"));
+            note(&format!(
+                "the terminal of container {id} is still open after the container exited"
+            ));
         }
         let Some(Ending { code, reason, .. }) = container.ending.take() else {
             return;
@@ -257,7 +269,7 @@ impl Server {
                 }) => Failure::Start { message, exit_code },
                 Some(passing) => Failure::Step(passing.message),
                 None => Failure::Step(format!(
-                    "the container's process ended with code {code} before it was ready"
+                    "the container's process exited with code {code} before it was ready"
                 )),
             };
             return self.creation_failed(key, failure);
@@ -276,7 +288,10 @@ impl Server {
         };
         container.record.exit = Some(status.clone());
         if let Err(error) = container.save() {
-            note(&format!("record of {}: {error}", container.record.id));
+            note(&format!(
+                "failed to save the record of container {}: {error}",
+                container.record.id
+            ));
         }
         let starting = std::mem::take(&mut container.starting);
         let waiting = std::mem::take(&mut container.waiting);

@@ -144,7 +144,9 @@ impl Server {
         if let Err(error) = watched {
             // Without events it could not be followed.
             self.kill_now(number);
-            return Err(Failure::Step(format!("follow the process: {error}")));
+            return Err(Failure::Step(format!(
+                "failed to watch the process: {error}"
+            )));
         }
         Ok(())
     }
@@ -189,7 +191,7 @@ impl Server {
                     Ok(None) => return,
                     Ok(Some(code)) => code,
                     Err(error) => {
-                        note(&format!("wait for a process in a container: {error}"));
+                        note(&format!("failed to wait for an exec process: {error}"));
                         255
                     }
                 };
@@ -283,17 +285,17 @@ fn make(
     plan: &ExecPlan,
 ) -> Result<Exec, Failure> {
     let (output, output_writer) =
-        pipe_with(PipeFlags::CLOEXEC).map_err(|errno| failed("make a pipe", errno))?;
+        pipe_with(PipeFlags::CLOEXEC).map_err(|errno| failed("create a pipe", errno))?;
     let (report, their_report) =
-        UnixStream::pair().map_err(|error| failed("make a socket", error))?;
+        UnixStream::pair().map_err(|error| failed("create a socket", error))?;
     // Only our end: what the program writes to may block, as any pipe.
-    rustix::io::ioctl_fionbio(&output, true).map_err(|errno| failed("prepare a pipe", errno))?;
+    rustix::io::ioctl_fionbio(&output, true).map_err(|errno| failed("configure a pipe", errno))?;
     report
         .set_nonblocking(true)
-        .map_err(|error| failed("prepare a socket", error))?;
+        .map_err(|error| failed("configure a socket", error))?;
     let errors = output_writer
         .try_clone()
-        .map_err(|error| failed("copy a pipe", error))?;
+        .map_err(|error| failed("duplicate a pipe", error))?;
     let directory = open_group(groups)?;
     let process = confinement.process_of(plan);
     let cloned = clone_inside(container.as_fd(), 0, directory.as_ref().map(AsFd::as_fd))?;

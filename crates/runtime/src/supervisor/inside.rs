@@ -18,12 +18,12 @@ pub(super) fn confinement(own: &ContainerPaths) -> Result<Confinement, Failure> 
     let path = own.confinement();
     let text = fs::read(&path).map_err(|error| {
         Failure::State(format!(
-            "the container was made by an earlier version, which kept no {}: {error}; make it again to run commands in it",
+            "the container was created by an earlier release that did not save {}: {error}; recreate it to run commands in it",
             path.display()
         ))
     })?;
     serde_json::from_slice(&text)
-        .map_err(|error| Failure::Step(format!("read {}: {error}", path.display())))
+        .map_err(|error| Failure::Step(format!("failed to read {}: {error}", path.display())))
 }
 
 /// Clones a process into a pid namespace, that of a process or of a namespace file, and into a v2 cgroup; `flags` are its own
@@ -43,7 +43,9 @@ pub(super) fn clone_inside(
     }
     if let Err(error) = process::set_pid_namespace_of_children(home.as_fd()) {
         // Containers cloned from here would be inside that one: the next supervisor adopts them all instead.
-        note(&format!("leave a container's pid namespace: {error}"));
+        note(&format!(
+            "failed to leave a container's pid namespace: {error}"
+        ));
         process::exit_now(1);
     }
     Ok(cloned)
@@ -99,5 +101,5 @@ impl Report {
 }
 
 pub(super) fn failed(what: &str, error: impl std::fmt::Display) -> Failure {
-    Failure::Step(format!("{what}: {error}"))
+    Failure::Step(format!("failed to {what}: {error}"))
 }

@@ -67,7 +67,7 @@ enum StartError {
     Reported(String),
     #[error("missing {0}")]
     Missing(&'static str),
-    #[error("{what} {}", path.display())]
+    #[error("failed to {what} {}", path.display())]
     Path {
         what: &'static str,
         path: PathBuf,
@@ -76,11 +76,11 @@ enum StartError {
     },
     #[error("another supervisor holds {}", .0.display())]
     Locked(PathBuf),
-    #[error("run from an executable that containers cannot write")]
+    #[error("failed to re-execute from a binary that containers cannot write")]
     Protect(#[source] io::Error),
-    #[error("become a daemon")]
+    #[error("failed to daemonize")]
     Daemonize(#[source] io::Error),
-    #[error("the supervisor ended while it started")]
+    #[error("the supervisor exited during startup")]
     Ended,
     #[error(transparent)]
     Cgroup(#[from] crate::cgroup::CgroupError),
@@ -214,7 +214,7 @@ fn start(paths: &Paths, cgroup_parent: &str, resumed: bool) -> Result<server::Se
     }
     let base = paths.base();
     child::make_base(&base).map_err(|source| StartError::Path {
-        what: "make",
+        what: "create",
         path: base,
         source,
     })?;
@@ -264,7 +264,7 @@ fn make_directory(path: &Path, mode: u32) -> Result<(), StartError> {
         .mode(mode)
         .create(path);
     made.map_err(|source| StartError::Path {
-        what: "make",
+        what: "create",
         path: path.to_path_buf(),
         source,
     })

@@ -240,10 +240,10 @@ impl Server {
         }
         let reason = serde_json::from_slice::<child::ChildFailure>(&said[..count]);
         let reason = reason.map_or_else(
-            |_| "its process ended".to_owned(),
+            |_| "its process exited".to_owned(),
             |failure| failure.message,
         );
-        note(&format!("sandbox {}: {reason}", sandbox.name));
+        note(&format!("discarding sandbox {}: {reason}", sandbox.name));
         if let Some(sandbox) = self.pool.sandboxes.remove(&key) {
             sandbox.retire();
         }
@@ -275,7 +275,7 @@ impl Server {
         } else if self.pool.sandboxes.len() < wanted
             && let Err(failure) = self.add_sandbox()
         {
-            note(&format!("make a sandbox: {failure:?}"));
+            note(&format!("failed to create a sandbox: {failure:?}"));
             self.pool.not_before = Some(now + RETRY);
         }
     }
@@ -284,8 +284,10 @@ impl Server {
         let Some(shape) = self.pool.shape.clone() else {
             return Ok(());
         };
-        let step = |what: &'static str| move |error| Failure::Step(format!("{what}: {error}"));
-        let uuid = fs::read_to_string("/proc/sys/kernel/random/uuid").map_err(step("name it"))?;
+        let step =
+            |what: &'static str| move |error| Failure::Step(format!("failed to {what}: {error}"));
+        let uuid = fs::read_to_string("/proc/sys/kernel/random/uuid")
+            .map_err(step("generate a sandbox name"))?;
         let name = format!("{SANDBOX_PREFIX}{}", uuid.trim());
         let paths = self.paths.sandbox(&name);
         let sandbox = self
@@ -299,7 +301,7 @@ impl Server {
             let watched = epoll::add(&self.epoll, fd, sandbox_data(key), epoll::EventFlags::IN);
             if let Err(errno) = watched {
                 sandbox.retire();
-                return Err(step("follow it")(errno.into()));
+                return Err(step("watch the sandbox")(errno.into()));
             }
         }
         self.pool.sandboxes.insert(key, sandbox);
@@ -312,19 +314,21 @@ impl Server {
         paths: &ContainerPaths,
         shape: &Shape,
     ) -> Result<Sandbox, Failure> {
-        let step = |what: &'static str| move |error| Failure::Step(format!("{what}: {error}"));
+        let step =
+            |what: &'static str| move |error| Failure::Step(format!("failed to {what}: {error}"));
         create::make_bundle(paths)?;
-        fs::write(paths.group_name(), &name).map_err(step("write its name"))?;
+        fs::write(paths.group_name(), &name).map_err(step("write the sandbox's name"))?;
         let cgroup = self
             .cgroups
             .make(&name, Vec::new(), &shape.device_rules)
             .map_err(|error| Failure::Step(create::chain(&error)))?;
-        let report =
-            container::open_reader(&paths.report_fifo()).map_err(step("open its report"))?;
-        let host = fs::File::open("/proc/self/ns/mnt").map_err(step("open our mount namespace"))?;
+        let report = container::open_reader(&paths.report_fifo())
+            .map_err(step("open the sandbox's report FIFO"))?;
+        let host = fs::File::open("/proc/self/ns/mnt")
+            .map_err(step("open the supervisor's mount namespace"))?;
         let plan = rustix::fs::memfd_create("plan", MemfdFlags::CLOEXEC)
-            .map_err(|errno| step("make a file for its plan")(errno.into()))?;
-        let (wake, woken) = UnixStream::pair().map_err(step("make a socket"))?;
+            .map_err(|errno| step("create the sandbox's plan file")(errno.into()))?;
+        let (wake, woken) = UnixStream::pair().map_err(step("create a socket"))?;
         let directory = cgroup
             .open_v2()
             .map_err(|error| Failure::Step(create::chain(&error)))?;
@@ -332,7 +336,8 @@ impl Server {
         let flags = shape.namespaces.clone_flags;
         let lower = self.pool.lower.clone();
         let cloned = clone_child(flags, directory.as_ref().map(AsFd::as_fd));
-        let Cloned::Parent { pid, pidfd } = cloned.map_err(step("clone its process"))? else {
+        let Cloned::Parent { pid, pidfd } = cloned.map_err(step("clone the sandbox's process"))?
+        else {
             child::wait(Waiting {
                 shape,
                 lower: &lower,

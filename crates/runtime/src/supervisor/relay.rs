@@ -55,7 +55,7 @@ pub(super) fn start(own: &ContainerPaths) -> io::Result<OwnedFd> {
     let pid = Pid::from_raw(pid).expect("fork returned a positive pid");
     match waitpid(Some(pid), WaitOptions::empty())? {
         Some((_, status)) if status.exit_status() == Some(0) => Ok(theirs.into()),
-        _ => Err(io::Error::other("no process for the terminal")),
+        _ => Err(io::Error::other("failed to start the terminal relay")),
     }
 }
 

@@ -112,8 +112,9 @@ impl Server {
                 adopts_sessions,
             } => {
                 use rustix::fs::{Access, access};
-                let result = access(&exe, Access::EXEC_OK)
-                    .map_err(|errno| Failure::Step(format!("execute {}: {errno}", exe.display())));
+                let result = access(&exe, Access::EXEC_OK).map_err(|errno| {
+                    Failure::Step(format!("failed to execute {}: {errno}", exe.display()))
+                });
                 if result.is_ok() {
                     self.upgrade = Some(exe);
                     self.successor_adopts_sessions = adopts_sessions;
@@ -125,7 +126,7 @@ impl Server {
             Request::Shutdown => {
                 let result = match self.containers.len() {
                     0 => Ok(()),
-                    count => Err(Failure::State(format!("{count} containers are left"))),
+                    count => Err(Failure::State(format!("{count} containers still exist"))),
                 };
                 self.stopping = result.is_ok();
                 self.answer(asker, result);
@@ -136,7 +137,7 @@ impl Server {
     /// The ids of state directories that belong to no container.
     fn remains(&self) -> Result<Vec<String>, Failure> {
         let states = self.paths.states();
-        let failed = |error| Failure::Step(format!("read {}: {error}", states.display()));
+        let failed = |error| Failure::Step(format!("failed to read {}: {error}", states.display()));
         let mut ids = Vec::new();
         for entry in fs::read_dir(&states).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
@@ -174,7 +175,7 @@ impl Server {
             return match container.stage {
                 Stage::Making => container.creating.push(asker),
                 Stage::Exited => {
-                    let failure = Failure::State("the container has already ended".to_owned());
+                    let failure = Failure::State("the container has already exited".to_owned());
                     self.answer(asker, Err(failure));
                 }
                 _ => self.reply_created(asker, key),
@@ -194,8 +195,8 @@ impl Server {
                 if let Err(rejected) = self.insert(container) {
                     // Out of descriptors or memory: without events the container could not be followed.
                     let error = &rejected.error;
-                    note(&format!("follow {}: {error}", plan.id));
-                    let failure = Failure::Step(format!("follow the container: {error}"));
+                    note(&format!("failed to watch container {}: {error}", plan.id));
+                    let failure = Failure::Step(format!("failed to watch the container: {error}"));
                     create::abandon(&rejected.container);
                     self.answer(asker, Err(failure));
                 }
@@ -219,13 +220,13 @@ impl Server {
         let all = [&container.pidfd, &container.fifos[0], &container.fifos[1]];
         let mut fds = Vec::new();
         for fd in all.into_iter().flatten() {
-            let copy = fd
-                .try_clone()
-                .map_err(|error| Failure::Step(format!("copy a descriptor: {error}")))?;
+            let copy = fd.try_clone().map_err(|error| {
+                Failure::Step(format!("failed to duplicate a file descriptor: {error}"))
+            })?;
             fds.push(copy);
         }
         if container.pidfd.is_none() {
-            return Err(Failure::State("the container has ended".to_owned()));
+            return Err(Failure::State("the container has exited".to_owned()));
         }
         let root = container.record.layer == Layer::Kept;
         if root {
@@ -237,7 +238,7 @@ impl Server {
     fn netns(&self, key: u64) -> Result<OwnedFd, Failure> {
         let container = &self.containers[&key];
         if container.pidfd.is_none() {
-            return Err(Failure::State("the container has ended".to_owned()));
+            return Err(Failure::State("the container has exited".to_owned()));
         }
         if container.record.kept && container.record.first.is_none() {
             // The namespace of its keeper is the host's.
@@ -247,9 +248,9 @@ impl Server {
         let (pid, start_time) = container.record.first_process();
         let path = format!("/proc/{pid}/ns/net");
         let file = fs::File::open(&path)
-            .map_err(|error| Failure::Step(format!("open {path}: {error}")))?;
+            .map_err(|error| Failure::Step(format!("failed to open {path}: {error}")))?;
         if container::start_time(pid) != Some(start_time) {
-            return Err(Failure::State("the container has ended".to_owned()));
+            return Err(Failure::State("the container has exited".to_owned()));
         }
         Ok(file.into())
     }
@@ -285,7 +286,9 @@ impl Server {
                 container.starting.push(asker);
                 container.record.started_at = Some(Timestamp::now());
                 if let Err(error) = container.save() {
-                    note(&format!("record of {id}: {error}"));
+                    note(&format!(
+                        "failed to save the record of container {id}: {error}"
+                    ));
                 }
                 self.release(key);
                 self.allow_pool();
@@ -307,7 +310,7 @@ impl Server {
                     (Some((message, exit_code)), _) => Err(Failure::Start { message, exit_code }),
                     (None, Some(started)) => Ok((Reply::Started(started), Vec::new())),
                     (None, None) => Err(Failure::State(
-                        "the container ended before it was started".to_owned(),
+                        "the container exited before it was started".to_owned(),
                     )),
                 };
                 self.answer_with(asker, result);
@@ -327,7 +330,10 @@ impl Server {
             .open(container.paths.start_fifo())
             .and_then(|mut fifo| fifo.write_all(&[1]));
         if let Err(error) = result {
-            note(&format!("start {}: {error}", container.record.id));
+            note(&format!(
+                "failed to start container {}: {error}",
+                container.record.id
+            ));
         }
     }
 
@@ -339,7 +345,7 @@ impl Server {
         pidfd_send_signal(first.as_fd(), signal).map_err(|errno| match errno {
             // Ended, and we have not yet been told.
             rustix::io::Errno::SRCH => Failure::State("the container is not running".to_owned()),
-            errno => Failure::Step(format!("send the signal: {errno}")),
+            errno => Failure::Step(format!("failed to send the signal: {errno}")),
         })
     }
 
@@ -431,7 +437,7 @@ fn open_root(container: &Container) -> Result<OwnedFd, Failure> {
     let root = rustix::fs::open(&path, flags, Mode::empty());
     // Asked after it was opened, so the answer is about the process whose root it is.
     if container::start_time(pid) != Some(start_time) {
-        return Err(Failure::State("the container has ended".to_owned()));
+        return Err(Failure::State("the container has exited".to_owned()));
     }
-    root.map_err(|errno| Failure::Step(format!("open {path}: {errno}")))
+    root.map_err(|errno| Failure::Step(format!("failed to open {path}: {errno}")))
 }

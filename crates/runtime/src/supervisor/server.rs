@@ -176,7 +176,7 @@ impl Server {
                 && let Err(error) = self.journal.finish(batch, &mut container.output)
             {
                 note(&format!(
-                    "finish the log of {}: {error}",
+                    "failed to complete the log of container {}: {error}",
                     container.record.id
                 ));
             }
@@ -191,7 +191,7 @@ impl Server {
         let (id, stage) = (container.record.id.clone(), container.stage);
         match self.insert(container) {
             Ok(key) => {
-                note(&format!("adopted {id} ({stage:?})"));
+                note(&format!("adopted container {id} ({stage:?})"));
                 self.adopt_sessions(key);
                 if stage == Stage::Starting {
                     // Whether the starting byte was written is not known; a second one is never read.
@@ -199,7 +199,10 @@ impl Server {
                 }
             }
             Err(rejected) => {
-                note(&format!("follow {id}: {}", rejected.error));
+                note(&format!(
+                    "failed to watch container {id}: {}",
+                    rejected.error
+                ));
                 self.postponed.insert(id);
             }
         }
@@ -255,7 +258,7 @@ impl Server {
             ) {
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => {
-                    note(&format!("epoll_wait: {error}"));
+                    note(&format!("failed to wait for events: {error}"));
                     return;
                 }
             }
@@ -323,7 +326,7 @@ impl Server {
         let args: Option<Vec<CString>> =
             words.iter().chain(&self.arguments).map(c_string).collect();
         if let Some(args) = args {
-            note(&format!("going on as {}", exe.display()));
+            note(&format!("re-executing as {}", exe.display()));
             self.retire_pool();
             // The lock belongs to the process, not to the program: nobody else shall get it in between.
             if let Some(lock) = &self.lock {
@@ -338,7 +341,7 @@ impl Server {
             if let Ok((soft, hard)) = own {
                 let _ = process::set_rlimit(process::RLIMIT_NOFILE, soft, hard);
             }
-            note(&format!("execute {}: {error}", exe.display()));
+            note(&format!("failed to execute {}: {error}", exe.display()));
         }
         // Who asked waits for the end of its connection.
         let connections: Vec<u64> = self.connections.keys().copied().collect();
@@ -413,7 +416,7 @@ impl Server {
                     };
                     self.connections.insert(key, connection);
                 }
-                Err(error) => note(&format!("accept: {error}")),
+                Err(error) => note(&format!("failed to accept a connection: {error}")),
             }
         }
     }

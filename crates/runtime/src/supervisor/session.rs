@@ -111,7 +111,7 @@ impl Server {
             let pidfd = session.pidfd.take();
             let _ = pidfd.map(|pidfd| waitid(WaitId::PidFd(pidfd.as_fd()), WaitIdOptions::EXITED));
             session.remove_record();
-            return Err(failed("follow the process", error));
+            return Err(failed("watch the process", error));
         }
         self.sessions.insert(key, session);
         Ok(())
@@ -167,7 +167,9 @@ impl Server {
         // Only now: the next supervisor ends those that nobody was told of.
         session.record.started = true;
         if let Err(error) = session.save() {
-            note(&format!("record of a process in a container: {error}"));
+            note(&format!(
+                "failed to save the record of an exec process: {error}"
+            ));
         }
     }
 
@@ -183,7 +185,7 @@ impl Server {
                 Ok(None) => return,
                 Ok(Some(code)) => code,
                 Err(error) => {
-                    note(&format!("wait for a process in a container: {error}"));
+                    note(&format!("failed to wait for an exec process: {error}"));
                     UNKNOWN_CODE
                 }
             }
@@ -210,7 +212,9 @@ impl Server {
         let waiting = std::mem::take(&mut session.waiting);
         if waiting.is_empty() {
             if let Err(error) = session.save() {
-                note(&format!("record of a process in a container: {error}"));
+                note(&format!(
+                    "failed to save the record of an exec process: {error}"
+                ));
             }
         } else {
             session.remove_record();
@@ -281,7 +285,7 @@ impl Server {
             let key = self.next_key;
             self.next_key += 1;
             if let Err(error) = self.watch_session(key, &session) {
-                note(&format!("follow a process in a container: {error}"));
+                note(&format!("failed to watch an exec process: {error}"));
             }
             self.sessions.insert(key, session);
         }
@@ -336,15 +340,15 @@ fn make(asker: Asker, container: &Container, plan: &SessionPlan) -> Result<Sessi
     let mut process = confinement.process_of(&plan.exec);
     if plan.privileged {
         let all = process::permitted_capabilities();
-        let all = all.map_err(|error| failed("read our capabilities", error))?;
+        let all = all.map_err(|error| failed("read the supervisor's capabilities", error))?;
         process.capabilities.grant(all);
     }
     let (streams, theirs) = streams(plan)?;
     let (report, their_report) =
-        UnixStream::pair().map_err(|error| failed("make a socket", error))?;
+        UnixStream::pair().map_err(|error| failed("create a socket", error))?;
     report
         .set_nonblocking(true)
-        .map_err(|error| failed("prepare a socket", error))?;
+        .map_err(|error| failed("configure a socket", error))?;
     let directory = open_group(&container.cgroup)?;
     let mut cloned = clone_inside(first.as_fd(), 0, directory.as_ref().map(AsFd::as_fd))?;
     // The container has made groups for its own processes, as systemd does: then none may be in the one above them.
@@ -396,7 +400,7 @@ fn streams(plan: &SessionPlan) -> Result<(Vec<OwnedFd>, Streams), Failure> {
             continue;
         }
         let (reader, writer) =
-            pipe_with(PipeFlags::CLOEXEC).map_err(|errno| failed("make a pipe", errno))?;
+            pipe_with(PipeFlags::CLOEXEC).map_err(|errno| failed("create a pipe", errno))?;
         let is_input = place == 0;
         let (own, other) = if is_input {
             (writer, reader)

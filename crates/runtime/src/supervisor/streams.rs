@@ -156,5 +156,7 @@ fn log_trouble(noted: &mut Option<Instant>, id: &str, error: &io::Error) {
         return;
     }
     *noted = Some(Instant::now());
-    note(&format!("log of {id}: {error}"));
+    note(&format!(
+        "failed to write the log of container {id}: {error}"
+    ));
 }

@@ -91,7 +91,7 @@ impl Worker {
     async fn image(&self, task: &Task) -> Result<Arc<Image>, StepError> {
         let (reason, mut reasons) = watch::channel(String::new());
         let progress = ProgressSink::new(move |line| {
-            let now = if line.is_delay() {
+            let now = if line.is_delay {
                 line.status
             } else {
                 String::new()

@@ -1,4 +1,4 @@
-//! What the store has: images, their names, and unpacked layers. Plain values; no IO.
+//! The catalog of images, names and unpacked layers. Plain values; no IO.
 //!
 //! A catalog is never changed in place: an operation decides on a list of [`Change`]s, the index
 //! writes them in one transaction, and a new catalog replaces the old.

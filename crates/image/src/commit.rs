@@ -1,4 +1,4 @@
-//! Makes an image of what a container changed of its own.
+//! Creates an image from a container's writable layer.
 
 use std::{fs::File, io, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! How directories look that a layer has only because of what is in them.
+//! Restores the attributes of directories that a layer implies but has no entry for.
 //!
 //! An archive may hold `tmp/new` and no `tmp`. Unpacked over the layers below, it leaves their `/tmp` as it is. Here a layer
 //! is unpacked once for all images, its `tmp` can't know what will be below it, and overlay shows the attributes of
@@ -86,16 +86,16 @@ pub(crate) fn stack(catalog: &Catalog, diff_ids: &[Digest]) -> Vec<Arc<LayerReco
     stack
 }
 
-/// What of a directory is seen.
+/// The visible attributes of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Look {
+struct Attributes {
     mode: u32,
     uid: u32,
     gid: u32,
     xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-impl Look {
+impl Attributes {
     fn of(directory: &OwnedFd) -> Result<Self, Errno> {
         let stat = fs::fstat(directory)?;
         Ok(Self {
@@ -107,13 +107,13 @@ impl Look {
     }
 }
 
-/// What one layer says of a path.
-enum Place {
+/// The state of a path in one layer.
+enum PathState {
     Nothing,
     /// It is no directory from here down.
     Hidden,
     Directory {
-        look: Look,
+        look: Attributes,
         hides_lower: bool,
     },
 }
@@ -136,7 +136,7 @@ impl<'a> Stack<'a> {
     }
 
     /// The directories that would look wrong, and those they are in.
-    fn wrong(mut self) -> io::Result<BTreeMap<Vec<u8>, Look>> {
+    fn wrong(mut self) -> io::Result<BTreeMap<Vec<u8>, Attributes>> {
         let mut wrong = BTreeMap::new();
         let implied = self.layers.iter().flat_map(|(_, layer)| &layer.implied);
         let mut implied: Vec<Vec<u8>> = implied.map(|text| from_text(text)).collect();
@@ -169,16 +169,16 @@ impl<'a> Stack<'a> {
     }
 
     /// How the stack shows a directory, and how it should; nothing where it shows none.
-    fn merged(&mut self, path: &[u8]) -> io::Result<Option<(Look, Look)>> {
+    fn merged(&mut self, path: &[u8]) -> io::Result<Option<(Attributes, Attributes)>> {
         let mut shown = None;
         for at in 0..self.layers.len() {
             let (root, layer) = &self.layers[at];
             let (place, looks) = place(root, path)?;
             self.looks += looks;
             match place {
-                Place::Nothing => {}
-                Place::Hidden => break,
-                Place::Directory { look, hides_lower } => {
+                PathState::Nothing => {}
+                PathState::Hidden => break,
+                PathState::Directory { look, hides_lower } => {
                     let is_implied = layer.implied.iter().any(|text| from_text(text) == path);
                     if !is_implied {
                         return Ok(Some((shown.unwrap_or_else(|| look.clone()), look)));
@@ -195,7 +195,7 @@ impl<'a> Stack<'a> {
 }
 
 /// What a layer says of a path, and how many directories were opened to know.
-fn place(root: &OwnedFd, path: &[u8]) -> io::Result<(Place, u32)> {
+fn place(root: &OwnedFd, path: &[u8]) -> io::Result<(PathState, u32)> {
     let mut at = root.try_clone()?;
     let (mut hides_lower, mut looks) = (false, 0);
     for name in path.split(|&b| b == b'/') {
@@ -204,16 +204,18 @@ fn place(root: &OwnedFd, path: &[u8]) -> io::Result<(Place, u32)> {
         looks += 1;
         at = match fs::openat(&at, name, DIRECTORY, Mode::empty()) {
             Ok(next) => next,
-            Err(Errno::NOENT) if !hides_lower => return Ok((Place::Nothing, looks)),
-            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok((Place::Hidden, looks)),
+            Err(Errno::NOENT) if !hides_lower => return Ok((PathState::Nothing, looks)),
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {
+                return Ok((PathState::Hidden, looks));
+            }
             Err(errno) => return Err(errno.into()),
         };
     }
-    let look = Look::of(&at)?;
-    Ok((Place::Directory { look, hides_lower }, looks))
+    let look = Attributes::of(&at)?;
+    Ok((PathState::Directory { look, hides_lower }, looks))
 }
 
-fn archive(directories: &BTreeMap<Vec<u8>, Look>) -> io::Result<Vec<u8>> {
+fn archive(directories: &BTreeMap<Vec<u8>, Attributes>) -> io::Result<Vec<u8>> {
     let mut tar = tar::Builder::new(Vec::new());
     for (path, look) in directories {
         let xattrs = look.xattrs.iter().map(|(name, value)| {

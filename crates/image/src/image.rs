@@ -1,4 +1,4 @@
-//! An image as the rest of the node sees it.
+//! The public description of an image.
 
 use jiff::Timestamp;
 

@@ -11,7 +11,7 @@ use tokio::io::AsyncRead;
 
 use crate::{
     blobs::TemporaryPath,
-    bridge::bridge,
+    blocking_reader::bridge,
     changes::{self, ChangeError},
     digest::{Digest, ImageId},
     document::DocumentError,

@@ -14,9 +14,9 @@ use rustix::fs::{CWD, FallocateFlags, RenameFlags, fallocate, renameat_with};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    build_cache,
     catalog::{Catalog, Change, ImageRecord, LayerRecord},
     digest::{Digest, ImageId},
-    steps,
 };
 
 type Table = TableDefinition<'static, &'static str, &'static [u8]>;
@@ -108,7 +108,7 @@ fn needs_fence(catalog: &Catalog) -> bool {
         || catalog
             .stored_images()
             .any(|image| image.record.cover.is_some())
-        || !steps::step_ids(catalog).is_empty()
+        || !build_cache::step_ids(catalog).is_empty()
 }
 
 fn fence() -> Vec<u8> {

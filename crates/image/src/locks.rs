@@ -1,4 +1,4 @@
-//! Who works on what: one worker a digest, and pins that keep the sweeper away.
+//! Per-digest locks, and pins that protect content from the sweep.
 
 use std::{
     collections::HashMap,

@@ -78,7 +78,7 @@ pub(crate) fn unpack(
 /// `None` unless `new` has the paths of `old` in their order and of their kinds, and at most `most` bytes differ or are hidden.
 fn compare(old: impl Read, new: impl Read, most: u64) -> Result<Option<Difference>, TarError> {
     let mut old = TarReader::new(old);
-    let mut new = TarReader::new(Measured {
+    let mut new = TarReader::new(HashingReader {
         inner: new,
         hasher: Hasher::default(),
         position: 0,
@@ -185,13 +185,13 @@ impl Paths {
 }
 
 /// Hashes and counts what is read.
-struct Measured<R> {
+struct HashingReader<R> {
     inner: R,
     hasher: Hasher,
     position: u64,
 }
 
-impl<R: Read> Read for Measured<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         self.hasher.update(&buffer[..count]);

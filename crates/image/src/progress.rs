@@ -1,4 +1,4 @@
-//! What long operations tell while they run, in the shape of Docker's progress stream.
+//! Progress reports of long operations, in the format of Docker's progress stream.
 
 use std::{fmt, sync::Arc};
 

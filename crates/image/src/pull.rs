@@ -16,8 +16,8 @@ use crate::{
     record::{Names, RecordError, record_image},
     reference::{ParseReferenceError, Reference},
     registry::{
-        Asker, Found, Manifest, ManifestError, Platform, RegistryAuth, RegistryError, Resolved,
-        Session, choose, mirror_failed,
+        Found, Manifest, ManifestError, Platform, RegistryAuth, RegistryError, RepositoryRequest,
+        Resolved, Session, choose, mirror_failed,
     },
     store::{ImageStore, Operation, TagError, tag_changes},
 };
@@ -89,7 +89,7 @@ impl PullError {
 }
 
 /// The manifest of one image, found by way of an index or directly.
-struct Chosen {
+struct SelectedManifest {
     session: Session,
     /// What the reference named: an index or the manifest itself.
     digest: Digest,
@@ -173,7 +173,7 @@ impl Pull {
             return Ok(image);
         }
         let registry = &self.store.inner.registry;
-        let asker = Asker {
+        let asker = RepositoryRequest {
             reference: &self.reference,
             auth,
             progress: self.progress.clone(),
@@ -277,7 +277,7 @@ impl Pull {
         Ok(Some(image))
     }
 
-    async fn image_manifest(&self, resolved: Resolved) -> Result<Chosen, PullError> {
+    async fn image_manifest(&self, resolved: Resolved) -> Result<SelectedManifest, PullError> {
         let Resolved {
             session,
             descriptor,
@@ -291,7 +291,7 @@ impl Pull {
             match current {
                 Manifest::Image { config, layers } => {
                     let digest = descriptor.digest;
-                    return Ok(Chosen {
+                    return Ok(SelectedManifest {
                         session,
                         digest,
                         config,
@@ -406,7 +406,7 @@ impl Pull {
         Ok(())
     }
 
-    async fn record(&self, found: Chosen, raw: Bytes) -> Result<Arc<Image>, PullError> {
+    async fn record(&self, found: SelectedManifest, raw: Bytes) -> Result<Arc<Image>, PullError> {
         let operation = Arc::clone(&self.operation);
         let tag = match self.reference.digest() {
             Some(_) => None,

@@ -16,11 +16,11 @@ use futures_util::{TryStreamExt as _, future::BoxFuture, stream};
 use crate::{
     catalog::{Catalog, Change, Descriptor, LayerRecord, LookupError},
     digest::{Digest, ImageId},
+    export::{Document, LocalContent},
     index::IndexError,
-    outgoing::{Document, View},
     progress::ProgressSink,
     reference::{ParseReferenceError, Reference},
-    registry::{Asker, Offer, RegistryAuth, RegistryError, Session, links},
+    registry::{MountResult, RegistryAuth, RegistryError, RepositoryRequest, Session, links},
     store::{ImageStore, Inner, Operation},
     unpack::{Compression, compress_gzip},
 };
@@ -237,7 +237,7 @@ struct Push<'a> {
 impl Push<'_> {
     async fn run(&self, extent: Extent, auth: Option<RegistryAuth>) -> Result<Pushed, PushError> {
         let (view, names) = self.view().await?;
-        let asker = Asker {
+        let asker = RepositoryRequest {
             reference: self.reference,
             auth,
             progress: self.progress.clone(),
@@ -271,7 +271,7 @@ impl Push<'_> {
     }
 
     /// The image as it is here, and what people know its layers by.
-    async fn view(&self) -> Result<(View, BTreeMap<Digest, String>), PushError> {
+    async fn view(&self) -> Result<(LocalContent, BTreeMap<Digest, String>), PushError> {
         let (catalog, operation) = (Arc::clone(&self.catalog), Arc::clone(&self.operation));
         let stored = self.catalog.stored(&self.id).cloned();
         let stored = stored.ok_or_else(|| LookupError::NotFound(self.reference.familiar()))?;
@@ -283,7 +283,7 @@ impl Push<'_> {
         let names = names.collect();
         let view = self
             .store
-            .blocking(move |inner| View::of(inner, &catalog, &stored, &operation.pins))
+            .blocking(move |inner| LocalContent::of(inner, &catalog, &stored, &operation.pins))
             .await;
         let view = view.map_err(|source| PushError::Io {
             reference: self.reference.familiar(),
@@ -336,11 +336,11 @@ impl Push<'_> {
         let source = self.sources.get(&blob.digest).map(String::as_str);
         let source = source.filter(|path| *path != self.reference.path());
         let place = match session.offer(&blob.digest, source).await? {
-            Offer::Mounted => {
+            MountResult::Mounted => {
                 tell(format!("Mounted from {}", source.unwrap_or_default()));
                 return Ok(());
             }
-            Offer::Wanted(place) => place,
+            MountResult::Wanted(place) => place,
         };
         let (inner, digest) = (Arc::clone(&self.store.inner), blob.digest.clone());
         let open = move || inner.blobs.open_blob(&digest);
@@ -363,7 +363,7 @@ impl Push<'_> {
     async fn rest(
         &self,
         session: &Session,
-        asker: &Asker<'_>,
+        asker: &RepositoryRequest<'_>,
         index: &Document,
         sent: &[Document],
     ) -> Result<Option<Vec<Document>>, PushError> {
@@ -396,7 +396,7 @@ impl Push<'_> {
                 let is_there = session.has_blob(&blob.digest).await?
                     || matches!(
                         session.offer(&blob.digest, Some(source)).await?,
-                        Offer::Mounted
+                        MountResult::Mounted
                     );
                 if !is_there {
                     self.progress.line(

@@ -15,9 +15,9 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use crate::{
     catalog::LookupError,
     digest::{Digest, ImageId},
+    export::LocalContent,
     image::Image,
     locks::PinSet,
-    outgoing::View,
     push::pack_for_all,
     reference::{Reference, familiar_key},
     registry::OCI_INDEX,
@@ -131,7 +131,7 @@ fn write_archive(
         let catalog = inner.catalog();
         let gone = || io::Error::other("the image was removed");
         let stored = catalog.stored(&image.id).ok_or_else(gone)?;
-        let view = View::of(inner, &catalog, stored, pins)?;
+        let view = LocalContent::of(inner, &catalog, stored, pins)?;
         let own = view.single();
         let plan = view.whole().unwrap_or_else(|| own.clone());
         for blob in &plan.blobs {

@@ -1,4 +1,4 @@
-//! The handle, and the one place where catalogs are replaced.
+//! [`ImageStore`]: opens the store, applies catalog changes, and sweeps unused content.
 
 use std::{
     io,
@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     blobs::Blobs,
+    build_cache,
     catalog::{Catalog, Change, LookupError},
     digest::ImageId,
     document::ImageDocument,
@@ -27,7 +28,6 @@ use crate::{
     locks::{KeyedLocks, PinSet, Pins},
     reference::{ParseReferenceError, Reference},
     registry::{Registry, RegistryConfig, RegistryConfigError},
-    steps,
     unpack::{self, UnpackLimits, tree::remove_tree},
 };
 
@@ -146,7 +146,7 @@ impl ImageStore {
     /// All images, newest first.
     pub fn list(&self) -> Vec<Arc<Image>> {
         let catalog = self.inner.catalog();
-        let kept = steps::step_ids(&catalog);
+        let kept = build_cache::step_ids(&catalog);
         let mut images: Vec<_> = catalog
             .stored_images()
             .filter(|image| !kept.contains(&image.record.id))

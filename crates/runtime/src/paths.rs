@@ -1,4 +1,4 @@
-//! Where everything of a node and of one container lies.
+//! The paths of a node's and a container's files.
 
 use std::path::{Path, PathBuf};
 

@@ -150,7 +150,7 @@ pub(crate) enum Reply {
     Ids(Vec<String>),
     State(Option<ContainerState>),
     Exited(ExitStatus),
-    Executed(Executed),
+    Executed(ExecResult),
     /// With the daemon's ends of the process's streams.
     Running(SessionId),
     /// The exit code of a process in a container, or 128 and the number of the signal that ended it.
@@ -175,7 +175,7 @@ pub(crate) struct SessionId {
 
 /// How a process in a container ended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Executed {
+pub(crate) struct ExecResult {
     /// Its exit code, or 128 and the number of the signal that ended it.
     pub(crate) code: i32,
     /// The first bytes of what it wrote.

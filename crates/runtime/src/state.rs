@@ -1,4 +1,4 @@
-//! What is known of containers, as the API tells it.
+//! The state of a container, as the runtime reports it.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

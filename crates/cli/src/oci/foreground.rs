@@ -18,7 +18,7 @@ use shoal_commands::{
     RawMode,
     error::{CliError, Result},
 };
-use shoal_runtime::oci::Made;
+use shoal_runtime::oci::SpawnedProcess;
 
 /// Blocks all signals, so that they can be forwarded. Call it before the container's process starts.
 pub(super) fn block_signals() -> Result<SignalFd> {
@@ -30,7 +30,7 @@ pub(super) fn block_signals() -> Result<SignalFd> {
 }
 
 /// Waits for a process. Returns its exit code, or 128 plus the number of the signal that killed it.
-pub(super) fn wait(process: &Made, signals: &SignalFd) -> Result<u8> {
+pub(super) fn wait(process: &SpawnedProcess, signals: &SignalFd) -> Result<u8> {
     let _raw = match process.terminal {
         Some(_) if io::stdin().is_terminal() => Some(RawMode::begin()?),
         _ => None,
@@ -38,7 +38,7 @@ pub(super) fn wait(process: &Made, signals: &SignalFd) -> Result<u8> {
     relay(process, signals).map_err(CliError::file("wait for the container"))
 }
 
-fn relay(process: &Made, signals: &SignalFd) -> io::Result<u8> {
+fn relay(process: &SpawnedProcess, signals: &SignalFd) -> io::Result<u8> {
     let terminal = process.terminal.as_ref().map(AsFd::as_fd);
     terminal.into_iter().for_each(copy_size);
     let (mut input_open, mut output_open) = (terminal, terminal);
@@ -79,7 +79,7 @@ fn relay(process: &Made, signals: &SignalFd) -> io::Result<u8> {
     }
 }
 
-fn ended(process: &Made) -> io::Result<Option<u8>> {
+fn ended(process: &SpawnedProcess) -> io::Result<Option<u8>> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
     let status = waitid(WaitId::PidFd(process.pidfd.as_fd()), options)?;
     Ok(status.map(|status| {
@@ -89,7 +89,7 @@ fn ended(process: &Made) -> io::Result<Option<u8>> {
     }))
 }
 
-fn forward(process: &Made, number: i32, terminal: Option<BorrowedFd<'_>>) {
+fn forward(process: &SpawnedProcess, number: i32, terminal: Option<BorrowedFd<'_>>) {
     match number {
         nix::libc::SIGCHLD => {}
         nix::libc::SIGWINCH if terminal.is_some() => terminal.into_iter().for_each(copy_size),

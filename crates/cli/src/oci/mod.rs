@@ -26,7 +26,7 @@ use shoal_commands::{
     error::{CliError, Result},
     output,
 };
-use shoal_runtime::oci::{BundleError, Console, Containers, CreateOptions, Made};
+use shoal_runtime::oci::{BundleError, Console, Containers, CreateOptions, SpawnedProcess};
 
 pub(crate) use args::OciArgs;
 use args::{CreateArgs, ExecArgs, Global, OciCommand, RunArgs, UpdateArgs};
@@ -240,7 +240,7 @@ fn run_container(global: &Global, containers: &Containers, args: &RunArgs) -> Re
 }
 
 /// Waits for the process, and returns its exit code as the command's result.
-fn wait_for_exit(process: &Made, signals: &SignalFd) -> Result {
+fn wait_for_exit(process: &SpawnedProcess, signals: &SignalFd) -> Result {
     match foreground::wait(process, signals)? {
         0 => Ok(()),
         code => Err(CliError::Ended {

@@ -10,7 +10,7 @@ use std::{
 use super::LoadError;
 use crate::{
     blobs::TemporaryPath,
-    space::SpaceGuard,
+    disk_space::SpaceGuard,
     store::Inner,
     unpack::{Compression, Kind, Member, TarReader},
 };

@@ -7,7 +7,7 @@ use crate::registry::{IndexEntry, Platform};
 
 /// The platform that an archive is read for.
 #[derive(Debug, Clone)]
-pub(super) struct Wanted {
+pub(super) struct PlatformFilter {
     pub(super) platform: Platform,
     /// Somebody asked for just this one. Else a single image is taken for whatever machine it is.
     pub(super) is_strict: bool,
@@ -16,7 +16,7 @@ pub(super) struct Wanted {
 /// The images of a layout's index, each under its name. Entries of one name are one image for several machines.
 pub(super) fn images(
     entries: Vec<IndexEntry>,
-    wanted: &Wanted,
+    wanted: &PlatformFilter,
 ) -> Result<Vec<IndexEntry>, ManifestError> {
     let mut groups: Vec<(Option<String>, Vec<IndexEntry>)> = Vec::new();
     for entry in entries.into_iter().filter(is_image) {
@@ -36,7 +36,7 @@ pub(super) fn images(
 /// The entries that fit best, or a single one that is for another machine.
 pub(super) fn best(
     entries: Vec<IndexEntry>,
-    wanted: &Wanted,
+    wanted: &PlatformFilter,
 ) -> Result<Vec<IndexEntry>, ManifestError> {
     let mut entries: Vec<IndexEntry> = entries.into_iter().filter(is_image).collect();
     let rank = |entry: &IndexEntry| match &entry.platform {
@@ -81,7 +81,7 @@ mod tests {
         let (Manifest::Index(entries), _) = Manifest::parse(None, raw.as_bytes()).unwrap() else {
             panic!("an index")
         };
-        let wanted = Wanted {
+        let wanted = PlatformFilter {
             platform: platform.parse().unwrap(),
             is_strict,
         };

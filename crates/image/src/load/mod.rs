@@ -6,13 +6,13 @@ mod layout;
 use std::{collections::BTreeSet, io, sync::Arc};
 
 use archive::{Archive, FILES_MAX};
-use layout::{Wanted, best, images, name};
+use layout::{PlatformFilter, best, images, name};
 use serde::Deserialize;
 use tokio::io::AsyncRead;
 
 use crate::{
     blobs::TemporaryPath,
-    bridge::bridge,
+    blocking_reader::bridge,
     catalog::Descriptor,
     digest::{Digest, ImageId},
     document::{DocumentError, ImageDocument},
@@ -116,7 +116,7 @@ impl ImageStore {
         platform: Option<Platform>,
         progress: ProgressSink,
     ) -> Result<Vec<Loaded>, LoadError> {
-        let wanted = Wanted {
+        let wanted = PlatformFilter {
             is_strict: platform.is_some(),
             platform: platform.unwrap_or_else(Platform::host),
         };
@@ -172,7 +172,7 @@ struct Leaf {
 struct Loader<'a> {
     inner: &'a Arc<Inner>,
     archive: Archive,
-    wanted: Wanted,
+    wanted: PlatformFilter,
     progress: ProgressSink,
 }
 

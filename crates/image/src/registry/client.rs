@@ -1,4 +1,4 @@
-//! Clients: how a registry's certificate is checked, and what is shown to one that asks.
+//! HTTP clients for registries, with their trusted certificates and client certificates.
 
 use std::{
     fs,
@@ -23,9 +23,9 @@ pub(super) enum Trust {
     Nobody,
 }
 
-/// What a client is for.
+/// The purpose of an HTTP client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Use {
+pub(super) enum ClientKind {
     Requests,
     Uploads,
     /// Files that are no images.
@@ -35,7 +35,7 @@ pub(super) enum Use {
 /// The caller follows a registry's redirects itself, since they decide who sees the credentials.
 pub(super) fn build(
     trust: &Trust,
-    purpose: Use,
+    purpose: ClientKind,
     proxies: &Proxies,
 ) -> Result<Client, RegistryConfigError> {
     let mut roots = (*trust != Trust::Nobody).then(tls::system_roots);
@@ -52,13 +52,13 @@ pub(super) fn build(
         .proxy(Proxy::custom(move |url| proxies.for_url(url)))
         .tls_backend_preconfigured(tls)
         .redirect(match purpose {
-            Use::Pages => Policy::default(),
-            Use::Requests | Use::Uploads => Policy::none(),
+            ClientKind::Pages => Policy::default(),
+            ClientKind::Requests | ClientKind::Uploads => Policy::none(),
         })
         .connect_timeout(CONNECT_TIMEOUT)
         .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
     // A registry answers an upload when it has stored it, however long that takes.
-    if purpose != Use::Uploads {
+    if purpose != ClientKind::Uploads {
         client = client.read_timeout(READ_TIMEOUT);
     }
     client.build().map_err(RegistryConfigError::Client)

@@ -1,4 +1,4 @@
-//! Where a registry is reached.
+//! Chooses the endpoints of a registry: mirrors, schemes and TLS settings.
 
 use std::{collections::HashMap, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -8,11 +8,11 @@ use reqwest::{Client, Url};
 
 use super::{
     Proxies, RegistryAuth, RegistryError,
-    client::{self, Trust, Use},
+    client::{self, ClientKind, Trust},
     exchange::shown,
     proxy::mask,
 };
-use crate::{reference::HUB, web::unescape};
+use crate::{download::unescape, reference::HUB};
 
 /// The host behind `docker.io`.
 const HUB_HOST: &str = "registry-1.docker.io";
@@ -146,7 +146,7 @@ pub(super) struct Endpoints {
     insecure_hosts: Vec<String>,
     insecure_ranges: Vec<(IpAddr, u8)>,
     certs_dir: Option<PathBuf>,
-    clients: Mutex<HashMap<(Trust, Use), Client>>,
+    clients: Mutex<HashMap<(Trust, ClientKind), Client>>,
 }
 
 impl Endpoints {
@@ -262,8 +262,8 @@ impl Endpoints {
         };
         Ok(Endpoint {
             base,
-            client: self.client(&trust, Use::Requests)?,
-            uploader: self.client(&trust, Use::Uploads)?,
+            client: self.client(&trust, ClientKind::Requests)?,
+            uploader: self.client(&trust, ClientKind::Uploads)?,
             mirror,
             login: mirror.and_then(|position| self.mirrors[position].1.clone()),
             proxies: Arc::clone(&self.proxies),
@@ -271,7 +271,7 @@ impl Endpoints {
         })
     }
 
-    fn client(&self, trust: &Trust, purpose: Use) -> Result<Client, RegistryConfigError> {
+    fn client(&self, trust: &Trust, purpose: ClientKind) -> Result<Client, RegistryConfigError> {
         // A folder may have changed since; as with Docker, no restart is needed.
         if matches!(trust, Trust::Folder(_)) {
             return client::build(trust, purpose, &self.proxies);

@@ -1,4 +1,4 @@
-//! What can go wrong with a registry, in Docker's words (moby `daemon/internal/distribution`).
+//! Registry errors, in Docker's wording where it has one (moby `daemon/internal/distribution`).
 
 use http::{Method, StatusCode};
 use rustls::{CertificateError, InvalidMessage};

@@ -25,7 +25,7 @@ use super::{
     endpoint::Endpoint,
     error::ErrorBody,
     manifest::MANIFEST_MAX,
-    patience::{self, ATTEMPTS, Next, back_off},
+    retry::{self, ATTEMPTS, RetryAction, back_off},
 };
 use crate::progress::ProgressSink;
 
@@ -34,9 +34,9 @@ const ERROR_BODY_MAX: u64 = 64 * 1024;
 /// A document of a few megabytes that takes longer is not worth waiting for.
 const DOCUMENT_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// What a session is for.
+/// The repository and the actions that a session needs access to.
 #[derive(Debug, Clone)]
-pub(super) struct Purpose {
+pub(super) struct AccessScope {
     /// The repository within its registry; empty for the registry itself.
     pub(super) repository: String,
     /// The same as people write it.
@@ -46,7 +46,7 @@ pub(super) struct Purpose {
     pub(super) sources: Vec<String>,
 }
 
-impl Purpose {
+impl AccessScope {
     /// What a token has to allow (distribution `docs/spec/auth/scope.md`).
     fn scopes(&self) -> Vec<String> {
         if self.repository.is_empty() {
@@ -64,7 +64,7 @@ impl Purpose {
 /// Requests of one purpose to one endpoint.
 pub(super) struct Exchange {
     pub(super) endpoint: Endpoint,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: AccessScope,
     scopes: Vec<String>,
     auth: Option<RegistryAuth>,
     tokens: Arc<TokenCache>,
@@ -85,7 +85,7 @@ pub(super) struct Exchange {
 impl Exchange {
     pub(super) fn new(
         endpoint: Endpoint,
-        purpose: Purpose,
+        purpose: AccessScope,
         auth: Option<RegistryAuth>,
         tokens: Arc<TokenCache>,
         is_last: bool,
@@ -191,16 +191,16 @@ impl Exchange {
         if self.endpoint.mirror.is_some() {
             return false;
         }
-        let asked = patience::retry_after(response.headers(), jiff::Timestamp::now());
-        match patience::next(response.status(), asked, attempt) {
-            Next::Take => false,
-            Next::BackOff => {
+        let asked = retry::retry_after(response.headers(), jiff::Timestamp::now());
+        match retry::next(response.status(), asked, attempt) {
+            RetryAction::Take => false,
+            RetryAction::BackOff => {
                 back_off(attempt).await;
                 true
             }
-            Next::Wait(wait) => {
+            RetryAction::Wait(wait) => {
                 let host = self.endpoint.base.host_str().unwrap_or_default();
-                let spoken = patience::spoken(wait);
+                let spoken = retry::spoken(wait);
                 self.progress.delay(host, &spoken);
                 tokio::time::sleep(wait).await;
                 true
@@ -441,7 +441,7 @@ impl Exchange {
     ) -> RegistryError {
         let status = response.status();
         let url = response.url().clone();
-        let again = patience::retry_after(response.headers(), jiff::Timestamp::now());
+        let again = retry::retry_after(response.headers(), jiff::Timestamp::now());
         let body = read_body(response, &url, ERROR_BODY_MAX)
             .await
             .unwrap_or_default();
@@ -461,7 +461,7 @@ impl Exchange {
             StatusCode::TOO_MANY_REQUESTS => RegistryError::TooManyRequests {
                 cause: match again {
                     Some(wait) if !wait.is_zero() => {
-                        format!("{cause}; try again in {}", patience::spoken(wait))
+                        format!("{cause}; try again in {}", retry::spoken(wait))
                     }
                     _ => cause,
                 },

@@ -10,9 +10,9 @@ mod endpoint;
 mod error;
 mod exchange;
 mod manifest;
-mod patience;
 mod platform;
 mod proxy;
+mod retry;
 mod search;
 mod session;
 mod upload;
@@ -22,11 +22,11 @@ use std::sync::Arc;
 use auth::TokenCache;
 pub use auth::{ParseAuthError, RegistryAuth};
 use bytes::Bytes;
-use client::{Trust, Use};
+use client::{ClientKind, Trust};
 use endpoint::{Endpoint, Endpoints};
 pub use endpoint::{RegistryConfig, RegistryConfigError};
 pub use error::{RegistryError, ResolveError};
-use exchange::{Exchange, Purpose};
+use exchange::{AccessScope, Exchange};
 use futures_util::future::BoxFuture;
 pub use manifest::ManifestError;
 pub(crate) use manifest::{
@@ -39,7 +39,7 @@ pub use platform::{ParsePlatformError, Platform};
 pub use proxy::Proxies;
 pub use search::FoundRepository;
 pub(crate) use session::{Found, Resolved, Session};
-pub(crate) use upload::Offer;
+pub(crate) use upload::MountResult;
 
 use crate::{
     catalog::Descriptor,
@@ -64,9 +64,9 @@ pub(crate) struct Registry {
     tokens: Arc<TokenCache>,
 }
 
-/// Who asks a registry, and of which repository.
+/// The reference, credentials and progress sink of a registry operation.
 #[derive(Clone)]
-pub(crate) struct Asker<'a> {
+pub(crate) struct RepositoryRequest<'a> {
     pub(crate) reference: &'a Reference,
     pub(crate) auth: Option<RegistryAuth>,
     pub(crate) progress: ProgressSink,
@@ -90,11 +90,11 @@ impl Registry {
 
     /// A client for any URL, which follows redirects.
     pub(crate) fn page_client(&self) -> Result<reqwest::Client, RegistryConfigError> {
-        client::build(&Trust::System, Use::Pages, &self.proxies())
+        client::build(&Trust::System, ClientKind::Pages, &self.proxies())
     }
 
     async fn login(&self, server: &Reference, auth: RegistryAuth) -> Result<(), RegistryError> {
-        let purpose = Purpose {
+        let purpose = AccessScope {
             repository: String::new(),
             familiar: String::new(),
             pushes: false,
@@ -122,7 +122,7 @@ impl Registry {
     /// session in the answer stays with that endpoint. Mirrors before `first_mirror` are skipped.
     pub(crate) async fn find(
         &self,
-        asker: Asker<'_>,
+        asker: RepositoryRequest<'_>,
         first_mirror: usize,
         known: &(dyn Fn(&Digest) -> bool + Sync),
     ) -> Result<Found, RegistryError> {
@@ -134,7 +134,10 @@ impl Registry {
     }
 
     /// Fetches the manifest that the reference names.
-    pub(crate) async fn resolve(&self, asker: Asker<'_>) -> Result<Resolved, RegistryError> {
+    pub(crate) async fn resolve(
+        &self,
+        asker: RepositoryRequest<'_>,
+    ) -> Result<Resolved, RegistryError> {
         let reference = asker.reference;
         self.ask(asker, |session| session.resolve(reference)).await
     }
@@ -142,10 +145,10 @@ impl Registry {
     /// A session that writes to the repository, and may take blobs over from `sources`.
     pub(crate) async fn pushing(
         &self,
-        asker: Asker<'_>,
+        asker: RepositoryRequest<'_>,
         sources: Vec<String>,
     ) -> Result<Session, RegistryError> {
-        let purpose = Purpose {
+        let purpose = AccessScope {
             repository: asker.reference.path().to_owned(),
             familiar: asker.reference.familiar_name(),
             pushes: true,
@@ -164,13 +167,13 @@ impl Registry {
     /// Fetches a manifest of any kind from another repository of the same registry.
     pub(crate) async fn document(
         &self,
-        asker: Asker<'_>,
+        asker: RepositoryRequest<'_>,
         repository: &str,
         digest: &Digest,
     ) -> Result<Bytes, RegistryError> {
         let name = format!("{}/{repository}@{digest}", asker.reference.domain());
         let reference = Reference::parse(&name).expect("both parts are of references");
-        let asker = Asker {
+        let asker = RepositoryRequest {
             reference: &reference,
             ..asker
         };
@@ -184,7 +187,7 @@ impl Registry {
     /// Asks one endpoint after another until one answers.
     async fn ask<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
-        asker: Asker<'_>,
+        asker: RepositoryRequest<'_>,
         question: impl Fn(Session) -> F,
     ) -> Result<T, RegistryError> {
         self.ask_from(0, asker, question).await
@@ -193,15 +196,15 @@ impl Registry {
     async fn ask_from<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         first_mirror: usize,
-        asker: Asker<'_>,
+        asker: RepositoryRequest<'_>,
         question: impl Fn(Session) -> F,
     ) -> Result<T, RegistryError> {
-        let Asker {
+        let RepositoryRequest {
             reference,
             auth,
             progress,
         } = asker;
-        let purpose = Purpose {
+        let purpose = AccessScope {
             repository: reference.path().to_owned(),
             familiar: reference.familiar_name(),
             pushes: false,
@@ -291,7 +294,7 @@ impl Manifests {
         let reference = Reference::parse(reference)
             .map_err(ResolveError::Reference)?
             .with_default_tag();
-        let asker = Asker {
+        let asker = RepositoryRequest {
             reference: &reference,
             auth: self.auth.clone(),
             progress: ProgressSink::none(),
@@ -322,7 +325,7 @@ impl ImageStore {
                 return Ok(vec!["latest".to_owned()]);
             }
             let registry = &self.inner.registry;
-            let asker = Asker {
+            let asker = RepositoryRequest {
                 reference: &reference,
                 auth,
                 progress: ProgressSink::none(),
@@ -364,7 +367,7 @@ impl ImageStore {
             if hello::serves(&reference) {
                 return Ok(hello::resolve(self, &reference).await?);
             }
-            let asker = Asker {
+            let asker = RepositoryRequest {
                 reference: &reference,
                 auth,
                 progress: ProgressSink::none(),

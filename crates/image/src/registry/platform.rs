@@ -1,4 +1,4 @@
-//! What images run on, in the words of Go and containerd (`containerd/platforms`).
+//! Parses and matches platforms by the rules of `containerd/platforms`.
 
 use std::{fmt, str::FromStr};
 

@@ -4,7 +4,7 @@ use http::HeaderMap;
 use serde::Deserialize;
 
 use super::{
-    Endpoint, Exchange, Purpose, Registry, RegistryError, ResolveError, exchange::read_body,
+    AccessScope, Endpoint, Exchange, Registry, RegistryError, ResolveError, exchange::read_body,
     manifest::MANIFEST_MAX,
 };
 use crate::{
@@ -77,7 +77,7 @@ impl Registry {
         url.query_pairs_mut()
             .append_pair("q", term)
             .append_pair("n", &limit.to_string());
-        let purpose = Purpose {
+        let purpose = AccessScope {
             repository: String::new(),
             familiar: term.to_owned(),
             pushes: false,

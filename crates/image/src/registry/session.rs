@@ -10,13 +10,13 @@ use super::{
     RegistryError,
     exchange::{Exchange, read_body, shown},
     manifest::{DOCKER_LIST, DOCKER_MANIFEST, MANIFEST_MAX, Manifest, OCI_INDEX, OCI_MANIFEST},
-    patience::{ATTEMPTS, back_off},
+    retry::{ATTEMPTS, back_off},
 };
 use crate::{
     catalog::Descriptor,
     digest::{Digest, HashingWriter},
+    disk_space::SpaceGuard,
     reference::Reference,
-    space::SpaceGuard,
     unpack::UnpackLimits,
 };
 

@@ -19,7 +19,7 @@ use tokio_util::io::ReaderStream;
 use super::{
     RegistryError, Session,
     exchange::shown,
-    patience::{ATTEMPTS, back_off},
+    retry::{ATTEMPTS, back_off},
     session::CONTENT_DIGEST,
 };
 use crate::{catalog::Descriptor, digest::Digest};
@@ -30,14 +30,14 @@ const STALL: Duration = Duration::from_mins(1);
 /// A registry that has everything may take this long to say so: it hashes and copies what it got.
 const STORING: Duration = Duration::from_mins(15);
 
-/// Where an upload goes on.
-pub(crate) struct Place(Url);
+/// The URL at which an upload continues.
+pub(crate) struct UploadLocation(Url);
 
-/// What a registry says of a blob that it is offered.
-pub(crate) enum Offer {
+/// The registry's response to starting an upload.
+pub(crate) enum MountResult {
     /// It has taken it over from another of its repositories.
     Mounted,
-    Wanted(Place),
+    Wanted(UploadLocation),
 }
 
 impl Session {
@@ -66,7 +66,7 @@ impl Session {
         &self,
         digest: &Digest,
         from: Option<&str>,
-    ) -> Result<Offer, RegistryError> {
+    ) -> Result<MountResult, RegistryError> {
         let mut url = self.exchange.url("blobs/uploads/");
         if let Some(from) = from {
             url.query_pairs_mut()
@@ -78,8 +78,8 @@ impl Session {
             .send(Method::POST, &url, &HeaderMap::new(), Bytes::new())
             .await?;
         match response.status() {
-            StatusCode::CREATED if from.is_some() => Ok(Offer::Mounted),
-            status if status.is_success() => self.place(&response).map(Offer::Wanted),
+            StatusCode::CREATED if from.is_some() => Ok(MountResult::Mounted),
+            status if status.is_success() => self.place(&response).map(MountResult::Wanted),
             _ => Err(self.upload_refusal(response).await),
         }
     }
@@ -89,7 +89,7 @@ impl Session {
         &self,
         blob: &Descriptor,
         open: &(dyn Fn() -> io::Result<File> + Sync),
-        place: Place,
+        place: UploadLocation,
         progress: &Arc<dyn Fn(u64) + Send + Sync>,
     ) -> Result<(), RegistryError> {
         let mut place = place;
@@ -158,7 +158,7 @@ impl Session {
         &self,
         blob: &Descriptor,
         open: &(dyn Fn() -> io::Result<File> + Sync),
-        Place(place): &Place,
+        UploadLocation(place): &UploadLocation,
         offset: u64,
         progress: &Arc<dyn Fn(u64) + Send + Sync>,
     ) -> Result<Response, RegistryError> {
@@ -202,25 +202,25 @@ impl Session {
     async fn resume(
         &self,
         blob: &Descriptor,
-        Place(place): Place,
-    ) -> Result<(Place, u64), RegistryError> {
+        UploadLocation(place): UploadLocation,
+    ) -> Result<(UploadLocation, u64), RegistryError> {
         let answer = self.exchange.get(&place, &HeaderMap::new()).await;
         if let Ok(response) = answer
             && response.status() == StatusCode::NO_CONTENT
             && let Some(next) = received(&response).filter(|next| *next < blob.size)
         {
-            let place = self.place(&response).unwrap_or(Place(place));
+            let place = self.place(&response).unwrap_or(UploadLocation(place));
             return Ok((place, next));
         }
         match self.offer(&blob.digest, None).await? {
-            Offer::Wanted(place) => Ok((place, 0)),
-            Offer::Mounted => unreachable!("nothing was named to mount from"),
+            MountResult::Wanted(place) => Ok((place, 0)),
+            MountResult::Mounted => unreachable!("nothing was named to mount from"),
         }
     }
 
     /// Where an answer says that the upload goes on. Registries behind a proxy often do not know that they are reached
     /// by https.
-    fn place(&self, response: &Response) -> Result<Place, RegistryError> {
+    fn place(&self, response: &Response) -> Result<UploadLocation, RegistryError> {
         let base = &self.exchange.endpoint.base;
         let location = response.headers().get(header::LOCATION);
         let place = location.and_then(|value| response.url().join(value.to_str().ok()?).ok());
@@ -235,7 +235,7 @@ impl Session {
                 .set_scheme("https")
                 .expect("both schemes are of the web");
         }
-        Ok(Place(place))
+        Ok(UploadLocation(place))
     }
 
     async fn upload_refusal(&self, response: Response) -> RegistryError {

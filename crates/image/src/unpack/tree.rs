@@ -1,4 +1,4 @@
-//! Deletes directory trees that others made, however deep.
+//! Deletes untrusted directory trees of any depth.
 
 use std::{
     ffi::CStr,

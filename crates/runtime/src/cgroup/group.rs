@@ -1,4 +1,4 @@
-//! The groups of one container: its processes, what the kernel says of them, and how they are removed.
+//! The cgroups of one container: its processes, its state, and their removal.
 
 use std::collections::BTreeSet;
 use std::fs;

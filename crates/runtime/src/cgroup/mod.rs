@@ -7,9 +7,9 @@
 //!   is cloned into its v2 group and writes `0` into the `tasks` file of each v1 group itself (0.2 ms).
 //! - Directories are found from the id alone, so whatever a dead supervisor left can be removed.
 
+mod custom_path;
 mod device;
 mod group;
-mod place;
 mod statistics;
 mod support;
 mod write;

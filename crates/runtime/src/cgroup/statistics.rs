@@ -1,4 +1,4 @@
-//! What a container has used, from the files of both cgroup versions.
+//! Reads a container's resource usage from cgroup v1 and v2.
 
 use std::collections::BTreeMap;
 use std::fs;

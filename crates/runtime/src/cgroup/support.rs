@@ -1,5 +1,4 @@
-//! Which limits the kernel can keep, whatever made it so: its configuration, its command line, or what else uses
-//! the controllers.
+//! Detects which resource limits the kernel supports.
 
 use std::{
     collections::HashMap,

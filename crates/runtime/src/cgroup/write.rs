@@ -1,4 +1,4 @@
-//! Limits into the files of both cgroup versions.
+//! Writes resource limits to cgroup v1 and v2.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! The first process of a container whose root is a directory of its caller's: what runs between clone3(2) and the exec.
+//! Sets up the first process of an OCI bundle's container, between clone3(2) and exec.
 //!
 //! As in the engine's containers the process is a copy of the runtime, already in its namespaces and v2 cgroup. It speaks with
 //! its maker over a socket until it is made, and with whoever starts it through two FIFOs:
@@ -23,9 +23,9 @@ use rustix::mount::OpenTreeFlags;
 
 use super::sources::{self, Source};
 use super::{
-    ChildFailure, Doing, READY, confine, enter_cwd, exec, join_v1, names, open_fifo, sysctl,
+    ChildFailure, Context, READY, confine, enter_cwd, exec, join_v1, names, open_fifo, sysctl,
 };
-use super::{devices, fail, places, rootfs, terminal, user};
+use super::{devices, fail, in_root, rootfs, terminal, user};
 use crate::cgroup::Cgroup;
 use crate::oci::hooks::{self, HookState};
 use crate::plan::{BundlePlan, BundleProcess, ProcessPlan};
@@ -35,8 +35,8 @@ use crate::sys::process;
 /// The byte that asks the maker to run its hooks.
 pub(crate) const HOOKS: u8 = b'H';
 
-/// What the process needs beside its plan.
-pub(crate) struct Making<'a> {
+/// The inputs of the first process of a bundle's container.
+pub(crate) struct BundleSetup<'a> {
     pub(crate) plan: &'a BundlePlan,
     /// The container's groups, of which some are made, and some may be never.
     pub(crate) cgroup: Cgroup,
@@ -55,7 +55,7 @@ pub(crate) struct Making<'a> {
 }
 
 /// Becomes the container. Never returns; a failure goes to the maker, and once the container is made to the report FIFO.
-pub(crate) fn run(making: Making<'_>) -> ! {
+pub(crate) fn run(making: BundleSetup<'_>) -> ! {
     process::reset_signals();
     let mut maker = fs::File::from(making.maker);
     let keep: Vec<BorrowedFd<'_>> = [
@@ -68,10 +68,10 @@ pub(crate) fn run(making: Making<'_>) -> ! {
     let closed = process::close_from_all_but(3 + making.kept, &keep);
     let plan = making.plan;
     let prepared = closed
-        .doing(|| "close inherited file descriptors".to_owned())
+        .context(|| "close inherited file descriptors".to_owned())
         .and_then(|()| {
             let [start, report] = [making.start, making.report]
-                .map(|path| open_fifo(path).doing(|| format!("open {}", path.display())));
+                .map(|path| open_fifo(path).context(|| format!("open {}", path.display())));
             let pipes = (start?, report?);
             let console = making.console.as_ref().map(AsFd::as_fd);
             // The maker has made our users and groups by then.
@@ -113,12 +113,12 @@ fn build(
     state: &HookState<'_>,
     no_pivot: bool,
     maker: &mut fs::File,
-) -> Result<rootfs::Unprotected, ChildFailure> {
+) -> Result<rootfs::DeferredReadOnly, ChildFailure> {
     let container = &plan.container;
-    rustix::process::setsid().doing(|| "create a session".to_owned())?;
+    rustix::process::setsid().context(|| "create a session".to_owned())?;
     join_v1(cgroup)?;
     if container.namespaces.cgroup {
-        unshare(CloneFlags::CLONE_NEWCGROUP).doing(|| "create a cgroup namespace".to_owned())?;
+        unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "create a cgroup namespace".to_owned())?;
     }
     let sources = sources::sources(&container.mounts)?;
     // No device can be made in a user namespace: those of the host are shown.
@@ -130,10 +130,10 @@ fn build(
     rootfs::make_private()?;
     mount_root(&plan.root)?;
     if plan.mappings.is_some() {
-        process::set_ids(0, 0, &[]).doing(|| "become root of the user namespace".to_owned())?;
+        process::set_ids(0, 0, &[]).context(|| "become root of the user namespace".to_owned())?;
     }
     names(container)?;
-    let root = places::open_directory(Path::new(".")).doing(|| "open the root".to_owned())?;
+    let root = in_root::open_directory(Path::new(".")).context(|| "open the root".to_owned())?;
     let unprotected =
         rootfs::mount_all(root.as_fd(), &container.mounts, &sources, &groups, &|_| {
             false
@@ -155,9 +155,9 @@ fn build(
     let of_container = plan.hooks.create_container().as_deref();
     run_hooks("createContainer", of_container, state)?;
     if no_pivot {
-        rmount::mount_move(".", "/").doing(|| "move the root".to_owned())?;
-        rustix::process::chroot(".").doing(|| "change the root".to_owned())?;
-        rustix::process::chdir("/").doing(|| "enter the new root".to_owned())?;
+        rmount::mount_move(".", "/").context(|| "move the root".to_owned())?;
+        rustix::process::chroot(".").context(|| "change the root".to_owned())?;
+        rustix::process::chdir("/").context(|| "enter the new root".to_owned())?;
     } else {
         rootfs::pivot(Path::new("."))?;
     }
@@ -170,15 +170,15 @@ fn mount_root(path: &Path) -> Result<(), ChildFailure> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
         | OpenTreeFlags::AT_RECURSIVE;
-    let place = places::open_directory(path).doing(what)?;
-    let tree = rmount::open_tree(CWD, path, flags).doing(what)?;
+    let place = in_root::open_directory(path).context(what)?;
+    let tree = rmount::open_tree(CWD, path, flags).context(what)?;
     let private = MountAttributes {
         propagation: libc::MS_PRIVATE,
         ..MountAttributes::default()
     };
-    crate::sys::mount::set_attributes(tree.as_fd(), private, true).doing(what)?;
-    places::attach_to(tree.as_fd(), place.as_fd()).doing(what)?;
-    rustix::process::fchdir(tree).doing(what)
+    crate::sys::mount::set_attributes(tree.as_fd(), private, true).context(what)?;
+    in_root::attach_to(tree.as_fd(), place.as_fd()).context(what)?;
+    rustix::process::fchdir(tree).context(what)
 }
 
 fn show_devices(
@@ -217,7 +217,7 @@ fn settle(
     // The caller attaches networks before this point.
     sysctl::write(&container.sysctls, None)?.map_or(Ok(()), sysctl::Deferred::write)?;
     if container.namespaces.owns(libc::CLONE_NEWNET) {
-        process::loopback_up().doing(|| "bring up the loopback interface".to_owned())?;
+        process::loopback_up().context(|| "bring up the loopback interface".to_owned())?;
     }
     let cwd = &plan.process.plan.cwd;
     let made = fs::create_dir_all(cwd);
@@ -231,17 +231,17 @@ fn settle(
         let flags = rmount::MountPropagationFlags::from_bits_retain(
             u32::try_from(flags).expect("mount flags fit 32 bits"),
         );
-        rmount::mount_change("/", flags).doing(|| "set the root's propagation".to_owned())?;
+        rmount::mount_change("/", flags).context(|| "set the root's propagation".to_owned())?;
     }
     if container.readonly_root {
         rootfs::protect_root()?;
     }
     if !Path::new(cwd).is_dir() {
-        made.doing(|| format!("create working directory {cwd:?}"))?;
+        made.context(|| format!("create working directory {cwd:?}"))?;
     }
     if own_keyring {
         process::new_session_keyring(&format!("_ses.{}", container.id))
-            .doing(|| "create a session keyring".to_owned())?;
+            .context(|| "create a session keyring".to_owned())?;
     }
     // The program may be given by a path from there.
     enter_cwd(cwd)?;
@@ -252,7 +252,7 @@ fn settle(
 pub(super) fn give_terminal(user: &user::User) -> Result<(), ChildFailure> {
     let owner = Some(rustix::fs::Uid::from_raw(user.uid));
     rustix::fs::fchown(rustix::stdio::stdin(), owner, None)
-        .doing(|| "send the terminal's file descriptor".to_owned())
+        .context(|| "send the terminal's file descriptor".to_owned())
 }
 
 /// Waits for the start and becomes the program.
@@ -266,7 +266,7 @@ fn begin(
 ) -> Result<Infallible, ChildFailure> {
     start
         .read_exact(&mut [0])
-        .doing(|| "wait for the start signal".to_owned())?;
+        .context(|| "wait for the start signal".to_owned())?;
     let hooks = plan.hooks.start_container().as_deref();
     let state = HookState {
         status: "created",

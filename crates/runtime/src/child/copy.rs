@@ -1,4 +1,4 @@
-//! Copies what an image has in a directory, with everything that a file system says of it.
+//! Copies a directory tree of an image, with all file metadata.
 //!
 //! Devices stay behind: a volume is a directory of the host, whose users could open them there.
 
@@ -23,7 +23,7 @@ const OVERLAYS: [&[u8]; 2] = [b"trusted.overlay.", b"user.overlay."];
 /// Of an attribute, and of the names of all of a file.
 const LONGEST: usize = 1 << 16;
 
-struct Copy<'a> {
+struct TreeCopy<'a> {
     root: BorrowedFd<'a>,
     /// Of files with several names, by device and number: where the first one went.
     linked: HashMap<(u64, u64), PathBuf>,
@@ -32,7 +32,7 @@ struct Copy<'a> {
 /// Copies the contents of the directory `from`, and its attributes, into the root of a mount.
 pub(super) fn tree(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> io::Result<()> {
     let (from, to) = (directory(from, c".")?, directory(to, c".")?);
-    let mut copy = Copy {
+    let mut copy = TreeCopy {
         root: to.as_fd(),
         linked: HashMap::new(),
     };
@@ -44,7 +44,7 @@ pub(super) fn directory(parent: BorrowedFd<'_>, name: &std::ffi::CStr) -> io::Re
     Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?)
 }
 
-impl Copy<'_> {
+impl TreeCopy<'_> {
     fn directory(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path) -> io::Result<()> {
         for entry in Dir::read_from(from)? {
             let entry = entry?;

@@ -6,9 +6,9 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Gid, Mode, Uid};
 use rustix::io::Errno;
 
-use super::places::{ensure_directory, split};
+use super::in_root::{ensure_directory, split};
 use super::sources::{Source, clone_source, own_mount};
-use super::{ChildFailure, Doing};
+use super::{ChildFailure, Context};
 use crate::plan::{DeviceNode, MountPlan};
 
 /// Devices every container has (OCI runtime spec, "default devices"), as (name, major, minor).
@@ -47,7 +47,7 @@ fn unless_existing(result: rustix::io::Result<()>) -> rustix::io::Result<()> {
 }
 
 pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
-    let dev = ensure_directory(root, "/dev").doing(|| "open /dev".to_owned())?;
+    let dev = ensure_directory(root, "/dev").context(|| "open /dev".to_owned())?;
     let umask = rustix::process::umask(Mode::empty());
     for (name, major, minor) in DEFAULT_DEVICES {
         let mode = Mode::from_raw_mode(0o666);
@@ -58,7 +58,7 @@ pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> 
             mode,
             rustix::fs::makedev(major, minor),
         ))
-        .doing(|| format!("create /dev/{name}"))?;
+        .context(|| format!("create /dev/{name}"))?;
     }
     rustix::process::umask(umask);
     link_devices(root)
@@ -66,10 +66,10 @@ pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> 
 
 /// Makes the links of a `/dev`.
 pub(super) fn link_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
-    let dev = ensure_directory(root, "/dev").doing(|| "open /dev".to_owned())?;
+    let dev = ensure_directory(root, "/dev").context(|| "open /dev".to_owned())?;
     for (name, to) in DEV_LINKS {
         unless_existing(rustix::fs::symlinkat(to, &dev, name))
-            .doing(|| format!("link /dev/{name}"))?;
+            .context(|| format!("link /dev/{name}"))?;
     }
     Ok(())
 }
@@ -102,22 +102,22 @@ pub(super) fn make_device(root: BorrowedFd<'_>, device: &DeviceNode) -> Result<(
     }
     let what = || format!("create device {}", device.path);
     let (parent, name) = split(&device.path);
-    let parent = ensure_directory(root, parent).doing(what)?;
+    let parent = ensure_directory(root, parent).context(what)?;
     let kind = rustix::fs::FileType::from_raw_mode(device.mode);
     let mode = Mode::from_raw_mode(device.mode & 0o7777);
     let number = rustix::fs::makedev(device.major, device.minor);
     match rustix::fs::mknodat(&parent, name, kind, mode, number) {
         // One of the defaults, asked for again: replace it, its mode and owner may differ.
         Err(Errno::EXIST) => {
-            rustix::fs::unlinkat(&parent, name, AtFlags::empty()).doing(what)?;
-            rustix::fs::mknodat(&parent, name, kind, mode, number).doing(what)?;
+            rustix::fs::unlinkat(&parent, name, AtFlags::empty()).context(what)?;
+            rustix::fs::mknodat(&parent, name, kind, mode, number).context(what)?;
         }
-        other => other.doing(what)?,
+        other => other.context(what)?,
     }
-    rustix::fs::chmodat(&parent, name, mode, AtFlags::empty()).doing(what)?;
+    rustix::fs::chmodat(&parent, name, mode, AtFlags::empty()).context(what)?;
     let owner = (
         Some(Uid::from_raw(device.uid)),
         Some(Gid::from_raw(device.gid)),
     );
-    rustix::fs::chownat(&parent, name, owner.0, owner.1, AtFlags::SYMLINK_NOFOLLOW).doing(what)
+    rustix::fs::chownat(&parent, name, owner.0, owner.1, AtFlags::SYMLINK_NOFOLLOW).context(what)
 }

@@ -1,4 +1,4 @@
-//! One more process in a running container: what runs between clone3(2) and the exec of its program.
+//! Sets up an additional process in a running container, between clone3(2) and exec.
 //!
 //! The process is a copy of the supervisor, already in the container's pid namespace and in a v2 cgroup of its own below the
 //! container's. Whatever of the host it still holds goes before it looks at anything inside: all descriptors but its own
@@ -10,14 +10,14 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use nix::sched::{CloneFlags, setns};
 
-use super::{ChildFailure, Doing, confine, exec, join_v1, set_rlimit, terminal, user};
+use super::{ChildFailure, Context, confine, exec, join_v1, set_rlimit, terminal, user};
 use crate::TerminalSize;
 use crate::cgroup::Cgroup;
 use crate::plan::{Confinement, ProcessPlan};
 use crate::sys::process;
 
-/// Where a process is to go, and what it has.
-pub(crate) struct Entry<'a> {
+/// The inputs of an additional process in a container.
+pub(crate) struct ExecSetup<'a> {
     pub(crate) confinement: &'a Confinement,
     pub(crate) process: &'a ProcessPlan,
     /// The container's first process.
@@ -39,7 +39,7 @@ pub(crate) enum Streams {
 }
 
 /// Becomes the program. Never returns; a failure is written to the report.
-pub(crate) fn enter(entry: Entry<'_>) -> ! {
+pub(crate) fn enter(entry: ExecSetup<'_>) -> ! {
     let (report, streams) = (entry.report, entry.streams);
     // Nothing of the supervisor's may be seen from inside, neither through a descriptor nor through /proc.
     let hidden = process::set_not_dumpable().and_then(|()| {
@@ -67,7 +67,7 @@ pub(crate) fn enter(entry: Entry<'_>) -> ! {
         terminal @ Streams::Terminal(_) => terminal,
     };
     let mut report = fs::File::from(report);
-    let entered = hidden.doing(|| "make the supervisor non-dumpable".to_owned());
+    let entered = hidden.context(|| "make the supervisor non-dumpable".to_owned());
     let Err(failure) = entered.and_then(|()| {
         go_in(
             entry.confinement,
@@ -97,7 +97,7 @@ fn go_in(
     streams: &Streams,
     report: BorrowedFd<'_>,
 ) -> Result<user::User, ChildFailure> {
-    rustix::process::setsid().doing(|| "create a session".to_owned())?;
+    rustix::process::setsid().context(|| "create a session".to_owned())?;
     // All of this is done through the host's files, which are out of sight afterwards.
     join_v1(cgroup)?;
     let score = plan.oom_score_adj.unwrap_or(0);
@@ -108,8 +108,8 @@ fn go_in(
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWCGROUP;
     // The root of its mount namespace becomes our root and working directory.
-    setns(container, namespaces).doing(|| "join the container's namespaces".to_owned())?;
-    process::close_all_but(&[report]).doing(|| "close the container's pidfd".to_owned())?;
+    setns(container, namespaces).context(|| "join the container's namespaces".to_owned())?;
+    process::close_all_but(&[report]).context(|| "close the container's pidfd".to_owned())?;
     let user = user::resolve(plan)?;
     for limit in [&confinement.descriptors].into_iter().chain(&plan.rlimits) {
         set_rlimit(limit.resource, limit.soft, limit.hard)?;
@@ -117,13 +117,13 @@ fn go_in(
     if let Streams::Terminal(size) = streams {
         terminal::make_for_session(*size, report)?;
     }
-    hand_over(&user).doing(|| "change the owner of the standard streams".to_owned())?;
+    hand_over(&user).context(|| "change the owner of the standard streams".to_owned())?;
     let mut go = [0];
     if !matches!(rustix::io::read(report, &mut go), Ok(1)) {
         // The supervisor has gone, and nobody knows this process.
         process::exit_now(255);
     }
-    process::new_session_keyring("_ses.exec").doing(|| "create a session keyring".to_owned())?;
+    process::new_session_keyring("_ses.exec").context(|| "create a session keyring".to_owned())?;
     confine(plan, confinement.seccomp.as_ref(), &user, 0)?;
     Ok(user)
 }

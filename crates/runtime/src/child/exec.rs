@@ -1,4 +1,4 @@
-//! The last steps: finding the program and becoming it.
+//! Finds the container's command and executes it.
 
 use std::convert::Infallible;
 use std::ffi::CString;

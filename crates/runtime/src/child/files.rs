@@ -1,4 +1,4 @@
-//! The files a container is given: on a tmpfs of its mount namespace, each mounted read-only where it is wanted.
+//! Writes secrets and configs to a tmpfs in the container's mount namespace, and mounts each one read-only.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -9,7 +9,7 @@ use rustix::fs::{CWD, Gid, Mode, OFlags, Uid};
 use rustix::mount as rmount;
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags};
 
-use super::{ChildFailure, Doing};
+use super::{ChildFailure, Context};
 use crate::plan::ContainerFile;
 use crate::sys::mount::{self as attribute, MountAttributes, set_attributes};
 
@@ -22,24 +22,24 @@ pub(super) fn make(files: &[ContainerFile], place: &Path) -> Result<Vec<OwnedFd>
         return Ok(Vec::new());
     }
     let what = || "create a tmpfs for files".to_owned();
-    let tmpfs = make_tmpfs().doing(what)?;
+    let tmpfs = make_tmpfs().context(what)?;
     for (number, file) in files.iter().enumerate() {
         write(tmpfs.as_fd(), &number.to_string(), file)
-            .doing(|| format!("write the file {}", file.target))?;
+            .context(|| format!("write the file {}", file.target))?;
     }
-    std::fs::create_dir(place).doing(what)?;
+    std::fs::create_dir(place).context(what)?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-    rmount::move_mount(tmpfs.as_fd(), "", CWD, place, flags).doing(what)?;
+    rmount::move_mount(tmpfs.as_fd(), "", CWD, place, flags).context(what)?;
     let clone = |(number, file): (usize, &ContainerFile)| {
         let what = || format!("mount the file {}", file.target);
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        let tree = rmount::open_tree(&tmpfs, number.to_string(), flags).doing(what)?;
+        let tree = rmount::open_tree(&tmpfs, number.to_string(), flags).context(what)?;
         let attributes = MountAttributes {
             set: attribute::RDONLY,
             propagation: libc::MS_PRIVATE,
             ..MountAttributes::default()
         };
-        set_attributes(tree.as_fd(), attributes, false).doing(what)?;
+        set_attributes(tree.as_fd(), attributes, false).context(what)?;
         Ok(tree)
     };
     files.iter().enumerate().map(clone).collect()

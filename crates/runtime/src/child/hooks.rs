@@ -1,4 +1,4 @@
-//! Runs the hooks of a container's making: its mounts are made, and the host's files are still in sight.
+//! Runs the creation hooks, after the container's mounts exist and before the host's root is detached.
 
 use std::fs;
 use std::io::{self, Read, Seek, Write};
@@ -11,7 +11,7 @@ use rustix::fs::MemfdFlags;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use serde_json::json;
 
-use super::{ChildFailure, Doing, describe};
+use super::{ChildFailure, Context, describe};
 use crate::plan::{HookPlan, Plan};
 
 /// The version of the OCI spec whose words the hooks are told in.
@@ -31,9 +31,9 @@ pub(super) fn run(plan: &Plan, root: &Path) -> Result<(), ChildFailure> {
         "process": {"args": plan.process.args, "env": plan.process.env, "cwd": plan.process.cwd},
     });
     let path = bundle.join("config.json");
-    fs::write(&path, config.to_string()).doing(|| format!("write {}", path.display()))?;
+    fs::write(&path, config.to_string()).context(|| format!("write {}", path.display()))?;
     // As the host numbers it: its /proc is still there.
-    let pid = fs::read_link("/proc/self").doing(|| "read /proc/self".to_owned())?;
+    let pid = fs::read_link("/proc/self").context(|| "read /proc/self".to_owned())?;
     let pid: Option<u32> = pid.to_str().and_then(|pid| pid.parse().ok());
     let state = json!({
         "ociVersion": VERSION,

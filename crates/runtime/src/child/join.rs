@@ -1,4 +1,4 @@
-//! Another process in a container of a bundle: what runs between clone3(2) and the exec of its program.
+//! Sets up an additional process in an OCI bundle's container, between clone3(2) and exec.
 //!
 //! The process is a copy of the runtime, already in the container's pid namespace and v2 cgroup, and not dumpable since before
 //! it was cloned: the container's processes, who see it from the first moment, reach nothing of the host through it.
@@ -11,14 +11,14 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use nix::sched::{CloneFlags, setns};
 
 use super::bundle::{become_program, give_terminal};
-use super::{ChildFailure, Doing, READY, enter_cwd, exec, fail, join_v1, terminal, user};
+use super::{ChildFailure, Context, READY, enter_cwd, exec, fail, join_v1, terminal, user};
 use crate::SeccompFilter;
 use crate::cgroup::Cgroup;
 use crate::plan::BundleProcess;
 use crate::sys::process;
 
-/// Where a process is to go, and what it has.
-pub(crate) struct Joining<'a> {
+/// The inputs of an additional process in a bundle's container.
+pub(crate) struct BundleExecSetup<'a> {
     pub(crate) process: &'a BundleProcess,
     pub(crate) seccomp: Option<&'a SeccompFilter>,
     /// The container's first process.
@@ -34,7 +34,7 @@ pub(crate) struct Joining<'a> {
 }
 
 /// Becomes the program. Never returns; a failure goes to the maker.
-pub(crate) fn join(joining: Joining<'_>) -> ! {
+pub(crate) fn join(joining: BundleExecSetup<'_>) -> ! {
     process::reset_signals();
     let mut maker = fs::File::from(joining.maker);
     let console = joining.console.as_ref().map(AsFd::as_fd);
@@ -45,7 +45,7 @@ pub(crate) fn join(joining: Joining<'_>) -> ! {
     ];
     let keep: Vec<BorrowedFd<'_>> = keep.into_iter().flatten().collect();
     let closed = process::close_from_all_but(3 + joining.kept, &keep)
-        .doing(|| "close inherited file descriptors".to_owned());
+        .context(|| "close inherited file descriptors".to_owned());
     let entered = closed.and_then(|()| {
         go_in(
             joining.process,
@@ -84,7 +84,7 @@ fn go_in(
     cgroup: &Cgroup,
     console: Option<BorrowedFd<'_>>,
 ) -> Result<user::User, ChildFailure> {
-    rustix::process::setsid().doing(|| "create a session".to_owned())?;
+    rustix::process::setsid().context(|| "create a session".to_owned())?;
     join_v1(cgroup)?;
     let mut namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWNET
@@ -94,16 +94,16 @@ fn go_in(
     // A process cannot join the user namespace that it is in.
     namespaces.set(CloneFlags::CLONE_NEWUSER, other_users);
     // The root of its mount namespace becomes our root and working directory.
-    setns(container, namespaces).doing(|| "join the container's namespaces".to_owned())?;
+    setns(container, namespaces).context(|| "join the container's namespaces".to_owned())?;
     if other_users {
-        process::set_ids(0, 0, &[]).doing(|| "become root of the user namespace".to_owned())?;
+        process::set_ids(0, 0, &[]).context(|| "become root of the user namespace".to_owned())?;
     }
     let user = user::of_numbers(&process.plan);
     if let Some(console) = console {
         terminal::make_for_caller(console, process.plan.terminal_size, false)?;
         give_terminal(&user)?;
     }
-    process::new_session_keyring("_ses.exec").doing(|| "create a session keyring".to_owned())?;
+    process::new_session_keyring("_ses.exec").context(|| "create a session keyring".to_owned())?;
     enter_cwd(&process.plan.cwd)?;
     exec::find(&process.plan.args[0], &process.plan.env)?;
     Ok(user)

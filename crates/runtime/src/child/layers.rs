@@ -1,4 +1,4 @@
-//! Files of another image that a container has mounted. They are read-only: the layers belong to every container of that image.
+//! Mounts another image in a container. The mount is read-only, because layers are shared.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -9,9 +9,9 @@ use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags,
 };
 
-use super::rootfs::View;
+use super::rootfs::RootDirectories;
 use super::sources::{self, Source};
-use super::{ChildFailure, Doing, places};
+use super::{ChildFailure, Context, in_root};
 use crate::plan::MountPlan;
 
 /// The kernel takes no longer text for one option.
@@ -22,14 +22,14 @@ const LONGEST_OPTION: usize = 255;
 pub(super) fn source(
     lower: &[String],
     path: &str,
-    view: &View,
+    view: &RootDirectories,
     mount: &MountPlan,
 ) -> Result<Source, ChildFailure> {
     let what = || format!("mount an image on {}", mount.target);
     let tree = match lower {
         // The kernel makes no overlay of one directory.
         [only] => {
-            let layer = places::open_directory(&view.layers.join(only)).doing(what)?;
+            let layer = in_root::open_directory(&view.layers.join(only)).context(what)?;
             cloned(&layer, path)
         }
         _ => overlay(lower, view).and_then(|image| {
@@ -41,7 +41,7 @@ pub(super) fn source(
             tree
         }),
     };
-    let tree = tree.doing(|| match path {
+    let tree = tree.context(|| match path {
         "" => what(),
         path => format!("find {path} in the image for {}", mount.target),
     })?;
@@ -50,14 +50,14 @@ pub(super) fn source(
 
 fn cloned(image: &OwnedFd, path: &str) -> io::Result<OwnedFd> {
     let path = if path.is_empty() { "." } else { path };
-    let found = places::open_in_root(image.as_fd(), path)?;
+    let found = in_root::open_in_root(image.as_fd(), path)?;
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
         | OpenTreeFlags::AT_EMPTY_PATH;
     Ok(rmount::open_tree(&found, "", flags)?)
 }
 
-fn overlay(lower: &[String], view: &View) -> io::Result<OwnedFd> {
+fn overlay(lower: &[String], view: &RootDirectories) -> io::Result<OwnedFd> {
     // Layers are named from there.
     rustix::process::chdir(&view.layers)?;
     let context = rmount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;

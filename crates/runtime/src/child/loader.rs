@@ -1,4 +1,4 @@
-//! Why the kernel does not start a program that is there. Its errors mislead: "no such file" is about the interpreter.
+//! Explains why an existing file cannot be executed. The kernel's errors mislead: ENOENT can refer to the interpreter.
 
 use std::{fs::File, io::Read as _};
 

@@ -1,4 +1,4 @@
-//! The container's side of its own making: what runs between clone3(2) and the exec of the user's program.
+//! Sets up a container from inside its process, between clone3(2) and the exec of its command.
 //!
 //! The process is a copy of the single-threaded supervisor, already in its namespaces and v2 cgroup. It builds its world in
 //! the order below, says "ready" through the report FIFO, gives up its powers, waits for one byte from the start FIFO and
@@ -17,20 +17,20 @@ mod copy;
 mod devices;
 mod enter;
 mod exec;
+mod external_runtime;
 mod files;
 mod hooks;
+mod in_root;
 mod init;
 mod join;
 mod layers;
 mod loader;
-mod other;
 mod overlay;
-mod places;
 mod populate;
 mod procfs;
 mod rootfs;
+mod sandbox;
 mod sources;
-mod stage;
 mod sysctl;
 mod target;
 mod terminal;
@@ -51,19 +51,19 @@ use crate::plan::{Input, Namespaces, Plan, ProcessPlan, Rlimit};
 use crate::seccomp::SeccompFilter;
 use crate::sys::{memory, process};
 
-pub(crate) use bundle::{Making as BundleMaking, run as become_bundle};
-pub(crate) use enter::{Entry, Streams, enter};
-pub(crate) use join::{Joining, join};
-pub(crate) use other::{Keeping, keep};
+pub(crate) use bundle::{BundleSetup, run as become_bundle};
+pub(crate) use enter::{ExecSetup, Streams, enter};
+pub(crate) use external_runtime::{KeeperSetup, keep};
+pub use in_root::open_subpath;
+pub(crate) use join::{BundleExecSetup, join};
 pub(crate) use overlay::mount_detached;
-pub use places::open_subpath;
 pub use populate::{needs_population, recover_population};
 pub(crate) use rootfs::{ETC, make_base};
+pub(crate) use sandbox::{SandboxSetup, WARM, wait};
 pub(crate) use sources::copy_up;
-pub(crate) use stage::{WARM, Waiting, wait};
 
-use rootfs::View;
-use stage::Stage;
+use rootfs::RootDirectories;
+use sandbox::Stage;
 
 /// The byte that says a container is ready to be started.
 pub(crate) const READY: u8 = b'R';
@@ -97,13 +97,13 @@ impl ChildFailure {
     }
 }
 
-/// Adds what was being done to an I/O error.
-trait Doing<T> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, ChildFailure>;
+/// Adds the failed action to an I/O error.
+trait Context<T> {
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, ChildFailure>;
 }
 
-impl<T, E: Into<io::Error>> Doing<T> for Result<T, E> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, ChildFailure> {
+impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, ChildFailure> {
         self.map_err(|error| ChildFailure::of_io(&format!("failed to {}", what()), &error.into()))
     }
 }
@@ -179,7 +179,7 @@ fn build(
         ..Pipes::open(paths)?
     };
     settle(&plan.namespaces, cgroup)?;
-    let view = View::of_host(&plan.rootfs, paths);
+    let view = RootDirectories::of_host(&plan.rootfs, paths);
     complete(plan, &view, cgroup, descriptors, None, &pipes, report)
 }
 
@@ -207,16 +207,16 @@ struct Pipes {
 
 impl Pipes {
     fn open(paths: &ContainerPaths) -> Result<Self, ChildFailure> {
-        let start = open_fifo(&paths.start_fifo()).doing(|| "open the start FIFO".to_owned())?;
-        let null = fs::File::open("/dev/null").doing(|| "open /dev/null".to_owned())?;
+        let start = open_fifo(&paths.start_fifo()).context(|| "open the start FIFO".to_owned())?;
+        let null = fs::File::open("/dev/null").context(|| "open /dev/null".to_owned())?;
         let output = [
-            open_fifo(&paths.fifo(Stream::Stdout)).doing(|| "open the stdout FIFO".to_owned())?,
-            open_fifo(&paths.fifo(Stream::Stderr)).doing(|| "open the stderr FIFO".to_owned())?,
+            open_fifo(&paths.fifo(Stream::Stdout)).context(|| "open the stdout FIFO".to_owned())?,
+            open_fifo(&paths.fifo(Stream::Stderr)).context(|| "open the stderr FIFO".to_owned())?,
         ];
         // For reading only second: that waits for a writer.
         let input = [
-            open_fifo(&paths.input()).doing(|| "open the stdin FIFO".to_owned())?,
-            fs::File::open(paths.input()).doing(|| "open the stdin FIFO".to_owned())?,
+            open_fifo(&paths.input()).context(|| "open the stdin FIFO".to_owned())?,
+            fs::File::open(paths.input()).context(|| "open the stdin FIFO".to_owned())?,
         ];
         Ok(Self {
             start,
@@ -230,17 +230,19 @@ impl Pipes {
 
 /// Takes its place in session, groups and namespaces.
 fn settle(namespaces: &Namespaces, cgroup: &Cgroup) -> Result<(), ChildFailure> {
-    rustix::process::setsid().doing(|| "create a session".to_owned())?;
+    rustix::process::setsid().context(|| "create a session".to_owned())?;
     join_v1(cgroup)?;
     if namespaces.cgroup {
-        unshare(CloneFlags::CLONE_NEWCGROUP).doing(|| "create a cgroup namespace".to_owned())?;
+        unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "create a cgroup namespace".to_owned())?;
     }
     for (flag, path) in &namespaces.joined {
         let what = || format!("join the namespace {}", path.display());
-        let namespace = fs::File::open(path).doing(what)?;
+        let namespace = fs::File::open(path).context(what)?;
         // The flag has the kernel refuse a namespace of another type.
-        let flag = i32::try_from(*flag).map_err(io::Error::other).doing(what)?;
-        setns(namespace, CloneFlags::from_bits_retain(flag)).doing(what)?;
+        let flag = i32::try_from(*flag)
+            .map_err(io::Error::other)
+            .context(what)?;
+        setns(namespace, CloneFlags::from_bits_retain(flag)).context(what)?;
     }
     Ok(())
 }
@@ -248,7 +250,7 @@ fn settle(namespaces: &Namespaces, cgroup: &Cgroup) -> Result<(), ChildFailure> 
 /// Makes all that is the plan's own, and becomes its program.
 fn complete(
     plan: &Plan,
-    view: &View,
+    view: &RootDirectories,
     cgroup: &Cgroup,
     descriptors: &Rlimit,
     stage: Option<Stage>,
@@ -265,7 +267,7 @@ fn complete(
     // The rest of the stage is dropped here: nothing of the host is to be left in reach.
     let deferred = sysctl::write(&plan.sysctls, stage.map(|stage| stage.sysctls))?;
     if plan.namespaces.owns(libc::CLONE_NEWNET) && !is_staged {
-        process::loopback_up().doing(|| "bring up the loopback interface".to_owned())?;
+        process::loopback_up().context(|| "bring up the loopback interface".to_owned())?;
     }
     // Docker makes a missing working directory, as root, with the umask of the daemon.
     let made = fs::create_dir_all(&plan.process.cwd);
@@ -297,7 +299,7 @@ fn complete(
     let once = (plan.process.input == Input::Once)
         .then(io::pipe)
         .transpose();
-    let once = once.doing(|| "create the stdin pipe".to_owned())?;
+    let once = once.context(|| "create the stdin pipe".to_owned())?;
     let once = once.map(|(reader, writer)| (fs::File::from(OwnedFd::from(reader)), writer));
     let own_input = once.as_ref().map_or(&pipes.input[0], |(reader, _)| reader);
     let [out, err] = &pipes.output;
@@ -310,17 +312,17 @@ fn complete(
     for file in [own_input, out, err] {
         // So that /dev/stdout and its like can be opened again by the user the program runs as.
         rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None)
-            .doing(|| "change the owner of the FIFOs".to_owned())?;
+            .context(|| "change the owner of the FIFOs".to_owned())?;
     }
     process::new_session_keyring(&format!("_ses.{}", plan.id))
-        .doing(|| "create a session keyring".to_owned())?;
-    rustix::stdio::dup2_stdin(input).doing(|| "set stdin".to_owned())?;
-    rustix::stdio::dup2_stdout(out).doing(|| "set stdout".to_owned())?;
-    rustix::stdio::dup2_stderr(err).doing(|| "set stderr".to_owned())?;
+        .context(|| "create a session keyring".to_owned())?;
+    rustix::stdio::dup2_stdin(input).context(|| "set stdin".to_owned())?;
+    rustix::stdio::dup2_stdout(out).context(|| "set stdout".to_owned())?;
+    rustix::stdio::dup2_stderr(err).context(|| "set stderr".to_owned())?;
 
     report
         .write_all(&[READY])
-        .doing(|| "report readiness".to_owned())?;
+        .context(|| "report readiness".to_owned())?;
     // It goes with the exec, while somebody waits for the program; what is still needed comes back page by page.
     memory::forget_program();
     let filter = plan.seccomp.as_ref();
@@ -330,7 +332,7 @@ fn complete(
         .then(|| confine(&plan.process, filter, &user, 0));
     (&pipes.start)
         .read_exact(&mut [0])
-        .doing(|| "wait for the start signal".to_owned())?;
+        .context(|| "wait for the start signal".to_owned())?;
     deferred.map_or(Ok(()), sysctl::Deferred::write)?;
     confined.unwrap_or_else(|| confine(&plan.process, filter, &user, 0))?;
     exec::become_program(&plan.process, &user, report)
@@ -345,17 +347,17 @@ fn set_oom_score(score: i32) {
 fn join_v1(cgroup: &Cgroup) -> Result<(), ChildFailure> {
     for (_, group) in &cgroup.v1 {
         let tasks = group.join("tasks");
-        fs::write(&tasks, "0").doing(|| format!("join cgroup {}", tasks.display()))?;
+        fs::write(&tasks, "0").context(|| format!("join cgroup {}", tasks.display()))?;
     }
     Ok(())
 }
 
 fn names(plan: &Plan) -> Result<(), ChildFailure> {
     if let Some(name) = &plan.hostname {
-        nix::unistd::sethostname(name).doing(|| format!("set hostname {name:?}"))?;
+        nix::unistd::sethostname(name).context(|| format!("set hostname {name:?}"))?;
     }
     if let Some(name) = &plan.domainname {
-        process::set_domainname(name).doing(|| format!("set domain name {name:?}"))?;
+        process::set_domainname(name).context(|| format!("set domain name {name:?}"))?;
     }
     Ok(())
 }
@@ -367,7 +369,7 @@ fn set_rlimit(resource: u32, soft: u64, hard: u64) -> Result<(), ChildFailure> {
             .and_then(|(_, own)| process::set_rlimit(resource, soft.min(own), hard.min(own))),
         other => other,
     };
-    result.doing(|| format!("set resource limit {resource}"))
+    result.context(|| format!("set resource limit {resource}"))
 }
 
 /// Tries to enter the working directory, and returns whether that succeeded.
@@ -397,28 +399,29 @@ fn confine(
 ) -> Result<(), ChildFailure> {
     let load = || match seccomp {
         Some(filter) => process::load_seccomp(&filter.program, filter.flags)
-            .doing(|| "load the seccomp filter".to_owned()),
+            .context(|| "load the seccomp filter".to_owned()),
         None => Ok(()),
     };
     if let Some(profile) = &process.apparmor {
         // While the file is still ours, and no filter is in the way. It counts from the exec on.
         procfs::set_apparmor_profile(profile)
-            .doing(|| format!("apply the AppArmor profile {profile:?}"))?;
+            .context(|| format!("apply the AppArmor profile {profile:?}"))?;
     }
     // As in runc, the runtime tries first: the program's user may lack access to its own working directory.
     let is_in_cwd = enter_cwd(&process.cwd)?;
     // A filter need not allow it.
-    process::cloexec_from(3 + kept).doing(|| "set close-on-exec on file descriptors".to_owned())?;
+    process::cloexec_from(3 + kept)
+        .context(|| "set close-on-exec on file descriptors".to_owned())?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(process.umask));
     if !process.no_new_privileges {
         load()?;
     }
     process::drop_bounding(process.capabilities.bounding)
-        .doing(|| "drop bounding capabilities".to_owned())?;
-    process::keep_capabilities_over_setuid().doing(|| "keep capabilities".to_owned())?;
+        .context(|| "drop bounding capabilities".to_owned())?;
+    process::keep_capabilities_over_setuid().context(|| "keep capabilities".to_owned())?;
     process::set_ids(user.uid, user.gid, &user.groups)
-        .doing(|| format!("switch to user {}:{}", user.uid, user.gid))?;
-    process::set_capabilities(process.capabilities).doing(|| "set capabilities".to_owned())?;
+        .context(|| format!("switch to user {}:{}", user.uid, user.gid))?;
+    process::set_capabilities(process.capabilities).context(|| "set capabilities".to_owned())?;
     if !is_in_cwd {
         rustix::process::chdir(&process.cwd).map_err(|errno| {
             // runc's wording.
@@ -428,7 +431,7 @@ fn confine(
         check_cwd(&process.cwd)?;
     }
     if process.no_new_privileges {
-        process::set_no_new_privs().doing(|| "set no_new_privs".to_owned())?;
+        process::set_no_new_privs().context(|| "set no_new_privs".to_owned())?;
         load()?;
     }
     Ok(())

@@ -13,8 +13,8 @@ use rustix::io::Errno;
 use rustix::mount as rmount;
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags};
 
-use super::rootfs::{self, View};
-use super::{ChildFailure, Doing};
+use super::rootfs::{self, RootDirectories};
+use super::{ChildFailure, Context};
 use crate::paths::ContainerPaths;
 use crate::plan::{Layer, Rootfs};
 
@@ -23,11 +23,14 @@ const RELEASE_PATIENCE: Duration = Duration::from_mins(2);
 
 /// An overlay that was mounted before its container was known, by device and inode of its directories, the writable one last.
 /// Nothing else gets these numbers while it is mounted, even if a directory is removed.
-pub(super) struct Mounted(Vec<(u64, u64)>);
+pub(super) struct PremountedOverlay(Vec<(u64, u64)>);
 
-impl Mounted {
+impl PremountedOverlay {
     /// Mounts the layers a container is expected to have. `None`: they cannot be mounted, or not any more.
-    pub(super) fn ahead(lower: &[String], view: &View) -> Result<Option<Self>, ChildFailure> {
+    pub(super) fn ahead(
+        lower: &[String],
+        view: &RootDirectories,
+    ) -> Result<Option<Self>, ChildFailure> {
         let (Ok(directories), [_, ..]) = (directories(lower, view), lower) else {
             return Ok(None);
         };
@@ -42,7 +45,7 @@ impl Mounted {
     pub(super) fn become_of(
         &self,
         lower: &[String],
-        view: &View,
+        view: &RootDirectories,
         layer: Layer,
     ) -> Result<(), ChildFailure> {
         let wanted = directories(lower, view).unwrap_or_default();
@@ -57,31 +60,35 @@ impl Mounted {
     }
 }
 
-fn directories(lower: &[String], view: &View) -> io::Result<Vec<(u64, u64)>> {
+fn directories(lower: &[String], view: &RootDirectories) -> io::Result<Vec<(u64, u64)>> {
     let layers = lower.iter().map(|name| view.layers.join(name));
     let inode = |path: PathBuf| fs::metadata(path).map(|found| (found.dev(), found.ino()));
     layers.chain([view.upper.clone()]).map(inode).collect()
 }
 
 /// Makes the directories that an overlay has written to anew: the kernel mounts no other with them.
-fn renew(view: &View) -> Result<(), ChildFailure> {
+fn renew(view: &RootDirectories) -> Result<(), ChildFailure> {
     for directory in [&view.upper, &view.work] {
         fs::remove_dir_all(directory)
             .and_then(|()| fs::DirBuilder::new().mode(0o755).create(directory))
-            .doing(|| format!("recreate {}", directory.display()))?;
+            .context(|| format!("recreate {}", directory.display()))?;
     }
     Ok(())
 }
 
 /// Mounts the overlay: by mount(2), the faster call, until its option page (4096 bytes) overflows, then layer by layer.
-pub(super) fn mount(lower: &[String], view: &View, layer: Layer) -> Result<(), ChildFailure> {
+pub(super) fn mount(
+    lower: &[String],
+    view: &RootDirectories,
+    layer: Layer,
+) -> Result<(), ChildFailure> {
     const OPTION_PAGE: usize = 4096;
     let what = || format!("mount overlay of {} layers", lower.len());
     if view.trial.exists() {
         await_release(view)?;
     }
     rustix::process::chdir(&view.layers)
-        .doing(|| format!("enter layers directory {}", view.layers.display()))?;
+        .context(|| format!("enter layers directory {}", view.layers.display()))?;
     let base = view.base.to_string_lossy();
     let lower = || lower.iter().map(String::as_str).chain([base.as_ref()]);
     let (upper, work) = (view.upper.to_string_lossy(), view.work.to_string_lossy());
@@ -100,7 +107,7 @@ pub(super) fn mount(lower: &[String], view: &View, layer: Layer) -> Result<(), C
     if options.len() < OPTION_PAGE {
         let options = std::ffi::CString::new(options)
             .map_err(io::Error::from)
-            .doing(what)?;
+            .context(what)?;
         return rmount::mount(
             "overlay",
             &view.root,
@@ -108,7 +115,7 @@ pub(super) fn mount(lower: &[String], view: &View, layer: Layer) -> Result<(), C
             rmount::MountFlags::empty(),
             options.as_c_str(),
         )
-        .doing(what);
+        .context(what);
     }
     let by_parts = || -> rustix::io::Result<()> {
         let context = rmount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
@@ -136,7 +143,7 @@ pub(super) fn mount(lower: &[String], view: &View, layer: Layer) -> Result<(), C
             MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
         )
     };
-    by_parts().doing(what)
+    by_parts().context(what)
 }
 
 /// Mounts the root of a container that does not run, attached nowhere: it goes with its descriptor. To be called on a thread
@@ -149,34 +156,34 @@ pub(crate) fn mount_detached(
     paths: &ContainerPaths,
 ) -> Result<OwnedFd, ChildFailure> {
     // It takes a working directory of its own along.
-    unshare(CloneFlags::CLONE_NEWNS).doing(|| "create a mount namespace".to_owned())?;
+    unshare(CloneFlags::CLONE_NEWNS).context(|| "create a mount namespace".to_owned())?;
     rootfs::make_private()?;
-    let view = View {
+    let view = RootDirectories {
         // Nobody else sees what is mounted over it here.
         root: paths.upper(),
-        ..View::of_host(rootfs, paths)
+        ..RootDirectories::of_host(rootfs, paths)
     };
     mount(&rootfs.lower, &view, Layer::Volatile)?;
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    rmount::open_tree(CWD, &view.root, flags).doing(|| "open the container's root".to_owned())
+    rmount::open_tree(CWD, &view.root, flags).context(|| "open the container's root".to_owned())
 }
 
 /// Waits until the writable layer is mounted nowhere else: an earlier container's may still be on its way to the disk, and the
 /// kernel would mount it again with no more than a warning.
-fn await_release(view: &View) -> Result<(), ChildFailure> {
+fn await_release(view: &RootDirectories) -> Result<(), ChildFailure> {
     let what = || "wait until the container's layer is unmounted".to_owned();
     let deadline = Instant::now() + RELEASE_PATIENCE;
     // Each time the kernel complains in its log.
     let mut pause = Duration::from_millis(5);
-    while is_mounted(&view.upper, &view.trial).doing(what)? {
+    while is_mounted(&view.upper, &view.trial).context(what)? {
         if Instant::now() > deadline {
             let error = io::Error::from_raw_os_error(libc::EBUSY);
-            return Err(error).doing(what);
+            return Err(error).context(what);
         }
         std::thread::sleep(pause);
         pause = (pause * 2).min(Duration::from_millis(250));
     }
-    fs::remove_dir_all(&view.trial).doing(what)
+    fs::remove_dir_all(&view.trial).context(what)
 }
 
 /// Whether `upper` is the writable layer of an overlay. The kernel tells only whoever mounts another one of it and asks for

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 
-use super::places;
+use super::in_root;
 
 /// The inode number of the root of every procfs.
 const ROOT_INODE: u64 = 1;
@@ -44,7 +44,7 @@ impl Procfs {
     /// Fails if anything is mounted along the path.
     fn open_below(&self, path: &str, flags: OFlags) -> io::Result<OwnedFd> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
-        places::open_with(self.0.as_fd(), Path::new(path), flags, resolve)
+        in_root::open_with(self.0.as_fd(), Path::new(path), flags, resolve)
     }
 
     pub(super) fn write(&self, path: &str, text: &str) -> io::Result<()> {

@@ -17,10 +17,10 @@ use rustix::mount as rmount;
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags};
 
 use super::devices::{self, default_devices, make_device};
-use super::places::{attach, attach_to, open_directory, open_in_root, resolve};
+use super::in_root::{attach, attach_to, open_directory, open_in_root, resolve};
+use super::sandbox::Stage;
 use super::sources::{Source, clone_source, complete_sources, own_mount, place, sources};
-use super::stage::Stage;
-use super::{ChildFailure, Doing, copy, init, overlay, target};
+use super::{ChildFailure, Context, copy, init, overlay, target};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
 use crate::plan::{ContainerFile, MountKind, MountPlan, Namespaces, Plan, Rootfs, STAGED};
@@ -29,8 +29,8 @@ use crate::sys::mount::{self as attribute, MountAttributes, set_attributes};
 /// Files of [`crate::EtcFiles`], as they are named in the state directory and in `/etc`.
 pub(crate) const ETC: [&str; 3] = ["hostname", "hosts", "resolv.conf"];
 
-/// Where the container's process finds what its root is made of.
-pub(super) struct View {
+/// The directories that form the root, as the container's process sees them.
+pub(super) struct RootDirectories {
     /// What the names of layers are relative to.
     pub(super) layers: PathBuf,
     pub(super) upper: PathBuf,
@@ -47,7 +47,7 @@ pub(super) struct View {
     pub(super) files: PathBuf,
 }
 
-impl View {
+impl RootDirectories {
     /// The host's.
     pub(super) fn of_host(rootfs: &Rootfs, paths: &ContainerPaths) -> Self {
         Self {
@@ -87,7 +87,7 @@ pub(crate) fn make_base(base: &Path) -> io::Result<()> {
 /// Builds the root and makes it ours. Mounts of a sandbox are taken from its `stage`; then `groups` are not needed.
 pub(super) fn enter(
     plan: &Plan,
-    view: &View,
+    view: &RootDirectories,
     cgroup: &Cgroup,
     stage: Option<&Stage>,
 ) -> Result<(), ChildFailure> {
@@ -120,14 +120,14 @@ pub(super) fn enter(
         Some(mounted) => mounted.become_of(&plan.rootfs.lower, view, plan.layer)?,
         None => overlay::mount(&plan.rootfs.lower, view, plan.layer)?,
     }
-    let root = open_directory(&view.root).doing(|| "open the root".to_owned())?;
+    let root = open_directory(&view.root).context(|| "open the root".to_owned())?;
     complete_sources(mounts, &mut sources, root.as_fd(), view)?;
     if stage.is_some() {
         for top in STAGED {
             let what = || format!("mount {top}");
-            let tree = open_directory(Path::new(top)).doing(what)?;
+            let tree = open_directory(Path::new(top)).context(what)?;
             let target = target::open(root.as_fd(), top, tree.as_fd())?;
-            attach_to(tree.as_fd(), target.as_fd()).doing(what)?;
+            attach_to(tree.as_fd(), target.as_fd()).context(what)?;
         }
     }
     let is_leftover = |path: &Path| is_leftover(path, &plan.rootfs, view);
@@ -143,7 +143,7 @@ pub(super) fn enter(
         match target::open_link_into_proc(root.as_fd(), path) {
             Some(link) => source
                 .attach_to(link.as_fd())
-                .doing(|| format!("bind mount on {path}"))?,
+                .context(|| format!("bind mount on {path}"))?,
             None => place(root.as_fd(), source, path)?,
         }
     }
@@ -171,7 +171,7 @@ fn is_taken(plan: &Plan, target: &str) -> bool {
 }
 
 /// Whether a directory is only in the writable layer, as a mount point from an earlier start is.
-fn is_leftover(path: &Path, rootfs: &Rootfs, view: &View) -> bool {
+fn is_leftover(path: &Path, rootfs: &Rootfs, view: &RootDirectories) -> bool {
     let path = path.strip_prefix("/").unwrap_or(path);
     let mut layers = rootfs.lower.iter().map(|name| view.layers.join(name));
     view.upper.join(path).is_dir() && !layers.any(|layer| layer.join(path).is_dir())
@@ -179,30 +179,30 @@ fn is_leftover(path: &Path, rootfs: &Rootfs, view: &View) -> bool {
 
 fn mount_file(root: BorrowedFd<'_>, tree: BorrowedFd<'_>, path: &str) -> Result<(), ChildFailure> {
     let target = target::open(root, path, tree)?;
-    attach_to(tree, target.as_fd()).doing(|| format!("mount the file {path}"))
+    attach_to(tree, target.as_fd()).context(|| format!("mount the file {path}"))
 }
 
 /// Makes what is mounted everywhere in this mount namespace its own affair.
 pub(super) fn make_private() -> Result<(), ChildFailure> {
     let flags = rmount::MountPropagationFlags::PRIVATE | rmount::MountPropagationFlags::REC;
-    rmount::mount_change("/", flags).doing(|| "make mounts private".to_owned())
+    rmount::mount_change("/", flags).context(|| "make mounts private".to_owned())
 }
 
 /// Makes a mounted directory the root, and takes the old one out of sight.
 pub(super) fn pivot(root: &Path) -> Result<(), ChildFailure> {
-    rustix::process::chdir(root).doing(|| "enter the root".to_owned())?;
+    rustix::process::chdir(root).context(|| "enter the root".to_owned())?;
     // With both arguments "." the old root is stacked on the new one, from where it can be detached (pivot_root(2)).
-    rustix::process::pivot_root(".", ".").doing(|| "pivot_root".to_owned())?;
+    rustix::process::pivot_root(".", ".").context(|| "pivot_root".to_owned())?;
     rmount::unmount(".", rmount::UnmountFlags::DETACH)
-        .doing(|| "detach the old root".to_owned())?;
-    rustix::process::chdir("/").doing(|| "enter the new root".to_owned())
+        .context(|| "detach the old root".to_owned())?;
+    rustix::process::chdir("/").context(|| "enter the new root".to_owned())
 }
 
 /// The tmpfs mounts that are to be read-only, but stay writable until mount points and devices have been created in them.
 #[must_use]
-pub(super) struct Unprotected(Vec<OwnedFd>);
+pub(super) struct DeferredReadOnly(Vec<OwnedFd>);
 
-impl Unprotected {
+impl DeferredReadOnly {
     pub(super) fn protect(self) -> Result<(), ChildFailure> {
         let attributes = MountAttributes {
             set: attribute::RDONLY,
@@ -210,7 +210,7 @@ impl Unprotected {
         };
         let protect = |tree: &OwnedFd| set_attributes(tree.as_fd(), attributes, false);
         let protected = self.0.iter().try_for_each(protect);
-        protected.doing(|| "make a tmpfs read-only".to_owned())
+        protected.context(|| "make a tmpfs read-only".to_owned())
     }
 }
 
@@ -221,7 +221,7 @@ pub(super) fn mount_all(
     sources: &[Option<Source>],
     groups: &[(String, OwnedFd)],
     is_leftover: &dyn Fn(&Path) -> bool,
-) -> Result<Unprotected, ChildFailure> {
+) -> Result<DeferredReadOnly, ChildFailure> {
     let mut unprotected = Vec::new();
     for (mount, source) in mounts.iter().zip(sources) {
         match (&mount.kind, source) {
@@ -252,7 +252,7 @@ pub(super) fn mount_all(
             }
         }
     }
-    Ok(Unprotected(unprotected))
+    Ok(DeferredReadOnly(unprotected))
 }
 
 fn covered_mode(
@@ -296,18 +296,18 @@ pub(super) fn hide(readonly: &[String], masked: &[String]) -> Result<(), ChildFa
             | OpenTreeFlags::AT_RECURSIVE;
         let tree = match rmount::open_tree(CWD, path.as_str(), flags) {
             Err(Errno::NOENT | Errno::NOTDIR) => continue,
-            other => other.doing(what)?,
+            other => other.context(what)?,
         };
         let attributes = MountAttributes {
             set: attribute::RDONLY,
             ..MountAttributes::default()
         };
-        set_attributes(tree.as_fd(), attributes, true).doing(what)?;
-        attach(tree.as_fd(), CWD, path).doing(what)?;
+        set_attributes(tree.as_fd(), attributes, true).context(what)?;
+        attach(tree.as_fd(), CWD, path).context(what)?;
     }
     let mut empty = None;
     for path in masked {
-        mask(path, &mut empty).doing(|| format!("mask {path}"))?;
+        mask(path, &mut empty).context(|| format!("mask {path}"))?;
     }
     Ok(())
 }
@@ -315,12 +315,12 @@ pub(super) fn hide(readonly: &[String], masked: &[String]) -> Result<(), ChildFa
 /// Makes the root itself read-only.
 pub(super) fn protect_root() -> Result<(), ChildFailure> {
     let what = || "make the root read-only".to_owned();
-    let root = open_directory(Path::new("/")).doing(what)?;
+    let root = open_directory(Path::new("/")).context(what)?;
     let attributes = MountAttributes {
         set: attribute::RDONLY,
         ..MountAttributes::default()
     };
-    set_attributes(root.as_fd(), attributes, false).doing(what)
+    set_attributes(root.as_fd(), attributes, false).context(what)
 }
 
 /// Covers a file with `/dev/null` and a directory with an empty read-only tmpfs: with one for all, since making and unmaking
@@ -383,7 +383,7 @@ fn mount_filesystem(
         // The root stands in for the mount: it is a directory, too.
         let target = target::open(root, &mount.target, root)?;
         let path = format!("/proc/self/fd/{}", target.as_raw_fd());
-        let data = CString::new(data).map_err(io::Error::from).doing(what)?;
+        let data = CString::new(data).map_err(io::Error::from).context(what)?;
         rmount::mount(
             source,
             path,
@@ -391,9 +391,9 @@ fn mount_filesystem(
             rmount::MountFlags::empty(),
             data.as_c_str(),
         )
-        .doing(what)?;
-        let tree = open_in_root(root, &mount.target).doing(what)?;
-        set_attributes(tree.as_fd(), mount.attributes, false).doing(what)?;
+        .context(what)?;
+        let tree = open_in_root(root, &mount.target).context(what)?;
+        set_attributes(tree.as_fd(), mount.attributes, false).context(what)?;
         return Ok(tree);
     }
     let make = || -> io::Result<OwnedFd> {
@@ -413,16 +413,16 @@ fn mount_filesystem(
         )?;
         Ok(tree)
     };
-    let tree = make().doing(what)?;
+    let tree = make().context(what)?;
     let target = target::open(root, &mount.target, tree.as_fd())?;
     if mount.copy_up {
         copy::tree(target.as_fd(), tree.as_fd())
-            .doing(|| format!("copy the image's files to {}", mount.target))?;
+            .context(|| format!("copy the image's files to {}", mount.target))?;
     }
     if !mount.attributes.is_empty() {
-        set_attributes(tree.as_fd(), mount.attributes, false).doing(what)?;
+        set_attributes(tree.as_fd(), mount.attributes, false).context(what)?;
     }
-    attach_to(tree.as_fd(), target.as_fd()).doing(what)?;
+    attach_to(tree.as_fd(), target.as_fd()).context(what)?;
     Ok(tree)
 }
 
@@ -437,7 +437,7 @@ pub(super) fn clone_cgroups(
     }
     let clone = |path: &Path| {
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        rmount::open_tree(CWD, path, flags).doing(|| format!("bind cgroup {}", path.display()))
+        rmount::open_tree(CWD, path, flags).context(|| format!("bind cgroup {}", path.display()))
     };
     if cgroup.v1.is_empty() {
         let is_of_host = !namespaces.cgroup && namespaces.joined.is_empty();
@@ -469,9 +469,9 @@ fn mount_cgroups(
         && name.is_empty()
     {
         let what = || format!("mount cgroup on {}", mount.target);
-        set_attributes(tree.as_fd(), mount.attributes, false).doing(what)?;
+        set_attributes(tree.as_fd(), mount.attributes, false).context(what)?;
         let target = target::open(root, &mount.target, tree.as_fd())?;
-        return attach_to(tree.as_fd(), target.as_fd()).doing(what);
+        return attach_to(tree.as_fd(), target.as_fd()).context(what);
     }
     let writable = MountPlan {
         attributes: MountAttributes::default(),
@@ -484,25 +484,25 @@ fn mount_cgroups(
         let name = name.strip_prefix("name=").unwrap_or(name);
         let target = format!("{}/{name}", mount.target);
         let what = || format!("mount cgroup on {target}");
-        set_attributes(tree.as_fd(), mount.attributes, false).doing(what)?;
+        set_attributes(tree.as_fd(), mount.attributes, false).context(what)?;
         let directory = target::open(root, &target, tree.as_fd())?;
-        attach_to(tree.as_fd(), directory.as_fd()).doing(what)?;
+        attach_to(tree.as_fd(), directory.as_fd()).context(what)?;
         // Programs look for `cpu` where the hierarchy is `cpu,cpuacct`.
         for alias in name.split(',').filter(|alias| *alias != name) {
-            let parent = open_in_root(root, &mount.target).doing(what)?;
+            let parent = open_in_root(root, &mount.target).context(what)?;
             let _ = rustix::fs::symlinkat(name, &parent, alias);
         }
     }
     let what = || format!("protect {}", mount.target);
-    let top = open_in_root(root, &mount.target).doing(what)?;
-    set_attributes(top.as_fd(), mount.attributes, false).doing(what)
+    let top = open_in_root(root, &mount.target).context(what)?;
+    set_attributes(top.as_fd(), mount.attributes, false).context(what)
 }
 
 /// Shows a terminal of the container, which is the root, as its console.
 pub(super) fn show_as_console(terminal: &str) -> Result<(), ChildFailure> {
     let what = || "mount /dev/console".to_owned();
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    let tree = rmount::open_tree(CWD, terminal, flags).doing(what)?;
-    let root = open_directory(Path::new("/")).doing(what)?;
+    let tree = rmount::open_tree(CWD, terminal, flags).context(what)?;
+    let root = open_directory(Path::new("/")).context(what)?;
     mount_file(root.as_fd(), tree.as_fd(), "/dev/console")
 }

@@ -1,4 +1,4 @@
-//! What is mounted in a container and comes from the host or an image: detached mounts, which are placed when the root is there.
+//! Prepares detached mounts of host and image directories, and attaches them once the container's root exists.
 
 use std::fs;
 use std::io;
@@ -10,9 +10,9 @@ use rustix::fs::{CWD, Mode, OFlags};
 use rustix::mount as rmount;
 use rustix::mount::OpenTreeFlags;
 
-use super::places::{attach_to, open_directory, open_in_root, open_subpath};
-use super::rootfs::View;
-use super::{ChildFailure, Doing, copy, layers, populate, target};
+use super::in_root::{attach_to, open_directory, open_in_root, open_subpath};
+use super::rootfs::RootDirectories;
+use super::{ChildFailure, Context, copy, layers, populate, target};
 use crate::plan::{MountKind, MountPlan};
 use crate::sys::mount::{MountAttributes, set_attributes};
 
@@ -61,7 +61,7 @@ pub(super) fn complete_sources(
     mounts: &[MountPlan],
     sources: &mut [Option<Source>],
     root: BorrowedFd<'_>,
-    view: &View,
+    view: &RootDirectories,
 ) -> Result<(), ChildFailure> {
     for (mount, source) in mounts.iter().zip(&mut *sources) {
         if let MountKind::Image { lower, path } = &mount.kind {
@@ -87,11 +87,11 @@ pub(super) fn clone_source(
         return clone_path(source, recursive, mount);
     };
     let what = || format!("find the mounts of {}", source.display());
-    let home = fs::File::open("/proc/self/ns/mnt").doing(what)?;
-    let other = fs::File::open(namespace).doing(what)?;
-    setns(other, CloneFlags::CLONE_NEWNS).doing(what)?;
+    let home = fs::File::open("/proc/self/ns/mnt").context(what)?;
+    let other = fs::File::open(namespace).context(what)?;
+    setns(other, CloneFlags::CLONE_NEWNS).context(what)?;
     let cloned = clone_path(&path, recursive, mount);
-    setns(home, CloneFlags::CLONE_NEWNS).doing(what)?;
+    setns(home, CloneFlags::CLONE_NEWNS).context(what)?;
     cloned
 }
 
@@ -122,20 +122,20 @@ fn clone_within(
             directory.display()
         )
     };
-    let top = open_directory(directory).doing(what)?;
+    let top = open_directory(directory).context(what)?;
     let found = match open_subpath(top.as_fd(), path) {
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
             let target = &mount.target;
             let text = format!("cannot mount {path} at {target}: {error}");
             return Err(ChildFailure::new(text));
         }
-        found => found.doing(what)?,
+        found => found.context(what)?,
     };
     let flags = cloning(recursive) | OpenTreeFlags::AT_EMPTY_PATH;
-    let tree = rmount::open_tree(&found, "", flags).doing(what)?;
+    let tree = rmount::open_tree(&found, "", flags).context(what)?;
     let mut cloned = set_up(tree, mount)?;
     if mount.copy_up && cloned.is_dir {
-        cloned.fill = Some(copy::directory(found.as_fd(), c".").doing(what)?);
+        cloned.fill = Some(copy::directory(found.as_fd(), c".").context(what)?);
     }
     Ok(cloned)
 }
@@ -151,11 +151,11 @@ fn cloning(recursive: bool) -> OpenTreeFlags {
 
 fn clone_path(source: &Path, recursive: bool, mount: &MountPlan) -> Result<Source, ChildFailure> {
     let what = || format!("bind source {} for {}", source.display(), mount.target);
-    let tree = rmount::open_tree(CWD, source, cloning(recursive)).doing(what)?;
+    let tree = rmount::open_tree(CWD, source, cloning(recursive)).context(what)?;
     let mut cloned = set_up(tree, mount)?;
     if mount.copy_up && mount.kind.is_bind() {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        cloned.fill = Some(rustix::fs::open(source, flags, Mode::empty()).doing(what)?);
+        cloned.fill = Some(rustix::fs::open(source, flags, Mode::empty()).context(what)?);
     }
     Ok(cloned)
 }
@@ -163,7 +163,7 @@ fn clone_path(source: &Path, recursive: bool, mount: &MountPlan) -> Result<Sourc
 /// Gives a cloned mount its attributes.
 pub(super) fn set_up(tree: OwnedFd, mount: &MountPlan) -> Result<Source, ChildFailure> {
     let what = || format!("set up the mount on {}", mount.target);
-    let metadata = rustix::fs::fstat(&tree).doing(what)?;
+    let metadata = rustix::fs::fstat(&tree).context(what)?;
     let is_dir = rustix::fs::FileType::from_raw_mode(metadata.st_mode).is_dir();
     let mut attributes = mount.attributes;
     let propagation = MountAttributes {
@@ -175,17 +175,17 @@ pub(super) fn set_up(tree: OwnedFd, mount: &MountPlan) -> Result<Source, ChildFa
         ..MountAttributes::default()
     };
     attributes.propagation = 0;
-    set_attributes(tree.as_fd(), propagation, true).doing(what)?;
+    set_attributes(tree.as_fd(), propagation, true).context(what)?;
     if mount.recursive_attributes {
         let below = MountAttributes {
             set: attributes.set & !mount.top_only,
             clear: attributes.clear & !mount.top_only,
             ..attributes
         };
-        set_attributes(tree.as_fd(), below, true).doing(what)?;
+        set_attributes(tree.as_fd(), below, true).context(what)?;
     }
     if !attributes.is_empty() {
-        set_attributes(tree.as_fd(), attributes, false).doing(what)?;
+        set_attributes(tree.as_fd(), attributes, false).context(what)?;
     }
     Ok(Source {
         tree,
@@ -214,13 +214,13 @@ pub(super) fn place(
 ) -> Result<(), ChildFailure> {
     let what = || format!("bind mount on {target}");
     let directory = target::open(root, target, source.tree.as_fd())?;
-    let is_alike = target::is_directory(&directory).doing(what)? == source.is_dir;
+    let is_alike = target::is_directory(&directory).context(what)? == source.is_dir;
     let hint = if is_alike {
         ""
     } else {
         " (a directory onto a file, or a file onto a directory)"
     };
-    attach_to(source.tree.as_fd(), directory.as_fd()).doing(|| what() + hint)
+    attach_to(source.tree.as_fd(), directory.as_fd()).context(|| what() + hint)
 }
 
 /// Copies the image's directory at the mount's target into `volume`, if that is empty. Two containers that do so at the same
@@ -237,9 +237,9 @@ pub(crate) fn copy_up(
     };
     let of_image = match open_in_root(root, target) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        other => Some(other.doing(what)?).filter(is_directory),
+        other => Some(other.context(what)?).filter(is_directory),
     };
-    populate::populate(of_image.as_ref().map(AsFd::as_fd), volume).doing(what)
+    populate::populate(of_image.as_ref().map(AsFd::as_fd), volume).context(what)
 }
 
 #[cfg(test)]

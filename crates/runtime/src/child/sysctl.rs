@@ -3,7 +3,7 @@
 use std::io;
 
 use super::procfs::Procfs;
-use super::{ChildFailure, Doing};
+use super::{ChildFailure, Context};
 
 /// A file below `/proc/sys` and its value.
 type Setting = (String, String);
@@ -23,7 +23,7 @@ pub(super) fn write(
         return Ok(None);
     }
     let sysctls = opened.map_or_else(Procfs::sysctls, Ok);
-    let sysctls = sysctls.doing(|| "open /proc/sys".to_owned())?;
+    let sysctls = sysctls.context(|| "open /proc/sys".to_owned())?;
     let mut deferred = Vec::new();
     for setting @ (path, value) in settings {
         match sysctls.write(path, value) {
@@ -67,6 +67,6 @@ fn report(path: &str, result: io::Result<()>) -> Result<(), ChildFailure> {
             );
             Err(ChildFailure::new(format!("failed to {}: {reason}", what())))
         }
-        other => other.doing(what),
+        other => other.context(what),
     }
 }

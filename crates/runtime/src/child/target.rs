@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rustix::fs::{FileType, OFlags, ResolveFlags};
 
-use super::{ChildFailure, Doing, places, procfs};
+use super::{ChildFailure, Context, in_root, procfs};
 
 /// The files in `/proc` that runc allows as targets, for tools such as lxcfs and CRIU.
 const ALLOWED_IN_PROC: [&str; 11] = [
@@ -32,10 +32,10 @@ pub(super) fn open(
     tree: BorrowedFd<'_>,
 ) -> Result<OwnedFd, ChildFailure> {
     let what = || format!("create the mount point {target}");
-    let resolved = places::resolve(root, target).doing(what)?;
+    let resolved = in_root::resolve(root, target).context(what)?;
     let is_allowed = || {
         let mut allowed = ALLOWED_IN_PROC.iter();
-        allowed.any(|path| places::resolve(root, path).is_ok_and(|path| path == resolved))
+        allowed.any(|path| in_root::resolve(root, path).is_ok_and(|path| path == resolved))
     };
     if let Some(reason) = refusal(
         Path::new(target),
@@ -51,17 +51,17 @@ pub(super) fn open(
         let message = format!("{target:?}{link} cannot be mounted because {reason}");
         return Err(ChildFailure::new(message));
     }
-    places::create(root, &resolved, is_directory(tree).doing(what)?).doing(what)
+    in_root::create(root, &resolved, is_directory(tree).context(what)?).context(what)
 }
 
 /// Opens `target` itself if it is a link into `/proc`, so that a file can be mounted over the link.
 pub(super) fn open_link_into_proc(root: BorrowedFd<'_>, target: &str) -> Option<OwnedFd> {
-    if !places::resolve(root, target).ok()?.starts_with("/proc") {
+    if !in_root::resolve(root, target).ok()?.starts_with("/proc") {
         return None;
     }
     let flags = OFlags::PATH | OFlags::NOFOLLOW;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
-    places::open_with(root, Path::new(target), flags, resolve).ok()
+    in_root::open_with(root, Path::new(target), flags, resolve).ok()
 }
 
 pub(super) fn is_directory(file: impl AsFd) -> rustix::io::Result<bool> {
@@ -110,8 +110,8 @@ mod tests {
         ] {
             symlink(to, top.join(link)).unwrap();
         }
-        let root = places::open_directory(top).unwrap();
-        let procfs = places::open_directory(Path::new("/proc")).unwrap();
+        let root = in_root::open_directory(top).unwrap();
+        let procfs = in_root::open_directory(Path::new("/proc")).unwrap();
         for (target, expected) in [
             ("/proc", "not of type proc"),
             ("/proc/", "not of type proc"),

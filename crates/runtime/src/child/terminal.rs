@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{Mode, OFlags};
 
-use super::{ChildFailure, Doing, rootfs};
+use super::{ChildFailure, Context, rootfs};
 use crate::TerminalSize;
 use crate::sys::{fdpass, terminal};
 
@@ -28,9 +28,9 @@ pub(super) fn make(
         Ok((own, name))
     };
     let what = || "create a terminal".to_owned();
-    let (own, name) = make().doing(what)?;
+    let (own, name) = make().context(what)?;
     rootfs::show_as_console(&name)?;
-    fdpass::send(relay, &[0], &[master.as_fd()]).doing(what)?;
+    fdpass::send(relay, &[0], &[master.as_fd()]).context(what)?;
     Ok(own.into())
 }
 
@@ -43,13 +43,13 @@ pub(super) fn make_for_caller(
 ) -> Result<(), ChildFailure> {
     let master = open_master()?;
     let what = || "create a terminal".to_owned();
-    let name = become_terminal(master.as_fd(), size).doing(what)?;
+    let name = become_terminal(master.as_fd(), size).context(what)?;
     if is_first {
         rootfs::show_as_console(&name)?;
     }
     fdpass::send(caller, name.as_bytes(), &[master.as_fd()])
         .map(drop)
-        .doing(what)
+        .context(what)
 }
 
 /// Has the terminal behind a master be the standard streams of this process; its name.
@@ -75,11 +75,11 @@ pub(super) fn make_for_session(
         become_terminal(master.as_fd(), size)?;
         fdpass::send(report, &[0], &[master.as_fd()]).map(drop)
     };
-    make().doing(|| "create a terminal".to_owned())
+    make().context(|| "create a terminal".to_owned())
 }
 
 fn open_master() -> Result<OwnedFd, ChildFailure> {
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
     rustix::fs::open("/dev/pts/ptmx", flags, Mode::empty())
-        .doing(|| "open /dev/pts/ptmx".to_owned())
+        .context(|| "open /dev/pts/ptmx".to_owned())
 }

@@ -1,4 +1,4 @@
-//! Docker's `user` words, resolved in the container's own `/etc/passwd` and `/etc/group`.
+//! Resolves Docker's `user[:group]` in the container's `/etc/passwd` and `/etc/group`.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rustix::fs::{OFlags, ResolveFlags};
 
-use super::{ChildFailure, Doing, places};
+use super::{ChildFailure, Context, in_root};
 use crate::plan::ProcessPlan;
 
 /// The largest `/etc/passwd` or `/etc/group` that is read, as in Docker.
@@ -25,7 +25,7 @@ pub(super) struct User {
 }
 
 pub(super) fn resolve(process: &ProcessPlan) -> Result<User, ChildFailure> {
-    let root = places::open_directory(Path::new("/")).doing(|| "open the root".to_owned())?;
+    let root = in_root::open_directory(Path::new("/")).context(|| "open the root".to_owned())?;
     resolve_below(process, root.as_fd())
 }
 
@@ -34,14 +34,14 @@ pub(super) fn resolve_below(
     process: &ProcessPlan,
     root: BorrowedFd<'_>,
 ) -> Result<User, ChildFailure> {
-    let read = |path: &str| read(root, path).doing(|| format!("read {path}"));
+    let read = |path: &str| read(root, path).context(|| format!("read {path}"));
     resolve_in(process, &read("/etc/passwd")?, &read("/etc/group")?)
 }
 
 /// Reads a user database without blocking. A missing file is empty: such an image has numeric ids only.
 fn read(root: BorrowedFd<'_>, path: &str) -> io::Result<String> {
     // Opening a pipe or device for reading has side effects, so its type is checked first.
-    let Ok(found) = places::open_in_root(root, path) else {
+    let Ok(found) = in_root::open_in_root(root, path) else {
         return Ok(String::new());
     };
     let found = File::from(found).metadata()?;
@@ -57,7 +57,7 @@ fn read(root: BorrowedFd<'_>, path: &str) -> io::Result<String> {
     }
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let file = File::from(places::open_with(root, Path::new(path), flags, resolve)?);
+    let file = File::from(in_root::open_with(root, Path::new(path), flags, resolve)?);
     if !file.metadata()?.is_file() {
         return invalid("not a regular file");
     }
@@ -69,7 +69,7 @@ fn read(root: BorrowedFd<'_>, path: &str) -> io::Result<String> {
 
 /// Who a caller of the OCI runtime wants: the numbers are what they are, whatever the container's files say of them.
 pub(super) fn of_numbers(process: &ProcessPlan) -> User {
-    let root = places::open_directory(Path::new("/"));
+    let root = in_root::open_directory(Path::new("/"));
     let passwd = root.and_then(|root| read(root.as_fd(), "/etc/passwd"));
     let passwd = passwd.unwrap_or_default();
     let uid = process.uid.to_string();
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn only_regular_files_of_bounded_size_are_read() {
         let directory = tempfile::tempdir().unwrap();
-        let root = places::open_directory(directory.path()).unwrap();
+        let root = in_root::open_directory(directory.path()).unwrap();
         let create = |name, size| {
             File::create(directory.path().join(name))
                 .unwrap()

@@ -23,7 +23,7 @@ use crate::supervisor::replay::{END, HEADER};
 pub type ContainerOutput = Pin<Box<dyn AsyncRead + Send>>;
 
 /// The supervisor's answer to an attach request.
-enum Answer {
+enum AttachReply {
     Resumable(Source),
     /// The container has exited, or the supervisor keeps no replay file.
     Plain(UnixStream),
@@ -63,8 +63,8 @@ impl Runtime {
     ) -> Result<ContainerOutput, OperationError> {
         let streams = [stdout, stderr];
         let source = match self.request_output(id, streams).await? {
-            Answer::Plain(socket) => return Ok(Box::pin(socket)),
-            Answer::Resumable(source) => source,
+            AttachReply::Plain(socket) => return Ok(Box::pin(socket)),
+            AttachReply::Resumable(source) => source,
         };
         let reader = Reader {
             runtime: self.clone(),
@@ -81,7 +81,11 @@ impl Runtime {
         Ok(Box::pin(StreamReader::new(pieces.fuse())))
     }
 
-    async fn request_output(&self, id: &str, streams: [bool; 2]) -> Result<Answer, OperationError> {
+    async fn request_output(
+        &self,
+        id: &str,
+        streams: [bool; 2],
+    ) -> Result<AttachReply, OperationError> {
         let request = Request::Attach {
             id: id.to_owned(),
             stdout: streams[0],
@@ -91,8 +95,8 @@ impl Runtime {
         let (reply, mut fds) = self.inner.ask(&request).await?;
         let mut take = || fds.pop().ok_or(OpenError::Protocol(None));
         match reply {
-            Reply::Descriptors => Ok(Answer::Plain(socket(take()?)?)),
-            Reply::Attached { start, terminal } => Ok(Answer::Resumable(Source {
+            Reply::Descriptors => Ok(AttachReply::Plain(socket(take()?)?)),
+            Reply::Attached { start, terminal } => Ok(AttachReply::Resumable(Source {
                 replay: take()?.into(),
                 socket: BufReader::new(socket(take()?)?),
                 start,
@@ -137,7 +141,9 @@ impl Reader {
     async fn resume(&mut self) -> io::Result<()> {
         let inode = |file: &File| file.metadata().map(|found| found.ino());
         match self.runtime.request_output(&self.id, self.streams).await {
-            Ok(Answer::Resumable(next)) if inode(&next.replay)? == inode(&self.source.replay)? => {
+            Ok(AttachReply::Resumable(next))
+                if inode(&next.replay)? == inode(&self.source.replay)? =>
+            {
                 self.source = next;
             }
             // The container has exited, was removed, or is in its next run.

@@ -16,7 +16,7 @@ use tokio::sync::{oneshot, watch};
 use crate::protocol::{Decoder, Reply, Request, encode};
 use crate::sys::fdpass;
 
-type Answer = (Reply, Vec<OwnedFd>);
+type AttachReply = (Reply, Vec<OwnedFd>);
 
 /// The connection broke before the answer came; asking again on another one is safe.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Connection {
     writer: tokio::sync::Mutex<OwnedWriteHalf>,
     next: AtomicU64,
     /// `None` once the connection is gone.
-    pending: Mutex<Option<HashMap<u64, oneshot::Sender<Answer>>>>,
+    pending: Mutex<Option<HashMap<u64, oneshot::Sender<AttachReply>>>>,
     end: watch::Sender<bool>,
 }
 
@@ -113,19 +113,21 @@ impl Connection {
         let _ = self.end.subscribe().wait_for(|ended| *ended).await;
     }
 
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<HashMap<u64, oneshot::Sender<Answer>>>> {
+    fn lock(
+        &self,
+    ) -> parking_lot::MutexGuard<'_, Option<HashMap<u64, oneshot::Sender<AttachReply>>>> {
         self.pending.lock()
     }
 
     /// Sends a request and waits for its answer.
-    pub(super) async fn call(&self, request: &Request) -> Result<Answer, Disconnected> {
+    pub(super) async fn call(&self, request: &Request) -> Result<AttachReply, Disconnected> {
         let sequence = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.lock()
             .as_mut()
             .ok_or(Disconnected)?
             .insert(sequence, sender);
-        let forget = Forget {
+        let forget = CancelOnDrop {
             connection: self,
             sequence,
         };
@@ -148,12 +150,12 @@ impl Connection {
 }
 
 /// Takes a request out of the pending ones when its caller goes away.
-struct Forget<'a> {
+struct CancelOnDrop<'a> {
     connection: &'a Connection,
     sequence: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(map) = self.connection.lock().as_mut() {
             map.remove(&self.sequence);

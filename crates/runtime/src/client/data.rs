@@ -1,4 +1,4 @@
-//! What is left of containers on disk, and its removal.
+//! The files that containers leave on disk, and their removal.
 
 use std::collections::HashSet;
 use std::io;

@@ -156,7 +156,7 @@ const OF_MOUNT: MountFlags = MountFlags::RDONLY
     .union(MountFlags::STRICTATIME);
 
 fn mount(wanted: &HostMount) -> io::Result<()> {
-    let words = Words::parse(&wanted.options);
+    let words = MountOptions::parse(&wanted.options);
     let data = std::ffi::CString::new(words.data)?;
     mount::mount(
         wanted.source.as_str(),
@@ -184,15 +184,15 @@ fn mount(wanted: &HostMount) -> io::Result<()> {
     })
 }
 
-/// The option words of mount(8), sorted by what they are for.
+/// The options of one mount, grouped by purpose.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Words {
+struct MountOptions {
     flags: MountFlags,
     propagation: Option<MountPropagationFlags>,
     data: String,
 }
 
-impl Words {
+impl MountOptions {
     fn parse(options: &str) -> Self {
         let recursive = MountFlags::from_bits_retain(MountPropagationFlags::REC.bits());
         let (mut flags, mut propagation, mut data) = (MountFlags::empty(), None, Vec::new());
@@ -281,11 +281,12 @@ mod tests {
 
     #[test]
     fn words_are_flags_propagation_or_the_file_systems_own() {
-        let words = Words::parse("addr=10.0.0.1,ro,vers=4.1,nosuid,rw,noatime,defaults,soft");
+        let words =
+            MountOptions::parse("addr=10.0.0.1,ro,vers=4.1,nosuid,rw,noatime,defaults,soft");
         assert_eq!(words.flags, MountFlags::NOSUID | MountFlags::NOATIME);
         assert_eq!(words.data, "addr=10.0.0.1,vers=4.1,soft");
         assert_eq!(words.propagation, None);
-        let words = Words::parse("rbind,ro,rslave");
+        let words = MountOptions::parse("rbind,ro,rslave");
         let bits = MountFlags::BIND.bits() | MountFlags::RDONLY.bits();
         assert_eq!(
             u64::from(words.flags.bits()),

@@ -1,4 +1,4 @@
-//! What a container's root is made of, without anything that is mounted in it.
+//! Access to the layers of a container's root, without its mounts.
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The way to the supervisor: found, started, greeted, and found again when it has died.
+//! The connection to the supervisor: finds or starts it, checks its version, and reconnects when it dies.
 
 use std::collections::HashMap;
 use std::io;
@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::connection::{Connection, Disconnected};
+use super::discovery::living_supervisors;
 use super::error::OpenError;
 use super::fake::FakeSupervisor;
-use super::living::living_supervisors;
 use super::runtime::RuntimeConfig;
 use super::unmount::Layers;
 use super::watches::Watches;
@@ -46,7 +46,7 @@ pub(super) struct Inner {
     pub(super) watches: Watches,
 }
 
-/// What the supervisor last connected to said of itself.
+/// The version that the last connected supervisor reported.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Peer {
     pub(super) protocol: u32,

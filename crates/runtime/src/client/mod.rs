@@ -1,8 +1,9 @@
-//! The daemon's side: a handle that finds, starts and follows the supervisor.
+//! The daemon's client of the supervisor.
 
 mod attach;
 mod connection;
 mod data;
+mod discovery;
 mod dropped;
 mod error;
 mod exec;
@@ -10,9 +11,8 @@ mod fake;
 mod host_mount;
 mod layers;
 mod link;
-mod living;
 mod logs;
-mod renew;
+mod remount;
 mod resources;
 mod root;
 mod runtime;
@@ -23,6 +23,7 @@ mod watches;
 
 pub use attach::ContainerOutput;
 pub use data::{Keep, Places};
+pub use discovery::{LivingSupervisor, living_supervisors};
 pub use error::{
     CreateError, DeleteError, ExecError, HostMountError, LogError, OpenError, OperationError,
     SignalError, StartError, WaitError,
@@ -30,7 +31,6 @@ pub use error::{
 pub use exec::{ExecOutcome, ExecSpec};
 pub use fake::FakeSupervisor;
 pub use host_mount::{HostMount, own_mounts_below};
-pub use living::{LivingSupervisor, living_supervisors};
 pub use logs::{LogLine, LogOptions};
 pub use root::Population;
 pub use runtime::{CreateRequest, Runtime, RuntimeConfig, Sandbox};

@@ -1,4 +1,4 @@
-//! A container's files, for those who read and change them from outside.
+//! Access to a container's files from outside the container.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! The handle.
+//! [`Runtime`], the handle for all operations on containers.
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};

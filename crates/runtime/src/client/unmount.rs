@@ -1,4 +1,4 @@
-//! Kept layers of containers that have ended, on their way to the disk.
+//! Unmounts the kept layers of exited containers, which flushes them to disk.
 //!
 //! When the kernel unmounts a layer that is kept, it first writes back everything that waits for the disk, whoever wrote it;
 //! and whoever lets go of the layer last waits for that. So that a container's end does not, we hold its root until then. What
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::sync::{Notify, watch};
 
-use super::living::has_ended;
+use super::discovery::has_ended;
 use super::streams::watched;
 
 /// How often ended containers' layers are let go of.

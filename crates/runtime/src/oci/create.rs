@@ -1,4 +1,4 @@
-//! From a bundle to a container that waits for its start.
+//! Creates a container from a bundle. The container then waits to be started.
 
 use std::fs::{self, File};
 use std::os::fd::{AsFd, OwnedFd};
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use oci_spec::runtime::Spec;
 
-use super::error::Doing;
-use super::maker::{self, Console, Made, Visit, Way};
-use super::record::{Place, ProcessId, Record, absolute};
+use super::error::Context;
+use super::parent::{self, Console, ConsoleSockets, NamespaceGuard, SpawnedProcess};
+use super::record::{ProcessId, Record, StateDirectory, absolute};
 use super::systemd::Scope;
 use super::{BundleError, Containers, hooks, properties};
 use crate::cgroup::{Cgroup, CgroupHost};
-use crate::child::{BundleMaking, become_bundle};
+use crate::child::{BundleSetup, become_bundle};
 use crate::plan::{BundlePlan, InvalidSpec, device_rules};
 use crate::sys::process::{self, Cloned, clone_child};
 
@@ -43,7 +43,7 @@ pub struct CreateOptions {
 
 impl Containers {
     /// Makes a container, which then waits for [`Containers::start`]. On an error nothing of it is left.
-    pub fn create(&self, id: &str, options: &CreateOptions) -> Result<Made, BundleError> {
+    pub fn create(&self, id: &str, options: &CreateOptions) -> Result<SpawnedProcess, BundleError> {
         let bundle = absolute(&options.bundle)?;
         let (spec, warnings) = read_spec(&bundle)?;
         let first = spec.process().clone().unwrap_or_default();
@@ -56,8 +56,8 @@ impl Containers {
         let devices = resources.map(device_rules).transpose()?.unwrap_or_default();
         let mut plan = BundlePlan::new(id, &bundle, spec)?;
         plan.root = absolute(&plan.root)?;
-        let kept = maker::keep(options.preserve_fds, &mut plan.process)?;
-        let way = Way::open(&options.console, plan.process.plan.terminal)?;
+        let kept = parent::keep(options.preserve_fds, &mut plan.process)?;
+        let way = ConsoleSockets::open(&options.console, plan.process.plan.terminal)?;
         let (cgroup, scope) = self.cgroup(id, &plan)?;
         let record = Record {
             version,
@@ -78,7 +78,7 @@ impl Containers {
             devices: Some(devices),
         };
         let place = self.begin(&record)?;
-        let mut making = Making {
+        let mut making = PendingContainer {
             plan,
             options,
             kept,
@@ -92,7 +92,7 @@ impl Containers {
         if made.is_err() {
             making.undo();
         }
-        made.map(|made| Made { warnings, ..made })
+        made.map(|made| SpawnedProcess { warnings, ..made })
     }
 
     /// Where the container's cgroups are, and who makes them.
@@ -117,24 +117,24 @@ impl Containers {
 
 fn read_spec(bundle: &Path) -> Result<(Spec, Vec<String>), BundleError> {
     let path = bundle.join("config.json");
-    let text = fs::read(&path).doing(|| format!("read {}", path.display()))?;
+    let text = fs::read(&path).context(|| format!("read {}", path.display()))?;
     super::document::read_spec(&text).map_err(|source| BundleError::Config { path, source })
 }
 
-/// A container that is being made.
-struct Making<'a> {
+/// A container that is being created.
+struct PendingContainer<'a> {
     plan: BundlePlan,
     options: &'a CreateOptions,
     kept: u32,
-    way: Way,
+    way: ConsoleSockets,
     scope: Option<Scope>,
     record: Record,
-    place: Place,
+    place: StateDirectory,
     ran_hooks: bool,
 }
 
-impl Making<'_> {
-    fn make(&mut self) -> Result<Made, BundleError> {
+impl PendingContainer<'_> {
+    fn make(&mut self) -> Result<SpawnedProcess, BundleError> {
         let (mut host, name) = CgroupHost::of_path(&self.record.cgroup)?;
         if host.of(&name).is_populated() {
             let text = format!(
@@ -149,7 +149,7 @@ impl Making<'_> {
         };
         let (mut socket, made) = self.clone_process(host.of(&name), directory)?;
         if let Some(mappings) = &self.plan.mappings {
-            maker::map_users(made.pid, mappings)?;
+            parent::map_users(made.pid, mappings)?;
         }
         if let Some(scope) = &self.scope {
             scope.start(
@@ -158,20 +158,20 @@ impl Making<'_> {
             )?;
             self.make_groups(&mut host, &name)?;
         }
-        maker::answer(&mut socket)?;
-        while !maker::hear(&mut socket)? {
+        parent::answer(&mut socket)?;
+        while !parent::hear(&mut socket)? {
             self.run_hooks(made.pid)?;
-            maker::answer(&mut socket)?;
+            parent::answer(&mut socket)?;
         }
-        maker::set_limits(made.pid, &self.plan.process)?;
+        parent::set_limits(made.pid, &self.plan.process)?;
         let terminal = self.way.terminal()?;
         self.record.process = ProcessId::of(made.pid);
         self.place.save(&self.record)?;
         if let Some(file) = &self.options.pid_file {
-            maker::write_pid(file, made.pid)?;
+            parent::write_pid(file, made.pid)?;
         }
-        maker::answer(&mut socket)?;
-        Ok(Made { terminal, ..made })
+        parent::answer(&mut socket)?;
+        Ok(SpawnedProcess { terminal, ..made })
     }
 
     fn make_groups(&self, host: &mut CgroupHost, name: &str) -> Result<Cgroup, BundleError> {
@@ -187,25 +187,25 @@ impl Making<'_> {
         &mut self,
         group: Cgroup,
         directory: Option<OwnedFd>,
-    ) -> Result<(File, Made), BundleError> {
+    ) -> Result<(File, SpawnedProcess), BundleError> {
         let plan = &self.plan;
         if !plan.process.plan.terminal {
             let uid = plan.process.plan.uid;
             let mapped = plan.mappings.as_ref();
             let uid = mapped.map_or(Some(uid), |mappings| mappings.host_uid(uid));
-            uid.into_iter().for_each(maker::hand_over_streams);
+            uid.into_iter().for_each(parent::hand_over_streams);
         }
         // Others may see the process before it has hidden itself, and its memory is ours.
-        process::set_not_dumpable().doing(|| "make the runtime non-dumpable".to_owned())?;
-        let (own, other) = UnixStream::pair().doing(|| "create a socket".to_owned())?;
+        process::set_not_dumpable().context(|| "make the runtime non-dumpable".to_owned())?;
+        let (own, other) = UnixStream::pair().context(|| "create a socket".to_owned())?;
         let mut flags = plan.container.namespaces.clone_flags;
         if plan.mappings.is_some() {
             flags |= u64::from(libc::CLONE_NEWUSER.cast_unsigned());
         }
-        let visit = Visit::begin(&plan.container.namespaces)?;
+        let visit = NamespaceGuard::begin(&plan.container.namespaces)?;
         let cloned = clone_child(flags, directory.as_ref().map(AsFd::as_fd));
         if matches!(cloned, Ok(Cloned::Child)) {
-            become_bundle(BundleMaking {
+            become_bundle(BundleSetup {
                 plan,
                 cgroup: group,
                 maker: other.into(),
@@ -220,11 +220,11 @@ impl Making<'_> {
         }
         visit.end()?;
         self.way.console = None;
-        match cloned.doing(|| "clone the container's process".to_owned())? {
+        match cloned.context(|| "clone the container's process".to_owned())? {
             Cloned::Parent { pid, pidfd } => {
                 let terminal = None;
                 let socket = File::from(OwnedFd::from(own));
-                let made = Made {
+                let made = SpawnedProcess {
                     pid,
                     pidfd,
                     terminal,
@@ -251,9 +251,9 @@ impl Making<'_> {
 
     /// Removes all that was made. The first error is the one to tell.
     fn undo(&self) {
-        let _ = super::life::clear(&self.record);
+        let _ = super::lifecycle::clear(&self.record);
         if self.ran_hooks {
-            let _ = super::life::poststop(&self.record);
+            let _ = super::lifecycle::poststop(&self.record);
         }
         let _ = self.place.remove();
     }

@@ -1,4 +1,4 @@
-//! Why something was not done with a container.
+//! The errors of the OCI runtime's commands.
 
 use std::io;
 use std::path::PathBuf;
@@ -50,14 +50,14 @@ pub enum BundleError {
     Hook(#[from] super::hooks::HookError),
     /// A step that does not depend on the spec.
     #[error(transparent)]
-    Step(#[from] NotDone),
+    Step(#[from] StepError),
 }
 
 /// A system call or file operation that failed.
 #[derive(Debug, thiserror::Error)]
-#[error("failed to {doing}: {}", crate::child::describe(source))]
-pub struct NotDone {
-    doing: String,
+#[error("failed to {context}: {}", crate::child::describe(source))]
+pub struct StepError {
+    context: String,
     #[source]
     source: io::Error,
 }
@@ -68,16 +68,16 @@ impl From<CgroupError> for BundleError {
     }
 }
 
-/// Adds what was being done to an error of the system.
-pub(super) trait Doing<T> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, BundleError>;
+/// Adds the failed action to an I/O error.
+pub(super) trait Context<T> {
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, BundleError>;
 }
 
-impl<T, E: Into<io::Error>> Doing<T> for Result<T, E> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, BundleError> {
+impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, BundleError> {
         self.map_err(|error| {
-            let (doing, source) = (what(), error.into());
-            NotDone { doing, source }.into()
+            let (context, source) = (what(), error.into());
+            StepError { context, source }.into()
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Another process in a container.
+//! Runs an additional process in a container.
 
 use std::fs::File;
 use std::io::Read;
@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use oci_spec::runtime::Process;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
-use super::error::Doing;
-use super::maker::{self, Console, Made, Visit, Way, told};
+use super::error::Context;
+use super::parent::{self, Console, ConsoleSockets, NamespaceGuard, SpawnedProcess, told};
 use super::record::{BundleStatus, Record};
 use super::{BundleError, Containers};
-use crate::child::{Joining, join};
+use crate::child::{BundleExecSetup, join};
 use crate::plan::BundleProcess;
 use crate::sys::process::{self, Cloned, clone_child};
 
@@ -34,7 +34,7 @@ pub struct ExecOptions {
 
 impl Containers {
     /// Starts a process in a container, and waits until its program runs.
-    pub fn exec(&self, id: &str, options: &ExecOptions) -> Result<Made, BundleError> {
+    pub fn exec(&self, id: &str, options: &ExecOptions) -> Result<SpawnedProcess, BundleError> {
         let (place, record) = self.find(id)?;
         let refused = |text: &str| Err(BundleError::State(text.to_owned()));
         match record.status(&place) {
@@ -50,42 +50,42 @@ impl Containers {
             _ => {}
         }
         let mut process = BundleProcess::new(&options.process)?;
-        let kept = maker::keep(options.preserve_fds, &mut process)?;
-        let way = Way::open(&options.console, process.plan.terminal)?;
+        let kept = parent::keep(options.preserve_fds, &mut process)?;
+        let way = ConsoleSockets::open(&options.console, process.plan.terminal)?;
         if !process.plan.terminal && !record.own_users {
-            maker::hand_over_streams(process.plan.uid);
+            parent::hand_over_streams(process.plan.uid);
         }
         let (mut socket, made) = clone_process(&record, &process, way, kept)?;
         let (terminal, made) = made;
-        maker::hear(&mut socket)?;
-        maker::set_limits(made.pid, &process)?;
+        parent::hear(&mut socket)?;
+        parent::set_limits(made.pid, &process)?;
         let terminal = terminal.terminal()?;
         if let Some(file) = &options.pid_file {
-            maker::write_pid(file, made.pid)?;
+            parent::write_pid(file, made.pid)?;
         }
-        maker::answer(&mut socket)?;
+        parent::answer(&mut socket)?;
         let mut text = Vec::new();
         socket
             .read_to_end(&mut text)
-            .doing(|| "wait for the program".to_owned())?;
+            .context(|| "wait for the program".to_owned())?;
         if !text.is_empty() {
             return Err(BundleError::Process(told(&text)));
         }
-        Ok(Made { terminal, ..made })
+        Ok(SpawnedProcess { terminal, ..made })
     }
 }
 
 fn clone_process(
     record: &Record,
     plan: &BundleProcess,
-    mut way: Way,
+    mut way: ConsoleSockets,
     kept: u32,
-) -> Result<(File, (Way, Made)), BundleError> {
+) -> Result<(File, (ConsoleSockets, SpawnedProcess)), BundleError> {
     let first = record.process.ok_or(BundleError::Missing)?;
     let number = i32::try_from(first.pid).ok().and_then(Pid::from_raw);
     let number = number.ok_or(BundleError::Missing)?;
     let container = pidfd_open(number, PidfdFlags::empty())
-        .doing(|| "open the container's process".to_owned())?;
+        .context(|| "open the container's process".to_owned())?;
     if !first.is_alive() {
         let text = "cannot exec in a stopped container";
         return Err(BundleError::State(text.to_owned()));
@@ -94,12 +94,12 @@ fn clone_process(
     let group = group.of_process(first.pid);
     let directory = group.open_v2()?;
     // The container's processes see it as soon as it is there, and its memory is ours.
-    process::set_not_dumpable().doing(|| "make the runtime non-dumpable".to_owned())?;
-    let (own, other) = UnixStream::pair().doing(|| "create a socket".to_owned())?;
-    let visit = Visit::pids_of(container.as_fd())?;
+    process::set_not_dumpable().context(|| "make the runtime non-dumpable".to_owned())?;
+    let (own, other) = UnixStream::pair().context(|| "create a socket".to_owned())?;
+    let visit = NamespaceGuard::pids_of(container.as_fd())?;
     let cloned = clone_child(0, directory.as_ref().map(AsFd::as_fd));
     if matches!(cloned, Ok(Cloned::Child)) {
-        join(Joining {
+        join(BundleExecSetup {
             process: plan,
             seccomp: record.seccomp.as_ref(),
             container,
@@ -112,9 +112,9 @@ fn clone_process(
     }
     visit.end()?;
     way.console = None;
-    match cloned.doing(|| "clone the process".to_owned())? {
+    match cloned.context(|| "clone the process".to_owned())? {
         Cloned::Parent { pid, pidfd } => {
-            let made = Made {
+            let made = SpawnedProcess {
                 pid,
                 pidfd,
                 terminal: None,

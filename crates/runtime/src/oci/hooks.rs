@@ -1,4 +1,4 @@
-//! Programs of the caller's that run at points of a container's life, with the container's state as their input.
+//! Runs the caller's lifecycle hooks, with the container's state on their standard input.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};

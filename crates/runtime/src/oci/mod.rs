@@ -20,8 +20,8 @@ mod document;
 mod error;
 mod exec;
 pub(crate) mod hooks;
-mod life;
-mod maker;
+mod lifecycle;
+mod parent;
 mod properties;
 mod record;
 mod systemd;
@@ -30,9 +30,9 @@ use std::path::PathBuf;
 
 pub use create::CreateOptions;
 pub use document::{read_process, read_resources};
-pub use error::{BundleError, NotDone};
+pub use error::{BundleError, StepError};
 pub use exec::ExecOptions;
-pub use maker::{Console, Made};
+pub use parent::{Console, SpawnedProcess};
 pub use record::{BundleState, BundleStatus};
 
 pub use crate::plan::KNOWN_OPTIONS as MOUNT_OPTIONS;

@@ -1,4 +1,4 @@
-//! What is known of a container between two commands: a directory with its record and its FIFOs.
+//! The state of a container between commands: a directory with its record and its FIFOs.
 //!
 //! The record says what was made; whether that runs is asked of the kernel. A container waits for its start for as long as its
 //! process has the start FIFO open.
@@ -12,7 +12,7 @@ use oci_spec::runtime::{Hooks, Process};
 use rustix::fs::{CWD, FileType, FlockOperation, Mode, OFlags, RenameFlags};
 use serde::{Deserialize, Serialize};
 
-use super::error::Doing;
+use super::error::Context;
 use super::hooks::HookState;
 use super::{BundleError, Containers};
 use crate::SeccompFilter;
@@ -136,7 +136,7 @@ impl Record {
         Ok((host, group))
     }
 
-    pub(super) fn state(&self, place: &Place) -> BundleState {
+    pub(super) fn state(&self, place: &StateDirectory) -> BundleState {
         let status = self.status(place);
         let has_ended = status == BundleStatus::Stopped;
         let process = self.process.filter(|_| !has_ended);
@@ -153,7 +153,7 @@ impl Record {
         }
     }
 
-    pub(super) fn status(&self, place: &Place) -> BundleStatus {
+    pub(super) fn status(&self, place: &StateDirectory) -> BundleStatus {
         match self.process {
             None if self.maker.is_alive() => BundleStatus::Creating,
             None => BundleStatus::Stopped,
@@ -169,9 +169,9 @@ impl Record {
 
 /// The directory of a container.
 #[derive(Clone, Debug)]
-pub(super) struct Place(PathBuf);
+pub(super) struct StateDirectory(PathBuf);
 
-impl Place {
+impl StateDirectory {
     pub(super) fn start(&self) -> PathBuf {
         self.0.join("start")
     }
@@ -202,7 +202,7 @@ impl Place {
                 Err(_) => fs::rename(fresh, &path),
             }
         };
-        save().doing(|| format!("write {}", path.display()))
+        save().context(|| format!("write {}", path.display()))
     }
 
     fn read(&self) -> Result<Record, BundleError> {
@@ -211,7 +211,7 @@ impl Place {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(BundleError::Missing);
             }
-            other => other.doing(|| format!("read {}", path.display()))?,
+            other => other.context(|| format!("read {}", path.display()))?,
         };
         serde_json::from_slice(&text).map_err(|error| {
             let source = shoal_go_json::ReadError::Syntax(error);
@@ -227,7 +227,7 @@ impl Place {
         }
         match fs::remove_dir_all(&self.0) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(error).doing(|| format!("remove {}", self.0.display()))
+                Err(error).context(|| format!("remove {}", self.0.display()))
             }
             _ => Ok(()),
         }
@@ -240,28 +240,28 @@ pub(super) struct Lock {
 }
 
 impl Containers {
-    pub(super) fn place(&self, id: &str) -> Result<Place, BundleError> {
+    pub(super) fn place(&self, id: &str) -> Result<StateDirectory, BundleError> {
         check_id(id)?;
-        Ok(Place(self.root.join(id)))
+        Ok(StateDirectory(self.root.join(id)))
     }
 
-    pub(super) fn find(&self, id: &str) -> Result<(Place, Record), BundleError> {
+    pub(super) fn find(&self, id: &str) -> Result<(StateDirectory, Record), BundleError> {
         let place = self.place(id)?;
         let record = place.read()?;
         Ok((place, record))
     }
 
     /// Finds a container that nobody else changes meanwhile.
-    pub(super) fn lock(&self, id: &str) -> Result<(Place, Record, Lock), BundleError> {
+    pub(super) fn lock(&self, id: &str) -> Result<(StateDirectory, Record, Lock), BundleError> {
         let place = self.place(id)?;
         let what = || format!("lock {}", place.0.display());
         let directory = match File::open(&place.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(BundleError::Missing);
             }
-            other => other.doing(what)?,
+            other => other.context(what)?,
         };
-        rustix::fs::flock(&directory, FlockOperation::LockExclusive).doing(what)?;
+        rustix::fs::flock(&directory, FlockOperation::LockExclusive).context(what)?;
         // Whoever had it may have removed the container.
         let record = place.read()?;
         let lock = Lock {
@@ -271,9 +271,9 @@ impl Containers {
     }
 
     /// Makes the directory of a container with its first record.
-    pub(super) fn begin(&self, record: &Record) -> Result<Place, BundleError> {
+    pub(super) fn begin(&self, record: &Record) -> Result<StateDirectory, BundleError> {
         let place = self.place(&record.id)?;
-        let fresh = Place(self.root.join(format!(".new-{}", std::process::id())));
+        let fresh = StateDirectory(self.root.join(format!(".new-{}", std::process::id())));
         let make = || -> io::Result<()> {
             let mut builder = fs::DirBuilder::new();
             builder.mode(0o700);
@@ -286,12 +286,12 @@ impl Containers {
             Ok(())
         };
         let made = make()
-            .doing(|| format!("create {}", fresh.0.display()))
+            .context(|| format!("create {}", fresh.0.display()))
             .and_then(|()| fresh.save(record))
             .and_then(|()| match fs::rename(&fresh.0, &place.0) {
                 // It replaces an empty directory, which a killed command may have left.
                 Err(error) if is_taken(&error) => Err(BundleError::Exists),
-                other => other.doing(|| format!("create {}", place.0.display())),
+                other => other.context(|| format!("create {}", place.0.display())),
             });
         if made.is_err() {
             let _ = fs::remove_dir_all(&fresh.0);
@@ -303,7 +303,7 @@ impl Containers {
     pub fn list(&self) -> Result<Vec<BundleState>, BundleError> {
         let entries = match fs::read_dir(&self.root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            other => other.doing(|| format!("read {}", self.root.display()))?,
+            other => other.context(|| format!("read {}", self.root.display()))?,
         };
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         let mut names: Vec<String> = names.filter(|name| check_id(name).is_ok()).collect();
@@ -353,5 +353,5 @@ fn check_id(id: &str) -> Result<(), BundleError> {
 
 /// A path for [`Record::rootfs`] and its like.
 pub(super) fn absolute(path: &Path) -> Result<PathBuf, BundleError> {
-    fs::canonicalize(path).doing(|| format!("open {}", path.display()))
+    fs::canonicalize(path).context(|| format!("open {}", path.display()))
 }

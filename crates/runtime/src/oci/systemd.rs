@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use super::BundleError;
-use super::error::Doing;
+use super::error::Context;
 use super::properties::{Property, Value};
 use crate::plan::InvalidSpec;
 
@@ -100,14 +100,14 @@ impl Scope {
             properties.limits(limits);
         });
         call.array(8, |_| {});
-        manager("StartTransientUnit", "ssa(sv)a(sa(sv))", &call.bytes).doing(what)?;
+        manager("StartTransientUnit", "ssa(sv)a(sa(sv))", &call.bytes).context(what)?;
         // The answer says that it is going to do so.
         let file = format!("/proc/{pid}/cgroup");
         let deadline = Instant::now() + PATIENCE;
         let place = format!("/{}", self.unit);
-        while !fs::read_to_string(&file).doing(what)?.contains(&place) {
+        while !fs::read_to_string(&file).context(what)?.contains(&place) {
             if Instant::now() > deadline {
-                return Err(io::Error::from(io::ErrorKind::TimedOut)).doing(what);
+                return Err(io::Error::from(io::ErrorKind::TimedOut)).context(what);
             }
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -125,7 +125,7 @@ pub(super) fn set_properties(unit: &str, limits: &[Property]) -> Result<(), Bund
     call.number(1); // runtime only
     call.array(8, |properties| properties.limits(limits));
     manager("SetUnitProperties", "sba(sv)", &call.bytes)
-        .doing(|| format!("set the limits of {unit} in systemd"))
+        .context(|| format!("set the limits of {unit} in systemd"))
 }
 
 /// Ends a unit. It has no processes, so systemd may have done it already.

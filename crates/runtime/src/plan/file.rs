@@ -1,4 +1,4 @@
-//! Files that are given to a container, and kept nowhere else.
+//! Secrets and configs: files that exist only in the container.
 
 use std::fmt;
 

@@ -5,11 +5,11 @@
 
 mod bundle;
 mod default;
+mod external_runtime;
 mod file;
 mod hooks;
 mod limits;
 mod mounts;
-mod other;
 mod prepare;
 mod shape;
 mod sysctl;
@@ -25,11 +25,11 @@ use crate::sys::process::CapabilitySets;
 
 pub(crate) use bundle::{BundlePlan, BundleProcess, Mappings};
 pub use default::default_spec;
+pub(crate) use external_runtime::{ExternalRuntime, HostPaths, PrivateFile};
 pub use file::ContainerFile;
 pub(crate) use hooks::HookPlan;
 pub(crate) use limits::{change, device_rules};
 pub use mounts::KNOWN_OPTIONS;
-pub(crate) use other::{OtherRuntime, OwnFile, Place};
 pub use prepare::InvalidSpec;
 pub(crate) use prepare::{capability_names, capability_number, check_id};
 pub(crate) use shape::{STAGED, Shape};
@@ -64,7 +64,7 @@ pub(crate) struct Plan {
     pub(crate) log: LogConfig,
     /// Who makes the container, if not we.
     #[serde(default)]
-    pub(crate) other: Option<OtherRuntime>,
+    pub(crate) other: Option<ExternalRuntime>,
 }
 
 /// The image's layers, under the container's writable layer.

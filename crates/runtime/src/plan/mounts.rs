@@ -26,7 +26,7 @@ pub(super) fn mount_plan(
     if mount.uid_mappings().is_some() || mount.gid_mappings().is_some() {
         return Err(InvalidSpec::unsupported("mounts.uidMappings/gidMappings"));
     }
-    let words = Words::parse(mount.options().iter().flatten());
+    let words = MountOptions::parse(mount.options().iter().flatten());
     if words
         .data
         .iter()
@@ -174,9 +174,9 @@ pub const KNOWN_OPTIONS: [&str; 59] = [
     "unbindable",
 ];
 
-/// The option words of one mount, sorted by what they are for.
+/// The options of one mount, grouped by purpose.
 #[derive(Default)]
-struct Words {
+struct MountOptions {
     bind: bool,
     recursive_bind: bool,
     tmpfs_copy_up: bool,
@@ -193,7 +193,7 @@ struct Words {
     data: Vec<String>,
 }
 
-impl Words {
+impl MountOptions {
     fn parse<'a>(options: impl Iterator<Item = &'a String>) -> Self {
         let mut words = Self::default();
         for option in options {
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn no_known_option_is_left_to_the_file_system() {
         let options = KNOWN_OPTIONS.map(str::to_owned);
-        assert!(Words::parse(options.iter()).data.is_empty());
+        assert!(MountOptions::parse(options.iter()).data.is_empty());
     }
 
     #[test]

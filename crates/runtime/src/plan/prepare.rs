@@ -8,7 +8,7 @@ use oci_spec::runtime::{
 };
 
 use super::{
-    DeviceNode, Input, Namespaces, OtherRuntime, Plan, ProcessPlan, Rlimit, file, hooks, limits,
+    DeviceNode, ExternalRuntime, Input, Namespaces, Plan, ProcessPlan, Rlimit, file, hooks, limits,
     mounts, sysctl,
 };
 use crate::seccomp::{self, SeccompError};
@@ -123,7 +123,7 @@ impl Plan {
                 let reason = "the init process is Shoal's own: leave it out with another runtime";
                 return Err(InvalidSpec::invalid("init", reason.to_owned()));
             }
-            Some(program) => Some(OtherRuntime {
+            Some(program) => Some(ExternalRuntime {
                 program,
                 spec: spec.clone(),
             }),

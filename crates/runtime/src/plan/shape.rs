@@ -1,4 +1,4 @@
-//! What containers may have in common, so that it can be made before one is asked for.
+//! The part of a plan that containers can share, so that a sandbox can be created in advance.
 
 use std::path::{Component, Path, PathBuf};
 

@@ -24,9 +24,9 @@ const OFFSET_ARGS: u32 = 16;
 /// From here on numbers are of the x32 ABI (`__X32_SYSCALL_BIT` in `<asm/unistd.h>`), which has the architecture of x86-64.
 const X32_BIT: u32 = 0x4000_0000;
 
-/// What happens to one call: its conditional rules in order, then the rest.
+/// The conditional rules of one system call in order, and its default action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Behaviour {
+struct SyscallRules {
     conditional: Vec<(Vec<Condition>, Action)>,
     otherwise: Action,
 }
@@ -63,12 +63,12 @@ fn segments(
     rules: &[Rule],
     default: Action,
     beyond: Action,
-) -> Vec<(u32, Behaviour)> {
-    let plain = |action| Behaviour {
+) -> Vec<(u32, SyscallRules)> {
+    let plain = |action| SyscallRules {
         conditional: Vec::new(),
         otherwise: action,
     };
-    let mut calls: BTreeMap<u32, Behaviour> = BTreeMap::new();
+    let mut calls: BTreeMap<u32, SyscallRules> = BTreeMap::new();
     for rule in rules {
         let behaviour = calls.entry(rule.number).or_insert_with(|| plain(default));
         if rule.conditions.is_empty() {
@@ -81,8 +81,8 @@ fn segments(
     }
     let private = calls.split_off(&PRIVATE_START);
     let newest = calls.keys().next_back().copied();
-    let mut segments: Vec<(u32, Behaviour)> = vec![(0, plain(default))];
-    let mut push = |start: u32, behaviour: Behaviour| {
+    let mut segments: Vec<(u32, SyscallRules)> = vec![(0, plain(default))];
+    let mut push = |start: u32, behaviour: SyscallRules| {
         let last = segments.last_mut().expect("it begins with one segment");
         if last.0 == start {
             last.1 = behaviour;
@@ -111,7 +111,7 @@ fn segments(
 }
 
 /// A binary search over the segments; the accumulator holds the call's number.
-fn search(segments: &[(u32, Behaviour)]) -> Vec<u64> {
+fn search(segments: &[(u32, SyscallRules)]) -> Vec<u64> {
     if let [(_, only)] = segments {
         return answer(only);
     }
@@ -128,7 +128,7 @@ fn search(segments: &[(u32, Behaviour)]) -> Vec<u64> {
     code
 }
 
-fn answer(behaviour: &Behaviour) -> Vec<u64> {
+fn answer(behaviour: &SyscallRules) -> Vec<u64> {
     let mut code = Vec::new();
     for (conditions, action) in &behaviour.conditional {
         code.extend(guarded(conditions, *action));

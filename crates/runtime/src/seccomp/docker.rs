@@ -31,13 +31,13 @@ struct Profile {
     flags: Vec<LinuxSeccompFilterFlag>,
     /// Names, because a profile may list architectures that this release does not know.
     architectures: Vec<String>,
-    arch_map: Vec<Sisters>,
+    arch_map: Vec<ArchitectureGroup>,
 }
 
-/// Architectures that a rule for one is also for.
+/// An architecture and its sub-architectures, which share rules.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Sisters {
+struct ArchitectureGroup {
     architecture: String,
     sub_architectures: Vec<String>,
 }

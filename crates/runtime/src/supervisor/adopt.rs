@@ -1,4 +1,4 @@
-//! Taking over what a dead supervisor left: every directory and every cgroup is either a container or removed.
+//! Adopts the containers of a dead supervisor, and removes directories and cgroups that belong to no container.
 //!
 //! Only what never became a container, or has ended without anybody being able to read its record, is removed. One that
 //! lives and cannot be adopted now (no descriptors, a record of a later version) is left alone and tried again.
@@ -24,9 +24,9 @@ const DEATH_PATIENCE: Duration = Duration::from_secs(2);
 /// How long those of a process that ran beside the container's may take.
 const EXEC_PATIENCE: Duration = Duration::from_millis(200);
 
-/// What was found.
+/// The result of adoption.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct Adopted {
     pub(super) containers: Vec<Container>,
     /// The ids of those that may live and could not be adopted.
     pub(super) postponed: BTreeSet<String>,
@@ -35,8 +35,8 @@ pub(super) struct Found {
 }
 
 /// Finds all containers; half-made ones are removed, and so is whatever belongs to none.
-pub(super) fn adopt(paths: &Paths, cgroups: &CgroupHost) -> io::Result<Found> {
-    let mut found = Found::default();
+pub(super) fn adopt(paths: &Paths, cgroups: &CgroupHost) -> io::Result<Adopted> {
+    let mut found = Adopted::default();
     for entry in fs::read_dir(paths.bundles())? {
         let Ok(id) = entry?.file_name().into_string() else {
             continue;

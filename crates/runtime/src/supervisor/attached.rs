@@ -78,7 +78,7 @@ impl Server {
             .expect("both maps name the same containers");
         let (ours, theirs) = UnixStream::pair().map_err(failed)?;
         match container.stage {
-            Stage::Making => {
+            Stage::Creating => {
                 let text = "the container is still being created".to_owned();
                 return Err(Failure::State(text));
             }

@@ -88,12 +88,12 @@ impl Record {
     }
 }
 
-/// Who waits for an answer: connection and sequence number.
-pub(super) type Asker = (u64, u64);
+/// A request that waits for its reply: the connection and the sequence number.
+pub(super) type Waiter = (u64, u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    Making,
+    Creating,
     Created,
     Starting,
     Running,
@@ -129,10 +129,10 @@ pub(super) struct Container {
     pub(super) held_back: bool,
     /// When a trouble of the log was last noted.
     pub(super) log_noted: Option<Instant>,
-    pub(super) creating: Vec<Asker>,
-    pub(super) starting: Vec<Asker>,
-    pub(super) waiting: Vec<Asker>,
-    pub(super) deleting: Vec<Asker>,
+    pub(super) creating: Vec<Waiter>,
+    pub(super) starting: Vec<Waiter>,
+    pub(super) waiting: Vec<Waiter>,
+    pub(super) deleting: Vec<Waiter>,
 }
 
 /// How the first process of a container ended.
@@ -179,7 +179,7 @@ impl Container {
 
     pub(super) fn state(&self) -> Option<ContainerState> {
         let phase = match (self.stage, &self.record.exit) {
-            (Stage::Making, _) => return None,
+            (Stage::Creating, _) => return None,
             (Stage::Exited, Some(status)) => Phase::Exited(status.clone()),
             (Stage::Running, _) => Phase::Running(self.started()?),
             _ => Phase::Created {

@@ -1,4 +1,4 @@
-//! Making a container up to its process, and removing it again.
+//! Creates a container's directories, cgroups and process, and removes them.
 
 use std::fs;
 use std::io::{self, Write};
@@ -11,9 +11,9 @@ use rustix::fs::{CWD, FileType, Mode, OFlags, RenameFlags, renameat_with};
 use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
 
 use super::container::{self, Container, Record, Stage};
-use super::inside::clone_inside;
 use super::journal::Output;
 use super::pool::Sandbox;
+use super::spawn::clone_inside;
 use super::{adopt, note, relay};
 use crate::Stream;
 use crate::cgroup::{Cgroup, CgroupHost};
@@ -159,7 +159,7 @@ fn make_at_once(
     let Cloned::Parent { pid, pidfd } = cloned else {
         match &plan.other {
             None => child::run(plan, own, &group, descriptors, relay),
-            Some(other) => child::keep(child::Keeping {
+            Some(other) => child::keep(child::KeeperSetup {
                 plan,
                 other,
                 paths: own,
@@ -172,7 +172,7 @@ fn make_at_once(
     };
     record.pid = pid;
     record.start_time = container::start_time(pid).unwrap_or(0);
-    let made = Made {
+    let made = CreatedProcess {
         record,
         group,
         pidfd,
@@ -220,7 +220,7 @@ fn move_in(
     sandbox.paths = own.clone();
     match open_output(plan, own) {
         Ok((output, outputs)) => {
-            let made = Made {
+            let made = CreatedProcess {
                 record,
                 group: sandbox.cgroup,
                 pidfd: sandbox.pidfd,
@@ -240,7 +240,7 @@ fn move_in(
 fn make_state(
     plan: &Plan,
     own: &ContainerPaths,
-    data: Option<Data>,
+    data: Option<SandboxData>,
 ) -> Result<(bool, bool), Failure> {
     if !plan.rootfs.layers_dir.is_dir() {
         let missing = io::Error::from(io::ErrorKind::NotFound);
@@ -379,9 +379,9 @@ fn write_etc(plan: &Plan, own: &ContainerPaths) -> Result<(), Failure> {
 }
 
 /// The directory of data that a sandbox has for its container. Removed with it, unless it has become the container's.
-pub(super) struct Data(Option<ContainerPaths>);
+pub(super) struct SandboxData(Option<ContainerPaths>);
 
-impl Data {
+impl SandboxData {
     pub(super) fn make(paths: &ContainerPaths) -> Result<Self, Failure> {
         mkdir(&paths.state, 0o710).map_err(step("create", &paths.state))?;
         let data = Self(Some(paths.clone()));
@@ -402,7 +402,7 @@ impl Data {
     }
 }
 
-impl Drop for Data {
+impl Drop for SandboxData {
     fn drop(&mut self) {
         if let Some(paths) = &self.0 {
             let _ = fs::remove_dir_all(&paths.state);
@@ -481,16 +481,27 @@ fn open_output(plan: &Plan, own: &ContainerPaths) -> Result<(Output, Outputs), F
     Ok((output, outputs))
 }
 
-/// The process of a container, and what it is known by.
-struct Made {
+/// The first process of a container, with its record and handles.
+struct CreatedProcess {
     record: Record,
     group: Cgroup,
     pidfd: OwnedFd,
     report: OwnedFd,
 }
 
-fn container(own: &ContainerPaths, made: Made, output: Output, outputs: Outputs) -> Container {
-    let container = Container::new(own.clone(), made.record, made.group, output, Stage::Making);
+fn container(
+    own: &ContainerPaths,
+    made: CreatedProcess,
+    output: Output,
+    outputs: Outputs,
+) -> Container {
+    let container = Container::new(
+        own.clone(),
+        made.record,
+        made.group,
+        output,
+        Stage::Creating,
+    );
     Container {
         pidfd: Some(made.pidfd),
         fifos: outputs,

@@ -1,4 +1,4 @@
-//! Later processes of containers: made, listened to, killed in time, and never left behind.
+//! Runs a command in a container, collects its output, and kills it on timeout.
 //!
 //! Each is a child of the supervisor in a cgroup of its own below the container's. Its answer is sent when its process has
 //! been waited for and its group is empty: whatever it started has ended by then. Those of a dead supervisor are killed by
@@ -13,14 +13,14 @@ use rustix::event::epoll;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
 
-use super::container::{Asker, Stage};
-use super::inside::{Report, clone_inside, confinement, failed, open_group};
+use super::container::{Stage, Waiter};
 use super::server::{Server, exec_data};
+use super::spawn::{Report, clone_inside, confinement, failed, open_group};
 use super::{create, note};
 use crate::cgroup::Cgroup;
-use crate::child::{self, Entry, Streams};
+use crate::child::{self, ExecSetup, Streams};
 use crate::plan::{Confinement, ExecPlan};
-use crate::protocol::{Executed, Failure, Reply};
+use crate::protocol::{ExecResult, Failure, Reply};
 use crate::sys::process::{self, Cloned};
 
 /// How often the group of an ended process is looked at until it is empty.
@@ -32,9 +32,9 @@ const READ: usize = 64 * 1024;
 /// The most output that is kept, whatever is asked for.
 const OUTPUT_LIMIT: usize = 16 << 20;
 
-/// What an event is about.
+/// The descriptor that an event came from.
 #[derive(Clone, Copy)]
-pub(super) enum Part {
+pub(super) enum EventSource {
     Process,
     Output,
     Report,
@@ -42,7 +42,7 @@ pub(super) enum Part {
 
 /// One process and what it is known by.
 pub(super) struct Exec {
-    pub(super) asker: Asker,
+    pub(super) asker: Waiter,
     /// Only the part that is its own.
     group: Cgroup,
     pidfd: OwnedFd,
@@ -103,7 +103,7 @@ impl Exec {
         {
             return Reply::Failed(failure);
         }
-        Reply::Executed(Executed {
+        Reply::Executed(ExecResult {
             code,
             output: self.captured,
             truncated: self.truncated,
@@ -114,7 +114,7 @@ impl Exec {
 
 impl Server {
     /// Starts a process in a running container. The asker is answered when it has ended.
-    pub(super) fn exec(&mut self, asker: Asker, id: &str, plan: &ExecPlan) -> Result<(), Failure> {
+    pub(super) fn exec(&mut self, asker: Waiter, id: &str, plan: &ExecPlan) -> Result<(), Failure> {
         let key = self.key(id)?;
         if self.upgrade.is_some() {
             return Err(Failure::Interrupted);
@@ -155,9 +155,11 @@ impl Server {
         let add = |fd: &OwnedFd, part| {
             epoll::add(&self.epoll, fd, exec_data(key, part), epoll::EventFlags::IN)
         };
-        add(&exec.pidfd, Part::Process)?;
-        add(&exec.report.socket, Part::Report)?;
-        exec.output.iter().try_for_each(|fd| add(fd, Part::Output))
+        add(&exec.pidfd, EventSource::Process)?;
+        add(&exec.report.socket, EventSource::Report)?;
+        exec.output
+            .iter()
+            .try_for_each(|fd| add(fd, EventSource::Output))
     }
 
     /// Kills and waits here and now.
@@ -169,24 +171,24 @@ impl Server {
         }
     }
 
-    pub(super) fn exec_ready(&mut self, key: u64, part: Part) {
+    pub(super) fn exec_ready(&mut self, key: u64, part: EventSource) {
         let Some(exec) = self.execs.get_mut(&key) else {
             return;
         };
         match part {
-            Part::Output => {
+            EventSource::Output => {
                 if !exec.read_output()
                     && let Some(output) = exec.output.take()
                 {
                     let _ = epoll::delete(&self.epoll, &output);
                 }
             }
-            Part::Report => {
+            EventSource::Report => {
                 if !exec.report.read() {
                     let _ = epoll::delete(&self.epoll, &exec.report.socket);
                 }
             }
-            Part::Process => {
+            EventSource::Process => {
                 let code = match process::wait(exec.pidfd.as_fd()) {
                     Ok(None) => return,
                     Ok(Some(code)) => code,
@@ -278,7 +280,7 @@ impl Server {
 
 /// Makes the process.
 fn make(
-    asker: Asker,
+    asker: Waiter,
     container: &OwnedFd,
     groups: &Cgroup,
     confinement: &Confinement,
@@ -302,7 +304,7 @@ fn make(
     let Cloned::Parent { pidfd, .. } =
         cloned.map_err(|error| failed("clone the process", error))?
     else {
-        child::enter(Entry {
+        child::enter(ExecSetup {
             confinement,
             process: &process,
             container,

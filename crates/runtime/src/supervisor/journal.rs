@@ -28,9 +28,9 @@ const BATCH: usize = 64 * 1024;
 const HEAD_START: usize = 5;
 const JOURNAL_SIZE: usize = 4096 + LINE_LIMIT;
 
-/// What the spool's bytes are for.
+/// Describes the bytes in the spool.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Head {
+struct BatchHeader {
     id: String,
     stream: Stream,
     /// Where in the log the batch goes.
@@ -45,14 +45,14 @@ struct Head {
     replay: Option<u64>,
 }
 
-/// What is left to do of a dead supervisor's last batch.
-pub(super) struct Unfinished {
-    head: Head,
+/// The unwritten part of a dead supervisor's last batch.
+pub(super) struct PendingBatch {
+    head: BatchHeader,
     carry: Vec<u8>,
     data: Vec<u8>,
 }
 
-impl Unfinished {
+impl PendingBatch {
     pub(super) fn id(&self) -> &str {
         &self.head.id
     }
@@ -171,7 +171,7 @@ pub(super) struct Journal {
 
 impl Journal {
     /// Opens the journal, and hands back the batch a dead supervisor left unfinished.
-    pub(super) fn open(paths: &Paths) -> io::Result<(Self, Option<Unfinished>)> {
+    pub(super) fn open(paths: &Paths) -> io::Result<(Self, Option<PendingBatch>)> {
         let open = |path| {
             fs::OpenOptions::new()
                 .read(true)
@@ -196,7 +196,7 @@ impl Journal {
         Ok((journal, unfinished))
     }
 
-    fn unfinished(&self) -> io::Result<Option<Unfinished>> {
+    fn unfinished(&self) -> io::Result<Option<PendingBatch>> {
         let bytes = self.map.bytes();
         if bytes[0] == 0 {
             return Ok(None);
@@ -205,7 +205,7 @@ impl Journal {
         let Some(head) = bytes.get(HEAD_START..HEAD_START + length) else {
             return Ok(None);
         };
-        let Ok(head) = serde_json::from_slice::<Head>(head) else {
+        let Ok(head) = serde_json::from_slice::<BatchHeader>(head) else {
             return Ok(None);
         };
         let start = HEAD_START + length;
@@ -217,7 +217,7 @@ impl Journal {
         if data.is_empty() && !head.end {
             return Ok(None);
         }
-        Ok(Some(Unfinished {
+        Ok(Some(PendingBatch {
             carry: carry.to_vec(),
             head,
             data,
@@ -225,8 +225,12 @@ impl Journal {
     }
 
     /// Does the rest of a dead supervisor's batch.
-    pub(super) fn finish(&mut self, unfinished: Unfinished, output: &mut Output) -> io::Result<()> {
-        let Unfinished { head, carry, data } = unfinished;
+    pub(super) fn finish(
+        &mut self,
+        unfinished: PendingBatch,
+        output: &mut Output,
+    ) -> io::Result<()> {
+        let PendingBatch { head, carry, data } = unfinished;
         let result = self.write(&head, &carry, &data, output);
         self.close();
         result
@@ -328,10 +332,10 @@ impl Journal {
     }
 
     /// Empties the spool, then opens the journal for a batch.
-    fn begin(&mut self, stream: Stream, output: &Output, end: bool) -> io::Result<Head> {
+    fn begin(&mut self, stream: Stream, output: &Output, end: bool) -> io::Result<BatchHeader> {
         self.spool.set_len(0)?;
         let carry = &output.carry[stream as usize];
-        let head = Head {
+        let head = BatchHeader {
             id: output.id.clone(),
             stream,
             offset: output.log.size(),
@@ -353,7 +357,7 @@ impl Journal {
 
     fn write(
         &mut self,
-        head: &Head,
+        head: &BatchHeader,
         carry: &[u8],
         data: &[u8],
         output: &mut Output,

@@ -1,4 +1,4 @@
-//! Sandboxes that wait for a container: as many as have lately been asked for, made while nobody waits for an answer.
+//! The pool of sandboxes. Its size follows recent demand, and it is refilled while the supervisor is idle.
 //!
 //! All have the shape that was last asked for again and again; a container of another shape is made at once, as it is when
 //! none is ready. A sandbox belongs to the supervisor that made it: it ends when that ends, and the next one removes what is
@@ -15,11 +15,11 @@ use rustix::event::epoll;
 use rustix::fs::MemfdFlags;
 use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
 
-use super::create::{self, Data};
+use super::create::{self, SandboxData};
 use super::server::{Server, sandbox_data};
 use super::{container, note};
 use crate::cgroup::Cgroup;
-use crate::child::{self, WARM, Waiting};
+use crate::child::{self, SandboxSetup, WARM};
 use crate::paths::ContainerPaths;
 use crate::plan::{Layer, Plan, Shape};
 use crate::protocol::Failure;
@@ -83,7 +83,7 @@ pub(super) struct Sandbox {
     plan: fs::File,
     wake: UnixStream,
     /// `None` once the container has it.
-    data: Option<Data>,
+    data: Option<SandboxData>,
     /// The layers of its overlay.
     lower: Vec<String>,
     ready: bool,
@@ -99,7 +99,7 @@ impl Sandbox {
     }
 
     /// The directory that is made for its container's data.
-    pub(super) fn take_data(&mut self) -> Option<Data> {
+    pub(super) fn take_data(&mut self) -> Option<SandboxData> {
         self.data.take()
     }
 
@@ -332,13 +332,13 @@ impl Server {
         let directory = cgroup
             .open_v2()
             .map_err(|error| Failure::Step(create::chain(&error)))?;
-        let data = Data::make(paths)?;
+        let data = SandboxData::make(paths)?;
         let flags = shape.namespaces.clone_flags;
         let lower = self.pool.lower.clone();
         let cloned = clone_child(flags, directory.as_ref().map(AsFd::as_fd));
         let Cloned::Parent { pid, pidfd } = cloned.map_err(step("clone the sandbox's process"))?
         else {
-            child::wait(Waiting {
+            child::wait(SandboxSetup {
                 shape,
                 lower: &lower,
                 paths,

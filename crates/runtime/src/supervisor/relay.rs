@@ -1,4 +1,4 @@
-//! The other end of a container's terminal.
+//! Relays between the master side of a container's terminal and its FIFOs.
 //!
 //! When nobody holds it, the terminal hangs up, and nobody can open it again. So a process of its own does, which brings what
 //! the container writes to the FIFO that other containers write to themselves: from there output goes its usual way, and
@@ -119,7 +119,7 @@ fn receive(socket: &UnixStream) -> io::Result<Option<OwnedFd>> {
 fn relay(master: &fs::File, fifos: &Fifos) -> io::Result<()> {
     // This process alone holds it, so nobody else is surprised.
     rustix::io::ioctl_fionbio(master, true)?;
-    let (mut shown, mut typed) = (Passage::new(), Passage::new());
+    let (mut shown, mut typed) = (RelayBuffer::new(), RelayBuffer::new());
     let (mut has_input, mut has_size) = (true, true);
     loop {
         if !shown.carry(master, &fifos.output)? {
@@ -127,7 +127,7 @@ fn relay(master: &fs::File, fifos: &Fifos) -> io::Result<()> {
         }
         // What the terminal does not take when it has hung up is lost; its output tells of that.
         if (has_input || !typed.is_empty()) && typed.carry(&fifos.input, master).is_err() {
-            typed = Passage::new();
+            typed = RelayBuffer::new();
         }
         if has_size {
             take_size(master, &fifos.sizes)?;
@@ -162,14 +162,14 @@ fn relay(master: &fs::File, fifos: &Fifos) -> io::Result<()> {
     }
 }
 
-/// Bytes on their way.
-struct Passage {
+/// Bytes that were read and not yet written.
+struct RelayBuffer {
     buffer: Box<[u8]>,
     /// Those of the buffer that were read and not yet written.
     bytes: std::ops::Range<usize>,
 }
 
-impl Passage {
+impl RelayBuffer {
     fn new() -> Self {
         Self {
             buffer: vec![0; 16 * 1024].into(),

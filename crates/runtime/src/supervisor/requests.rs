@@ -1,4 +1,4 @@
-//! Answering the daemon.
+//! Handles the daemon's requests.
 
 use std::fs;
 use std::io::Write;
@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::pidfd_send_signal;
 
-use super::container::{self, Asker, Container, Stage};
+use super::container::{self, Container, Stage, Waiter};
 use super::note;
 use super::server::Server;
 use super::{adopt, create};
@@ -17,7 +17,7 @@ use crate::protocol::{Failure, PROTOCOL, Reply, Request};
 use crate::sys::process;
 
 impl Server {
-    pub(super) fn request(&mut self, asker: Asker, request: Request) {
+    pub(super) fn request(&mut self, asker: Waiter, request: Request) {
         self.postpone_pool();
         match request {
             Request::Hello { exits } => {
@@ -151,11 +151,11 @@ impl Server {
         Ok(ids)
     }
 
-    fn answer(&mut self, asker: Asker, result: Result<(), Failure>) {
+    fn answer(&mut self, asker: Waiter, result: Result<(), Failure>) {
         self.answer_with(asker, result.map(|()| (Reply::Done, Vec::new())));
     }
 
-    fn answer_with(&mut self, asker: Asker, result: Result<(Reply, Vec<OwnedFd>), Failure>) {
+    fn answer_with(&mut self, asker: Waiter, result: Result<(Reply, Vec<OwnedFd>), Failure>) {
         match result {
             Ok((reply, fds)) => self.reply(asker, &reply, fds),
             Err(failure) => self.reply(asker, &Reply::Failed(failure), Vec::new()),
@@ -166,14 +166,14 @@ impl Server {
         self.by_id.get(id).copied().ok_or(Failure::NotFound)
     }
 
-    fn create(&mut self, asker: Asker, plan: &Plan) {
+    fn create(&mut self, asker: Waiter, plan: &Plan) {
         if let Ok(key) = self.key(&plan.id) {
             let container = self
                 .containers
                 .get_mut(&key)
                 .expect("both maps name the same containers");
             return match container.stage {
-                Stage::Making => container.creating.push(asker),
+                Stage::Creating => container.creating.push(asker),
                 Stage::Exited => {
                     let failure = Failure::State("the container has already exited".to_owned());
                     self.answer(asker, Err(failure));
@@ -205,7 +205,7 @@ impl Server {
     }
 
     /// Answers a creation: pid, and the descriptors a daemon holds.
-    pub(super) fn reply_created(&mut self, asker: Asker, key: u64) {
+    pub(super) fn reply_created(&mut self, asker: Waiter, key: u64) {
         let result = self.held(key).and_then(|(root, mut fds)| {
             fds.push(self.netns(key)?);
             let (pid, _) = self.containers[&key].record.first_process();
@@ -260,14 +260,14 @@ impl Server {
         let Some(container) = container.filter(|container| container.stage != Stage::Exited) else {
             return Ok(None);
         };
-        if container.stage == Stage::Making {
+        if container.stage == Stage::Creating {
             let text = "the container is still being created".to_owned();
             return Err(Failure::State(text));
         }
         open_root(container).map(Some)
     }
 
-    fn start(&mut self, asker: Asker, id: &str) {
+    fn start(&mut self, asker: Waiter, id: &str) {
         let key = match self.key(id) {
             Ok(key) => key,
             Err(failure) => return self.answer(asker, Err(failure)),
@@ -277,7 +277,7 @@ impl Server {
             .get_mut(&key)
             .expect("both maps name the same containers");
         match container.stage {
-            Stage::Making => {
+            Stage::Creating => {
                 let failure = Failure::State("the container is still being created".to_owned());
                 self.answer(asker, Err(failure));
             }
@@ -377,7 +377,7 @@ impl Server {
         Ok(())
     }
 
-    fn wait(&mut self, asker: Asker, id: &str) {
+    fn wait(&mut self, asker: Waiter, id: &str) {
         let key = match self.key(id) {
             Ok(key) => key,
             Err(failure) => return self.answer(asker, Err(failure)),
@@ -410,7 +410,7 @@ impl Server {
     }
 
     /// Kills what runs; the answer comes when all is removed. Unknown ids are deleted already.
-    fn delete(&mut self, asker: Asker, id: &str) {
+    fn delete(&mut self, asker: Waiter, id: &str) {
         let Ok(key) = self.key(id) else {
             let result = self.delete_unadopted(id);
             return self.answer(asker, result);

@@ -14,7 +14,7 @@ use rustix::event::epoll;
 use super::attached::Client;
 use super::container::{Container, Stage};
 use super::exec::{self, Exec};
-use super::journal::{Journal, Unfinished};
+use super::journal::{Journal, PendingBatch};
 use super::pool::Pool;
 use super::session::{self, Session};
 use super::{adopt, create, note, protect};
@@ -41,10 +41,10 @@ pub(super) enum Source {
     Process(u64),
     Output(u64, Stream),
     Report(u64),
-    Exec(u64, exec::Part),
+    Exec(u64, exec::EventSource),
     Sandbox(u64),
     Client(u64),
-    Session(u64, session::Part),
+    Session(u64, session::EventSource),
 }
 
 impl Source {
@@ -56,13 +56,13 @@ impl Source {
             Self::Output(key, Stream::Stdout) => (3, key),
             Self::Output(key, Stream::Stderr) => (4, key),
             Self::Report(key) => (5, key),
-            Self::Exec(key, exec::Part::Process) => (6, key),
-            Self::Exec(key, exec::Part::Output) => (7, key),
-            Self::Exec(key, exec::Part::Report) => (8, key),
+            Self::Exec(key, exec::EventSource::Process) => (6, key),
+            Self::Exec(key, exec::EventSource::Output) => (7, key),
+            Self::Exec(key, exec::EventSource::Report) => (8, key),
             Self::Sandbox(key) => (9, key),
             Self::Client(key) => (10, key),
-            Self::Session(key, session::Part::Process) => (11, key),
-            Self::Session(key, session::Part::Report) => (12, key),
+            Self::Session(key, session::EventSource::Process) => (11, key),
+            Self::Session(key, session::EventSource::Report) => (12, key),
         };
         key << 4 | kind
     }
@@ -76,13 +76,13 @@ impl Source {
             3 => Self::Output(key, Stream::Stdout),
             4 => Self::Output(key, Stream::Stderr),
             5 => Self::Report(key),
-            6 => Self::Exec(key, exec::Part::Process),
-            7 => Self::Exec(key, exec::Part::Output),
-            8 => Self::Exec(key, exec::Part::Report),
+            6 => Self::Exec(key, exec::EventSource::Process),
+            7 => Self::Exec(key, exec::EventSource::Output),
+            8 => Self::Exec(key, exec::EventSource::Report),
             9 => Self::Sandbox(key),
             10 => Self::Client(key),
-            11 => Self::Session(key, session::Part::Process),
-            _ => Self::Session(key, session::Part::Report),
+            11 => Self::Session(key, session::EventSource::Process),
+            _ => Self::Session(key, session::EventSource::Report),
         }
     }
 }
@@ -116,7 +116,7 @@ pub(super) struct Server {
     pub(super) pool: Pool,
     pub(super) next_key: u64,
     pub(super) journal: Journal,
-    unfinished: Option<Unfinished>,
+    unfinished: Option<PendingBatch>,
     pub(super) stopping: bool,
     /// The executable to go on as.
     pub(super) upgrade: Option<PathBuf>,
@@ -307,7 +307,7 @@ impl Server {
         let making = self
             .containers
             .values()
-            .any(|container| container.stage == Stage::Making);
+            .any(|container| container.stage == Stage::Creating);
         let unsent = self.connections.values().any(|c| !c.outgoing.is_empty());
         // They are being killed; each is our child, whom nobody else could wait for.
         let executing = !self.execs.is_empty() || self.is_starting_sessions();
@@ -527,7 +527,7 @@ pub(super) fn sandbox_data(key: u64) -> epoll::EventData {
     data(Source::Sandbox(key))
 }
 
-pub(super) fn exec_data(key: u64, part: exec::Part) -> epoll::EventData {
+pub(super) fn exec_data(key: u64, part: exec::EventSource) -> epoll::EventData {
     data(Source::Exec(key, part))
 }
 

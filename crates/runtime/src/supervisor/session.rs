@@ -15,12 +15,12 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
 use serde::{Deserialize, Serialize};
 
-use super::container::{self, Asker, Container, Stage};
-use super::endings::{UNKNOWN_CODE, code_of_wait_status, status_of_other};
-use super::inside::{Report, clone_inside, confinement, failed, open_group};
+use super::container::{self, Container, Stage, Waiter};
 use super::server::{Server, Source, data};
+use super::spawn::{Report, clone_inside, confinement, failed, open_group};
+use super::transitions::{UNKNOWN_CODE, code_of_wait_status, status_of_other};
 use super::{adopt, note};
-use crate::child::{self, Entry, Streams};
+use crate::child::{self, ExecSetup, Streams};
 use crate::paths::ContainerPaths;
 use crate::plan::SessionPlan;
 use crate::protocol::{Failure, Reply, SessionId};
@@ -29,9 +29,9 @@ use crate::sys::process::{self, Cloned};
 /// How long an exit code is kept.
 const MEMORY: Duration = Duration::from_mins(1);
 
-/// What an event is about.
+/// The descriptor that an event came from.
 #[derive(Clone, Copy)]
-pub(super) enum Part {
+pub(super) enum EventSource {
     Process,
     Report,
 }
@@ -52,9 +52,9 @@ pub(super) struct Session {
     pidfd: Option<OwnedFd>,
     is_child: bool,
     /// Who asked for it and its ends of the streams, until the program runs.
-    starting: Option<(Asker, Vec<OwnedFd>)>,
+    starting: Option<(Waiter, Vec<OwnedFd>)>,
     report: Option<Report>,
-    waiting: Vec<Asker>,
+    waiting: Vec<Waiter>,
     ended: Option<Instant>,
 }
 
@@ -81,7 +81,7 @@ impl Server {
     /// Starts a process in a running container. The asker is answered when its program runs.
     pub(super) fn start_session(
         &mut self,
-        asker: Asker,
+        asker: Waiter,
         id: &str,
         plan: &SessionPlan,
     ) -> Result<(), Failure> {
@@ -123,18 +123,18 @@ impl Server {
             epoll::add(&self.epoll, fd, source, epoll::EventFlags::IN)
         };
         if let Some(pidfd) = &session.pidfd {
-            add(pidfd, Part::Process)?;
+            add(pidfd, EventSource::Process)?;
         }
         if let Some(report) = &session.report {
-            add(&report.socket, Part::Report)?;
+            add(&report.socket, EventSource::Report)?;
         }
         Ok(())
     }
 
-    pub(super) fn session_ready(&mut self, key: u64, part: Part) {
+    pub(super) fn session_ready(&mut self, key: u64, part: EventSource) {
         match part {
-            Part::Report => self.session_reports(key),
-            Part::Process => self.session_ended(key),
+            EventSource::Report => self.session_reports(key),
+            EventSource::Process => self.session_ended(key),
         }
     }
 
@@ -223,7 +223,7 @@ impl Server {
     }
 
     /// Answers when the process has ended, or with what is remembered of it.
-    pub(super) fn wait_for_session(&mut self, asker: Asker, wanted: SessionId) {
+    pub(super) fn wait_for_session(&mut self, asker: Waiter, wanted: SessionId) {
         let mut sessions = self.sessions.values_mut();
         let found = sessions.find(|session| session.record.session == wanted);
         let reply = match found {
@@ -328,7 +328,7 @@ fn recorded(container: &Container) -> Vec<Session> {
 }
 
 /// Makes the process; it waits for a byte from the other end of its report.
-fn make(asker: Asker, container: &Container, plan: &SessionPlan) -> Result<Session, Failure> {
+fn make(asker: Waiter, container: &Container, plan: &SessionPlan) -> Result<Session, Failure> {
     if container.stage != Stage::Running {
         return Err(Failure::State("the container is not running".to_owned()));
     }
@@ -360,7 +360,7 @@ fn make(asker: Asker, container: &Container, plan: &SessionPlan) -> Result<Sessi
         cloned = clone_inside(first.as_fd(), 0, directory.as_ref().map(AsFd::as_fd))?;
     }
     match cloned.map_err(|error| failed("clone the process", error))? {
-        Cloned::Child => child::enter(Entry {
+        Cloned::Child => child::enter(ExecSetup {
             confinement: &confinement,
             process: &process,
             container: &first,

@@ -1,4 +1,4 @@
-//! What a process keeps of the machine's memory.
+//! Reduces the memory that a process keeps resident.
 
 use libc::c_void;
 

@@ -1,4 +1,4 @@
-//! What becomes of a container that is made.
+//! Starts, signals, pauses, updates and deletes a created container.
 
 use std::io::Read;
 use std::os::fd::AsFd;
@@ -9,8 +9,8 @@ use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::create::CGROUP_PATIENCE;
-use super::error::Doing;
-use super::maker::{await_end, told};
+use super::error::Context;
+use super::parent::{await_end, told};
 use super::record::{BundleStatus, Record};
 use super::{BundleError, Containers, hooks, properties, systemd};
 use crate::cgroup::{Cgroup, with_current};
@@ -37,13 +37,13 @@ impl Containers {
         let what = || "start the container".to_owned();
         // It has no end while the container's process has it open, which may just have been killed: then nothing may wait.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let report = rustix::fs::open(place.report(), flags, Mode::empty()).doing(what)?;
-        std::io::Write::write_all(&mut place.open_start().doing(what)?, &[0]).doing(what)?;
-        rustix::fs::fcntl_setfl(&report, OFlags::empty()).doing(what)?;
+        let report = rustix::fs::open(place.report(), flags, Mode::empty()).context(what)?;
+        std::io::Write::write_all(&mut place.open_start().context(what)?, &[0]).context(what)?;
+        rustix::fs::fcntl_setfl(&report, OFlags::empty()).context(what)?;
         let mut text = Vec::new();
         std::fs::File::from(report)
             .read_to_end(&mut text)
-            .doing(what)?;
+            .context(what)?;
         if !text.is_empty() {
             return Err(BundleError::Process(told(&text)));
         }
@@ -72,7 +72,7 @@ impl Containers {
         if !process.is_alive() {
             return Err(is_over());
         }
-        pidfd_send_signal(pidfd.as_fd(), signal).doing(|| "signal the container".to_owned())
+        pidfd_send_signal(pidfd.as_fd(), signal).context(|| "signal the container".to_owned())
     }
 
     /// Removes a container that does not run, or with `force` any. With `force` it is no error that there is none.
@@ -171,7 +171,7 @@ impl Containers {
 fn open(pid: u32) -> Result<std::os::fd::OwnedFd, BundleError> {
     let number = i32::try_from(pid).ok().and_then(Pid::from_raw);
     let number = number.ok_or(BundleError::Missing)?;
-    pidfd_open(number, PidfdFlags::empty()).doing(|| format!("open the process {pid}"))
+    pidfd_open(number, PidfdFlags::empty()).context(|| format!("open the process {pid}"))
 }
 
 fn kill_all(group: &Cgroup, signal: Signal) -> Result<(), BundleError> {

@@ -1,4 +1,4 @@
-//! What an image consists of when it leaves, for a registry or an archive.
+//! Collects the manifests, configuration and layers of an image for a push or a save.
 //!
 //! A manifest that an image was pulled or loaded by goes out again as it was, so that the image keeps its digest
 //! everywhere. An index goes whole or not at all.
@@ -33,8 +33,8 @@ pub(crate) struct Plan {
     pub(crate) documents: Vec<Document>,
 }
 
-/// The image as this machine has it.
-pub(crate) struct View {
+/// The content of an image that this node has.
+pub(crate) struct LocalContent {
     pub(crate) config: Descriptor,
     /// As they are kept, lowest first.
     pub(crate) layers: Vec<Descriptor>,
@@ -68,7 +68,7 @@ impl Document {
     }
 }
 
-impl View {
+impl LocalContent {
     /// Looks at what there is of an image, and holds it. Blocks.
     pub(crate) fn of(
         inner: &Inner,
@@ -229,11 +229,11 @@ mod tests {
         index.to_string().into()
     }
 
-    fn view(documents: &[&Bytes], lacks: &str) -> View {
+    fn view(documents: &[&Bytes], lacks: &str) -> LocalContent {
         let named = documents.iter().flat_map(|raw| links(raw).unwrap().blobs);
         let present = named.map(|blob| blob.digest);
         let documents = documents.iter().map(|&raw| (Digest::of(raw), raw.clone()));
-        View {
+        LocalContent {
             config: blob("config"),
             layers: vec![blob("packed again")],
             documents: documents.collect(),

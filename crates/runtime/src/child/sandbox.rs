@@ -1,4 +1,4 @@
-//! A sandbox: what a container has whatever it is, made before anybody asks for one.
+//! A sandbox: a process with the setup that all containers share, created before a container is requested.
 //!
 //! The process that will be the container's builds its namespaces' standard mounts on a root of its own, which shows nothing
 //! of the host but the layers and the containers' state, and waits. When a plan comes it goes on as [`super::run`] does,
@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use nix::sched::{CloneFlags, setns};
 use rustix::event::{PollFd, PollFlags, poll};
 
-use super::overlay::Mounted;
+use super::overlay::PremountedOverlay;
 use super::procfs::Procfs;
-use super::rootfs::{self, View};
-use super::{ChildFailure, Doing, Pipes, fail, open_fifo, places};
+use super::rootfs::{self, RootDirectories};
+use super::{ChildFailure, Context, Pipes, fail, in_root, open_fifo};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
 use crate::plan::{Plan, Rlimit, Shape};
@@ -32,8 +32,8 @@ const STATES: &str = "/states";
 const BASE: &str = "/base";
 const ROOT: &str = "/root";
 
-/// What the process of a sandbox is cloned with.
-pub(crate) struct Waiting<'a> {
+/// The inputs of a sandbox's process.
+pub(crate) struct SandboxSetup<'a> {
     pub(crate) shape: &'a Shape,
     /// The layers its container is expected to have.
     pub(crate) lower: &'a [String],
@@ -58,11 +58,11 @@ pub(super) struct Stage {
     host: OwnedFd,
     own: OwnedFd,
     /// The container's root, if it could be mounted ahead.
-    pub(super) overlay: Option<Mounted>,
+    pub(super) overlay: Option<PremountedOverlay>,
 }
 
 /// Waits for a plan and becomes its container. Never returns; a failure is written to the report FIFO.
-pub(crate) fn wait(waiting: Waiting<'_>) -> ! {
+pub(crate) fn wait(waiting: SandboxSetup<'_>) -> ! {
     let keep = [
         waiting.host.as_fd(),
         waiting.plan.as_fd(),
@@ -78,7 +78,7 @@ pub(crate) fn wait(waiting: Waiting<'_>) -> ! {
 }
 
 fn go_on(
-    mut waiting: Waiting<'_>,
+    mut waiting: SandboxSetup<'_>,
     report: &mut fs::File,
 ) -> Result<std::convert::Infallible, ChildFailure> {
     let mut pipes = Pipes::open(waiting.paths)?;
@@ -88,7 +88,7 @@ fn go_on(
     super::set_oom_score(0);
     report
         .write_all(&[WARM])
-        .doing(|| "report readiness".to_owned())?;
+        .context(|| "report readiness".to_owned())?;
     let mut fds = Vec::new();
     let _ = poll(&mut [PollFd::new(&waiting.wake, PollFlags::IN)], None);
     if !fdpass::receive(waiting.wake.as_fd(), &mut [0], &mut fds).is_ok_and(|count| count > 0) {
@@ -96,7 +96,7 @@ fn go_on(
         process::exit_now(0);
     }
     pipes.relay = fds.pop();
-    let plan = read_plan(&mut waiting.plan).doing(|| "read the plan".to_owned())?;
+    let plan = read_plan(&mut waiting.plan).context(|| "read the plan".to_owned())?;
     let view = view(waiting.paths, plan.id.as_ref());
     let (cgroup, descriptors) = (waiting.cgroup, waiting.descriptors);
     super::complete(
@@ -111,10 +111,10 @@ fn go_on(
 }
 
 /// What is where on the waiting root, for a container whose state has this name.
-fn view(paths: &ContainerPaths, name: &Path) -> View {
+fn view(paths: &ContainerPaths, name: &Path) -> RootDirectories {
     let state = Path::new(STATES).join(name);
     let of_state = |path: PathBuf| state.join(path.file_name().expect("a name below the state"));
-    View {
+    RootDirectories {
         layers: LAYERS.into(),
         upper: of_state(paths.upper()),
         work: of_state(paths.work()),
@@ -134,7 +134,7 @@ fn read_plan(file: &mut fs::File) -> io::Result<Plan> {
 }
 
 /// Leaves the host's tree for a root that has only what is needed.
-fn build(waiting: &Waiting<'_>, states: &Path) -> Result<Stage, ChildFailure> {
+fn build(waiting: &SandboxSetup<'_>, states: &Path) -> Result<Stage, ChildFailure> {
     let (shape, place) = (waiting.shape, waiting.paths.rootfs());
     let groups = rootfs::clone_cgroups(&shape.mounts, waiting.cgroup, &shape.namespaces)?;
     rootfs::make_private()?;
@@ -145,23 +145,23 @@ fn build(waiting: &Waiting<'_>, states: &Path) -> Result<Stage, ChildFailure> {
         rustix::mount::MountFlags::NOSUID | rustix::mount::MountFlags::NODEV,
         c"mode=0700",
     )
-    .doing(|| "mount the sandbox's root".to_owned())?;
-    let root = places::open_directory(&place).doing(|| "open the sandbox's root".to_owned())?;
+    .context(|| "mount the sandbox's root".to_owned())?;
+    let root = in_root::open_directory(&place).context(|| "open the sandbox's root".to_owned())?;
     rootfs::show(root.as_fd(), &shape.layers_dir, LAYERS)?;
     rootfs::show(root.as_fd(), states, STATES)?;
     rootfs::show(root.as_fd(), &waiting.paths.base, BASE)?;
     rootfs::mount_staged(root.as_fd(), &shape.mounts, &groups)?;
     rootfs::pivot(&place)?;
-    fs::create_dir(ROOT).doing(|| format!("create {ROOT}"))?;
-    let sysctls = Procfs::sysctls().doing(|| "open /proc/sys".to_owned())?;
+    fs::create_dir(ROOT).context(|| format!("create {ROOT}"))?;
+    let sysctls = Procfs::sysctls().context(|| "open /proc/sys".to_owned())?;
     let own =
-        fs::File::open("/proc/self/ns/mnt").doing(|| "open the mount namespace".to_owned())?;
+        fs::File::open("/proc/self/ns/mnt").context(|| "open the mount namespace".to_owned())?;
     rootfs::hide(&shape.readonly_paths, &shape.masked_paths)?;
-    process::loopback_up().doing(|| "bring up the loopback interface".to_owned())?;
+    process::loopback_up().context(|| "bring up the loopback interface".to_owned())?;
     let host = waiting
         .host
         .try_clone()
-        .doing(|| "duplicate the host's mount namespace descriptor".to_owned())?;
+        .context(|| "duplicate the host's mount namespace descriptor".to_owned())?;
     let state = waiting.paths.state.file_name().expect("a state has a name");
     let view = view(waiting.paths, state.as_ref());
     Ok(Stage {
@@ -169,7 +169,7 @@ fn build(waiting: &Waiting<'_>, states: &Path) -> Result<Stage, ChildFailure> {
         sysctls,
         host,
         own: own.into(),
-        overlay: Mounted::ahead(waiting.lower, &view)?,
+        overlay: PremountedOverlay::ahead(waiting.lower, &view)?,
     })
 }
 
@@ -181,7 +181,7 @@ impl Stage {
     ) -> Result<T, ChildFailure> {
         let enter = |namespace: &OwnedFd| {
             setns(namespace, CloneFlags::CLONE_NEWNS)
-                .doing(|| "change the mount namespace".to_owned())
+                .context(|| "change the mount namespace".to_owned())
         };
         enter(&self.host)?;
         let result = work();

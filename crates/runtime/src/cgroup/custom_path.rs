@@ -1,4 +1,4 @@
-//! Groups wherever a caller of the runtime wants them: `path` is one below the root of every tree.
+//! Cgroups at a path that the caller of the OCI runtime chooses, relative to the root of each hierarchy.
 
 use std::collections::HashMap;
 use std::fs;

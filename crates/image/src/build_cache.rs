@@ -1,5 +1,4 @@
-//! What builds need of the store: the files that their steps left, kept so that they need not be made again, and images put
-//! together of them.
+//! The build cache: the layers that build steps produced, and the assembly of images from them.
 //!
 //! A kept step is an image without a configuration, under a name that no reference can have. Users see it in no list, and it
 //! lasts until [`ImageStore::forget_steps`].

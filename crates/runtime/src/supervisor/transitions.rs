@@ -1,4 +1,4 @@
-//! How containers come to be ready, and how they end.
+//! Handles a container becoming ready, and its exit.
 
 use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
@@ -45,7 +45,7 @@ impl Server {
                 Err(_) => break false,
             }
         };
-        if container.stage == Stage::Making && container.reported.first() == Some(&READY) {
+        if container.stage == Stage::Creating && container.reported.first() == Some(&READY) {
             container.reported.remove(0);
             self.made(key);
         } else if ended {
@@ -256,7 +256,7 @@ impl Server {
         };
         container.look_for_groups(&self.cgroups);
         let failure = serde_json::from_slice::<ChildFailure>(&container.reported).ok();
-        let made = container.stage != Stage::Making;
+        let made = container.stage != Stage::Creating;
         let was_starting = container.stage == Stage::Starting;
         container.stage = Stage::Exited;
         container.paused = false;

@@ -1,4 +1,4 @@
-//! Files by HTTP that are no images: what a build adds, or begins with.
+//! Downloads files over HTTP, for `ADD` and for remote build contexts.
 
 use std::{
     fs::File,

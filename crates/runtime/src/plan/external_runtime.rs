@@ -1,4 +1,4 @@
-//! Containers that another OCI runtime makes: what it is told.
+//! Builds the spec for a container that another OCI runtime runs.
 //!
 //! It gets what the engine asks for, but for what is Shoal's own: the root is mounted already, and so is whatever is bound, each
 //! at a path beside it; limits are those of the group around the container's.
@@ -15,18 +15,18 @@ use crate::sys::mount::RDONLY;
 
 /// Another program that makes and starts a container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct OtherRuntime {
+pub(crate) struct ExternalRuntime {
     pub(crate) program: PathBuf,
     pub(crate) spec: Spec,
 }
 
-/// What of a container is known only where it is made.
-pub(crate) struct Place<'a> {
+/// The paths of a container that are known only when it is created.
+pub(crate) struct HostPaths<'a> {
     pub(crate) root: PathBuf,
     /// Where that is which each mount binds.
     pub(crate) bound: Vec<Option<PathBuf>>,
     /// What is mounted last.
-    pub(crate) files: Vec<OwnFile>,
+    pub(crate) files: Vec<PrivateFile>,
     /// The path of the container's groups from the roots of their trees.
     pub(crate) cgroup: PathBuf,
     pub(crate) user: User,
@@ -35,16 +35,16 @@ pub(crate) struct Place<'a> {
     pub(crate) descriptors: &'a Rlimit,
 }
 
-/// A file that is the container's own.
-pub(crate) struct OwnFile {
+/// A file that only this container mounts.
+pub(crate) struct PrivateFile {
     pub(crate) source: PathBuf,
     pub(crate) target: String,
     pub(crate) read_only: bool,
 }
 
-impl OtherRuntime {
+impl ExternalRuntime {
     /// The `config.json` of a container with these mounts.
-    pub(crate) fn config(&self, mounts: &[MountPlan], place: Place<'_>) -> Spec {
+    pub(crate) fn config(&self, mounts: &[MountPlan], place: HostPaths<'_>) -> Spec {
         let mut spec = self.spec.clone();
         // Nothing newer is asked for, and some take no newer version.
         spec.set_version("1.0.2".to_owned());
@@ -166,17 +166,17 @@ mod tests {
         let plans = mounts.iter().map(|mount| mount_plan(mount, |_| true));
         let plans: Vec<MountPlan> = plans.collect::<Result<_, _>>().expect("valid mounts");
         spec.set_mounts(Some(mounts));
-        let other = OtherRuntime {
+        let other = ExternalRuntime {
             program: "/usr/bin/crun".into(),
             spec,
         };
         let bound = |mount: &MountPlan| {
             matches!(mount.kind, MountKind::Bind { .. }).then(|| PathBuf::from("/run/c/mounts/7"))
         };
-        let place = Place {
+        let place = HostPaths {
             root: "/run/c/rootfs".into(),
             bound: plans.iter().map(bound).collect(),
-            files: vec![OwnFile {
+            files: vec![PrivateFile {
                 source: "/state/etc/hosts".into(),
                 target: "/etc/hosts".to_owned(),
                 read_only: false,

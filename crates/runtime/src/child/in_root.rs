@@ -1,4 +1,4 @@
-//! Places below the container's root. Links of an image never lead out of it.
+//! Resolves and creates paths inside the container's root. Symbolic links of an image cannot lead out of it.
 
 use std::ffi::OsString;
 use std::io;

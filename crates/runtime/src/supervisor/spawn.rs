@@ -1,4 +1,4 @@
-//! How a process is made inside a running container.
+//! Clones a process into a running container.
 
 use std::fs;
 use std::io;

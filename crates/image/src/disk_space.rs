@@ -1,4 +1,4 @@
-//! Room on the disk that is left to others.
+//! Keeps a reserve of free disk space.
 
 use std::{fs::File, io};
 

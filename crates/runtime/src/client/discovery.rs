@@ -1,5 +1,4 @@
-//! Supervisors that run on this machine, found without their sockets: a directory of sockets may be emptied, and its
-//! supervisor goes on.
+//! Finds running supervisors without their sockets, which may have been deleted.
 
 use std::ffi::OsString;
 use std::fs;

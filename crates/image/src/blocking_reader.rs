@@ -1,4 +1,4 @@
-//! Between asynchronous streams and code that blocks.
+//! Reads an asynchronous stream from blocking code.
 
 use std::io::{self, Read};
 

@@ -1,4 +1,4 @@
-//! The maker's side of a process: what it gives it before and while it becomes one of a container's.
+//! The parent's side of starting a container process: its console, namespaces, ID mappings and limits.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -11,7 +11,7 @@ use nix::sched::{CloneFlags, setns};
 use rustix::fs::{Mode, OFlags};
 
 use super::BundleError;
-use super::error::Doing;
+use super::error::Context;
 use crate::child::{ChildFailure, READY};
 use crate::plan::{BundleProcess, Mappings, Namespaces};
 use crate::sys::{fdpass, process};
@@ -26,13 +26,13 @@ pub enum Console {
     None,
     /// Whoever listens at this socket.
     Socket(PathBuf),
-    /// The caller, in [`Made::terminal`].
+    /// The caller, in [`SpawnedProcess::terminal`].
     Caller,
 }
 
 /// A process of a container. It is a child of this process.
 #[derive(Debug)]
-pub struct Made {
+pub struct SpawnedProcess {
     /// Its number in our pid namespace.
     pub pid: u32,
     /// It, whatever becomes of its number.
@@ -43,14 +43,14 @@ pub struct Made {
     pub warnings: Vec<String>,
 }
 
-/// Both ends of the way a terminal goes.
-pub(super) struct Way {
+/// The two sockets over which a terminal is passed.
+pub(super) struct ConsoleSockets {
     /// The end for the process.
     pub(super) console: Option<OwnedFd>,
     own: Option<OwnedFd>,
 }
 
-impl Way {
+impl ConsoleSockets {
     pub(super) fn open(console: &Console, wants_terminal: bool) -> Result<Self, BundleError> {
         let (console, own) = match (console, wants_terminal) {
             (Console::None | Console::Caller, false) => (None, None),
@@ -66,10 +66,10 @@ impl Way {
             }
             (Console::Socket(path), true) => {
                 let what = || format!("connect to the console socket {}", path.display());
-                (Some(connect(path).doing(what)?.into()), None)
+                (Some(connect(path).context(what)?.into()), None)
             }
             (Console::Caller, true) => {
-                let (console, own) = UnixStream::pair().doing(|| "create a socket".to_owned())?;
+                let (console, own) = UnixStream::pair().context(|| "create a socket".to_owned())?;
                 (Some(console.into()), Some(own.into()))
             }
         };
@@ -83,7 +83,7 @@ impl Way {
         };
         let mut fds = Vec::new();
         fdpass::receive(own.as_fd(), &mut [0; 64], &mut fds)
-            .doing(|| "receive the terminal".to_owned())?;
+            .context(|| "receive the terminal".to_owned())?;
         Ok(fds.pop())
     }
 }
@@ -139,12 +139,12 @@ pub(super) fn hand_over_streams(uid: u32) {
     }
 }
 
-/// Namespaces that children of this process begin in, until it goes home.
-pub(super) struct Visit {
+/// Makes the children of this process start in other namespaces, until it returns to its own.
+pub(super) struct NamespaceGuard {
     home: Vec<(CloneFlags, File)>,
 }
 
-impl Visit {
+impl NamespaceGuard {
     /// Enters those that a plan joins.
     pub(super) fn begin(namespaces: &Namespaces) -> Result<Self, BundleError> {
         let pids = namespaces.pids_of.as_ref();
@@ -155,10 +155,10 @@ impl Visit {
             let what = || format!("join the namespace {}", path.display());
             // No path may keep us waiting.
             let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-            let namespace = rustix::fs::open(path, flags, Mode::empty()).doing(what)?;
+            let namespace = rustix::fs::open(path, flags, Mode::empty()).context(what)?;
             if let Err(error) = visit.enter(flag, namespace.as_fd()) {
                 visit.end()?;
-                return Err(error).doing(what);
+                return Err(error).context(what);
             }
         }
         Ok(visit)
@@ -170,7 +170,7 @@ impl Visit {
         let flag = u64::from(libc::CLONE_NEWPID.cast_unsigned());
         visit
             .enter(flag, process)
-            .doing(|| "join the container's pid namespace".to_owned())?;
+            .context(|| "join the container's pid namespace".to_owned())?;
         Ok(visit)
     }
 
@@ -194,7 +194,7 @@ impl Visit {
 
     pub(super) fn end(self) -> Result<(), BundleError> {
         for (flag, home) in self.home {
-            setns(home, flag).doing(|| "return from a container's namespaces".to_owned())?;
+            setns(home, flag).context(|| "return from a container's namespaces".to_owned())?;
         }
         Ok(())
     }
@@ -205,7 +205,7 @@ pub(super) fn map_users(pid: u32, mappings: &Mappings) -> Result<(), BundleError
     let files = [("uid_map", &mappings.uids), ("gid_map", &mappings.gids)];
     for (name, ranges) in files {
         let path = format!("/proc/{pid}/{name}");
-        fs::write(&path, Mappings::lines(ranges)).doing(|| format!("write {path}"))?;
+        fs::write(&path, Mappings::lines(ranges)).context(|| format!("write {path}"))?;
     }
     Ok(())
 }
@@ -222,7 +222,7 @@ pub(super) fn set_limits(pid: u32, process: &BundleProcess) -> Result<(), Bundle
             }
             other => other,
         };
-        result.doing(|| format!("set resource limit {}", limit.resource))?;
+        result.context(|| format!("set resource limit {}", limit.resource))?;
     }
     let Some(score) = process.plan.oom_score_adj else {
         return Ok(());
@@ -231,7 +231,7 @@ pub(super) fn set_limits(pid: u32, process: &BundleProcess) -> Result<(), Bundle
     match fs::write(&path, score.to_string()) {
         // To lower it takes `CAP_SYS_RESOURCE`, which a caller in a container may lack.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        other => other.doing(|| format!("write {path}")),
+        other => other.context(|| format!("write {path}")),
     }
 }
 
@@ -239,14 +239,14 @@ pub(super) fn set_limits(pid: u32, process: &BundleProcess) -> Result<(), Bundle
 pub(super) fn hear(socket: &mut File) -> Result<bool, BundleError> {
     let mut byte = [0];
     let what = || "read from the container's process".to_owned();
-    if socket.read(&mut byte).doing(what)? == 0 {
+    if socket.read(&mut byte).context(what)? == 0 {
         let reason = "it ended before it was ready; has the kernel killed it for want of memory?";
         return Err(BundleError::Process(reason.to_owned()));
     }
     match byte {
         [b'{'] => {
             let mut text = byte.to_vec();
-            socket.read_to_end(&mut text).doing(what)?;
+            socket.read_to_end(&mut text).context(what)?;
             Err(BundleError::Process(told(&text)))
         }
         [byte] => Ok(byte == READY),
@@ -265,7 +265,7 @@ pub(super) fn told(text: &[u8]) -> String {
 pub(super) fn answer(socket: &mut File) -> Result<(), BundleError> {
     socket
         .write_all(&[0])
-        .doing(|| "write to the container's process".to_owned())
+        .context(|| "write to the container's process".to_owned())
 }
 
 /// Writes the number of a process where a caller looks for it, at once and complete.
@@ -275,7 +275,7 @@ pub(super) fn write_pid(file: &Path, pid: u32) -> Result<(), BundleError> {
     let fresh = file.with_file_name(name);
     fs::write(&fresh, pid.to_string())
         .and_then(|()| fs::rename(&fresh, file))
-        .doing(|| format!("write {}", file.display()))
+        .context(|| format!("write {}", file.display()))
 }
 
 /// Waits until a process has ended that was killed.

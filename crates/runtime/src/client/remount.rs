@@ -1,4 +1,4 @@
-//! Files that are made again while containers have the earlier ones mounted, as a daemon's socket is with each start.
+//! Remounts files that were replaced while containers had them mounted, such as the daemon's socket after a restart.
 
 use std::io;
 use std::os::fd::AsFd;

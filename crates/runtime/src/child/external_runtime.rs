@@ -1,4 +1,4 @@
-//! A container that another OCI runtime makes, and the process that keeps it.
+//! Runs a container with another OCI runtime, under a keeper process.
 //!
 //! The keeper is to the supervisor what the first process of any container is: it says "ready", waits for the start, and ends with
 //! the container's exit code. It stands outside of the container, in a mount namespace that has the container's root and whatever
@@ -16,17 +16,17 @@ use std::time::Duration;
 use oci_spec::runtime::User;
 use rustix::process::{Pid, WaitOptions, wait};
 
-use super::rootfs::{self, ETC, View};
-use super::{ChildFailure, Doing, Pipes, READY, fail, files, open_fifo, places, sources, user};
+use super::rootfs::{self, ETC, RootDirectories};
+use super::{ChildFailure, Context, Pipes, READY, fail, files, in_root, open_fifo, sources, user};
 use crate::cgroup::{Cgroup, CgroupHost};
 use crate::paths::ContainerPaths;
-use crate::plan::{Input, OtherRuntime, OwnFile, Place, Plan, Rlimit};
+use crate::plan::{ExternalRuntime, HostPaths, Input, Plan, PrivateFile, Rlimit};
 use crate::sys::{fdpass, process};
 
-/// What the keeper of a container has.
-pub(crate) struct Keeping<'a> {
+/// The inputs of the keeper process.
+pub(crate) struct KeeperSetup<'a> {
     pub(crate) plan: &'a Plan,
-    pub(crate) other: &'a OtherRuntime,
+    pub(crate) other: &'a ExternalRuntime,
     pub(crate) paths: &'a ContainerPaths,
     pub(crate) cgroup: &'a Cgroup,
     /// The path of the container's groups from the roots of their trees.
@@ -38,7 +38,7 @@ pub(crate) struct Keeping<'a> {
 }
 
 /// Keeps a container until it has ended. Never returns; a failure is written to the report FIFO.
-pub(crate) fn keep(mut keeping: Keeping<'_>) -> ! {
+pub(crate) fn keep(mut keeping: KeeperSetup<'_>) -> ! {
     let relay = keeping.relay.take();
     let kept: Vec<BorrowedFd<'_>> = relay.iter().map(AsFd::as_fd).collect();
     let opened = process::set_not_dumpable()
@@ -72,17 +72,17 @@ pub(crate) fn keep(mut keeping: Keeping<'_>) -> ! {
 
 /// Makes and starts the container; its first process.
 fn begin(
-    keeping: &Keeping<'_>,
+    keeping: &KeeperSetup<'_>,
     runtime: &Runtime<'_>,
     pipes: Pipes,
     report: &mut fs::File,
 ) -> Result<Pid, ChildFailure> {
     let (plan, paths) = (keeping.plan, keeping.paths);
-    rustix::process::setsid().doing(|| "create a session".to_owned())?;
+    rustix::process::setsid().context(|| "create a session".to_owned())?;
     super::set_oom_score(plan.process.oom_score_adj.unwrap_or(0));
-    let view = View::of_host(&plan.rootfs, paths);
+    let view = RootDirectories::of_host(&plan.rootfs, paths);
     let (bound, user) = mount(plan, &view, &paths.bound())?;
-    let place = Place {
+    let place = HostPaths {
         root: view.root.clone(),
         bound,
         files: own_files(plan, &view),
@@ -94,18 +94,18 @@ fn begin(
     let config = keeping.other.config(&plan.mounts, place);
     let config = serde_json::to_vec(&config).expect("plain data always becomes JSON");
     let path = paths.bundle.join("config.json");
-    fs::write(&path, config).doing(|| format!("write {}", path.display()))?;
+    fs::write(&path, config).context(|| format!("write {}", path.display()))?;
 
-    rustix::process::chdir(&paths.bundle).doing(|| "enter the bundle".to_owned())?;
+    rustix::process::chdir(&paths.bundle).context(|| "enter the bundle".to_owned())?;
     let console = match &pipes.relay {
-        Some(_) => Some(UnixListener::bind(CONSOLE).doing(|| "create a socket".to_owned())?),
+        Some(_) => Some(UnixListener::bind(CONSOLE).context(|| "create a socket".to_owned())?),
         None => None,
     };
     become_streams(plan, &pipes, user.uid)?;
-    process::take_in_orphans().doing(|| "become a child subreaper".to_owned())?;
+    process::take_in_orphans().context(|| "become a child subreaper".to_owned())?;
     runtime.create(console.is_some())?;
     if let (Some(console), Some(relay)) = (console, &pipes.relay) {
-        hand_over(&console, relay.as_fd()).doing(|| "receive the terminal".to_owned())?;
+        hand_over(&console, relay.as_fd()).context(|| "receive the terminal".to_owned())?;
     }
     let first = paths.first_process();
     let first = first.ok_or_else(|| {
@@ -116,25 +116,25 @@ fn begin(
     let first = first.ok_or_else(|| ChildFailure::new("the container has no process"))?;
     report
         .write_all(&[READY])
-        .doing(|| "report readiness".to_owned())?;
+        .context(|| "report readiness".to_owned())?;
     let mut start = &pipes.start;
     start
         .read_exact(&mut [0])
-        .doing(|| "wait for the start signal".to_owned())?;
+        .context(|| "wait for the start signal".to_owned())?;
     runtime.start()?;
     // What the container writes ends with its own processes.
     let null = &pipes.null;
     rustix::stdio::dup2_stdin(null)
         .and_then(|()| rustix::stdio::dup2_stdout(null))
         .and_then(|()| rustix::stdio::dup2_stderr(null))
-        .doing(|| "close the container's streams".to_owned())?;
+        .context(|| "close the container's streams".to_owned())?;
     Ok(first)
 }
 
 /// Mounts the container's root, and what it binds: each at a path of its own below `place`. With them, who its program runs as.
 fn mount(
     plan: &Plan,
-    view: &View,
+    view: &RootDirectories,
     place: &Path,
 ) -> Result<(Vec<Option<PathBuf>>, user::User), ChildFailure> {
     let mut sources = sources::sources(&plan.mounts)?;
@@ -142,16 +142,16 @@ fn mount(
     // They stay where they are made.
     drop(files::make(&plan.files, &view.files)?);
     super::overlay::mount(&plan.rootfs.lower, view, plan.layer)?;
-    let root = places::open_directory(&view.root).doing(|| "open the root".to_owned())?;
+    let root = in_root::open_directory(&view.root).context(|| "open the root".to_owned())?;
     sources::complete_sources(&plan.mounts, &mut sources, root.as_fd(), view)?;
-    fs::create_dir_all(place).doing(|| format!("create {}", place.display()))?;
+    fs::create_dir_all(place).context(|| format!("create {}", place.display()))?;
     let attach = |(number, source): (usize, &Option<sources::Source>)| {
         let Some(source) = source else {
             return Ok(None);
         };
         let path = place.join(number.to_string());
         let what = || format!("mount {} of the container", path.display());
-        source.attach_at(&path).doing(what)?;
+        source.attach_at(&path).context(what)?;
         Ok(Some(path))
     };
     let bound = sources.iter().enumerate().map(attach);
@@ -160,17 +160,17 @@ fn mount(
 }
 
 /// The files that belong to the container rather than to its image, but for those in whose place it has something else.
-fn own_files(plan: &Plan, view: &View) -> Vec<OwnFile> {
+fn own_files(plan: &Plan, view: &RootDirectories) -> Vec<PrivateFile> {
     let etc = ETC.iter().filter_map(|name| {
         let target = rootfs::own_etc(plan, name)?;
-        Some(OwnFile {
+        Some(PrivateFile {
             source: view.etc.join(name),
             target,
             read_only: plan.readonly_root,
         })
     });
     let given = plan.files.iter().enumerate();
-    let given = given.map(|(number, file)| OwnFile {
+    let given = given.map(|(number, file)| PrivateFile {
         source: view.files.join(number.to_string()),
         target: file.target.clone(),
         read_only: true,
@@ -198,12 +198,12 @@ fn become_streams(plan: &Plan, pipes: &Pipes, uid: u32) -> Result<(), ChildFailu
     };
     for file in [both_ways, out, err] {
         rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(uid)), None)
-            .doing(|| "change the owner of the FIFOs".to_owned())?;
+            .context(|| "change the owner of the FIFOs".to_owned())?;
     }
     rustix::stdio::dup2_stdin(input)
         .and_then(|()| rustix::stdio::dup2_stdout(out))
         .and_then(|()| rustix::stdio::dup2_stderr(err))
-        .doing(|| "set the standard streams".to_owned())
+        .context(|| "set the standard streams".to_owned())
 }
 
 /// Gives the terminal that the other runtime has made to its relay.
@@ -258,7 +258,7 @@ struct Runtime<'a> {
 }
 
 impl<'a> Runtime<'a> {
-    fn new(keeping: &Keeping<'a>) -> Self {
+    fn new(keeping: &KeeperSetup<'a>) -> Self {
         Self {
             program: &keeping.other.program,
             paths: keeping.paths,

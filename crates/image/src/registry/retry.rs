@@ -1,4 +1,4 @@
-//! When a registry is asked again, and after how long.
+//! Decides whether and when to retry a registry request.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// What a person waits for without asking why. Limits that last longer are told at once.
 const WAIT_MAX: Duration = Duration::from_mins(1);
 
-/// What to do about an answer.
+/// How to handle a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum RetryAction {
     /// Repeating would not change it.
     Take,
     /// The server stumbled.
@@ -23,15 +23,15 @@ pub(super) enum Next {
 }
 
 /// Decides after `attempt` earlier ones. `asked` is what the server said in `Retry-After`.
-pub(super) fn next(status: StatusCode, asked: Option<Duration>, attempt: u32) -> Next {
+pub(super) fn next(status: StatusCode, asked: Option<Duration>, attempt: u32) -> RetryAction {
     let is_busy = status == StatusCode::TOO_MANY_REQUESTS;
     let stumbled = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
         || status == StatusCode::REQUEST_TIMEOUT;
     match asked {
-        _ if !is_busy && !stumbled || attempt + 1 >= ATTEMPTS => Next::Take,
-        Some(wait) if wait > WAIT_MAX => Next::Take,
-        Some(wait) => Next::Wait(wait.max(BACKOFF_FIRST)),
-        None => Next::BackOff,
+        _ if !is_busy && !stumbled || attempt + 1 >= ATTEMPTS => RetryAction::Take,
+        Some(wait) if wait > WAIT_MAX => RetryAction::Take,
+        Some(wait) => RetryAction::Wait(wait.max(BACKOFF_FIRST)),
+        None => RetryAction::BackOff,
     }
 }
 
@@ -76,16 +76,21 @@ mod tests {
     fn a_registry_is_asked_again_when_it_says_so() {
         let second = Duration::from_secs(1);
         for (status, asked, attempt, want) in [
-            (200, None, 0, Next::Take),
-            (404, Some(second), 0, Next::Take),
-            (501, None, 0, Next::Take),
-            (503, None, 0, Next::BackOff),
-            (503, Some(second), 3, Next::Wait(second)),
-            (429, None, 3, Next::BackOff),
-            (429, None, 4, Next::Take),
-            (429, Some(12 * second), 0, Next::Wait(12 * second)),
-            (429, Some(Duration::ZERO), 0, Next::Wait(BACKOFF_FIRST)),
-            (429, Some(3600 * second), 0, Next::Take),
+            (200, None, 0, RetryAction::Take),
+            (404, Some(second), 0, RetryAction::Take),
+            (501, None, 0, RetryAction::Take),
+            (503, None, 0, RetryAction::BackOff),
+            (503, Some(second), 3, RetryAction::Wait(second)),
+            (429, None, 3, RetryAction::BackOff),
+            (429, None, 4, RetryAction::Take),
+            (429, Some(12 * second), 0, RetryAction::Wait(12 * second)),
+            (
+                429,
+                Some(Duration::ZERO),
+                0,
+                RetryAction::Wait(BACKOFF_FIRST),
+            ),
+            (429, Some(3600 * second), 0, RetryAction::Take),
         ] {
             let status = StatusCode::from_u16(status).unwrap();
             assert_eq!(

@@ -25,19 +25,27 @@ pub(crate) const FILE_LIST_MAX: usize = 256 << 20;
 /// Warnings reported for each check.
 pub(crate) const WARNINGS_MAX: usize = 50;
 
+/// The things that exceed a limit, and the limit.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LimitError {
+    #[error("too many {0}: the limit is {1}")]
+    Count(String, usize),
+    #[error("{0} exceed the limit of {1} MiB")]
+    Size(String, usize),
+}
+
 /// Fails if there are more than `limit` of `things`.
-pub(crate) fn check_count(count: usize, limit: usize, things: &str) -> Result<(), String> {
+pub(crate) fn check_count(count: usize, limit: usize, things: &str) -> Result<(), LimitError> {
     if count > limit {
-        return Err(format!("too many {things}: the limit is {limit}"));
+        return Err(LimitError::Count(things.to_owned(), limit));
     }
     Ok(())
 }
 
 /// Fails if `things` take more than `limit` bytes, a multiple of one MiB.
-pub(crate) fn check_size(bytes: usize, limit: usize, things: &str) -> Result<(), String> {
+pub(crate) fn check_size(bytes: usize, limit: usize, things: &str) -> Result<(), LimitError> {
     if bytes > limit {
-        let limit = limit >> 20;
-        return Err(format!("{things} exceed the limit of {limit} MiB"));
+        return Err(LimitError::Size(things.to_owned(), limit >> 20));
     }
     Ok(())
 }

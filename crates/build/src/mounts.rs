@@ -101,10 +101,12 @@ impl Build {
         begun: &Begun,
     ) -> Result<Vec<Arc<Asked>>, BuildError> {
         let lookup = |name: &str| state.variable(name);
-        let expanded = |text: &str| self.expander.word(text, &lookup).map_err(|e| e.to_string());
+        let expanded = |text: &str| self.expander.word(text, &lookup);
         let mut asked = Vec::new();
         for mount in &run.mounts {
-            let mut mount = mount.expanded(&expanded).map_err(|e| begun.error(e))?;
+            let mut mount = mount
+                .expanded(&expanded)
+                .map_err(|e| begun.error(e.to_string()))?;
             if !mount.target.is_empty() && !mount.target.starts_with('/') {
                 let directory = state.settings.text("WorkingDir");
                 mount.target = format!("{directory}/{}", mount.target);

@@ -255,7 +255,7 @@ fn check_limits(state: &State, begun: &Begun) -> Result<(), BuildError> {
     )
     .and_then(|()| check_count(state.layers.len(), LAYERS_MAX, "layers"))
     .and_then(|()| check_size(state.size(), SETTINGS_MAX, settings))
-    .map_err(|problem| begun.error(problem))
+    .map_err(|error| begun.error(error.to_string()))
 }
 
 /// Whether the instruction only changes the image's configuration.

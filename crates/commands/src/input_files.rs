@@ -50,11 +50,23 @@ fn text(name: &str, bytes: &[u8]) -> Result<String> {
     decode(bytes).map_err(|why| CliError::message(format!("{name}{why}")))
 }
 
-/// The error goes on after the name of the file.
-fn decode(bytes: &[u8]) -> Result<String, String> {
+/// A file is not text. The message continues after the file's name.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum EncodingError {
+    #[error(": is in UTF-32; save it as UTF-8")]
+    Utf32,
+    #[error(": is neither UTF-8 nor whole UTF-16; save it as UTF-8")]
+    Utf16,
+    #[error(":{line}: byte 0x{byte:02x} is not UTF-8; save the file as UTF-8")]
+    Utf8 { line: usize, byte: u8 },
+    #[error(":{line}: holds a zero byte, which no text has")]
+    Nul { line: usize },
+}
+
+fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
     let text = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            return Err(": is in UTF-32; save it as UTF-8".to_owned());
+            return Err(EncodingError::Utf32);
         }
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
@@ -66,7 +78,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     };
     if let Some(at) = text.find('\0') {
         let line = line_of(&text.as_bytes()[..at]);
-        return Err(format!(":{line}: holds a zero byte, which no text has"));
+        return Err(EncodingError::Nul { line });
     }
     Ok(if text.contains('\r') {
         text.replace("\r\n", "\n").replace('\r', "\n")
@@ -75,16 +87,16 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     })
 }
 
-fn utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<String, String> {
+fn utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
     let (units, rest) = bytes.as_chunks();
     let units: Vec<u16> = units.iter().map(|pair| unit(*pair)).collect();
     match String::from_utf16(&units) {
         Ok(text) if rest.is_empty() => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-        _ => Err(": is neither UTF-8 nor whole UTF-16; save it as UTF-8".to_owned()),
+        _ => Err(EncodingError::Utf16),
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, String> {
+fn utf8(bytes: &[u8]) -> Result<String, EncodingError> {
     // The rest of the line is not repeated: it may hold a password.
     std::str::from_utf8(bytes)
         .map(str::to_owned)
@@ -92,7 +104,7 @@ fn utf8(bytes: &[u8]) -> Result<String, String> {
             let (valid, rest) = bytes.split_at(error.valid_up_to());
             let byte = rest.first().copied().unwrap_or_default();
             let line = line_of(valid);
-            format!(":{line}: byte 0x{byte:02x} is not UTF-8; save the file as UTF-8")
+            EncodingError::Utf8 { line, byte }
         })
 }
 
@@ -132,11 +144,11 @@ mod tests {
     #[test]
     fn what_is_no_text_is_refused_with_its_line() {
         assert_eq!(
-            decode(b"a: 1\nb: Gr\xfc\xdfe\n"),
+            decode(b"a: 1\nb: Gr\xfc\xdfe\n").map_err(|error| error.to_string()),
             Err(":2: byte 0xfc is not UTF-8; save the file as UTF-8".into())
         );
         assert_eq!(
-            decode(b"abc\nd\0"),
+            decode(b"abc\nd\0").map_err(|error| error.to_string()),
             Err(":2: holds a zero byte, which no text has".into())
         );
         assert!(decode(&[0xff, 0xfe, b'a']).is_err());

@@ -22,7 +22,34 @@ const SHOWN_MAX: usize = 200;
 #[error("failed to process \"{word}\": {problem}")]
 pub struct WordError {
     word: String,
-    problem: String,
+    problem: Problem,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum Problem {
+    #[error("unexpected end of statement while looking for matching {0}")]
+    Unclosed(char),
+    #[error("unexpected end of statement while looking for matching {0}-quote")]
+    UnclosedQuote(&'static str),
+    #[error("syntax error: bad substitution")]
+    BadSubstitution,
+    #[error("syntax error: missing '}}'")]
+    MissingBrace,
+    #[error("unsupported modifier ({0}) in substitution")]
+    Modifier(String),
+    /// The name and the message of `${name?message}`.
+    #[error("{0}: {1}")]
+    Required(String, String),
+    #[error("variables are nested deeper than the limit of {DEPTH_MAX} levels")]
+    TooDeep,
+    #[error("its variables expand to more than the limit of {} MiB", INSERTED_MAX >> 20)]
+    TooLong,
+    #[error(transparent)]
+    TooMuchText(#[from] TooMuchText),
+    #[error(
+        "patterns in variables take more than the limit of {COMPARISONS_MAX} comparisons: use simpler patterns or shorter values"
+    )]
+    TooManyComparisons,
 }
 
 /// An [`Expander`] has produced too much text.
@@ -85,11 +112,9 @@ impl Expander {
         Ok(())
     }
 
-    fn charge_comparisons(&self, count: usize) -> Result<(), String> {
+    fn charge_comparisons(&self, count: usize) -> Result<(), Problem> {
         if self.comparisons.fetch_add(count, Ordering::Relaxed) + count > COMPARISONS_MAX {
-            return Err(format!(
-                "patterns in variables take more than the limit of {COMPARISONS_MAX} comparisons: use simpler patterns or shorter values"
-            ));
+            return Err(Problem::TooManyComparisons);
         }
         Ok(())
     }
@@ -203,20 +228,16 @@ impl<'a> Reader<'a> {
         next
     }
 
-    fn insert(&mut self, bytes: usize) -> Result<(), String> {
+    fn insert(&mut self, bytes: usize) -> Result<(), Problem> {
         self.inserted += bytes;
-        let charged = self.expander.charge(bytes);
-        charged.map_err(|error| error.to_string())?;
+        self.expander.charge(bytes)?;
         if self.inserted > INSERTED_MAX {
-            let limit = INSERTED_MAX >> 20;
-            return Err(format!(
-                "its variables expand to more than the limit of {limit} MiB"
-            ));
+            return Err(Problem::TooLong);
         }
         Ok(())
     }
 
-    fn value(&mut self, name: &str) -> Result<Option<String>, String> {
+    fn value(&mut self, name: &str) -> Result<Option<String>, Problem> {
         let value = (self.lookup)(name);
         self.insert(value.as_ref().map_or(0, String::len))?;
         Ok(value)
@@ -227,7 +248,7 @@ impl<'a> Reader<'a> {
         &mut self,
         end: Option<char>,
         mut words: Option<&mut Words>,
-    ) -> Result<String, String> {
+    ) -> Result<String, Problem> {
         let mut out = String::new();
         while let Some(c) = self.next() {
             let (start, mut is_quoted) = (out.len(), true);
@@ -256,29 +277,23 @@ impl<'a> Reader<'a> {
             }
         }
         match end {
-            Some(end) => Err(format!(
-                "unexpected end of statement while looking for matching {end}"
-            )),
+            Some(end) => Err(Problem::Unclosed(end)),
             None => Ok(out),
         }
     }
 
-    fn single_quoted(&mut self) -> Result<String, String> {
+    fn single_quoted(&mut self) -> Result<String, Problem> {
         let mut out = String::new();
         loop {
             match self.next() {
                 Some('\'') => return Ok(out),
                 Some(c) => out.push(c),
-                None => {
-                    let text =
-                        "unexpected end of statement while looking for matching single-quote";
-                    return Err(text.to_owned());
-                }
+                None => return Err(Problem::UnclosedQuote("single")),
             }
         }
     }
 
-    fn double_quoted(&mut self) -> Result<String, String> {
+    fn double_quoted(&mut self) -> Result<String, Problem> {
         let mut out = String::new();
         loop {
             match self.next() {
@@ -292,17 +307,13 @@ impl<'a> Reader<'a> {
                     _ => out.push(c),
                 },
                 Some(c) => out.push(c),
-                None => {
-                    let text =
-                        "unexpected end of statement while looking for matching double-quote";
-                    return Err(text.to_owned());
-                }
+                None => return Err(Problem::UnclosedQuote("double")),
             }
         }
     }
 
     /// What follows a dollar sign.
-    fn variable(&mut self) -> Result<String, String> {
+    fn variable(&mut self) -> Result<String, Problem> {
         if self.peek() != Some('{') {
             let name = self.name();
             if name.is_empty() {
@@ -312,9 +323,7 @@ impl<'a> Reader<'a> {
         }
         self.at += 1;
         if self.depth == DEPTH_MAX {
-            return Err(format!(
-                "variables are nested deeper than the limit of {DEPTH_MAX} levels"
-            ));
+            return Err(Problem::TooDeep);
         }
         self.depth += 1;
         let value = self.braced();
@@ -323,14 +332,14 @@ impl<'a> Reader<'a> {
     }
 
     /// What follows `${`.
-    fn braced(&mut self) -> Result<String, String> {
+    fn braced(&mut self) -> Result<String, Problem> {
         let name = self.name();
         if name.is_empty() {
-            return Err("syntax error: bad substitution".to_owned());
+            return Err(Problem::BadSubstitution);
         }
         let value = self.value(name)?;
         let Some(modifier) = self.next() else {
-            return Err("syntax error: missing '}'".to_owned());
+            return Err(Problem::MissingBrace);
         };
         match modifier {
             '}' => Ok(value.unwrap_or_default()),
@@ -356,7 +365,7 @@ impl<'a> Reader<'a> {
                 let new = self.until(Some('}'), None)?;
                 self.replace(&value.unwrap_or_default(), &pattern, &new, all)
             }
-            other => Err(format!("unsupported modifier ({other}) in substitution")),
+            other => Err(Problem::Modifier(other.into())),
         }
     }
 
@@ -366,17 +375,19 @@ impl<'a> Reader<'a> {
         modifier: Option<char>,
         value: Option<String>,
         complaint: &str,
-    ) -> Result<String, String> {
+    ) -> Result<String, Problem> {
         let Some(modifier @ ('-' | '+' | '?')) = modifier else {
             let modifier = modifier.map_or_else(String::new, String::from);
-            return Err(format!("unsupported modifier ({modifier}) in substitution"));
+            return Err(Problem::Modifier(modifier));
         };
         let word = self.until(Some('}'), None)?;
         match (modifier, value) {
             ('-' | '?', Some(value)) => Ok(value),
             ('-', None) | ('+', Some(_)) => Ok(word),
-            ('?', None) if word.is_empty() => Err(format!("{name}: {complaint}")),
-            ('?', None) => Err(format!("{name}: {word}")),
+            ('?', None) if word.is_empty() => {
+                Err(Problem::Required(name.to_owned(), complaint.to_owned()))
+            }
+            ('?', None) => Err(Problem::Required(name.to_owned(), word)),
             _ => Ok(String::new()),
         }
     }
@@ -409,7 +420,7 @@ impl<'a> Reader<'a> {
         pattern: &str,
         is_prefix: bool,
         longest: bool,
-    ) -> Result<String, String> {
+    ) -> Result<String, Problem> {
         let charge = |count| self.expander.charge_comparisons(count);
         let mut glob = Glob::new(pattern);
         let rest = if is_prefix {
@@ -429,7 +440,7 @@ impl<'a> Reader<'a> {
         pattern: &str,
         new: &str,
         all: bool,
-    ) -> Result<String, String> {
+    ) -> Result<String, Problem> {
         let expander = self.expander;
         let charge = |count| expander.charge_comparisons(count);
         let (glob, mut out, mut rest) = (Glob::new(pattern), String::new(), value);

@@ -17,13 +17,47 @@ use shoal_types::{
         Cluster, ContainerWish, Endpoint, Network, NetworkAttachment, Node, Service, Task,
         VirtualIp,
     },
-    spec::{EndpointMode, Ipv4Net, PortConfig, PublishMode, ServiceSpec, TaskSpec},
+    spec::{EndpointMode, Ipv4Net, PortConfig, Protocol, PublishMode, ServiceSpec, TaskSpec},
 };
 
 use crate::IdMap;
 
 /// Ports for those who name none (SwarmKit `portallocator.go`).
 const DYNAMIC_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum AllocateError {
+    #[error("network {0} not found")]
+    NetworkNotFound(String),
+    #[error("no ingress network: create one with `network create --ingress`")]
+    NoIngress,
+    #[error("network {0} is for services only: make it with --attachable")]
+    NotAttachable(String),
+    #[error("invalid address {addr}: network {network} is {subnet}")]
+    OutsideSubnet {
+        addr: Ipv4Addr,
+        network: String,
+        subnet: Ipv4Net,
+    },
+    #[error("address {addr} of network {network} is in use")]
+    AddressInUse { addr: Ipv4Addr, network: String },
+    #[error(
+        "no available IPv4 addresses on network {network} ({range} is used up): remove services from it, or move them \
+         to a network with a larger --subnet"
+    )]
+    NoAddress { network: String, range: Ipv4Net },
+    #[error(
+        "no free {protocol} port between {} and {}: publish port {target} under a number of your own",
+        DYNAMIC_PORTS.start(),
+        DYNAMIC_PORTS.end()
+    )]
+    NoPort { protocol: Protocol, target: u16 },
+    #[error(
+        "could not find an available, non-overlapping IPv4 address pool among {pools} (in subnets of /{prefix}): \
+         name a --subnet, or remove networks that nobody uses"
+    )]
+    NoSubnet { pools: String, prefix: u8 },
+}
 
 /// Network identifiers below are left to operators, and to a swarm of Docker's on the same machines, which begins at 4096.
 const FIRST_VNI: u32 = 1 << 20;
@@ -90,7 +124,7 @@ impl Allocator {
         &mut self,
         state: &State,
         service: &Service,
-    ) -> Result<Endpoint, String> {
+    ) -> Result<Endpoint, AllocateError> {
         let spec = &service.spec.endpoint;
         let old = service.endpoint.clone().unwrap_or_default();
         let mut virtual_ips = Vec::new();
@@ -104,7 +138,7 @@ impl Allocator {
         for id in networks {
             let network = state
                 .network(&id)
-                .ok_or_else(|| format!("network {id} not found"))?;
+                .ok_or_else(|| AllocateError::NetworkNotFound(id.to_string()))?;
             if network.predefined && !network.spec.ingress {
                 continue;
             }
@@ -128,7 +162,7 @@ impl Allocator {
         state: &State,
         task: &TaskSpec,
         ports: &[PortConfig],
-    ) -> Result<Vec<NetworkAttachment>, String> {
+    ) -> Result<Vec<NetworkAttachment>, AllocateError> {
         let mut attachments = Vec::new();
         if task.host_network {
             return Ok(attachments);
@@ -137,7 +171,7 @@ impl Allocator {
             let id = wanted.network;
             let network = state
                 .network(&id)
-                .ok_or_else(|| format!("network {id} not found"))?;
+                .ok_or_else(|| AllocateError::NetworkNotFound(id.to_string()))?;
             attachments.push(NetworkAttachment {
                 network: id,
                 addr: self.address(state, network)?,
@@ -167,15 +201,14 @@ impl Allocator {
         state: &State,
         node: &Node,
         wish: &ContainerWish,
-    ) -> Result<(NetworkId, Ipv4Addr), String> {
+    ) -> Result<(NetworkId, Ipv4Addr), AllocateError> {
         let by_id = wish.network.parse().ok().and_then(|id| state.network(&id));
         let network = by_id.or_else(|| state.network_named(&wish.network));
-        let network = network.ok_or_else(|| format!("network {} not found", wish.network))?;
+        let network =
+            network.ok_or_else(|| AllocateError::NetworkNotFound(wish.network.clone()))?;
         let name = &network.spec.name;
         if !network.spec.attachable {
-            return Err(format!(
-                "network {name} is for services only: make it with --attachable"
-            ));
+            return Err(AllocateError::NotAttachable(name.clone()));
         }
         let mut places = node.containers.iter();
         let before = places.find(|place| {
@@ -189,15 +222,19 @@ impl Allocator {
             (None, None) => Ok((network.id, self.address(state, network)?)),
             (Some(addr), _) => {
                 if !network.subnet.contains(addr) || addr == network.gateway {
-                    return Err(format!(
-                        "invalid address {addr}: network {name} is {}",
-                        network.subnet
-                    ));
+                    return Err(AllocateError::OutsideSubnet {
+                        addr,
+                        network: name.clone(),
+                        subnet: network.subnet,
+                    });
                 }
                 let is_taken = state.address_owner(network.id, addr).is_some()
                     || network.spec.sets_aside(addr);
                 if is_taken || !self.reserved.insert((network.id, addr)) {
-                    return Err(format!("address {addr} of network {name} is in use"));
+                    return Err(AllocateError::AddressInUse {
+                        addr,
+                        network: name.clone(),
+                    });
                 }
                 Ok((network.id, addr))
             }
@@ -205,7 +242,7 @@ impl Allocator {
     }
 
     /// The next free address after the one given last, starting over at the end.
-    fn address(&mut self, state: &State, network: &Network) -> Result<Ipv4Addr, String> {
+    fn address(&mut self, state: &State, network: &Network) -> Result<Ipv4Addr, AllocateError> {
         let range = network.spec.ipam.range.unwrap_or(network.subnet);
         let size = range.len();
         let after = self
@@ -232,11 +269,10 @@ impl Allocator {
         let is_used_up = self.used_up.contains(&network.id);
         let Some(addr) = (!is_used_up).then(|| free.next()).flatten() else {
             self.used_up.insert(network.id);
-            return Err(format!(
-                "no available IPv4 addresses on network {} ({range} is used up): remove services from \
-                 it, or move them to a network with a larger --subnet",
-                network.spec.name
-            ));
+            return Err(AllocateError::NoAddress {
+                network: network.spec.name.clone(),
+                range,
+            });
         };
         self.reserved.insert((network.id, addr));
         let at = self
@@ -274,16 +310,20 @@ pub(crate) fn publishes_ingress(ports: &[PortConfig]) -> bool {
     ports.iter().any(|port| port.mode == PublishMode::Ingress)
 }
 
-pub(crate) fn ingress(state: &State) -> Result<&Network, String> {
+pub(crate) fn ingress(state: &State) -> Result<&Network, AllocateError> {
     state
         .networks()
         .find(|network| network.spec.ingress)
         .map(AsRef::as_ref)
-        .ok_or_else(|| "no ingress network: create one with `network create --ingress`".to_owned())
+        .ok_or(AllocateError::NoIngress)
 }
 
 /// The ports of the spec; those without a number keep the one they have, or get a free one.
-fn ports(state: &State, service: &Service, old: &[PortConfig]) -> Result<Vec<PortConfig>, String> {
+fn ports(
+    state: &State,
+    service: &Service,
+    old: &[PortConfig],
+) -> Result<Vec<PortConfig>, AllocateError> {
     let spec: &ServiceSpec = &service.spec;
     let named = |port: &PortConfig| {
         let mut all = spec.endpoint.ports.iter();
@@ -323,15 +363,9 @@ fn ports(state: &State, service: &Service, old: &[PortConfig]) -> Result<Vec<Por
                     let owner = state.port_owner(port.protocol, *number);
                     owner.is_none_or(|owner| owner == service.id) && !taken(&candidate, &ports)
                 });
-                port.published = free.ok_or_else(|| {
-                    format!(
-                        "no free {} port between {} and {}: publish port {} under a number of your \
-                         own",
-                        port.protocol,
-                        DYNAMIC_PORTS.start(),
-                        DYNAMIC_PORTS.end(),
-                        port.target
-                    )
+                port.published = free.ok_or(AllocateError::NoPort {
+                    protocol: port.protocol,
+                    target: port.target,
                 })?;
             }
         }
@@ -353,7 +387,7 @@ pub(crate) fn free_subnet(
     state: &State,
     cluster: &Cluster,
     claims: &[Claim],
-) -> Result<Ipv4Net, String> {
+) -> Result<Ipv4Net, AllocateError> {
     let prefix = cluster.subnet_prefix;
     let used = state.networks().map(|network| network.subnet);
     let mut used: Vec<Ipv4Net> = used
@@ -384,11 +418,10 @@ pub(crate) fn free_subnet(
         .iter()
         .map(ToString::to_string)
         .collect();
-    Err(format!(
-        "could not find an available, non-overlapping IPv4 address pool among {} (in subnets of /{prefix}): \
-         name a --subnet, or remove networks that nobody uses",
-        pools.join(", ")
-    ))
+    Err(AllocateError::NoSubnet {
+        pools: pools.join(", "),
+        prefix,
+    })
 }
 
 /// The lowest free network identifier.
@@ -529,7 +562,9 @@ mod tests {
         }
         let error = allocator.attachments(&state, &spec, &[]).unwrap_err();
         assert!(
-            error.contains("network front (10.0.2.0/24 is used up)"),
+            error
+                .to_string()
+                .contains("network front (10.0.2.0/24 is used up)"),
             "{error}"
         );
         apply(
@@ -609,12 +644,18 @@ mod tests {
         assert_eq!(allocator.container(&state, &node, &first), Ok(given));
         let other = wish(2, open.id.as_str(), Some(given.1));
         let error = allocator.container(&state, &node, &other).unwrap_err();
-        assert!(error.ends_with("is in use"), "{error}");
+        assert!(
+            matches!(error, AllocateError::AddressInUse { .. }),
+            "{error}"
+        );
         let other = wish(2, open.id.as_str(), None);
         assert_ne!(allocator.container(&state, &node, &other), Ok(given));
         for (network, expected) in [(&*closed.spec.name, "--attachable"), ("x", "not found")] {
             let refused = allocator.container(&state, &node, &wish(3, network, None));
-            assert!(refused.unwrap_err().contains(expected), "{network}");
+            assert!(
+                refused.unwrap_err().to_string().contains(expected),
+                "{network}"
+            );
         }
     }
 
@@ -632,6 +673,6 @@ mod tests {
             ..cluster
         };
         let error = free_subnet(&state, &full, &[]).unwrap_err();
-        assert!(error.contains("10.0.0.0/23"), "{error}");
+        assert!(error.to_string().contains("10.0.0.0/23"), "{error}");
     }
 }

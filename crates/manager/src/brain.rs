@@ -349,7 +349,7 @@ impl Brain {
     fn serve(&mut self, draft: &mut Draft, service: Arc<Service>) -> Arc<Service> {
         let (endpoint, err) = match self.allocator.endpoint(&draft.state, &service) {
             Ok(endpoint) => (Some(endpoint), String::new()),
-            Err(err) => (service.endpoint.clone(), err),
+            Err(error) => (service.endpoint.clone(), error.to_string()),
         };
         if service.endpoint != endpoint || service.err != err {
             let change = |endpoint, err| Change::SetServiceEndpoint {

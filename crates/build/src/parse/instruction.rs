@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{
     Heredoc, Lines, ParseError,
+    error::InstructionError,
     lines::{Statement, cut, raw_words, with_heredocs, with_whole_heredocs},
     mount,
     options::{Options, Takes},
@@ -121,7 +122,11 @@ impl Instruction {
     }
 }
 
-fn kind(statement: Statement, escape: char) -> Result<Kind, String> {
+fn arguments(instruction: &str, rule: &'static str) -> InstructionError {
+    InstructionError::Arguments(instruction.to_owned(), rule)
+}
+
+fn kind(statement: Statement, escape: char) -> Result<Kind, InstructionError> {
     let Statement {
         word,
         rest,
@@ -165,7 +170,7 @@ fn kind(statement: Statement, escape: char) -> Result<Kind, String> {
     };
     let (mut options, rest) = Options::cut(&rest, escape, known)?;
     let one = || match rest {
-        "" => Err(format!("{word} requires exactly one argument")),
+        "" => Err(arguments(word, "requires exactly one argument")),
         rest => Ok(rest.to_owned()),
     };
     Ok(match word {
@@ -182,31 +187,36 @@ fn kind(statement: Statement, escape: char) -> Result<Kind, String> {
         "CMD" => Kind::Cmd(command(rest)),
         "ENTRYPOINT" => Kind::Entrypoint(command(rest)),
         "EXPOSE" if rest.is_empty() => {
-            return Err("EXPOSE requires at least one argument".to_owned());
+            return Err(arguments("EXPOSE", "requires at least one argument"));
         }
         "EXPOSE" => Kind::Expose(rest.to_owned()),
         "VOLUME" => {
             let paths = json(rest).unwrap_or_else(|| blanks(rest));
             if paths.is_empty() {
-                return Err("VOLUME requires at least one argument".to_owned());
+                return Err(arguments("VOLUME", "requires at least one argument"));
             }
             if paths.iter().any(|path| path.trim().is_empty()) {
-                return Err("VOLUME specified can not be an empty string".to_owned());
+                return Err(arguments("VOLUME", "specified can not be an empty string"));
             }
             Kind::Volume(paths)
         }
         "SHELL" => match json(rest) {
             Some(words) if words.is_empty() => {
-                return Err("SHELL requires at least one argument".to_owned());
+                return Err(arguments("SHELL", "requires at least one argument"));
             }
             Some(words) => Kind::Shell(words),
-            None => return Err("SHELL requires the arguments to be in JSON form".to_owned()),
+            None => {
+                return Err(arguments(
+                    "SHELL",
+                    "requires the arguments to be in JSON form",
+                ));
+            }
         },
         "HEALTHCHECK" => healthcheck(&mut options, rest)?,
         "ONBUILD" => onbuild(rest, &heredocs)?,
         other => {
             let hint = hint(other, WORDS.into_iter());
-            return Err(format!("unknown instruction: {}{hint}", abbreviated(other)));
+            return Err(InstructionError::Unknown(abbreviated(other), hint));
         }
     })
 }
@@ -250,7 +260,7 @@ pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> O
     near.min().map(|(_, other)| other)
 }
 
-fn from(rest: &str, platform: Option<String>) -> Result<Kind, String> {
+fn from(rest: &str, platform: Option<String>) -> Result<Kind, InstructionError> {
     let words = blanks(rest);
     let name = match &words[..] {
         [_] => None,
@@ -260,13 +270,11 @@ fn from(rest: &str, platform: Option<String>) -> Result<Kind, String> {
             let is_valid = bytes.next().is_some_and(|byte| byte.is_ascii_lowercase())
                 && bytes.all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
             if !is_valid {
-                return Err(format!(
-                    "invalid name for build stage: {name:?}, name can't start with a number or contain symbols"
-                ));
+                return Err(InstructionError::StageName(name.clone()));
             }
             Some(lower)
         }
-        _ => return Err("FROM requires either one or three arguments".to_owned()),
+        _ => return Err(arguments("FROM", "requires either one or three arguments")),
     };
     Ok(Kind::From {
         image: words[0].clone(),
@@ -275,13 +283,13 @@ fn from(rest: &str, platform: Option<String>) -> Result<Kind, String> {
     })
 }
 
-fn arg(rest: &str, escape: char) -> Result<Kind, String> {
+fn arg(rest: &str, escape: char) -> Result<Kind, InstructionError> {
     let words = raw_words(rest, escape);
     if words.is_empty() {
-        return Err("ARG requires at least one argument".to_owned());
+        return Err(arguments("ARG", "requires at least one argument"));
     }
     let args = words.into_iter().map(|word| match word.split_once('=') {
-        Some(("", _)) => Err("ARG names can not be blank".to_owned()),
+        Some(("", _)) => Err(arguments("ARG", "names can not be blank")),
         Some((name, value)) => Ok((name.to_owned(), Some(value.to_owned()))),
         None => Ok((word, None)),
     });
@@ -289,45 +297,45 @@ fn arg(rest: &str, escape: char) -> Result<Kind, String> {
 }
 
 /// `a=b c="d e"`, or the old form `a b c` that means a = "b c".
-fn pairs(what: &str, rest: &str, escape: char) -> Result<Vec<(String, String)>, String> {
+fn pairs(what: &str, rest: &str, escape: char) -> Result<Vec<(String, String)>, InstructionError> {
     let words = raw_words(rest, escape);
     let Some(first) = words.first() else {
-        return Err(format!("{what} requires at least one argument"));
+        return Err(arguments(what, "requires at least one argument"));
     };
     if !first.contains('=') {
         let value = rest[first.len()..].trim();
         if value.is_empty() {
-            return Err(format!("{what} must have two arguments"));
+            return Err(arguments(what, "must have two arguments"));
         }
         return Ok(vec![(first.clone(), value.to_owned())]);
     }
     let pairs = words.iter().map(|word| match word.split_once('=') {
-        Some(("", _)) => Err(format!("{what} names can not be blank")),
+        Some(("", _)) => Err(arguments(what, "names can not be blank")),
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
-        None => Err(format!(
-            "Syntax error - can't find = in {word:?}. Must be of the form: name=value"
-        )),
+        None => Err(InstructionError::MissingEquals(word.clone())),
     });
     pairs.collect()
 }
 
-fn run(options: &mut Options, rest: &str, heredocs: Vec<Heredoc>) -> Result<Kind, String> {
+fn run(
+    options: &mut Options,
+    rest: &str,
+    heredocs: Vec<Heredoc>,
+) -> Result<Kind, InstructionError> {
     if let Some(security) = options.text("security").filter(|mode| mode != "sandbox") {
-        return Err(format!(
-            "--security={security} is not supported by shoal: steps always run in a sandbox"
-        ));
+        return Err(InstructionError::Security(security));
     }
     if let Some(device) = options.list("device").pop() {
-        return Err(format!("--device={device} is not supported by shoal yet"));
+        return Err(InstructionError::Device(device));
     }
     if rest.is_empty() {
-        return Err("RUN requires at least one argument".to_owned());
+        return Err(arguments("RUN", "requires at least one argument"));
     }
     let network = options.text("network");
     if let Some(network) = &network
         && !["default", "none", "host"].contains(&network.as_str())
     {
-        return Err(format!("invalid network mode: {network}"));
+        return Err(InstructionError::Network(network.clone()));
     }
     let mounts = options.list("mount");
     let mounts = mounts.iter().map(|text| Mount::parse(text));
@@ -344,12 +352,13 @@ fn copy(
     mut options: Options,
     rest: &str,
     heredocs: Vec<Heredoc>,
-) -> Result<Kind, String> {
+) -> Result<Kind, InstructionError> {
     let mut sources = json(rest).unwrap_or_else(|| with_whole_heredocs(blanks(rest)));
     let target = sources.pop();
     let Some(target) = target.filter(|_| !sources.is_empty()) else {
-        return Err(format!(
-            "{what} requires at least two arguments, but only one was provided. Destination could not be determined"
+        return Err(arguments(
+            what,
+            "requires at least two arguments, but only one was provided. Destination could not be determined",
         ));
     };
     check_count(sources.len(), OPERANDS_MAX, "sources")?;
@@ -370,27 +379,26 @@ fn copy(
     })))
 }
 
-fn healthcheck(options: &mut Options, rest: &str) -> Result<Kind, String> {
+fn healthcheck(options: &mut Options, rest: &str) -> Result<Kind, InstructionError> {
     let (kind, rest) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
     match kind.to_ascii_uppercase().as_str() {
-        "" => return Err("HEALTHCHECK requires at least one argument".to_owned()),
+        "" => return Err(arguments("HEALTHCHECK", "requires at least one argument")),
         "NONE" if rest.trim().is_empty() => return Ok(Kind::Healthcheck(None)),
-        "NONE" => return Err("HEALTHCHECK NONE takes no arguments".to_owned()),
+        "NONE" => return Err(arguments("HEALTHCHECK", "NONE takes no arguments")),
         "CMD" if rest.trim().is_empty() => {
-            return Err("missing command after HEALTHCHECK CMD".to_owned());
+            return Err(InstructionError::MissingHealthCommand);
         }
         "CMD" => {}
-        other => return Err(format!("unknown type {other:?} in HEALTHCHECK (try CMD)")),
+        other => return Err(InstructionError::HealthcheckType(other.to_owned())),
     }
     let mut duration = |name: &str| match options.text(name) {
         None => Ok(Duration::ZERO),
         Some(text) => {
             let found = crate::settings::duration(&text);
-            let found = found.ok_or_else(|| {
-                format!("time: invalid duration {text:?} for --{name}: it takes a unit, as in 30s")
-            })?;
+            let found =
+                found.ok_or_else(|| InstructionError::Duration(name.to_owned(), text.clone()))?;
             if found < Duration::from_millis(1) && !found.is_zero() {
-                return Err(format!("interval {name:?} cannot be less than 1ms"));
+                return Err(InstructionError::ShortInterval(name.to_owned()));
             }
             Ok(found)
         }
@@ -402,7 +410,7 @@ fn healthcheck(options: &mut Options, rest: &str) -> Result<Kind, String> {
         "" => 0,
         text => text
             .parse()
-            .map_err(|_| format!("--retries must be at least 0 (not {text:?})"))?,
+            .map_err(|_| InstructionError::Retries(text.to_owned()))?,
     };
     Ok(Kind::Healthcheck(Some(Healthcheck {
         command: command(rest.trim()),
@@ -414,18 +422,18 @@ fn healthcheck(options: &mut Options, rest: &str) -> Result<Kind, String> {
     })))
 }
 
-fn onbuild(rest: &str, heredocs: &[Heredoc]) -> Result<Kind, String> {
+fn onbuild(rest: &str, heredocs: &[Heredoc]) -> Result<Kind, InstructionError> {
     let word = rest.split_whitespace().next().unwrap_or_default();
     match word.to_ascii_uppercase().as_str() {
-        "" => Err("ONBUILD requires at least one argument".to_owned()),
-        "ONBUILD" => Err("Chaining ONBUILD via `ONBUILD ONBUILD` isn't allowed".to_owned()),
+        "" => Err(arguments("ONBUILD", "requires at least one argument")),
+        "ONBUILD" => Err(InstructionError::ChainedTrigger),
         word @ ("MAINTAINER" | "FROM") => {
-            Err(format!("{word} isn't allowed as an ONBUILD trigger"))
+            Err(arguments(word, "isn't allowed as an ONBUILD trigger"))
         }
         _ => {
             let text = with_heredocs(rest, heredocs);
             // Errors belong to who writes it, not to who uses the image.
-            parse_one(&text).map_err(|error| error.problem)?;
+            parse_one(&text).map_err(|error| InstructionError::Trigger(error.problem))?;
             Ok(Kind::Onbuild(text))
         }
     }

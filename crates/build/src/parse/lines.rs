@@ -2,7 +2,7 @@
 
 use super::{Lines, ParseError};
 use crate::limits::{
-    INSTRUCTION_BYTES_MAX, INSTRUCTIONS_MAX, OPERANDS_MAX, check_count, check_size,
+    INSTRUCTION_BYTES_MAX, INSTRUCTIONS_MAX, LimitError, OPERANDS_MAX, check_count, check_size,
 };
 pub(crate) use crate::words::raw_words;
 
@@ -101,7 +101,7 @@ pub(crate) fn cut(text: &str) -> Result<Text, ParseError> {
         if whole.is_empty() {
             continue;
         }
-        let exceeded = |problem: String| ParseError::at(first, problem);
+        let exceeded = |problem: LimitError| ParseError::at(first, problem);
         bytes += whole.len();
         check_size(bytes, INSTRUCTION_BYTES_MAX, "the instructions").map_err(exceeded)?;
         check_count(statements.len() + 1, INSTRUCTIONS_MAX, "instructions").map_err(exceeded)?;

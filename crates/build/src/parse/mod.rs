@@ -1,5 +1,6 @@
 //! Dockerfiles: text in, instructions out. Nothing is resolved, and variables stay as they are written.
 
+mod error;
 mod instruction;
 mod lines;
 mod mount;
@@ -29,7 +30,7 @@ pub struct ParseError {
 }
 
 impl ParseError {
-    pub(crate) fn at(line: u32, problem: impl Into<String>) -> Self {
+    pub(crate) fn at(line: u32, problem: impl fmt::Display) -> Self {
         let lines = Lines {
             first: line,
             last: line,
@@ -37,10 +38,10 @@ impl ParseError {
         Self::in_lines(lines, problem)
     }
 
-    pub(crate) fn in_lines(lines: Lines, problem: impl Into<String>) -> Self {
+    pub(crate) fn in_lines(lines: Lines, problem: impl fmt::Display) -> Self {
         Self {
             lines,
-            problem: problem.into(),
+            problem: problem.to_string(),
         }
     }
 }

@@ -1,6 +1,9 @@
 //! `RUN --mount=type=cache,target=/root/.cache`.
 
-/// Options whose values are no free text.
+use super::error::MountError;
+use crate::words::WordError;
+
+/// Options whose values are numbers or keywords.
 const TYPED: [&str; 10] = [
     "gid",
     "mode",
@@ -14,7 +17,7 @@ const TYPED: [&str; 10] = [
     "uid",
 ];
 
-type Expand<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+type Expand<'a> = &'a dyn Fn(&str) -> Result<String, WordError>;
 
 /// Something that a step finds beside the files of its image. Nothing of it gets into the image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,16 +61,16 @@ pub enum Sharing {
 
 impl Mount {
     /// Numbers and switches that are variables have their defaults until [`Self::expanded`].
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, MountError> {
         Self::read(text, None)
     }
 
     /// The mount with its variables replaced.
-    pub(crate) fn expanded(&self, expand: Expand<'_>) -> Result<Self, String> {
+    pub(crate) fn expanded(&self, expand: Expand<'_>) -> Result<Self, MountError> {
         Self::read(&self.text, Some(expand))
     }
 
-    fn read(text: &str, expand: Option<Expand<'_>>) -> Result<Self, String> {
+    fn read(text: &str, expand: Option<Expand<'_>>) -> Result<Self, MountError> {
         let mut mount = Self {
             text: text.to_owned(),
             kind: MountKind::Bind,
@@ -103,13 +106,13 @@ impl Mount {
                 Some("false" | "f" | "0") => Some(false),
                 Some(_) => None,
             };
-            let bad = || format!("invalid value for '{key}' in '{field}'");
+            let bad = || MountError::Value(key.clone(), field.clone());
             match (key.as_str(), value) {
                 ("readonly" | "ro", _) => mount.read_only = Some(flag.ok_or_else(bad)?),
                 ("readwrite" | "rw", _) => mount.read_only = Some(!flag.ok_or_else(bad)?),
                 ("required", _) => mount.required = flag.ok_or_else(bad)?,
                 (_, None) => {
-                    return Err(format!("invalid field '{field}' must be a key=value pair"));
+                    return Err(MountError::NotAPair(field.clone()));
                 }
                 ("type", Some(value)) => {
                     mount.kind = match value.to_ascii_lowercase().as_str() {
@@ -118,7 +121,7 @@ impl Mount {
                         "tmpfs" => MountKind::Tmpfs,
                         "secret" => MountKind::Secret,
                         "ssh" => MountKind::Ssh,
-                        other => return Err(format!("unsupported mount type {other:?}")),
+                        other => return Err(MountError::Type(other.to_owned())),
                     }
                 }
                 ("target" | "dst" | "destination", Some(value)) => {
@@ -142,15 +145,15 @@ impl Mount {
                         "shared" => Sharing::Shared,
                         "locked" => Sharing::Locked,
                         "private" => Sharing::Private,
-                        other => return Err(format!("unsupported sharing value {other:?}")),
+                        other => return Err(MountError::Sharing(other.to_owned())),
                     });
                 }
-                _ => return Err(format!("unexpected key '{key}' in '{field}'")),
+                _ => return Err(MountError::Key(key.clone(), field.clone())),
             }
         }
         match (&mut mount.kind, sharing) {
             (MountKind::Cache(own), Some(sharing)) => *own = sharing,
-            (_, Some(_)) => return Err("'sharing' is for mounts of type cache".to_owned()),
+            (_, Some(_)) => return Err(MountError::SharingWithoutCache),
             (_, None) => {}
         }
         let needs_target = matches!(
@@ -158,7 +161,7 @@ impl Mount {
             MountKind::Bind | MountKind::Cache(_) | MountKind::Tmpfs
         );
         if needs_target && mount.target.is_empty() {
-            return Err("invalid mount config: target is required".to_owned());
+            return Err(MountError::MissingTarget);
         }
         if mount.kind == MountKind::Secret && mount.id.is_empty() {
             // As in Docker, the last name of its path.
@@ -169,7 +172,7 @@ impl Mount {
             };
             mount.id = path.rsplit('/').next().unwrap_or_default().to_owned();
             if mount.id.is_empty() {
-                return Err("one of source, target required".to_owned());
+                return Err(MountError::MissingSecret);
             }
         }
         Ok(mount)
@@ -177,7 +180,7 @@ impl Mount {
 }
 
 /// Splits one CSV record (RFC 4180): a field in double quotes may contain commas, and `""` for a quote.
-fn csv_fields(text: &str) -> Result<Vec<String>, String> {
+fn csv_fields(text: &str) -> Result<Vec<String>, MountError> {
     let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
@@ -189,7 +192,7 @@ fn csv_fields(text: &str) -> Result<Vec<String>, String> {
         }
     }
     if is_quoted {
-        return Err(format!("missing closing quote in --mount={text}"));
+        return Err(MountError::UnclosedQuote(text.to_owned()));
     }
     fields.push(field);
     Ok(fields)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::error::InstructionError;
 use crate::limits::{OPERANDS_MAX, check_count};
 
 /// What an instruction knows.
@@ -22,7 +23,7 @@ impl Options {
         rest: &'a str,
         escape: char,
         known: &[(&str, Takes)],
-    ) -> Result<(Self, &'a str), String> {
+    ) -> Result<(Self, &'a str), InstructionError> {
         let mut options = Self::default();
         let mut rest = rest.trim_start();
         while rest.starts_with("--") {
@@ -38,23 +39,24 @@ impl Options {
             let found = known.iter().find(|(known, _)| *known == name);
             let hint = || super::hint(name, known.iter().map(|(known, _)| *known));
             let takes = found
-                .ok_or_else(|| format!("unknown flag: --{name}{}", hint()))?
+                .ok_or_else(|| InstructionError::UnknownFlag(name.to_owned(), hint()))?
                 .1;
             let value = match (takes, value) {
                 (Takes::Flag, None) => "true",
                 (Takes::Flag, Some(value)) if value.eq_ignore_ascii_case("true") => "true",
                 (Takes::Flag, Some(value)) if value.eq_ignore_ascii_case("false") => "false",
                 (Takes::Flag, Some(value)) => {
-                    return Err(format!(
-                        "expecting boolean value for flag --{name}, not: {value}"
+                    return Err(InstructionError::NotBoolean(
+                        name.to_owned(),
+                        value.to_owned(),
                     ));
                 }
-                (_, None) => return Err(format!("missing a value on flag: --{name}")),
+                (_, None) => return Err(InstructionError::MissingValue(name.to_owned())),
                 (_, Some(value)) => value,
             };
             let values = options.0.entry(name.to_owned()).or_default();
             if !values.is_empty() && takes != Takes::List {
-                return Err(format!("duplicate flag specified: --{name}"));
+                return Err(InstructionError::DuplicateFlag(name.to_owned()));
             }
             values.push(value.to_owned());
             check_count(values.len(), OPERANDS_MAX, &format!("--{name} flags"))?;

@@ -31,8 +31,44 @@ pub(super) fn truth(value: &Value) -> bool {
     }
 }
 
+/// A function rejected its arguments. The messages are Go's.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CallError {
+    #[error("wrong number or type of args for {0}: got {1}")]
+    Arguments(String, usize),
+    #[error("wrong type for value; expected {0}; got {1}")]
+    WrongType(&'static str, &'static str),
+    /// The operation, and the type that does not support it.
+    #[error("{0} {1}")]
+    Unsupported(&'static str, &'static str),
+    #[error("value has type {0}; should be string")]
+    KeyType(&'static str),
+    #[error("{0} out of range")]
+    OutOfRange(&'static str),
+    #[error("index out of range: {0}")]
+    Index(String),
+    #[error("index of untyped nil")]
+    IndexOfNil,
+    #[error("too many slice indexes: {0}")]
+    SliceIndexes(usize),
+    #[error("invalid slice index: {0} > {1}")]
+    SliceOrder(usize, usize),
+    #[error("slice inside a character")]
+    SliceInCharacter,
+    #[error("incompatible types for comparison")]
+    IncompatibleTypes,
+    #[error("invalid type for comparison")]
+    Unordered,
+    #[error("the width or precision is too large")]
+    Width,
+}
+
 /// Runs a function; over column titles (`header`) the shaping ones give their input back.
-pub(super) fn call(name: &str, mut arguments: Vec<Value>, header: bool) -> Result<Value, String> {
+pub(super) fn call(
+    name: &str,
+    mut arguments: Vec<Value>,
+    header: bool,
+) -> Result<Value, CallError> {
     let shapes = matches!(
         name,
         "json" | "split" | "join" | "title" | "lower" | "upper" | "truncate"
@@ -50,15 +86,15 @@ pub(super) fn call(name: &str, mut arguments: Vec<Value>, header: bool) -> Resul
             Value::Object(map) => Ok(map.len().into()),
             // An empty list or map, as far as anybody asks for its length.
             Value::Null => Ok(0.into()),
-            other => Err(format!("len of type {}", print::kind(other))),
+            other => Err(CallError::Unsupported("len of type", print::kind(other))),
         },
         ("index", [value, keys @ ..]) => index(value, keys),
         ("slice", [value, bounds @ ..]) => slice(value, bounds),
         ("print", values) => Ok(print::sprint(values).into()),
         ("println", values) => Ok(print::sprintln(values).into()),
-        ("printf", [Value::String(format), values @ ..]) => {
-            print::sprintf(format, values).map(Value::from)
-        }
+        ("printf", [Value::String(format), values @ ..]) => print::sprintf(format, values)
+            .map(Value::from)
+            .ok_or(CallError::Width),
         ("html", values) => Ok(html(&print::sprint(values)).into()),
         ("js", values) => {
             let quoted = Value::from(print::sprint(values)).to_string();
@@ -97,10 +133,7 @@ pub(super) fn call(name: &str, mut arguments: Vec<Value>, header: bool) -> Resul
         ("join", [items, separator]) => {
             let separator = string(separator)?;
             let Value::Array(items) = items else {
-                return Err(format!(
-                    "wrong type for value; expected []string; got {}",
-                    print::kind(items)
-                ));
+                return Err(expected("[]string", items));
             };
             let items: Vec<String> = items.iter().map(print::plain).collect();
             Ok(items.join(separator).into())
@@ -127,8 +160,10 @@ pub(super) fn call(name: &str, mut arguments: Vec<Value>, header: bool) -> Resul
         ("pad", [text, before, after]) => {
             let text = string(text)?;
             let width = |value: &Value| match value.as_i64() {
-                Some(width @ 0..=MAX_PAD) => usize::try_from(width).map_err(|e| e.to_string()),
-                Some(_) => Err("padding out of range".to_owned()),
+                Some(width @ 0..=MAX_PAD) => {
+                    usize::try_from(width).map_err(|_| CallError::OutOfRange("padding"))
+                }
+                Some(_) => Err(CallError::OutOfRange("padding")),
                 None => Err(expected("int", value)),
             };
             let (before, after) = (width(before)?, width(after)?);
@@ -140,31 +175,25 @@ pub(super) fn call(name: &str, mut arguments: Vec<Value>, header: bool) -> Resul
         ("truncate", [text, most]) => {
             let text = string(text)?;
             let most = most.as_i64().ok_or_else(|| expected("int", most))?;
-            let most = usize::try_from(most).map_err(|_| "slice bounds out of range".to_owned())?;
+            let most = usize::try_from(most).map_err(|_| CallError::OutOfRange("slice bounds"))?;
             Ok(text.chars().take(most).collect::<String>().into())
         }
-        _ => Err(format!(
-            "wrong number or type of args for {name}: got {}",
-            arguments.len()
-        )),
+        _ => Err(CallError::Arguments(name.to_owned(), arguments.len())),
     }
 }
 
-fn expected(kind: &str, value: &Value) -> String {
-    format!(
-        "wrong type for value; expected {kind}; got {}",
-        print::kind(value)
-    )
+fn expected(kind: &'static str, value: &Value) -> CallError {
+    CallError::WrongType(kind, print::kind(value))
 }
 
-fn string(value: &Value) -> Result<&str, String> {
+fn string(value: &Value) -> Result<&str, CallError> {
     match value {
         Value::Null => Ok(""),
         value => value.as_str().ok_or_else(|| expected("string", value)),
     }
 }
 
-fn index(value: &Value, keys: &[Value]) -> Result<Value, String> {
+fn index(value: &Value, keys: &[Value]) -> Result<Value, CallError> {
     let mut current = value;
     for key in keys {
         current = match (current, key) {
@@ -176,42 +205,49 @@ fn index(value: &Value, keys: &[Value]) -> Result<Value, String> {
             },
             (Value::Null, Value::String(_)) => return Ok("".into()),
             (Value::Object(_), other) => {
-                return Err(format!(
-                    "value has type {}; should be string",
-                    print::kind(other)
-                ));
+                return Err(CallError::KeyType(print::kind(other)));
             }
             (Value::Array(items), Value::Number(at)) => at
                 .as_u64()
                 .and_then(|at| usize::try_from(at).ok())
                 .and_then(|at| items.get(at))
-                .ok_or_else(|| format!("index out of range: {at}"))?,
+                .ok_or_else(|| CallError::Index(at.to_string()))?,
             (Value::String(text), Value::Number(at)) => {
                 let byte = at
                     .as_u64()
                     .and_then(|at| usize::try_from(at).ok())
                     .and_then(|at| text.as_bytes().get(at))
-                    .ok_or_else(|| format!("index out of range: {at}"))?;
+                    .ok_or_else(|| CallError::Index(at.to_string()))?;
                 return Ok((*byte).into());
             }
             (Value::Array(_), other) => {
-                return Err(format!(
-                    "cannot index slice/array with type {}",
-                    print::kind(other)
+                return Err(CallError::Unsupported(
+                    "cannot index slice/array with type",
+                    print::kind(other),
                 ));
             }
-            (Value::Null, _) => return Err("index of untyped nil".into()),
-            (other, _) => return Err(format!("can't index item of type {}", print::kind(other))),
+            (Value::Null, _) => return Err(CallError::IndexOfNil),
+            (other, _) => {
+                return Err(CallError::Unsupported(
+                    "can't index item of type",
+                    print::kind(other),
+                ));
+            }
         };
     }
     Ok(current.clone())
 }
 
-fn slice(value: &Value, bounds: &[Value]) -> Result<Value, String> {
+fn slice(value: &Value, bounds: &[Value]) -> Result<Value, CallError> {
     let length = match value {
         Value::String(text) => text.len(),
         Value::Array(items) => items.len(),
-        other => return Err(format!("can't slice item of type {}", print::kind(other))),
+        other => {
+            return Err(CallError::Unsupported(
+                "can't slice item of type",
+                print::kind(other),
+            ));
+        }
     };
     let mut at = Vec::new();
     for bound in bounds {
@@ -219,17 +255,17 @@ fn slice(value: &Value, bounds: &[Value]) -> Result<Value, String> {
             .as_u64()
             .and_then(|index| usize::try_from(index).ok())
             .filter(|index| *index <= length)
-            .ok_or_else(|| format!("index out of range: {}", print::plain(bound)))?;
+            .ok_or_else(|| CallError::Index(print::plain(bound)))?;
         at.push(index);
     }
     let (start, end) = match at.as_slice() {
         [] => (0, length),
         [start] => (*start, length),
         [start, end] => (*start, *end),
-        _ => return Err(format!("too many slice indexes: {}", at.len())),
+        _ => return Err(CallError::SliceIndexes(at.len())),
     };
     if start > end {
-        return Err(format!("invalid slice index: {start} > {end}"));
+        return Err(CallError::SliceOrder(start, end));
     }
     match value {
         Value::Array(items) => Ok(items[start..end].to_vec().into()),
@@ -237,26 +273,27 @@ fn slice(value: &Value, bounds: &[Value]) -> Result<Value, String> {
             let text = value.as_str().unwrap_or("");
             text.get(start..end)
                 .map(Value::from)
-                .ok_or_else(|| "slice inside a character".into())
+                .ok_or_else(|| CallError::SliceInCharacter)
         }
     }
 }
 
-fn equal(a: &Value, b: &Value) -> Result<bool, String> {
+fn equal(a: &Value, b: &Value) -> Result<bool, CallError> {
     match (a, b) {
         (Value::Number(_), Value::Number(_)) => Ok(compare(a, b)?.is_eq()),
         (Value::Null, _) | (_, Value::Null) => Ok(a == b),
-        (Value::Array(_) | Value::Object(_), _) => {
-            Err("non-comparable type: ".to_owned() + print::kind(a))
-        }
+        (Value::Array(_) | Value::Object(_), _) => Err(CallError::Unsupported(
+            "non-comparable type:",
+            print::kind(a),
+        )),
         _ if std::mem::discriminant(a) != std::mem::discriminant(b) => {
-            Err("incompatible types for comparison".into())
+            Err(CallError::IncompatibleTypes)
         }
         _ => Ok(a == b),
     }
 }
 
-fn compare(a: &Value, b: &Value) -> Result<Ordering, String> {
+fn compare(a: &Value, b: &Value) -> Result<Ordering, CallError> {
     match (a, b) {
         (Value::String(a), Value::String(b)) => Ok(a.cmp(b)),
         (Value::Number(a), Value::Number(b)) => match (a.as_i64(), b.as_i64()) {
@@ -265,9 +302,9 @@ fn compare(a: &Value, b: &Value) -> Result<Ordering, String> {
                 .as_f64()
                 .zip(b.as_f64())
                 .and_then(|(a, b)| a.partial_cmp(&b))
-                .ok_or_else(|| "invalid type for comparison".into()),
+                .ok_or_else(|| CallError::Unordered),
         },
-        _ => Err("incompatible types for comparison".into()),
+        _ => Err(CallError::IncompatibleTypes),
     }
 }
 

@@ -93,8 +93,8 @@ struct Spec {
     precision: Option<usize>,
 }
 
-/// `fmt.Sprintf` without explicit argument indexes.
-pub(super) fn sprintf(format: &str, values: &[Value]) -> Result<String, String> {
+/// `fmt.Sprintf` without explicit argument indexes. Returns `None` if a width or precision is too large.
+pub(super) fn sprintf(format: &str, values: &[Value]) -> Option<String> {
     let mut text = String::new();
     let mut values = values.iter();
     let mut chars = format.chars().peekable();
@@ -131,7 +131,7 @@ pub(super) fn sprintf(format: &str, values: &[Value]) -> Result<String, String> 
             spec.precision = Some(digits);
         }
         if spec.width.max(spec.precision.unwrap_or(0)) > MAX_WIDTH {
-            return Err("the width or precision is too large".into());
+            return None;
         }
         match chars.next() {
             None => text.push_str("%!(NOVERB)"),
@@ -148,7 +148,7 @@ pub(super) fn sprintf(format: &str, values: &[Value]) -> Result<String, String> 
     if !extra.is_empty() {
         text.push_str(&format!("%!(EXTRA {})", extra.join(", ")));
     }
-    Ok(text)
+    Some(text)
 }
 
 fn one(verb: char, value: &Value, spec: &Spec) -> String {

@@ -65,7 +65,10 @@ impl Brain {
         let wishes = node.description.containers.iter();
         let place = |wish: &ContainerWish| ContainerPlace {
             wish: wish.clone(),
-            given: self.allocator.container(&draft.state, node, wish),
+            given: self
+                .allocator
+                .container(&draft.state, node, wish)
+                .map_err(|error| error.to_string()),
         };
         let containers: Vec<ContainerPlace> = wishes.map(place).collect();
         if containers != node.containers {

@@ -105,7 +105,7 @@ impl Brain {
                 task.status.message = "pending task scheduling".into();
                 task.status.err.clear();
             }
-            Err(err) => task.status.err = err,
+            Err(error) => task.status.err = error.to_string(),
         }
     }
 

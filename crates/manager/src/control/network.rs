@@ -137,8 +137,11 @@ pub(crate) fn new_network(
         subnet
     } else {
         let cluster = state.cluster().ok_or(ControlError::NoCluster)?;
-        allocate::free_subnet(state, cluster, claims)
-            .map_err(|message| ControlError::Precondition { message })?
+        allocate::free_subnet(state, cluster, claims).map_err(|error| {
+            ControlError::Precondition {
+                message: error.to_string(),
+            }
+        })?
     };
     let vni = match spec.driver_options.get(NetworkSpec::VXLAN_IDS) {
         Some(text) => requested_vni(state, claims, text)?,

@@ -436,15 +436,15 @@ impl DiskRead {
     }
 }
 
-fn decode(bytes: &[u8], segment: &Segment, offset: u64) -> Result<Item, String> {
+fn decode(bytes: &[u8], segment: &Segment, offset: u64) -> io::Result<Item> {
     let context = segment.sequence;
-    let frame = crate::record::parse(bytes, context).map_err(|error| error.to_string())?;
-    let frame = frame.ok_or("the record is gone")?;
+    let frame = crate::record::parse(bytes, context).map_err(io::Error::other)?;
+    let frame = frame.ok_or_else(|| io::Error::other("the record is gone"))?;
     let opened = frame.open(segment.sealer(), Place { context, offset });
-    let opened = opened.map_err(|error| error.to_string())?;
+    let opened = opened.map_err(io::Error::other)?;
     match shoal_transport::codec::decode(&opened) {
         Ok(Record::Item(item) | Record::Alone { item, .. }) => Ok(item),
-        Ok(_) => Err("the record is not an entry".to_owned()),
-        Err(error) => Err(error.to_string()),
+        Ok(_) => Err(io::Error::other("the record is not an entry")),
+        Err(error) => Err(io::Error::other(error)),
     }
 }

@@ -234,7 +234,7 @@ impl Replay<'_> {
                     return Err(damaged(segment, at, reason));
                 }
                 let taken = self.take(record, position);
-                let index = taken.map_err(|reason| damaged(segment, at, reason))?;
+                let index = taken.map_err(|error| damaged(segment, at, error.to_string()))?;
                 read.max_index = read.max_index.max(index);
                 if frame.batch != self.batch && !is_first {
                     batch_at = at;
@@ -371,7 +371,7 @@ impl Replay<'_> {
     }
 
     /// Makes the record part of the log; gives the index when it is an entry.
-    fn take(&mut self, record: Record<Item>, position: Position) -> Result<Option<u64>, String> {
+    fn take(&mut self, record: Record<Item>, position: Position) -> std::io::Result<Option<u64>> {
         let follows_head = std::mem::take(&mut self.run.is_at_head);
         match record {
             Record::Head(head) => {
@@ -418,9 +418,9 @@ impl Replay<'_> {
         Ok(None)
     }
 
-    fn push(&mut self, item: Item, position: Position) -> Result<u64, String> {
+    fn push(&mut self, item: Item, position: Position) -> std::io::Result<u64> {
         let index = item.at.index;
-        let ticket = self.tail.push(Arc::new(item)).map_err(|e| e.to_string())?;
+        let ticket = self.tail.push(Arc::new(item))?;
         self.tail.placed(index, ticket, position);
         self.tail.evict();
         Ok(index)

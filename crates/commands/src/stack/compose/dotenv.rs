@@ -19,6 +19,22 @@ pub(super) struct Variables {
     expansion: Expansion,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum SyntaxError {
+    #[error("a value without a name")]
+    NoName,
+    #[error("{0:?} cannot be in the name of a variable")]
+    Name(char),
+    #[error("text behind the closing {0}")]
+    AfterQuote(char),
+    #[error("the opening {0} is never closed")]
+    Unclosed(char),
+    #[error("{0}")]
+    Missing(String),
+    #[error("the value {0}")]
+    Limit(String),
+}
+
 /// Why a file cannot be read, and the line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Wrong {
@@ -36,7 +52,10 @@ pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Variables, Wrong> 
             Some(comment) => after_line(comment),
             None => variables.read(statement, lookup).map_err(|why| {
                 let line = text[..text.len() - statement.len()].matches('\n').count() + 1;
-                Wrong { line, why }
+                Wrong {
+                    line,
+                    why: why.to_string(),
+                }
             })?,
         }
         .trim_start();
@@ -46,7 +65,7 @@ pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Variables, Wrong> 
 
 impl Variables {
     /// Reads the variable that `text` begins with, and gives what stands behind it.
-    fn read<'a>(&mut self, text: &'a str, lookup: Lookup<'_>) -> Result<&'a str, String> {
+    fn read<'a>(&mut self, text: &'a str, lookup: Lookup<'_>) -> Result<&'a str, SyntaxError> {
         let blank = [' ', '\t'];
         let text = match text.strip_prefix("export") {
             Some(rest) if rest.starts_with(blank) => rest.trim_start_matches(blank),
@@ -82,7 +101,7 @@ impl Variables {
     }
 
     /// Replaces variables. A dollar that begins none stays, as in many a password.
-    fn expand(&mut self, value: &str, lookup: Lookup<'_>) -> Result<String, String> {
+    fn expand(&mut self, value: &str, lookup: Lookup<'_>) -> Result<String, SyntaxError> {
         let (all, index) = (&self.all, &self.index);
         let known = |name: &str| {
             let own = index.get(name).and_then(|at| all[*at].1.clone());
@@ -93,20 +112,20 @@ impl Variables {
         let expanded = match result {
             Ok(expanded) => expanded,
             Err(Bad::Template) => return Ok(value.to_owned()),
-            Err(Bad::Missing(what)) => return Err(what),
-            Err(Bad::Limit(what)) => return Err(format!("the value {what}")),
+            Err(Bad::Missing(what)) => return Err(SyntaxError::Missing(what)),
+            Err(Bad::Limit(what)) => return Err(SyntaxError::Limit(what)),
         };
         self.unset.append(&mut unset);
         Ok(expanded)
     }
 }
 
-fn checked(name: &str) -> Result<String, String> {
+fn checked(name: &str) -> Result<String, SyntaxError> {
     let is_part = |c: char| c.is_alphanumeric() || "_.-[]".contains(c);
     match name.chars().find(|c| !is_part(*c)) {
-        None if name.is_empty() => Err("a value without a name".to_owned()),
+        None if name.is_empty() => Err(SyntaxError::NoName),
         None => Ok(name.to_owned()),
-        Some(c) => Err(format!("{c:?} cannot be in the name of a variable")),
+        Some(c) => Err(SyntaxError::Name(c)),
     }
 }
 
@@ -123,7 +142,7 @@ fn after_line(text: &str) -> &str {
 
 /// The text up to the closing quote, and what follows that: nothing but a comment may stand in its line. A backslash keeps
 /// a quote from closing, and stays before anything else.
-fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
+fn quoted(text: &str, quote: char) -> Result<(String, &str), SyntaxError> {
     let mut value = String::new();
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
@@ -131,7 +150,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
             let rest = &text[at + 1..];
             let line = &rest[..rest.find('\n').unwrap_or(rest.len())];
             if !line.trim().is_empty() && !line.trim_start().starts_with('#') {
-                return Err(format!("text behind the closing {quote}"));
+                return Err(SyntaxError::AfterQuote(quote));
             }
             return Ok((value, after_line(rest)));
         }
@@ -145,7 +164,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
             value.push(c);
         }
     }
-    Err(format!("the opening {quote} is never closed"))
+    Err(SyntaxError::Unclosed(quote))
 }
 
 /// The escape sequences of double quotes; `\$` becomes the dollar that is no variable's.

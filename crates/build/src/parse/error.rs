@@ -1,0 +1,82 @@
+//! The mistakes in a single instruction, in BuildKit's wording where it has one.
+
+use crate::{limits::LimitError, words::WordError};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InstructionError {
+    /// The name, and a hint.
+    #[error("unknown instruction: {0}{1}")]
+    Unknown(String, String),
+    /// The instruction, and the rule for its arguments.
+    #[error("{0} {1}")]
+    Arguments(String, &'static str),
+    #[error(
+        "invalid name for build stage: {0:?}, name can't start with a number or contain symbols"
+    )]
+    StageName(String),
+    #[error("Syntax error - can't find = in {0:?}. Must be of the form: name=value")]
+    MissingEquals(String),
+
+    /// The name, and a hint.
+    #[error("unknown flag: --{0}{1}")]
+    UnknownFlag(String, String),
+    #[error("expecting boolean value for flag --{0}, not: {1}")]
+    NotBoolean(String, String),
+    #[error("missing a value on flag: --{0}")]
+    MissingValue(String),
+    #[error("duplicate flag specified: --{0}")]
+    DuplicateFlag(String),
+    #[error("--security={0} is not supported by shoal: steps always run in a sandbox")]
+    Security(String),
+    #[error("--device={0} is not supported by shoal yet")]
+    Device(String),
+    #[error("invalid network mode: {0}")]
+    Network(String),
+
+    #[error("missing command after HEALTHCHECK CMD")]
+    MissingHealthCommand,
+    #[error("unknown type {0:?} in HEALTHCHECK (try CMD)")]
+    HealthcheckType(String),
+    #[error("time: invalid duration {1:?} for --{0}: it takes a unit, as in 30s")]
+    Duration(String, String),
+    #[error("interval {0:?} cannot be less than 1ms")]
+    ShortInterval(String),
+    #[error("--retries must be at least 0 (not {0:?})")]
+    Retries(String),
+
+    #[error("Chaining ONBUILD via `ONBUILD ONBUILD` isn't allowed")]
+    ChainedTrigger,
+    /// The trigger's own parse error.
+    #[error("{0}")]
+    Trigger(String),
+
+    #[error(transparent)]
+    Mount(#[from] MountError),
+    #[error(transparent)]
+    Limit(#[from] LimitError),
+}
+
+/// A mistake in `RUN --mount`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MountError {
+    #[error("missing closing quote in --mount={0}")]
+    UnclosedQuote(String),
+    #[error("invalid field '{0}' must be a key=value pair")]
+    NotAPair(String),
+    #[error("unexpected key '{0}' in '{1}'")]
+    Key(String, String),
+    #[error("invalid value for '{0}' in '{1}'")]
+    Value(String, String),
+    #[error("unsupported mount type {0:?}")]
+    Type(String),
+    #[error("unsupported sharing value {0:?}")]
+    Sharing(String),
+    #[error("'sharing' is for mounts of type cache")]
+    SharingWithoutCache,
+    #[error("invalid mount config: target is required")]
+    MissingTarget,
+    #[error("one of source, target required")]
+    MissingSecret,
+    #[error(transparent)]
+    Expansion(#[from] WordError),
+}

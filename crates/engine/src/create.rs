@@ -7,6 +7,7 @@ pub(crate) mod request;
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use shoal_image::Image;
+use shoal_types::spec::MountKind;
 use shoal_types::{
     ContainerId,
     spec::{ContainerSpec, Protocol},
@@ -81,8 +82,18 @@ impl Engine {
                 "cannot create containers: this daemon runs tasks in memory only (--null-runtime)";
             return Err(EngineError::Invalid(text.to_owned()));
         }
-        let found = self.inner.tools.images.get(&new.spec.image);
-        let image = found.map_err(|_| EngineError::NoImage(new.spec.image.clone()))?;
+        let id = ContainerId::from_random(rand::random());
+        let images = &self.inner.tools.images;
+        let lease = images.lease(&new.spec.image, id.as_str()).await;
+        let lease = lease.map_err(|_| EngineError::NoImage(new.spec.image.clone()))?;
+        let image = Arc::clone(&lease);
+        let mut leases = vec![lease];
+        for mount in &new.spec.mounts {
+            if let MountKind::Image { image, .. } = &mount.kind {
+                // A missing image is reported when the mounts are resolved.
+                leases.extend(images.lease(image, id.as_str()).await);
+            }
+        }
         let reserved = if new.name.is_empty() {
             loop {
                 let taken =
@@ -95,8 +106,9 @@ impl Engine {
         } else {
             self.reserve(new.name.strip_prefix('/').unwrap_or(&new.name))?
         };
-        let desired = self.write_down(new, &image, reserved.name.clone()).await?;
-        let id = desired.blueprint.id;
+        let desired = self
+            .write_down(id, new, &image, reserved.name.clone())
+            .await?;
         let inner = self.inner.clone();
         // Runs to completion even if the client disconnects, so the container is created entirely or not at all.
         let make = move || {
@@ -116,7 +128,7 @@ impl Engine {
                 }
             }
             inner.making.lock().remove(&id);
-            drop(reserved);
+            drop((reserved, leases));
             made.map(|_| id)
         };
         let id = blocking(make).await?;
@@ -130,11 +142,11 @@ impl Engine {
     /// Resolves all references in the request.
     async fn write_down(
         &self,
+        id: ContainerId,
         mut new: NewContainer,
         image: &Image,
         name: String,
     ) -> Result<Desired, EngineError> {
-        let id = ContainerId::from_random(rand::random());
         let defaults = ImageDefaults::of(image, PathBuf::new());
         let command = new.entrypoint.apply(&mut new.spec, &defaults);
         command.map_err(|error| EngineError::Invalid(error.to_string()))?;

@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
 };
 
-use shoal_image::{Image, ProgressSink, RegistryAuth};
+use shoal_image::{Image, Lease, ProgressSink, RegistryAuth};
 use shoal_network::{AttachError, ContainerEndpoints, Endpoint};
 use shoal_runtime::{
     ContainerFile, CreateError, CreateRequest, ExitStatus, Keep, OperationError, Phase, Runtime,
@@ -105,20 +105,21 @@ impl Container {
         Ok(state.map_or((None, false), |state| (Some(state.phase), state.paused)))
     }
 
-    /// Returns the image `name`, and pulls it if the node does not have it.
+    /// Leases the image `name`, and pulls it first if the node does not have it.
     pub async fn image(
         &self,
         name: &str,
         auth: Option<&str>,
         progress: ProgressSink,
-    ) -> Result<Arc<Image>, StepError> {
-        if let Ok(image) = self.tools.images.get(name) {
+    ) -> Result<Lease, StepError> {
+        let (images, id) = (&self.tools.images, self.id.as_str());
+        if let Ok(image) = images.lease(name, id).await {
             return Ok(image);
         }
         let auth = auth.map(RegistryAuth::from_header).transpose();
         let auth = auth.map_err(StepError::permanent)?.flatten();
         let began = Instant::now();
-        let pulled = self.tools.images.pull(name, auth, progress);
+        let pulled = images.pull(name, auth, progress);
         let pulled = pulled.await.map_err(|error| {
             let error = shoal_types::text::without_error_numbers(&error_chain(&error));
             StepError::Permanent(format!("No such image: {name}: {error}"))
@@ -130,7 +131,9 @@ impl Container {
                 labels: labels.unwrap_or_default().into_iter().collect(),
             });
         }
-        Ok(pulled)
+        // If the image was removed since the pull, the next attempt pulls it again.
+        let lease = images.lease(pulled.id.as_str(), id).await;
+        lease.map_err(StepError::transient)
     }
 
     /// Creates the container and the sources of its mounts, without starting it. Call [`Self::attach`] afterwards.

@@ -8,7 +8,7 @@ use shoal_engine::{
         make::{Joins, RunContext},
     },
     error_chain,
-    image::{Image, ProgressSink},
+    image::{Image, Lease, ProgressSink},
     runtime::{ContainerFile, Phase},
 };
 use shoal_types::{TaskState, object::Task};
@@ -59,7 +59,7 @@ impl Worker {
             self.create_from(task, &image, files).await?;
         }
         // The state change that follows wakes the watchers.
-        self.shown().image = Some(image);
+        self.shown().image = Some(Arc::clone(&image));
         Ok(())
     }
 
@@ -88,7 +88,7 @@ impl Worker {
     }
 
     /// Returns the task's image. If the registry delays the pull, the task's status reports why.
-    async fn image(&self, task: &Task) -> Result<Arc<Image>, StepError> {
+    async fn image(&self, task: &Task) -> Result<Lease, StepError> {
         let (reason, mut reasons) = watch::channel(String::new());
         let progress = ProgressSink::new(move |line| {
             let now = if line.is_delay {

@@ -1,5 +1,7 @@
 //! The errors of the engine's API.
 
+pub use shoal_types::text::error_chain;
+
 use crate::network::error::NetworkError;
 
 /// The messages are Docker's wherever Docker has an equivalent.
@@ -45,16 +47,4 @@ impl EngineError {
     pub(crate) fn failed(error: impl std::error::Error) -> Self {
         Self::Failed(error_chain(&error))
     }
-}
-
-/// An error and its causes in one line.
-pub fn error_chain(error: &(impl std::error::Error + ?Sized)) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
 }

@@ -43,11 +43,7 @@ pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,
 };
 
+use shoal_types::text::error_chain;
+
 /// A map keyed by ids. Managers generate those randomly, so a fast hash without collision resistance is safe.
 pub(crate) type IdMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
-
-/// An error with all its causes, in one line.
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
-}

@@ -36,7 +36,8 @@ pub use client::{
     own_mounts_below,
 };
 pub use plan::{
-    ContainerFile, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs, default_spec,
+    ContainerFile, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs, capability_names,
+    default_spec,
 };
 pub use seccomp::{
     ProfileError, SeccompError, SeccompFilter, default_seccomp, docker_profile, section_of_default,

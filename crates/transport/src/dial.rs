@@ -4,7 +4,7 @@
 //! other end of an in-process pipe. Other managers are reached over the cluster port. What runs over
 //! the stream is the same.
 
-use std::{error::Error, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use parking_lot::Mutex;
 use shoal_types::wire::{ManagerPeer, Purpose};
@@ -42,12 +42,7 @@ impl fmt::Display for Failures {
             if n > 0 {
                 f.write_str("; ")?;
             }
-            write!(f, "{failure}")?;
-            let mut cause = failure.source();
-            while let Some(error) = cause {
-                write!(f, ": {error}")?;
-                cause = error.source();
-            }
+            f.write_str(&shoal_types::text::error_chain(failure))?;
         }
         Ok(())
     }

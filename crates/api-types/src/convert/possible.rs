@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use shoal_types::{
-    spec::{ContainerSpec, MountKind},
+    spec::{CAPABILITIES, ContainerSpec, MountKind},
     template,
 };
 
@@ -12,12 +12,6 @@ use super::{Result, SpecError};
 use crate::wire::ErrorCode;
 
 const FIELD: &str = "TaskTemplate.ContainerSpec";
-
-/// `<linux/capability.h>`, and Docker's word for all.
-const CAPABILITIES: &str = "ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN DAC_OVERRIDE \
-DAC_READ_SEARCH FOWNER FSETID IPC_LOCK IPC_OWNER KILL LEASE LINUX_IMMUTABLE MAC_ADMIN MAC_OVERRIDE MKNOD NET_ADMIN \
-NET_BIND_SERVICE NET_BROADCAST NET_RAW PERFMON SETFCAP SETGID SETPCAP SETUID SYSLOG SYS_ADMIN SYS_BOOT SYS_CHROOT SYS_MODULE \
-SYS_NICE SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG WAKE_ALARM";
 
 /// signal(7).
 const SIGNALS: &str = "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT SEGV STKFLT STOP SYS TERM \
@@ -76,7 +70,7 @@ fn runnable(spec: &ContainerSpec) -> Result<()> {
         for (n, name) in names.iter().enumerate() {
             let bare = name.to_ascii_uppercase();
             let bare = bare.strip_prefix("CAP_").unwrap_or(&bare);
-            refuse(!is_in(CAPABILITIES, bare), || {
+            refuse(bare != "ALL" && !is_in(CAPABILITIES, bare), || {
                 (
                     format!("{field}[{n}]"),
                     format!("unknown capability: {name:?}"),

@@ -44,7 +44,7 @@ impl From<shoal_manager::ControlError> for ControlError {
             Theirs::NoLeader { leader: None } => Self::NoLeader,
             Theirs::NoLeader { leader: Some(_) } => Self::NotLeader,
             Theirs::NoQuorum { .. } | Theirs::NoCluster | Theirs::Unavailable { .. } => {
-                Self::Unavailable(crate::server::with_causes(&error))
+                Self::Unavailable(shoal_types::text::error_chain(&error))
             }
         }
     }

@@ -5,8 +5,9 @@ use shoal_engine::{
     EngineError,
     image::{LookupError, PullError, RegistryError, RemoveError, ResolveError, TagError},
 };
+use shoal_types::text::error_chain;
 
-use super::error::{ApiError, with_causes};
+use super::error::ApiError;
 use crate::wire::{ErrorCode, docker_phrases};
 
 impl From<shoal_engine::network::NetworkError> for ApiError {
@@ -46,7 +47,7 @@ impl From<EngineError> for ApiError {
         };
         let message = match &error {
             EngineError::Start { message, .. } => docker_phrases::start_error(message),
-            other => shoal_engine::error_chain(other),
+            other => error_chain(other),
         };
         let response = Self::new(status, message);
         match &error {
@@ -93,9 +94,9 @@ pub(super) fn resolve_error(reference: &str, error: ResolveError) -> ApiError {
 fn registry_error(reference: &str, error: &RegistryError) -> ApiError {
     let response = match error {
         RegistryError::Unauthorized { .. } => {
-            ApiError::new(StatusCode::UNAUTHORIZED, with_causes(error))
+            ApiError::new(StatusCode::UNAUTHORIZED, error_chain(error))
         }
-        _ if error.is_not_found() => ApiError::new(StatusCode::NOT_FOUND, with_causes(error)),
+        _ if error.is_not_found() => ApiError::new(StatusCode::NOT_FOUND, error_chain(error)),
         _ => failed(&format!("ask the registry for {reference}"), error),
     };
     match error {
@@ -123,6 +124,6 @@ pub(super) fn remove_error(reference: &str, error: RemoveError) -> ApiError {
 }
 
 pub(super) fn failed(action: &str, cause: &dyn std::error::Error) -> ApiError {
-    let message = format!("{action}: {}", with_causes(cause));
+    let message = format!("{action}: {}", error_chain(cause));
     ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
 }

@@ -1,10 +1,8 @@
 //! Error responses: the status and message that Docker's clients expect, and a code for programs.
 
-use std::error::Error;
-
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
-use shoal_types::text::without_error_numbers;
+use shoal_types::text::{error_chain, without_error_numbers};
 
 use crate::{
     convert::SpecError,
@@ -177,7 +175,7 @@ impl From<SpecError> for ApiError {
 
 impl From<json::ReadError> for ApiError {
     fn from(error: json::ReadError) -> Self {
-        Self::bad_request(with_causes(&error))
+        Self::bad_request(error_chain(&error))
     }
 }
 
@@ -228,21 +226,6 @@ impl From<EngineError> for ApiError {
             EngineError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             EngineError::Failed { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self::new(status, with_causes(&error))
+        Self::new(status, error_chain(&error))
     }
-}
-
-/// The error and what caused it, each cause once.
-pub(crate) fn with_causes(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let message = error.to_string();
-        if !text.contains(&message) {
-            text.push_str(": ");
-            text.push_str(&message);
-        }
-        cause = error.source();
-    }
-    text
 }

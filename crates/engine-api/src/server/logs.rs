@@ -351,7 +351,7 @@ fn fixed_time(at: Timestamp) -> String {
 }
 
 fn grabbing_failed(error: &EngineError) -> Bytes {
-    let text = super::error::with_causes(error);
+    let text = shoal_types::text::error_chain(error);
     Bytes::from(format!("Error grabbing logs: {text}\n"))
 }
 

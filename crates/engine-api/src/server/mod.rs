@@ -34,7 +34,6 @@ mod version;
 
 use axum::{extract::Request, response::Response};
 
-pub(crate) use self::error::with_causes;
 pub use self::{
     auth::Permission,
     backend::Engine,

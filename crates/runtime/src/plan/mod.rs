@@ -31,7 +31,8 @@ pub(crate) use hooks::HookPlan;
 pub(crate) use limits::{change, device_rules};
 pub use mounts::KNOWN_OPTIONS;
 pub use prepare::InvalidSpec;
-pub(crate) use prepare::{capability_names, capability_number, check_id};
+pub use prepare::capability_names;
+pub(crate) use prepare::{capability_number, check_id};
 pub(crate) use shape::{STAGED, Shape};
 
 /// A container, ready to be made.

@@ -483,8 +483,8 @@ NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHRO
 SYS_BOOT SYS_NICE SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE \
 MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE";
 
-/// The names of all capabilities.
-pub(crate) fn capability_names() -> Vec<String> {
+/// The names of all capabilities, in the order of their numbers.
+pub fn capability_names() -> Vec<String> {
     let names = CAPABILITIES.split_whitespace();
     names.map(|name| format!("CAP_{name}")).collect()
 }

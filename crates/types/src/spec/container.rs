@@ -6,6 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ConfigId, SecretId, format};
 
+/// The names of all capabilities without `CAP_`, separated by spaces, in the order of their numbers (`<linux/capability.h>`).
+pub const CAPABILITIES: &str = "\
+CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE NET_BIND_SERVICE \
+NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT SYS_PTRACE SYS_PACCT SYS_ADMIN \
+SYS_BOOT SYS_NICE SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE \
+MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE";
+
 /// The program that a container runs, and its environment. An empty field selects the image's value or Docker's
 /// default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,8 +10,8 @@ mod volume;
 
 pub use constraint::{Constraint, ConstraintError};
 pub use container::{
-    Bind, ContainerSpec, DnsConfig, FileReference, HealthCheck, Isolation, Mount, MountKind,
-    Privileges, SeccompMode, Tmpfs, Ulimit,
+    Bind, CAPABILITIES, ContainerSpec, DnsConfig, FileReference, HealthCheck, Isolation, Mount,
+    MountKind, Privileges, SeccompMode, Tmpfs, Ulimit,
 };
 pub use log::{
     Address as LogAddress, Destination as LogDestination, Host as LogHost, LogDriver,

@@ -61,57 +61,8 @@ pub(crate) fn given() -> Option<u64> {
 
 /// Every capability, at the index of its number (linux/capability.h).
 pub(super) fn all_capabilities() -> impl Iterator<Item = Capability> {
-    use Capability::{
-        AuditControl, AuditRead, AuditWrite, BlockSuspend, Bpf, CheckpointRestore, Chown,
-        DacOverride, DacReadSearch, Fowner, Fsetid, IpcLock, IpcOwner, Kill, Lease, LinuxImmutable,
-        MacAdmin, MacOverride, Mknod, NetAdmin, NetBindService, NetBroadcast, NetRaw, Perfmon,
-        Setfcap, Setgid, Setpcap, Setuid, SysAdmin, SysBoot, SysChroot, SysModule, SysNice,
-        SysPacct, SysPtrace, SysRawio, SysResource, SysTime, SysTtyConfig, Syslog, WakeAlarm,
-    };
-    [
-        Chown,
-        DacOverride,
-        DacReadSearch,
-        Fowner,
-        Fsetid,
-        Kill,
-        Setgid,
-        Setuid,
-        Setpcap,
-        LinuxImmutable,
-        NetBindService,
-        NetBroadcast,
-        NetAdmin,
-        NetRaw,
-        IpcLock,
-        IpcOwner,
-        SysModule,
-        SysRawio,
-        SysChroot,
-        SysPtrace,
-        SysPacct,
-        SysAdmin,
-        SysBoot,
-        SysNice,
-        SysResource,
-        SysTime,
-        SysTtyConfig,
-        Mknod,
-        Lease,
-        AuditWrite,
-        AuditControl,
-        Setfcap,
-        MacOverride,
-        MacAdmin,
-        Syslog,
-        WakeAlarm,
-        BlockSuspend,
-        AuditRead,
-        Perfmon,
-        Bpf,
-        CheckpointRestore,
-    ]
-    .into_iter()
+    let names = shoal_types::spec::CAPABILITIES.split(' ');
+    names.filter_map(|name| name.parse().ok())
 }
 
 pub(super) fn capability_mask(set: &Capabilities) -> u64 {
@@ -119,4 +70,18 @@ pub(super) fn capability_mask(set: &Capabilities) -> u64 {
     numbers
         .filter(|(_, c)| set.contains(c))
         .fold(0, |mask, (number, _)| mask | 1 << number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `runtime` cannot depend on `types`, so it has a table of its own.
+    #[test]
+    fn the_runtime_numbers_every_capability_alike() {
+        let ours: Vec<_> = all_capabilities()
+            .map(|known| format!("CAP_{known}"))
+            .collect();
+        assert_eq!(ours, shoal_runtime::capability_names());
+    }
 }

@@ -2,12 +2,13 @@
 
 use axum::extract::State;
 use shoal_engine::image::FoundRepository;
+use shoal_types::text::error_chain;
 
 use crate::{
     server::{
         Engine,
         body::Json,
-        error::{ApiError, ApiResult, with_causes},
+        error::{ApiError, ApiResult},
         query::Query,
     },
     wire,
@@ -47,7 +48,7 @@ pub(crate) async fn search(
     let images = engine.engine.images();
     let found = images.search(term, limit).await;
     let found = found.map_err(|error| {
-        ApiError::new(http::StatusCode::SERVICE_UNAVAILABLE, with_causes(&error))
+        ApiError::new(http::StatusCode::SERVICE_UNAVAILABLE, error_chain(&error))
     })?;
     let is_wanted = |found: &FoundRepository| {
         is_automated.is_none_or(|wanted| wanted == found.is_automated)

@@ -7,6 +7,7 @@ use axum::{
 };
 use http::{HeaderMap, StatusCode};
 use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, RegistryError};
+use shoal_types::text::error_chain;
 use tokio_util::io::ReaderStream;
 
 use super::{check_platform, check_reference, check_target, familiar, repository as name_of};
@@ -15,7 +16,7 @@ use crate::{
         Engine,
         body::{Json, reader, registry_auth},
         engine_errors::{failed, pull_error, resolve_error},
-        error::{ApiError, ApiResult, with_causes},
+        error::{ApiError, ApiResult},
         progress::progress,
         query::Query,
         stream,
@@ -101,7 +102,7 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
         url => {
             let file = engine.engine.images().download(url).await;
             let file = file.map_err(|error| {
-                let text = format!("fromSrc {url}: {}", with_causes(&error));
+                let text = format!("fromSrc {url}: {}", error_chain(&error));
                 ApiError::bad_request(shoal_build::without_login(&text))
             })?;
             Box::pin(tokio::fs::File::from_std(file.content))
@@ -114,7 +115,7 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
             .images()
             .import_for(archive, platform, name, &message, &changes)
             .await;
-        let image = imported.map_err(|error| ApiError::bad_request(with_causes(&error)))?;
+        let image = imported.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
         let id = image.id.to_string();
         if let Some(name) = name {
             let name = [("name", familiar(name))];
@@ -154,7 +155,7 @@ pub(crate) async fn load(
         let loaded: Vec<String> = match loaded {
             Ok(loaded) => loaded.iter().map(ToString::to_string).collect(),
             // Docker sends status 200 before it reads the archive.
-            Err(error) => return Ok(vec![wire::Progress::failure(with_causes(&error))]),
+            Err(error) => return Ok(vec![wire::Progress::failure(error_chain(&error))]),
         };
         for name in &loaded {
             if let Ok(image) = engine.engine.inspect_image(name) {
@@ -223,7 +224,7 @@ fn save(engine: &Engine, names: &[String]) -> ApiResult<Response> {
     tokio::spawn(async move {
         // The client has disconnected, or receives a truncated archive.
         if let Err(error) = images.save(&names, writer).await {
-            tracing::warn!(error = with_causes(&error), "failed to save images");
+            tracing::warn!(error = error_chain(&error), "failed to save images");
         }
     });
     let mut response = Response::new(Body::from_stream(ReaderStream::with_capacity(
@@ -368,7 +369,7 @@ fn foreign_pull_error(error: &image::PullError) -> ApiError {
         image::PullError::Registry(error) if error.is_not_found() => StatusCode::NOT_FOUND,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    ApiError::new(status, with_causes(error))
+    ApiError::new(status, error_chain(error))
 }
 
 fn push_error(error: &PushError) -> ApiError {
@@ -379,5 +380,5 @@ fn push_error(error: &PushError) -> ApiError {
         PushError::Registry(error) if error.is_not_found() => StatusCode::NOT_FOUND,
         _ => return failed("push", error),
     };
-    ApiError::new(status, with_causes(error))
+    ApiError::new(status, error_chain(error))
 }

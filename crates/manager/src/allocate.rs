@@ -31,9 +31,9 @@ pub(crate) enum AllocateError {
     NetworkNotFound(String),
     #[error("no ingress network: create one with `network create --ingress`")]
     NoIngress,
-    #[error("network {0} is for services only: make it with --attachable")]
+    #[error("network {0} is for services only: create it with --attachable")]
     NotAttachable(String),
-    #[error("invalid address {addr}: network {network} is {subnet}")]
+    #[error("invalid address {addr}: the subnet of network {network} is {subnet}")]
     OutsideSubnet {
         addr: Ipv4Addr,
         network: String,
@@ -47,14 +47,14 @@ pub(crate) enum AllocateError {
     )]
     NoAddress { network: String, range: Ipv4Net },
     #[error(
-        "no free {protocol} port between {} and {}: publish port {target} under a number of your own",
+        "no free {protocol} port between {} and {}: choose a published port for port {target}",
         DYNAMIC_PORTS.start(),
         DYNAMIC_PORTS.end()
     )]
     NoPort { protocol: Protocol, target: u16 },
     #[error(
         "could not find an available, non-overlapping IPv4 address pool among {pools} (in subnets of /{prefix}): \
-         name a --subnet, or remove networks that nobody uses"
+         set --subnet, or remove unused networks"
     )]
     NoSubnet { pools: String, prefix: u8 },
 }

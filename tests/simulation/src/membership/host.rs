@@ -187,6 +187,10 @@ impl Host {
         }
     }
 
+    pub(super) fn is_forced_out(&self) -> bool {
+        self.disk.is_some() && self.daemon.leaving.is_some_and(|leaving| leaving.force)
+    }
+
     pub(super) fn tick(&mut self, context: &mut Context) {
         let Some(node) = self.node().filter(|_| context.now >= self.down_until) else {
             return;
@@ -197,7 +201,9 @@ impl Host {
                 is_listed: false,
             };
             let record = context.swarm.record(node).unwrap_or(removed);
-            if self.daemon.received.is_none_or(|(old, _)| old != record) {
+            // Unrelated changes in the swarm also produce new sets.
+            let has_changed = self.daemon.received.is_none_or(|(old, _)| old != record);
+            if has_changed || context.rng.random_ratio(1, 20) {
                 self.daemon.received = Some((record, false));
             }
         }
@@ -207,7 +213,7 @@ impl Host {
         self.leave_step(node, context);
     }
 
-    fn manager_state(&self) -> ManagerState {
+    pub(super) fn manager_state(&self) -> ManagerState {
         match self.daemon.manager {
             None => ManagerState::Stopped,
             Some((_, false)) => ManagerState::Unconfirmed,
@@ -382,8 +388,13 @@ impl Host {
     }
 
     /// Reports a listed manager that has deleted its Raft state, or stopped it for good.
+    ///
+    /// A demoted manager is exempt once it has a worker's certificate: a scheduled renewal returns one even while the node
+    /// is still listed.
     pub(super) fn lost_state(&self, context: &Context) -> Option<String> {
-        let disk = self.disk.filter(|_| !self.was_forced)?;
+        let disk = self
+            .disk
+            .filter(|disk| !self.was_forced && disk.certificate_role == Role::Manager)?;
         let is_listed = context.swarm.record(disk.node)?.is_listed;
         let is_lost = context.swarm.voter(disk.node) != disk.raft || self.daemon.is_stopped;
         (is_listed && is_lost).then(|| format!("a listed manager gave up its vote: {self:?}"))
@@ -393,7 +404,7 @@ impl Host {
     pub(super) fn divergence(&self, context: &Context) -> Option<String> {
         let (disk, swarm) = (self.disk?, &context.swarm);
         let is_converged = match swarm.record(disk.node) {
-            None => self.daemon.manager.is_none(),
+            None => self.manager_state() != ManagerState::Running,
             Some(record) => {
                 let is_manager = record.role == Role::Manager;
                 disk.certificate_role == record.role

@@ -9,6 +9,7 @@ mod swarm;
 use std::{collections::BTreeSet, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
+use shoal_membership::role::ManagerState;
 use shoal_types::spec::Role;
 
 pub use self::host::Mutant;
@@ -88,6 +89,7 @@ fn inject_fault(hosts: &mut [Host], context: &mut Context) {
 }
 
 fn operate(hosts: &mut [Host], context: &mut Context) {
+    let departing = hosts.iter().filter(|host| host.is_forced_out()).count();
     let host = &mut hosts[context.rng.random_range(0..HOSTS)];
     let action = context.rng.random_range(0..60);
     let Some(node) = host.node() else {
@@ -99,7 +101,7 @@ fn operate(hosts: &mut [Host], context: &mut Context) {
         return;
     };
     let swarm = &mut context.swarm;
-    let has_spare_manager = swarm.listed_managers() > MIN_MANAGERS;
+    let has_spare_manager = swarm.listed_managers() > MIN_MANAGERS + departing;
     let record = swarm.record(node);
     let is_manager = record.is_some_and(|record| record.role == Role::Manager);
     let is_listed = record.is_some_and(|record| record.is_listed);
@@ -119,7 +121,8 @@ fn operate(hosts: &mut [Host], context: &mut Context) {
         }
         11 if may_step_down && swarm.is_healthy() => host.leave(true),
         12 | 13 if !is_manager => host.leave(false),
-        14 if !is_manager && !is_listed => swarm.remove_node(node),
+        14 if host.manager_state() == ManagerState::Running => host.leave(false),
+        15 if !is_manager && !is_listed => swarm.remove_node(node),
         _ => {}
     }
 }

@@ -202,7 +202,7 @@ impl Agent {
             let bringing = async move {
                 match open {
                     Open::Logs { task, options } => {
-                        logs::bring(engine, back, ticket, task, options).await;
+                        logs::send(engine, back, ticket, task, options).await;
                     }
                     Open::Containers => match logs::dial_back(&back, ticket).await {
                         Ok(stream) => serve(stream),
@@ -221,8 +221,8 @@ impl Agent {
             outbox: self.inner.tools.outbox.clone(),
             assignments: self.inner.assignments.clone(),
             applied: self.inner.applied.subscribe(),
-            bring: Box::new(bring),
-            trouble: self.inner.trouble.clone(),
+            serve: Box::new(bring),
+            last_error: self.inner.trouble.clone(),
         };
         let session = tokio::spawn(
             session

@@ -1,4 +1,4 @@
-//! What this machine says of itself.
+//! Describes this machine to the managers.
 
 use std::{collections::BTreeMap, fs};
 
@@ -9,8 +9,7 @@ use shoal_types::{
     spec::{GenericResource, LogDriver, Platform},
 };
 
-/// Reads the machine: hostname, processors that this process may use, memory. `generic` is what only people know
-/// that it has.
+/// Reads the hostname, the available CPUs and the memory. Labels and generic resources come from the configuration.
 pub fn describe(
     labels: BTreeMap<String, String>,
     generic: Vec<GenericResource>,
@@ -52,7 +51,7 @@ pub fn describe(
     }
 }
 
-/// `MemTotal` of proc_meminfo(5), in bytes; 0 when it is not there.
+/// Returns `MemTotal` of proc_meminfo(5) in bytes, or 0 if it is missing.
 fn memory_bytes(meminfo: &str) -> u64 {
     let line = meminfo
         .lines()

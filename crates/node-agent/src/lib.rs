@@ -1,10 +1,8 @@
-//! The worker half of a node: takes whole assignment sets from a manager and makes the node look like
-//! them.
+//! The agent of a node: receives complete assignment sets from a manager, and brings the node's networks and tasks to them.
 //!
-//! What it keeps true: it never decides where a task runs; every step of a task is idempotent and has
-//! one owner, the task's worker; networks are brought up to date before tasks are; containers and
-//! networks outlive the agent, and a new one takes them over. It owns no container: it translates for the engine, which knows
-//! no task.
+//! The agent never decides where a task runs. Every step of a task is idempotent and belongs to the task's worker.
+//! Containers and networks outlive the agent, and the next agent takes them over. The engine owns the containers and knows
+//! nothing of tasks; the agent translates between the two.
 
 mod agent;
 mod description;
@@ -17,7 +15,7 @@ mod saved;
 mod session;
 mod task;
 
-/// The node's networks as the agent wants them.
+/// The types of the desired networks.
 pub use shoal_engine::datapath;
 
 pub use agent::{Agent, AgentConfig, Diagnosis, Serve};

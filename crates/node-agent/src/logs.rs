@@ -1,4 +1,4 @@
-//! The output of a task, for a manager that asked for it.
+//! Streams a task's logs to the manager that requested them.
 
 use std::time::Duration;
 
@@ -18,47 +18,47 @@ use tracing::debug;
 
 use crate::task::container_id;
 
-/// Whoever asked waits for the connection no longer than this.
+/// How long the manager waits for the connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BringError {
+pub(crate) enum ReplyError {
     #[error(transparent)]
     Dial(#[from] DialError),
-    #[error("no manager was reached in time")]
-    Late,
+    #[error("timed out connecting to a manager")]
+    Timeout,
     #[error(transparent)]
     Send(#[from] SendError),
 }
 
-/// Brings the output of `task` to the manager that gave the ticket.
-pub(crate) async fn bring(
+/// Sends the logs of `task` to the manager that issued `ticket`.
+pub(crate) async fn send(
     engine: Engine,
     dialer: Dialer,
     ticket: u64,
     task: TaskId,
     options: wire::LogOptions,
 ) {
-    // A manager that has lost interest hangs up, and asks again if it has not.
-    if let Err(error) = try_bring(&engine, &dialer, ticket, task, options).await {
-        debug!(task.id = %task, error = crate::error_chain(&error), "output not brought");
+    // No retry: a manager that still needs the logs requests them again.
+    if let Err(error) = try_send(&engine, &dialer, ticket, task, options).await {
+        debug!(task.id = %task, error = crate::error_chain(&error), "failed to send task logs to the manager");
     }
 }
 
-/// A connection to the manager that gave the ticket.
-pub(crate) async fn dial_back(dialer: &Dialer, ticket: u64) -> Result<Stream, BringError> {
+/// Connects to the manager that issued `ticket`.
+pub(crate) async fn dial_back(dialer: &Dialer, ticket: u64) -> Result<Stream, ReplyError> {
     let dial = dialer.dial_for(Purpose::Reply { ticket });
     let stream = time::timeout(DIAL_TIMEOUT, dial).await;
-    Ok(stream.map_err(|_elapsed| BringError::Late)??)
+    Ok(stream.map_err(|_elapsed| ReplyError::Timeout)??)
 }
 
-async fn try_bring(
+async fn try_send(
     engine: &Engine,
     dialer: &Dialer,
     ticket: u64,
     task: TaskId,
     options: wire::LogOptions,
-) -> Result<(), BringError> {
+) -> Result<(), ReplyError> {
     let stream = dial_back(dialer, ticket).await?;
     let (mut to_manager, mut from_manager) = session::open::<LogFrame, LogFrame, _>(stream);
     let container = container_id(&task);
@@ -67,7 +67,7 @@ async fn try_bring(
         reason: crate::error_chain(error),
     };
     match state {
-        // A task without a container has written nothing.
+        // A task without a container has no logs.
         Ok(None) => return Ok(to_manager.close().await?),
         Ok(Some(_)) => {}
         Err(error) => {
@@ -79,7 +79,7 @@ async fn try_bring(
     loop {
         let line = tokio::select! {
             line = lines.next() => line,
-            // The manager says nothing; its end of the stream is all that can come.
+            // The manager sends nothing, so this only detects that it closed the stream.
             _gone = from_manager.receive() => return Ok(()),
         };
         match line {

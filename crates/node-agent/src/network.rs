@@ -1,4 +1,4 @@
-//! From assignments to what the node's datapath should look like: pure translation.
+//! Translates an assignment set into the desired state of the node's datapath. No IO.
 
 mod names;
 mod ports;
@@ -25,12 +25,12 @@ pub(crate) use self::{
     ports::{leave, not_published, published, unpublished},
 };
 
-/// The networks of `assignments` as the datapath takes them.
+/// Returns the desired networks.
 ///
-/// `gone` are addresses of this node's own tasks that no longer serve (their container has ended, or
-/// is about to be stopped): they leave the balancing at once, without waiting for a manager to say so.
+/// `gone` are the addresses of local tasks that have ended or are about to stop. They leave load balancing without waiting
+/// for a manager.
 ///
-/// `ports` are those of the node that its tasks have taken for themselves.
+/// `ports` are the host-mode ports that local tasks have bound.
 ///
 /// `nodes` is how the networks reach other nodes.
 pub fn desired(
@@ -50,7 +50,7 @@ pub fn desired(
             internal: network.internal,
             ingress: network.ingress,
             mtu: network.mtu,
-            // For those who ask published ports; without a way out there are none.
+            // IPv6 is only for clients of published ports, which an internal network does not have.
             ipv6: network.ingress || !network.internal,
             subnet6: None,
             host_access: false,
@@ -67,9 +67,8 @@ pub fn desired(
     assignments.networks.iter().map(state).collect()
 }
 
-/// Addresses that must not get new connections, as far as the node knows better than `set`: of its own
-/// tasks that do not serve. `shown` are the tasks as they are on the node, and how far each has come. An
-/// address that `set` says is another task's by now, here or elsewhere, is that one's affair.
+/// Returns the addresses of local tasks that must not get new connections. `shown` are the local tasks with their states. An
+/// address that `set` has since given to another task is not included.
 pub fn gone<'a>(
     set: &'a Assignments,
     shown: impl Iterator<Item = (&'a Task, TaskState)>,
@@ -113,15 +112,15 @@ pub fn gone<'a>(
 pub struct Nodes {
     /// This node's data address and the port; `None` where there is no traffic between nodes.
     here: Option<(IpAddr, u16)>,
-    /// All others with an address of the same version, and never this one.
+    /// The other nodes whose address has the same IP version.
     peers: BTreeMap<NodeId, IpAddr>,
-    /// Of those, the ones that managers do not hear of.
+    /// The peers that the managers consider down.
     down: BTreeSet<NodeId>,
-    /// Of `peers`, the ones that owe answers over the tunnel.
+    /// The peers that do not answer probes through the tunnel.
     silent: BTreeSet<IpAddr>,
-    /// By which those are known that can encrypt; empty where this node cannot.
+    /// The WireGuard keys of the peers. Empty if this node has no WireGuard.
     keys: BTreeMap<NodeId, TunnelKey>,
-    /// Why some of them, or all, are out of reach.
+    /// Explains which peers are unreachable.
     pub problems: Vec<String>,
 }
 
@@ -136,8 +135,8 @@ impl Nodes {
             None if assignments.peers.is_empty() => return nodes,
             None => {
                 nodes.problems.push(
-                    "the node has no data path address: containers on other nodes are out of \
-                     reach; give it one with --data-path-addr"
+                    "the node has no data path address: containers on other nodes are \
+                     unreachable; set one with --data-path-addr"
                         .to_owned(),
                 );
                 return nodes;
@@ -159,22 +158,22 @@ impl Nodes {
             }
             nodes.problems.push(format!(
                 "node {} has the data path address {addr}, and this node {local}: its containers \
-                 are out of reach; give all nodes addresses of one version with --data-path-addr",
+                 are unreachable; use one IP version on all nodes with --data-path-addr",
                 peer.node
             ));
         }
         nodes
     }
 
-    /// The same, with ways for encrypted networks, if this node `can_encrypt`.
+    /// Adds the peers' keys for encrypted networks, if this node `can_encrypt`.
     #[must_use]
     pub fn encrypting(mut self, assignments: &Assignments, can_encrypt: bool) -> Self {
         let mut networks = assignments.networks.iter();
         if self.peers.is_empty() || !networks.any(|network| network.encrypted) {
             return self;
         }
-        let without = "containers of encrypted networks there and those on other nodes do not reach each other; load the \
-                       kernel's module wireguard and restart the daemon there";
+        let without = "containers of encrypted networks there and those on other nodes cannot reach each other; load the \
+                       wireguard kernel module and restart the daemon there";
         if !can_encrypt {
             self.problems
                 .push(format!("this node has no WireGuard: {without}"));
@@ -191,19 +190,19 @@ impl Nodes {
         self
     }
 
-    /// The same, but new connections go to none of `silent`, whose nodes do not answer, as long as there are others.
+    /// Keeps new connections away from the `silent` nodes, as long as other backends remain.
     #[must_use]
     pub fn avoiding(mut self, silent: &BTreeSet<IpAddr>) -> Self {
         let port = self.here.map_or(0, |(_, port)| port);
         for (node, addr) in self.peers.iter().filter(|(_, addr)| silent.contains(addr)) {
             self.silent.insert(*addr);
-            // Nothing else is expected, and `node ls` says so.
+            // A node that is down is expected to be silent.
             if self.down.contains(node) {
                 continue;
             }
             self.problems.push(format!(
                 "node {node} does not answer at {addr}, UDP port {port}: new connections go to containers \
-                 on other nodes, as far as there are any"
+                 on other nodes where possible"
             ));
         }
         self
@@ -241,7 +240,7 @@ impl Nodes {
     }
 
     /// The network's addresses on nodes that do not answer.
-    fn unheard(&self, network: &NetworkAssignment) -> BTreeSet<Ipv4Addr> {
+    fn on_silent_nodes(&self, network: &NetworkAssignment) -> BTreeSet<Ipv4Addr> {
         if self.silent.is_empty() {
             return BTreeSet::new();
         }
@@ -262,7 +261,7 @@ impl Nodes {
 struct Serving {
     gone: BTreeSet<Ipv4Addr>,
     /// On nodes that do not answer.
-    unheard: BTreeSet<Ipv4Addr>,
+    on_silent_nodes: BTreeSet<Ipv4Addr>,
 }
 
 impl Serving {
@@ -274,17 +273,16 @@ impl Serving {
         let of_this = |(id, addr): &(NetworkId, Ipv4Addr)| (*id == network.id).then_some(*addr);
         Self {
             gone: gone.iter().filter_map(of_this).collect(),
-            unheard: nodes.unheard(network),
+            on_silent_nodes: nodes.on_silent_nodes(network),
         }
     }
 
-    /// Those of `backends` that serve. When none of them is heard of, all are tried: it may be this node that
-    /// others cannot reach.
+    /// Returns the backends that serve. If all are on silent nodes, all are kept, because the fault may be on this node.
     fn among(&self, backends: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
         let all = backends.iter().copied();
         let here: Vec<Ipv4Addr> = all.filter(|addr| !self.gone.contains(addr)).collect();
-        let is_heard = |addr: &Ipv4Addr| !self.unheard.contains(addr);
-        if self.unheard.is_empty() || !here.iter().any(is_heard) {
+        let is_heard = |addr: &Ipv4Addr| !self.on_silent_nodes.contains(addr);
+        if self.on_silent_nodes.is_empty() || !here.iter().any(is_heard) {
             return here;
         }
         here.into_iter().filter(is_heard).collect()

@@ -1,24 +1,22 @@
-//! How an agent goes on from what an earlier one saved.
+//! How an agent resumes from the set that an earlier agent saved.
 //!
-//! When only the daemon was restarted, at once. After a reboot nothing of it runs any more, and what was
-//! saved may lack the last seconds, or be out of date since long: its tasks may run elsewhere. So it is
-//! held back until a manager has sent a set; or, on a node that nobody answers, until [`ALONE_AFTER`].
+//! After a daemon restart the saved set applies at once. After a reboot it may be stale, and its tasks may already run
+//! elsewhere, so it is held back until a manager sends a set or [`ALONE_AFTER`] expires.
 
 use std::{sync::Arc, time::Duration};
 
 use shoal_types::{TaskId, TaskState, TaskStatus, spec::RestartCondition, wire::Assignments};
 use tokio::{sync::watch, time};
 
-/// A machine that has just been started hears of a manager within this, if there is one: a switch port
-/// that waits for its spanning tree is silent for 30 s, and managers may be starting too.
+/// How long a rebooted node waits for a manager. A switch port may block for 30 s during spanning tree setup, and the
+/// managers may be booting too.
 pub(crate) const ALONE_AFTER: Duration = Duration::from_mins(1);
 
-/// Waits until `assignments` are others than those that were `saved`; for [`ALONE_AFTER`], and for as long
-/// as the node `stands_aside`. Whether it came to that.
+/// Waits for a set other than `saved`, and returns whether one arrived. The timeout is extended while `is_suspended`.
 pub(crate) async fn is_answered(
     assignments: &mut watch::Receiver<Option<Arc<Assignments>>>,
     saved: &Arc<Assignments>,
-    stands_aside: impl Fn() -> bool,
+    is_suspended: impl Fn() -> bool,
 ) -> bool {
     let is_saved = |set: &Arc<Assignments>| Arc::ptr_eq(set, saved);
     loop {
@@ -26,14 +24,14 @@ pub(crate) async fn is_answered(
         if time::timeout(ALONE_AFTER, other).await.is_ok() {
             return true;
         }
-        if !stands_aside() {
+        if !is_suspended() {
             return false;
         }
     }
 }
 
-/// What a node that was rebooted runs while no manager answers: what it ran before, started again. A task that
-/// is never to be restarted counts as lost, as it does when a manager answers.
+/// Returns the set that a rebooted node runs while no manager answers. Running tasks start again, except those whose restart
+/// condition is `none`.
 pub fn alone(saved: &Assignments) -> Assignments {
     let mut set = saved.clone();
     for task in &mut set.tasks {
@@ -51,8 +49,7 @@ pub fn alone(saved: &Assignments) -> Assignments {
     set
 }
 
-/// The set with the tasks as this node knows them: what managers send says of a task what they had heard
-/// when they sent it.
+/// Returns the set with the local status of each task, where that is newer than the manager's.
 pub fn with_own_statuses(
     set: &Assignments,
     own: impl Fn(&TaskId) -> Option<TaskStatus>,

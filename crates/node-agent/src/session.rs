@@ -1,9 +1,7 @@
-//! The conversation with a manager: whole assignment sets in, coalesced statuses out.
+//! The session with a manager: assignment sets come in, and task statuses go out.
 //!
-//! Nothing here depends on a message arriving. A session that breaks is opened again with a growing
-//! pause; whatever had not been accepted is sent again, and the next assignment set is complete, so no
-//! loss needs repair. A set of an older generation than the one in force is ignored: it comes from a
-//! manager that has been replaced.
+//! No message has to arrive. A broken session is reopened with backoff, unaccepted statuses are sent again, and the next set
+//! is complete. A set of an older generation comes from a deposed leader and is ignored.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -24,19 +22,19 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-/// First and longest pause between two attempts to reach a manager. A node that is not back within
-/// seconds is given up, so the longest is a fraction of that.
+/// The shortest and the longest pause between connection attempts. A node counts as down after a few seconds, so the longest
+/// is well below that.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
 
-/// A manager that has not answered so many heartbeats stands still. Another one leads soon, and counts this node as
-/// lost if it does not hear of it in time: after ten or more.
+/// A manager that misses this many heartbeats is hung. The agent must reach the next leader before that leader marks the
+/// node down, after ten or more.
 const UNANSWERED: u32 = 4;
 
-/// Answers in a row that name no leader, before others are asked than the manager on this node. An election takes less time; a node
-/// that ceased to be a manager while it was away would never hear of it from its own.
+/// After this many consecutive replies without a leader, the agent tries other managers than the local one. A node that was
+/// demoted while it was offline would never learn that from its own manager.
 const LEADERLESS: u32 = 4;
 
-/// A manager that accepted the stream answers well within this, or is not worth waiting for.
+/// How long a manager may take to accept a session.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +50,7 @@ enum SessionError {
     #[error("the manager did not answer within {} s", WELCOME_TIMEOUT.as_secs())]
     Silent,
     #[error("the manager has not answered {UNANSWERED} heartbeats")]
-    StandsStill,
+    Hung,
     #[error(transparent)]
     Changes(#[from] ChangesError),
     #[error("the manager refused this node: {0}")]
@@ -61,7 +59,7 @@ enum SessionError {
     Elsewhere { known: bool },
 }
 
-/// Statuses on their way to a manager: the newest of each task, until it is accepted.
+/// Holds the newest status of each task until a manager accepts it.
 #[derive(Debug, Default)]
 pub struct Outbox {
     waiting: Mutex<BTreeMap<TaskId, Pending>>,
@@ -86,12 +84,12 @@ impl Outbox {
         self.changed.notify_one();
     }
 
-    /// The task is gone; nobody wants its status any more.
+    /// Drops the status of a task that was removed.
     pub fn forget(&self, task: &TaskId) {
         self.waiting().remove(task);
     }
 
-    /// What has not been sent in this session.
+    /// Returns the statuses that this session has not sent, and marks them as sent.
     pub fn take_unsent(&self) -> Vec<(TaskId, TaskStatus)> {
         self.waiting()
             .iter_mut()
@@ -103,7 +101,7 @@ impl Outbox {
             .collect()
     }
 
-    /// These are committed, unless a newer status of the same task has come up since.
+    /// Drops the committed statuses, unless a newer one is queued for the same task.
     pub fn accepted(&self, tasks: &[(TaskId, TaskState)]) {
         let mut waiting = self.waiting();
         for (task, state) in tasks {
@@ -114,7 +112,7 @@ impl Outbox {
         }
     }
 
-    /// What was sent may not have arrived.
+    /// Marks all statuses as unsent, because they may not have arrived.
     pub fn session_lost(&self) {
         for pending in self.waiting().values_mut() {
             pending.sent = false;
@@ -133,12 +131,12 @@ pub(crate) struct Session {
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) assignments: watch::Sender<Option<Arc<Assignments>>>,
-    /// The newest set that networks and tasks have been brought to.
+    /// The generation of the newest set that has been applied.
     pub(crate) applied: watch::Receiver<Generation>,
-    /// Called with a ticket and what a manager wants brought; returns at once.
-    pub(crate) bring: Box<dyn Fn(u64, Open) + Send + Sync>,
-    /// Why there is no session, while there is none.
-    pub(crate) trouble: Arc<Mutex<Option<String>>>,
+    /// Starts serving a manager's request for logs or the container API. Must not block.
+    pub(crate) serve: Box<dyn Fn(u64, Open) + Send + Sync>,
+    /// The last session error, while there is no session.
+    pub(crate) last_error: Arc<Mutex<Option<String>>>,
 }
 
 impl Session {
@@ -146,18 +144,18 @@ impl Session {
     pub(crate) async fn run(mut self) {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         let (mut moved, mut leaderless) = (false, 0);
-        let mut told = None;
+        let mut logged = None;
         loop {
-            let error = match self.converse(&mut backoff).await {
+            let error = match self.run_once(&mut backoff).await {
                 Ok(never) => match never {},
                 Err(error) => error,
             };
             self.outbox.session_lost();
-            if let SessionError::Silent | SessionError::StandsStill = error {
+            if let SessionError::Silent | SessionError::Hung = error {
                 self.dialer.session_is_silent();
             }
             if let SessionError::Elsewhere { known: true } = error {
-                // The next call goes there; a pause comes only if it fails, or sends back here.
+                // The first redirect is followed without a pause.
                 debug!(error = %error, "the session moves to another manager");
                 if !std::mem::replace(&mut moved, true) {
                     continue;
@@ -170,11 +168,11 @@ impl Session {
             if leaderless >= LEADERLESS {
                 self.dialer.ask_another_node();
             }
-            // Once for as long as it lasts, whatever the words: they follow the order in which managers are tried.
+            // Logged once for each kind of error, because the text varies with the order in which managers are tried.
             let kind = std::mem::discriminant(&error);
             let error = crate::error_chain(&error);
-            let was_open = self.set_trouble(Some(error.clone())).is_none();
-            if told.replace(kind) != Some(kind) || was_open {
+            let was_open = self.set_last_error(Some(error.clone())).is_none();
+            if logged.replace(kind) != Some(kind) || was_open {
                 warn!(error, "session with the manager ended");
             }
             let pause = backoff.next(&mut rand::rng());
@@ -183,7 +181,7 @@ impl Session {
         }
     }
 
-    async fn converse(
+    async fn run_once(
         &mut self,
         backoff: &mut Backoff,
     ) -> Result<std::convert::Infallible, SessionError> {
@@ -201,7 +199,7 @@ impl Session {
             let answer = time::timeout(WELCOME_TIMEOUT, from_manager.receive()).await;
             match answer.map_err(|_elapsed| SessionError::Silent)?? {
                 Some(ManagerMessage::Welcome { heartbeat }) => break heartbeat,
-                // A node that was removed has nothing to run, and hears why next.
+                // A removed node receives an empty set before the refusal.
                 Some(ManagerMessage::Assignments(set)) => {
                     self.take(set);
                 }
@@ -217,13 +215,13 @@ impl Session {
             "session with the manager opened"
         );
         backoff.reset();
-        self.set_trouble(None);
+        self.set_last_error(None);
 
         let mut heartbeat = beats(period);
         let mut unanswered = 0;
-        // Managers of before do not answer heartbeats.
+        // Managers of older releases do not answer heartbeats.
         let mut answers = false;
-        // This manager has heard of none that was applied.
+        // The last applied generation that was reported to this manager.
         let mut known = Generation(0);
         loop {
             let applied = *self.applied.borrow_and_update();
@@ -259,7 +257,7 @@ impl Session {
                 () = self.outbox.changed.notified() => None,
                 _ = heartbeat.tick() => {
                     if answers && unanswered >= UNANSWERED {
-                        return Err(SessionError::StandsStill);
+                        return Err(SessionError::Hung);
                     }
                     unanswered += 1;
                     Some(AgentMessage::Heartbeat)
@@ -276,13 +274,13 @@ impl Session {
         }
     }
 
-    /// Gives what it was before.
-    fn set_trouble(&self, why: Option<String>) -> Option<String> {
-        let mut trouble = self.trouble.lock();
-        std::mem::replace(&mut *trouble, why)
+    /// Returns the previous value.
+    fn set_last_error(&self, why: Option<String>) -> Option<String> {
+        let mut last_error = self.last_error.lock();
+        std::mem::replace(&mut *last_error, why)
     }
 
-    /// Takes a set over unless it is older than the one there is.
+    /// Publishes a set, unless it is older than the current one.
     fn take(&self, set: Assignments) -> bool {
         let managers = set.managers.clone();
         let taken = self.assignments.send_if_modified(|current| {
@@ -307,7 +305,7 @@ impl Session {
         SessionError::Elsewhere { known }
     }
 
-    /// Takes a message in; gives the answer to it, if there is one.
+    /// Handles a message, and returns the reply if there is one.
     fn receive(&self, message: ManagerMessage) -> Result<Option<AgentMessage>, SessionError> {
         match message {
             ManagerMessage::Assignments(set) => {
@@ -330,7 +328,7 @@ impl Session {
             ManagerMessage::Refused { reason } => Err(SessionError::Refused(reason)),
             ManagerMessage::Elsewhere { leader } => Err(self.elsewhere(leader)),
             ManagerMessage::Open { ticket, open } => {
-                (self.bring)(ticket, open);
+                (self.serve)(ticket, open);
                 Ok(None)
             }
             ManagerMessage::Welcome { .. } => Ok(None),
@@ -345,9 +343,8 @@ fn beats(period: Duration) -> time::Interval {
     beats
 }
 
-/// What is in force once `set` has come; `None` when that is older than the one there is. One of the same generation may say
-/// more: what was saved is without secrets, and a task is told to stop later than others know of it. What was told to stop
-/// goes on to, whatever a manager says that does not know of it.
+/// Returns the set that replaces `current`, or `None` if `set` is older. A set of the same generation may add to it: a saved
+/// set has no secrets, and an order to stop reaches the task's node last. An order to stop is never revoked.
 pub fn succeed(current: Option<&Assignments>, mut set: Assignments) -> Option<Assignments> {
     let Some(current) = current else {
         return Some(set);
@@ -431,8 +428,8 @@ mod tests {
             outbox: outbox.clone(),
             assignments,
             applied: watch::channel(Generation(0)).1,
-            bring: Box::new(|ticket, open| panic!("{ticket}: {open:?}")),
-            trouble: Arc::default(),
+            serve: Box::new(|ticket, open| panic!("{ticket}: {open:?}")),
+            last_error: Arc::default(),
         };
         (
             Manager { listener },

@@ -1,11 +1,11 @@
-//! What containers can look up, and whose service a name means to whom.
+//! The DNS names of each network, and the order in which a task resolves them.
 //!
-//! Stacks share networks, and each has its own `app` and `db`. A task means the service of its own stack first, whichever of their
-//! networks that is in, and also while the service has no task that serves. Tasks and services without a stack are together as
-//! if they were one.
+//! Stacks share networks, and each may have its own `app` and `db`. A name resolves to the service of the task's own stack
+//! first, in any of their networks, even while that service has no running task. Tasks and services without a stack count as
+//! one stack.
 //!
-//! The stack of a task is in its service's labels. Of other services managers send name and aliases, which say it as well: a service
-//! is called `STACK_NAME`, and NAME is its last alias in every network.
+//! A task's stack is in its service's labels. For other services it follows from the name and aliases: a service is named
+//! `STACK_NAME`, and NAME is its last alias in every network.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,15 +22,15 @@ use shoal_types::{
 use super::Serving;
 use crate::task::container_id;
 
-/// On the services of a stack, as Docker has it.
+/// Docker's label on the services of a stack.
 const STACK: &str = "com.docker.stack.namespace";
 
 /// The names of one network.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Names {
-    /// Of containers, which no two have.
+    /// Container names, which are unique.
     pub(super) plain: BTreeMap<String, Vec<Ipv4Addr>>,
-    /// Of services, and hostnames.
+    /// Service names and hostnames, by stack.
     pub(super) by_stack: BTreeMap<String, Vec<GroupName>>,
 }
 
@@ -61,7 +61,7 @@ pub(super) fn names(network: &NetworkAssignment, serving: &Serving) -> Names {
         if serving.gone.contains(&endpoint.addr) {
             continue;
         }
-        // Programs tell others their host's name, which is the container's short id unless the service has given one.
+        // Programs advertise their hostname, which is the container's short id unless the service sets one.
         let id = container_id(&endpoint.task);
         for name in [&endpoint.name, id.short()] {
             let addrs = names.plain.entry(name.to_owned()).or_default();
@@ -75,7 +75,7 @@ pub(super) fn names(network: &NetworkAssignment, serving: &Serving) -> Names {
             hosts.entry(host).or_default().push(endpoint.addr);
         }
     }
-    // A service whose containers call their host as it is called keeps its virtual address.
+    // If the hostname equals the service's name, the name still resolves to the VIP.
     for ((name, group), addrs) in hosts {
         let meanings = names.by_stack.get(name).map_or(&[][..], Vec::as_slice);
         if !meanings.iter().any(|meaning| meaning.group == group) {
@@ -93,7 +93,7 @@ impl Names {
     }
 }
 
-/// The stack whose names a task means first; empty when it has none.
+/// Returns the task's stack, or an empty string.
 pub(crate) fn stack(task: &Task) -> &str {
     task.service_labels.get(STACK).map_or("", String::as_str)
 }
@@ -111,8 +111,8 @@ fn stack_of_service_named(service: &NetworkService) -> &str {
         .unwrap_or_default()
 }
 
-/// The task's networks in the order in which names of others than its own stack are looked for: those of its stack, then the rest,
-/// the oldest first. Their names have no part in it, and it stays the same for as long as the task lives.
+/// Returns the task's networks in the search order for names outside its stack: the stack's networks first, then the others,
+/// oldest first. The order does not change during the task's life.
 pub(crate) fn search(task: &Task, set: &Assignments) -> Vec<String> {
     let stack = stack(task);
     let is_own = |network: &NetworkAssignment| {

@@ -1,4 +1,4 @@
-//! Ports of the host that lead to containers.
+//! The host ports that are published for services and tasks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +33,7 @@ pub(super) fn ingress_ports(network: &NetworkAssignment) -> impl Iterator<Item =
     })
 }
 
-/// The ports of this host that lead to services.
+/// Returns the ports that are published for services.
 pub(crate) fn published(networks: &[NetworkState]) -> BTreeSet<HostPort> {
     let ports = networks.iter().flat_map(|network| &network.published);
     ports
@@ -42,7 +42,7 @@ pub(crate) fn published(networks: &[NetworkState]) -> BTreeSet<HostPort> {
         .collect()
 }
 
-/// Leaves ports to the programs of this host that have them.
+/// Removes the published ports that other programs on the host already use.
 pub(crate) fn leave(networks: &mut [NetworkState], taken: &BTreeMap<HostPort, PortUser>) {
     for network in networks {
         let is_taken = |port: &Published| taken.contains_key(&(port.protocol, port.port));
@@ -51,12 +51,12 @@ pub(crate) fn leave(networks: &mut [NetworkState], taken: &BTreeMap<HostPort, Po
     }
 }
 
-/// Tasks take their own ports themselves.
+/// Host-mode ports are bound by the task's worker.
 fn is_of_service(port: &Published) -> bool {
     matches!(port.to, PublishedTarget::Vip { .. })
 }
 
-/// Which of the ports of a task's service do not lead there on this node, and why; empty when all do.
+/// Explains which ports of a task's service are not published on this node. Empty if all are.
 pub(crate) fn unpublished(
     task: &Task,
     set: &Assignments,

@@ -1,9 +1,8 @@
-//! The agent: takes assignment sets over, and shows what the node runs.
+//! The agent's handle and shared state.
 
 mod commands;
 mod describe;
-mod mounted;
-mod remembered;
+mod reconcile;
 mod workers;
 
 use std::{
@@ -15,14 +14,13 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use parking_lot::{Mutex, MutexGuard};
 use shoal_engine::{
     Ending, Engine, Registration,
     container::stop_signal,
-    datapath::{ApplyError, HostPort, NetworkState, PortUser},
+    datapath::{HostPort, PortUser},
     error_chain,
 };
 use shoal_transport::{dial::Dialer, stream::Stream};
@@ -31,13 +29,9 @@ use shoal_types::{
     object::{ContainerWish, NodeDescription},
     wire::{Assignments, Open},
 };
-use tokio::{
-    sync::watch,
-    task::{JoinHandle, JoinSet},
-    time::{self, Instant, MissedTickBehavior},
-};
+use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, debug, error, info_span, warn};
+use tracing::{Instrument, debug, info_span, warn};
 
 use crate::{
     logs, network,
@@ -49,38 +43,22 @@ use crate::{
     },
 };
 
-/// Pause before networks that could not be brought up are tried again.
-const RETRY: Duration = Duration::from_millis(500);
-
-/// The kernel is compared with the desired networks this often, whatever else happens.
-const RESYNC: Duration = Duration::from_secs(15);
-
-/// How often it is looked whether the ways to other nodes have become narrower or wider.
-const LOOK_AT_PATHS: Duration = Duration::from_mins(1);
-/// A router that cannot pass a packet on has said so within this.
-const PATH_ANSWER: Duration = Duration::from_millis(300);
-/// Other nodes are asked this often whether they are there, and have as long to answer. The third question that
-/// stays open so comes before clients send their first packet again, after a second (RFC 6298).
-const ASK_NODES: Duration = Duration::from_millis(200);
-/// Published ports that programs of the node have are tried again this often.
-const LOOK_AT_PORTS: Duration = Duration::from_secs(1);
-
-/// Answers requests that come over a stream, in the background.
+/// Serves API requests on a stream, in the background.
 pub type Serve = Arc<dyn Fn(Stream) + Send + Sync>;
 
 pub struct AgentConfig {
-    /// Directory of the agent's own records.
+    /// The directory for the agent's saved state.
     pub dir: PathBuf,
-    /// Directory that a boot empties.
+    /// A directory that is empty after a reboot.
     pub volatile: PathBuf,
-    /// Makes what the tasks need.
+    /// Runs the tasks' containers.
     pub engine: Engine,
     pub description: NodeDescription,
-    /// Reads the node's name servers, which may change while it runs; after an error they stay.
+    /// Reads the host's current name servers. After an error the previous ones stay in use.
     pub name_servers: fn() -> io::Result<Vec<SocketAddr>>,
 }
 
-/// The worker half of a node. Clones are handles to the same agent.
+/// The agent of a node. Clones share the same agent.
 #[derive(Clone)]
 pub struct Agent {
     inner: Arc<Inner>,
@@ -94,33 +72,33 @@ struct Inner {
     description: watch::Sender<NodeDescription>,
     assignments: watch::Sender<Option<Arc<Assignments>>>,
     tasks: Mutex<BTreeMap<TaskId, Entry>>,
-    /// Counts changes of what workers show.
+    /// Incremented whenever a worker's state changes.
     changed: watch::Sender<u64>,
     /// Data addresses of other nodes that do not answer.
     silent: watch::Sender<BTreeSet<IpAddr>>,
-    /// Published ports that programs of the node have.
+    /// The published ports that other programs on the host use.
     taken: watch::Sender<BTreeMap<HostPort, PortUser>>,
-    /// What the datapath could not do in the last pass.
+    /// The errors from the last time that networks were applied.
     network_errors: Mutex<Vec<String>>,
-    /// Why there is no session with a manager, while there is none.
+    /// The last session error, while there is no session.
     trouble: Arc<Mutex<Option<String>>>,
-    /// Why a restart would not know of the newest assignments.
-    unsaved: Mutex<Option<String>>,
-    /// The node takes no part in its swarm.
-    stands_aside: AtomicBool,
-    /// What is saved is known to be of this boot.
-    is_noted: AtomicBool,
-    /// The desired networks of the last pass, and the generation they came from.
+    /// The error from the last attempt to save the assignments.
+    save_error: Mutex<Option<String>>,
+    /// See [`Agent::suspend`].
+    is_suspended: AtomicBool,
+    /// The saved state has been marked as being from this boot.
+    has_saved_boot_id: AtomicBool,
+    /// The generation of the set that the last pass applied.
     applied: watch::Sender<Generation>,
     running: Mutex<Running>,
-    /// The agent goes down.
+    /// Cancelled when the agent shuts down.
     stopping: CancellationToken,
 }
 
 #[derive(Default)]
 struct Running {
     reconcile: Option<JoinHandle<()>>,
-    ask_nodes: Option<JoinHandle<()>>,
+    probe_nodes: Option<JoinHandle<()>>,
     session: Option<JoinHandle<()>>,
 }
 
@@ -132,9 +110,8 @@ struct Entry {
 }
 
 impl Agent {
-    /// Takes over what an earlier agent left: its saved assignments, containers and networks. The node
-    /// goes on with them until a manager sends a newer set. After a reboot it waits for one first, a
-    /// minute at most.
+    /// Takes over the saved assignments, containers and networks, and runs them until a manager sends a newer set. After a
+    /// reboot it first waits up to a minute for that set.
     pub fn start(config: AgentConfig) -> Self {
         let saved = Saved::new(&config.dir, &config.volatile);
         let (description, described) = watch::channel(config.description);
@@ -163,14 +140,14 @@ impl Agent {
             taken,
             network_errors: Mutex::default(),
             trouble: Arc::default(),
-            unsaved: Mutex::default(),
-            stands_aside: AtomicBool::new(false),
-            is_noted: AtomicBool::new(false),
+            save_error: Mutex::default(),
+            is_suspended: AtomicBool::new(false),
+            has_saved_boot_id: AtomicBool::new(false),
             applied: watch::Sender::new(Generation(0)),
             running: Mutex::default(),
             stopping: CancellationToken::new(),
         });
-        // Before there is a session: managers take away what an agent does not name.
+        // This must precede the session, because managers release the addresses of containers that the description omits.
         let mut wishes = inner.engine.networks().wishes();
         inner.describe_containers(&wishes.borrow_and_update());
         let describing = inner.clone();
@@ -181,25 +158,25 @@ impl Agent {
         });
         let reconcile = tokio::spawn(inner.clone().reconcile());
         inner.running().reconcile = Some(reconcile);
-        let ask_nodes = tokio::spawn(inner.clone().ask_nodes());
-        inner.running().ask_nodes = Some(ask_nodes);
+        let probe_nodes = tokio::spawn(inner.clone().probe_nodes());
+        inner.running().probe_nodes = Some(probe_nodes);
         Self { inner }
     }
 
-    /// Says in [`Self::doctor`] why this agent asks for no session; until [`Self::join`].
+    /// Records why the node stays out of its swarm. Until [`Self::join`], tasks from before a reboot are not restarted.
     pub fn suspend(&self, why: String) {
-        self.inner.stands_aside.store(true, Ordering::Relaxed);
+        self.inner.is_suspended.store(true, Ordering::Relaxed);
         *self.inner.trouble.lock() = Some(why);
     }
 
-    /// Opens a session with the managers that `dialer` reaches, and keeps it open. `serve` answers their requests about the
-    /// node's containers.
+    /// Keeps a session open with the managers that `dialer` reaches. `serve` answers their requests for this node's
+    /// containers.
     pub fn join(&self, node: NodeId, dialer: Dialer, serve: Serve) {
-        self.inner.stands_aside.store(false, Ordering::Relaxed);
+        self.inner.is_suspended.store(false, Ordering::Relaxed);
         let (engine, back) = (self.inner.engine.clone(), dialer.clone());
-        let bring = move |ticket, open: Open| {
+        let on_request = move |ticket, open: Open| {
             let (engine, back, serve) = (engine.clone(), back.clone(), serve.clone());
-            let bringing = async move {
+            let reply = async move {
                 match open {
                     Open::Logs { task, options } => {
                         logs::send(engine, back, ticket, task, options).await;
@@ -207,12 +184,15 @@ impl Agent {
                     Open::Containers => match logs::dial_back(&back, ticket).await {
                         Ok(stream) => serve(stream),
                         Err(error) => {
-                            debug!(error = error_chain(&error), "manager not reached");
+                            debug!(
+                                error = error_chain(&error),
+                                "failed to connect to the manager for a forwarded request"
+                            );
                         }
                     },
                 }
             };
-            tokio::spawn(bringing.in_current_span());
+            tokio::spawn(reply.in_current_span());
         };
         let session = Session {
             node,
@@ -221,7 +201,7 @@ impl Agent {
             outbox: self.inner.tools.outbox.clone(),
             assignments: self.inner.assignments.clone(),
             applied: self.inner.applied.subscribe(),
-            serve: Box::new(bring),
+            serve: Box::new(on_request),
             last_error: self.inner.trouble.clone(),
         };
         let session = tokio::spawn(
@@ -234,13 +214,12 @@ impl Agent {
         }
     }
 
-    /// Leaves the swarm: the session ends, every task is stopped, and nothing of them remains. Returns
-    /// when that is so, or when the agent goes down.
+    /// Ends the session and removes all tasks. Returns when they are gone, or when the agent shuts down.
     pub async fn leave(&self) {
         let session = self.inner.running().session.take();
         if let Some(session) = session {
             session.abort();
-            // An abort is the expected end; a set that was being received is not taken after it.
+            // Awaited, so that the session cannot publish another set. The only error is the abort.
             let _ = session.await;
         }
         self.inner.trouble.lock().take();
@@ -259,24 +238,27 @@ impl Agent {
             () = self.inner.stopping.cancelled() => return,
         }
         if let Err(error) = self.inner.saved.forget() {
-            warn!(error = error_chain(&error), "saved assignments not removed");
+            warn!(
+                error = error_chain(&error),
+                "failed to remove the saved assignments"
+            );
         }
     }
 
-    /// Ends the agent; containers and networks go on.
+    /// Stops the agent. Containers and networks keep running.
     pub async fn shutdown(&self) {
         self.inner.stopping.cancel();
         let running = std::mem::take(&mut *self.inner.running());
-        let parts = [running.session, running.reconcile, running.ask_nodes];
+        let parts = [running.session, running.reconcile, running.probe_nodes];
         for part in parts.into_iter().flatten() {
             part.abort();
-            // An abort is the expected end.
+            // The only error is the abort.
             let _ = part.await;
         }
         self.inner.tasks().clear();
     }
 
-    /// How the containers of this node want to be ended, those of tasks and those of users.
+    /// Returns the stop signal and grace period of every running container.
     pub fn endings(&self) -> Vec<Ending> {
         let tasks = self.inner.tasks();
         let shown = tasks.values().map(|entry| entry.shown.lock().clone());
@@ -310,13 +292,12 @@ impl Agent {
         self.inner.assignments.borrow().clone().unwrap_or_default()
     }
 
-    /// Told whenever a newer assignment set arrives.
+    /// Notifies the receiver of each new assignment set.
     pub fn watch_assignments(&self) -> watch::Receiver<Option<Arc<Assignments>>> {
         self.inner.assignments.subscribe()
     }
 
-    /// Has the node say of itself that other nodes send the traffic of cluster networks to `addr`;
-    /// `None`: that it takes part in none.
+    /// Sets the address at which other nodes send overlay traffic to this node.
     pub fn set_data_addr(&self, addr: Option<IpAddr>) {
         self.inner.description.send_if_modified(|description| {
             let changed = description.data_addr != addr;
@@ -334,29 +315,28 @@ impl Agent {
         });
     }
 
-    /// Told whenever a task of the node changes.
+    /// Notifies the receiver whenever a task changes.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.inner.changed.subscribe()
     }
 
-    /// Why this node hears of no manager, while it does not.
+    /// Returns why the node has no session with a manager, if it has none.
     pub fn trouble(&self) -> Option<String> {
         let trouble = self.inner.trouble.lock().clone();
         trouble.map(|why| format!("this node has no session with a manager: {why}"))
     }
 
-    /// What is wrong on the node; a difference found is repaired by the next pass that has a reason to
-    /// look at networks.
+    /// Reports the node's problems. The next resync repairs differences in the datapath.
     pub async fn doctor(&self) -> Diagnosis {
         let datapath = self.inner.engine.datapath();
         let trouble = self.trouble();
-        let unsaved = self.inner.unsaved.lock().clone();
-        let unsaved = unsaved.map(|why| {
+        let save_error = self.inner.save_error.lock().clone();
+        let save_error = save_error.map(|why| {
             format!(
-                "a restart would go back to older tasks, as those of now cannot be saved: {why}"
+                "the current tasks cannot be saved, so a restart would revert to older ones: {why}"
             )
         });
-        let mut findings: Vec<String> = trouble.into_iter().chain(unsaved).collect();
+        let mut findings: Vec<String> = trouble.into_iter().chain(save_error).collect();
         findings.extend(self.inner.network_errors.lock().iter().cloned());
         let taken = self.inner.taken.borrow().clone();
         findings.extend(
@@ -370,122 +350,17 @@ impl Agent {
     }
 }
 
-/// What is wrong on the node, each thing in a sentence.
+/// The node's problems, one sentence each.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Diagnosis {
-    /// Where the kernel is otherwise than desired.
+    /// Differences between the desired state and the kernel.
     pub findings: Vec<String>,
-    /// What of the machine's own configuration is in the way of the networks.
+    /// Host settings that interfere with the networks.
     pub warnings: Vec<String>,
 }
 
 impl Inner {
-    /// Brings networks, then tasks, to what the newest set says; again on every change and every
-    /// [`RESYNC`]. Networks first: an endpoint leaves the balancing before its task is told to stop,
-    /// and a task's networks exist before it is told to start.
-    async fn reconcile(self: Arc<Self>) {
-        let mut assignments = self.assignments.subscribe();
-        let mut changed = self.changed.subscribe();
-        let mut described = self.description.subscribe();
-        let mut silent = self.silent.subscribe();
-        let mut workers = JoinSet::new();
-        let mut last: Option<Vec<NetworkState>> = None;
-        // What an earlier agent saved may be older than what runs: nothing is swept away for it.
-        let loaded = self.tools.loaded.clone();
-        let alone = self.after_reboot(loaded.as_ref(), &mut assignments).await;
-        let mut saved = loaded.clone();
-        let (mut swept, mut looked) = (false, false);
-        let mut is_heard = false;
-        let mut resync = time::interval_at(Instant::now() + RESYNC, RESYNC);
-        resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut look_at_paths = Instant::now();
-        let mut peers = Vec::new();
-        loop {
-            let Some(set) = assignments.borrow_and_update().clone() else {
-                // Nobody has said yet what this node should run: what it runs goes on.
-                if assignments.changed().await.is_err() {
-                    return;
-                }
-                continue;
-            };
-            changed.mark_unchanged();
-            let is = |other: &Option<Arc<Assignments>>, set: &Arc<Assignments>| {
-                other.as_ref().is_some_and(|other| Arc::ptr_eq(other, set))
-            };
-            let is_loaded = is(&loaded, &set);
-            let set = alone.clone().filter(|_| is_loaded).unwrap_or(set);
-            // Saved before anything of it begins, so that a restart knows of all that runs.
-            if !is(&saved, &set) && self.save(&set) {
-                saved = Some(set.clone());
-            }
-            let (data_addr, can_encrypt) = {
-                let description = described.borrow_and_update();
-                (
-                    description.data_addr,
-                    description.extensions.tunnel_key.is_some(),
-                )
-            };
-            let nodes = network::Nodes::of(&set, data_addr)
-                .encrypting(&set, can_encrypt)
-                .avoiding(&silent.borrow_and_update());
-            let (gone, ports) = (self.gone(&set), self.ports(&set));
-            let mut desired = network::desired(&set, &gone, &ports, &nodes);
-            self.reserve_ports(&mut desired).await;
-            if last.as_ref() != Some(&desired) {
-                let errors = self.engine.networks().apply_swarm(desired.clone()).await;
-                last = errors.is_empty().then_some(desired);
-                self.note(nodes.problems, &errors);
-            }
-            if peers != set.peers {
-                peers.clone_from(&set.peers);
-                look_at_paths = Instant::now();
-            }
-            self.engine.networks().placed(&set.containers);
-            self.hand_out(&set, &mut workers);
-            if !looked {
-                looked = self.look_at_mounts().await;
-            }
-            self.release_volumes();
-            if !is_loaded && !is_heard {
-                is_heard = true;
-                self.tell_again(&set);
-            }
-            if !swept && !is_loaded {
-                swept = self.sweep(&set).await;
-            }
-            self.applied.send_replace(set.generation);
-            // A watch remembers what was seen, joining a worker again is harmless, and a full pass
-            // follows every arm: nothing is lost by dropping the others.
-            tokio::select! {
-                result = assignments.changed() => if result.is_err() { return },
-                result = changed.changed() => if result.is_err() { return },
-                result = described.changed() => if result.is_err() { return },
-                result = silent.changed() => if result.is_err() { return },
-                Some(_ended) = workers.join_next() => {}
-                () = time::sleep_until(look_at_paths), if !peers.is_empty() => {
-                    let is_new = self.engine.datapath().look_at_paths().await;
-                    let pause = if is_new { PATH_ANSWER } else { LOOK_AT_PATHS };
-                    look_at_paths = Instant::now() + pause;
-                    last = None;
-                }
-                () = time::sleep(LOOK_AT_PORTS), if !self.taken.borrow().is_empty() => {}
-                () = time::sleep(RETRY), if last.is_none() => {}
-                _ = resync.tick() => {
-                    // Also makes the datapath doubt what it knows of the kernel.
-                    for difference in self.engine.datapath().drift().await {
-                        warn!(%difference, "the kernel was changed by somebody else; it is set right");
-                    }
-                    last = None;
-                    self.look_at_mounts().await;
-                    if let Ok(servers) = (self.name_servers)() {
-                        self.engine.datapath().set_upstreams(servers).await;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Says which users' containers are to be in networks of the cluster.
+    /// Publishes which standalone containers need addresses in overlay networks.
     fn describe_containers(&self, wishes: &[ContainerWish]) {
         self.description.send_if_modified(|description| {
             let is_news = description.containers != wishes;
@@ -494,53 +369,6 @@ impl Inner {
             }
             is_news
         });
-    }
-
-    /// Takes the ports of the node that `desired` publishes, and leaves those to other programs that they have.
-    async fn reserve_ports(&self, desired: &mut [NetworkState]) {
-        let wanted = network::published(desired);
-        let engine = &self.engine;
-        let mut taken = engine.datapath().reserve_ports(wanted).await;
-        for (port, user) in &mut taken {
-            user.held_for = engine
-                .port_holder(*port)
-                .map(|name| format!("container {name}"));
-        }
-        network::leave(desired, &taken);
-        self.taken.send_if_modified(|known| {
-            let is_changed = *known != taken;
-            for (port, user) in taken.iter().filter(|(port, _)| !known.contains_key(port)) {
-                warn!("{}", network::not_published(*port, user));
-            }
-            *known = taken;
-            is_changed
-        });
-    }
-
-    /// Keeps [`Self::silent`] as it is, while there are other nodes.
-    async fn ask_nodes(self: Arc<Self>) {
-        let mut assignments = self.assignments.subscribe();
-        let has_peers =
-            |set: &Option<Arc<Assignments>>| set.as_ref().is_some_and(|set| !set.peers.is_empty());
-        while assignments.wait_for(has_peers).await.is_ok() {
-            let found = self.engine.datapath().silent_nodes().await;
-            self.silent.send_if_modified(|silent| {
-                let is_changed = *silent != found;
-                *silent = found;
-                is_changed
-            });
-            time::sleep(ASK_NODES).await;
-        }
-    }
-
-    fn note(&self, problems: Vec<String>, errors: &[ApplyError]) {
-        let mut texts = problems;
-        texts.extend(errors.iter().map(error_chain));
-        let mut known = self.network_errors.lock();
-        for text in texts.iter().filter(|text| !known.contains(text)) {
-            error!(error = text, "network differs from its desired state");
-        }
-        *known = texts;
     }
 
     fn tasks(&self) -> MutexGuard<'_, BTreeMap<TaskId, Entry>> {

@@ -1,9 +1,10 @@
-//! The deciding parts of an agent for a simulation that brings its own time, kernel and network. It is
-//! no interface: it changes with what it shows.
+//! The agent's pure decisions, for the simulation, which supplies its own time, kernel and network. This is not a stable
+//! interface.
 
 pub use crate::{
     network::{Nodes, desired, gone},
-    restart::{alone, with_own_statuses},
+    pass::{Effect, Progress, View, WorkerView, pass},
+    restart::with_own_statuses,
     session::{Outbox, succeed},
     task::machine::{Action, Container, Transition, decide},
 };

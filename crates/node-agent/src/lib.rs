@@ -10,6 +10,7 @@ mod description;
 pub mod for_simulation;
 mod logs;
 mod network;
+mod pass;
 mod restart;
 mod saved;
 mod session;

@@ -32,7 +32,7 @@ pub(crate) async fn is_answered(
 
 /// Returns the set that a rebooted node runs while no manager answers. Running tasks start again, except those whose restart
 /// condition is `none`.
-pub fn alone(saved: &Assignments) -> Assignments {
+pub(crate) fn alone(saved: &Assignments) -> Assignments {
     let mut set = saved.clone();
     for task in &mut set.tasks {
         let began = task.status.state > TaskState::Assigned && !task.status.state.is_terminal();

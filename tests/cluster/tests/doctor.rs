@@ -137,7 +137,7 @@ fn what_nobody_reports_is_repaired_all_the_same() {
     assert!(is_healthy(&doctor(&host)));
     assert!(
         host.log()
-            .contains("the kernel was changed by somebody else"),
+            .contains("another program changed the network configuration"),
         "and it is said"
     );
 }

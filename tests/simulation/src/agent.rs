@@ -1,5 +1,5 @@
-//! An agent: the shell around the real task machine, translation and outbox, as `agent`, `session` and
-//! `task::worker` are around them in a daemon, on a modelled kernel. It decides nothing.
+//! An agent on a modelled kernel. It runs the real pass, task machine and outbox, as `agent`, `session` and `task::worker`
+//! do in a daemon.
 
 mod worker;
 
@@ -12,7 +12,10 @@ use std::{
 use rand::{RngExt, seq::IndexedRandom};
 use shoal_node_agent::{
     datapath::NetworkState,
-    for_simulation::{Nodes, Outbox, alone, desired, gone, succeed, with_own_statuses},
+    for_simulation::{
+        Effect, Nodes, Outbox, Progress, View, WorkerView, desired, gone, pass, succeed,
+        with_own_statuses,
+    },
 };
 use shoal_transport::backoff::Backoff;
 use shoal_types::{
@@ -30,7 +33,6 @@ use crate::{
 
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(8));
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
-const NETWORK_RETRY: Duration = Duration::from_millis(500);
 const RESYNC: Duration = Duration::from_secs(15);
 /// An effect that fails so often in a row fails the task.
 const ATTEMPTS: u32 = 8;
@@ -57,21 +59,13 @@ pub(crate) struct Agent {
     is_of_this_boot: bool,
     // In memory.
     pub(crate) assignments: Option<Arc<Assignments>>,
-    /// These are what it had saved.
-    is_loaded: bool,
-    /// The machine was rebooted, and no manager has said since what it is to run.
-    waits: bool,
-    /// What it runs instead of the set it has loaded, since no manager answers.
-    alone: Option<Arc<Assignments>>,
-    is_heard: bool,
+    progress: Progress,
     workers: BTreeMap<TaskId, Worker>,
     outbox: Outbox,
     session: Option<Session>,
     backoff: Backoff,
     preferred: Option<usize>,
     moved: bool,
-    last: Option<Vec<NetworkState>>,
-    swept: bool,
     pass_scheduled: bool,
     /// The operator made it leave.
     pub(crate) left: bool,
@@ -113,18 +107,13 @@ impl Agent {
             flushed: (Timestamp::EPOCH, Records::default()),
             is_of_this_boot: false,
             assignments: None,
-            is_loaded: false,
-            waits: false,
-            alone: None,
-            is_heard: false,
+            progress: Progress::default(),
             workers: BTreeMap::new(),
             outbox: Outbox::default(),
             session: None,
             backoff: Backoff::new(BACKOFF.0, BACKOFF.1),
             preferred: None,
             moved: false,
-            last: None,
-            swept: false,
             pass_scheduled: false,
             left: false,
             newest: Generation(0),
@@ -178,10 +167,9 @@ impl World {
     pub(crate) fn agent_starts(&mut self, host: usize) {
         let agent = self.agent(host);
         if let Some(saved) = &agent.saved.set {
-            agent.is_loaded = true;
             agent.assignments = Some(saved.clone());
-            agent.waits = !agent.is_of_this_boot;
-            if agent.waits {
+            agent.progress = Progress::new(Some(saved.clone()), !agent.is_of_this_boot);
+            if !agent.is_of_this_boot {
                 self.later(host, ALONE_AFTER, What::Alone);
             }
             self.schedule_agent_pass(host);
@@ -197,12 +185,11 @@ impl World {
         let Some(set) = agent
             .assignments
             .clone()
-            .filter(|_| agent.waits && agent.is_loaded)
+            .filter(|set| agent.progress.is_holding(set))
         else {
             return;
         };
-        agent.waits = false;
-        agent.alone = Some(Arc::new(alone(&set)));
+        agent.progress.run_offline();
         // Whether they run elsewhere by now, it cannot know.
         self.witness.doubt(set.tasks.iter().map(|task| task.id));
         self.note(|| format!("host {host} goes on alone"));
@@ -335,7 +322,6 @@ impl World {
                 let (generation, newest) = (set.generation, agent.newest);
                 agent.newest = newest.max(generation);
                 agent.assignments = Some(Arc::new(set));
-                agent.is_loaded = false;
                 if generation < newest {
                     let detail = format!("host {host} takes {generation} after {newest}");
                     self.violate("generations", detail);
@@ -375,94 +361,123 @@ impl World {
     }
 
     pub(crate) fn network_retry(&mut self, host: usize) {
-        if self.agent(host).last.is_none() {
+        if self.agent(host).progress.retry_after().is_some() {
             self.schedule_agent_pass(host);
         }
     }
 
     pub(crate) fn agent_resync(&mut self, host: usize) {
-        self.agent(host).last = None;
+        self.agent(host).progress.resync();
         self.schedule_agent_pass(host);
         self.later(host, RESYNC, What::Resync);
     }
 
     pub(crate) fn agent_pass(&mut self, host: usize) {
-        let (forgets, sweeps) = (
-            self.is(Mutant::StopBeforeRemoval),
-            !self.is(Mutant::NoSweep),
-        );
-        let fails = self.hiccups && self.rng.random_ratio(1, 60);
-        let now = self.now;
-        let machine = &mut self.hosts[host];
-        let agent = &mut machine.agent;
+        let networks_fail = self.hiccups && self.rng.random_ratio(1, 60);
+        let agent = self.agent(host);
         agent.pass_scheduled = false;
         let Some(set) = agent.assignments.clone() else {
             return;
         };
-        let is_loaded = agent.is_loaded;
-        if agent.waits && is_loaded {
-            return;
-        }
-        agent.waits = false;
-        let set = agent.alone.clone().filter(|_| is_loaded).unwrap_or(set);
-        let saved = agent.saved.set.as_ref().map(|saved| saved.generation);
-        let is_new = !is_loaded && saved != Some(set.generation);
-        if is_new || agent.alone.is_some() && !agent.is_of_this_boot {
-            agent.save(&set, now);
-        }
-        if !forgets {
-            let nodes = Nodes::of(&set, Some(machine.data_addr));
-            let shown = agent.workers.values();
-            let gone = gone(&set, shown.map(|w| (&*w.task, w.status.state)));
-            let wanted = desired(&set, &gone, &BTreeMap::new(), &nodes);
-            if agent.last.as_ref() != Some(&wanted) {
-                if fails {
-                    agent.last = None;
-                    machine.kernel.torn = true;
-                    self.later(host, NETWORK_RETRY, What::NetworkRetry);
-                } else {
-                    machine.kernel.tables.clone_from(&wanted);
-                    machine.kernel.torn = false;
-                    agent.last = Some(wanted);
+        let mut late = None;
+        let mut is_partial = true;
+        while is_partial {
+            let effects = self.plan(host, &set);
+            is_partial = matches!(effects.last(), Some(Effect::ReservePorts(_)));
+            for effect in effects {
+                match effect {
+                    Effect::ApplyNetworks { networks, .. }
+                        if self.is(Mutant::StopBeforeRemoval) =>
+                    {
+                        late = Some(networks);
+                    }
+                    effect => self.execute(host, effect, networks_fail),
                 }
             }
         }
-        self.hand_out(host, &set);
-        if !is_loaded && !std::mem::replace(&mut self.agent(host).is_heard, true) {
-            self.tell_again(host, &set);
-        }
-        let machine = &mut self.hosts[host];
-        if !machine.agent.swept && !is_loaded {
-            machine.agent.swept = true;
-            if sweeps {
-                self.sweep(host, &set);
-            }
-        }
-        if forgets {
-            // The mistake: networks after tasks.
-            self.agent(host).last = None;
-            let machine = &mut self.hosts[host];
-            let nodes = Nodes::of(&set, Some(machine.data_addr));
-            let wanted = desired(&set, &BTreeSet::new(), &BTreeMap::new(), &nodes);
-            let delayed = machine.kernel.tables != wanted;
-            if delayed && self.rng.random_ratio(1, 2) {
+        // The mutant: networks change after tasks.
+        if let Some(networks) = late.filter(|late| *late != self.hosts[host].kernel.tables) {
+            if self.rng.random_ratio(1, 2) {
                 self.schedule_agent_pass(host);
             } else {
-                self.hosts[host].kernel.tables = wanted;
+                self.hosts[host].kernel.tables = networks;
             }
         }
     }
 
-    /// Reports what a manager does not know of the node's tasks.
-    fn tell_again(&mut self, host: usize, set: &Assignments) {
-        let agent = self.agent(host);
-        for task in &set.tasks {
-            let own = agent.workers.get(&task.id).map(|worker| &worker.status);
-            if let Some(status) = own.filter(|own| own.state > task.status.state) {
-                agent.outbox.put(task.id, status.clone());
+    fn plan(&self, host: usize, set: &Arc<Assignments>) -> Vec<Effect> {
+        let agent = &self.hosts[host].agent;
+        let workers = agent.workers.iter().map(|(id, worker)| {
+            let view = WorkerView {
+                task: worker.task.clone(),
+                desired: worker.wanted.as_ref().map(|task| task.desired),
+                state: worker.status.state,
+                reachable: worker.status.state,
+            };
+            (*id, view)
+        });
+        pass(&View {
+            set,
+            progress: &agent.progress,
+            data_addr: Some(self.hosts[host].data_addr),
+            can_encrypt: true,
+            silent_nodes: &BTreeSet::new(),
+            taken_ports: &BTreeMap::new(),
+            workers: workers.collect(),
+            ended: &agent.saved.ended,
+            host_ports: &BTreeMap::new(),
+        })
+    }
+
+    fn execute(&mut self, host: usize, effect: Effect, networks_fail: bool) {
+        let (now, sweeps) = (self.now, !self.is(Mutant::NoSweep));
+        let machine = &mut self.hosts[host];
+        let agent = &mut machine.agent;
+        let mut succeeded = true;
+        match &effect {
+            Effect::Save(set) => agent.save(set, now),
+            Effect::ApplyNetworks { networks, .. } => {
+                (machine.kernel.torn, succeeded) = (networks_fail, !networks_fail);
+                if succeeded {
+                    machine.kernel.tables.clone_from(networks);
+                }
             }
+            Effect::Retire(id) => self.assign(host, *id, None),
+            Effect::Update(task) => self.assign(host, task.id, Some(task.clone())),
+            Effect::Start(task, status) => {
+                let worker = Worker {
+                    wanted: None,
+                    task: task.clone(),
+                    status: (**status).clone(),
+                    busy: None,
+                    failures: 0,
+                };
+                agent.workers.insert(task.id, worker);
+                self.assign(host, task.id, Some(task.clone()));
+            }
+            Effect::Report(tasks) => {
+                for id in tasks {
+                    agent.outbox.put(*id, agent.workers[id].status.clone());
+                }
+                self.send_statuses(host);
+            }
+            Effect::Sweep(set) if sweeps => self.sweep(host, set),
+            // The model has no ports, volumes or standalone containers, and its managers do not wait for acknowledgements.
+            _ => {}
         }
-        self.send_statuses(host);
+        let progress = &mut self.agent(host).progress;
+        progress.record(effect, succeeded);
+        if let Some(pause) = progress.retry_after().filter(|_| !succeeded) {
+            self.later(host, pause, What::NetworkRetry);
+        }
+    }
+
+    fn assign(&mut self, host: usize, id: TaskId, task: Option<Arc<Task>>) {
+        if let Some(worker) = self.worker(host, id) {
+            worker.wanted = task;
+        }
+        let pause = self.between(10, 300);
+        self.later(host, pause, What::Step(id));
     }
 
     /// Takes away the containers of tasks that were forgotten while no agent ran.
@@ -477,45 +492,6 @@ impl World {
         for task in forgotten {
             self.hosts[host].kernel.containers.remove(&task);
             self.container_exited(host, task);
-        }
-    }
-
-    fn hand_out(&mut self, host: usize, set: &Assignments) {
-        let agent = self.agent(host);
-        let wanted: BTreeSet<TaskId> = set.tasks.iter().map(|task| task.id).collect();
-        let mut told = Vec::new();
-        let ended = &agent.saved.ended;
-        for (id, worker) in &mut agent.workers {
-            if !wanted.contains(id) && worker.wanted.take().is_some() {
-                told.push(*id);
-            }
-        }
-        for task in &set.tasks {
-            let worker = agent.workers.entry(task.id).or_insert_with(|| {
-                told.push(task.id);
-                let ended = ended
-                    .get(&task.id)
-                    .filter(|_| !task.status.state.is_terminal());
-                Worker {
-                    wanted: Some(task.clone()),
-                    task: task.clone(),
-                    status: ended.unwrap_or(&task.status).clone(),
-                    busy: None,
-                    failures: 0,
-                }
-            });
-            let same = worker
-                .wanted
-                .as_ref()
-                .is_some_and(|old| old.desired == task.desired);
-            if !same {
-                worker.wanted = Some(task.clone());
-                told.push(task.id);
-            }
-        }
-        for task in told {
-            let pause = self.between(10, 300);
-            self.later(host, pause, What::Step(task));
         }
     }
 
@@ -551,10 +527,7 @@ impl World {
         agent.left = true;
         agent.assignments = Some(Arc::default());
         agent.saved = Records::default();
-        agent.is_loaded = false;
-        agent.waits = false;
         agent.newest = Generation(0);
-        agent.swept = false;
         let session = agent.session.take();
         if let Some(session) = session {
             self.hang_up(session.stream, host);
@@ -586,8 +559,7 @@ impl World {
         agent.left = false;
         agent.assignments = None;
         agent.saved = Records::default();
-        agent.last = None;
-        agent.swept = false;
+        agent.progress.resync();
         self.later(host, Duration::from_millis(5), What::Dial);
     }
 

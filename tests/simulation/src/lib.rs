@@ -5,7 +5,7 @@
 //! users ──► managers: real brain, liveness, dispatcher's sets, checks of requests, State::apply
 //!              │  ▲       on a model of the replicated log
 //!        sets  ▼  │  statuses, over modelled streams
-//!           agents: real task machine, translation of sets, outbox
+//!           agents: real pass, task machine, outbox
 //!              │        on a modelled kernel
 //! ```
 //! What it keeps true: a seed always gives the same run, to the last event. While everything goes wrong

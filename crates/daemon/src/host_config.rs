@@ -1,0 +1,34 @@
+//! The configuration of the runtime and the datapath, shared by the daemon and `purge`.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context, Result};
+use shoal_engine::{
+    datapath::{Ipv4Net, NetworkConfig},
+    runtime::RuntimeConfig,
+};
+
+use crate::directories::Directories;
+
+pub(crate) fn runtime_config(dirs: &Directories) -> Result<RuntimeConfig> {
+    Ok(RuntimeConfig {
+        exec_root: dirs.exec.clone(),
+        state_root: dirs.directory("containers")?,
+        supervisor_exe: std::env::current_exe()
+            .context("failed to find the daemon's executable")?,
+        cgroup_parent: dirs.cgroup_parent(),
+    })
+}
+
+pub(crate) fn network_config(
+    dirs: &Directories,
+    uplink_pool: Ipv4Net,
+    dns_upstreams: Vec<SocketAddr>,
+) -> NetworkConfig {
+    NetworkConfig {
+        exec_root: dirs.exec.clone(),
+        instance: dirs.instance.clone(),
+        uplink_pool,
+        dns_upstreams,
+    }
+}

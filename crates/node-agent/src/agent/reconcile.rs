@@ -1,0 +1,317 @@
+//! The agent's loop: builds the view for [`pass`], and executes its effects.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use shoal_engine::{
+    datapath::{HostPort, NetworkState},
+    error_chain,
+};
+use shoal_types::{ContainerId, TaskId, wire::Assignments};
+use tokio::{
+    task::JoinSet,
+    time::{self, Instant, MissedTickBehavior},
+};
+use tracing::{error, info, warn};
+
+use super::Inner;
+use crate::{
+    network,
+    pass::{Effect, Progress, View, pass},
+    restart,
+    task::{container_id, mounts, ports},
+};
+
+/// The kernel is compared with the desired networks this often, even if nothing changes.
+const RESYNC: Duration = Duration::from_secs(15);
+/// How often the path MTU to other nodes is probed.
+const PATH_PROBE_INTERVAL: Duration = Duration::from_mins(1);
+/// How long a router may take to reject a probe that is too large.
+const PATH_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// The interval and the timeout of liveness probes to other nodes. Three missed probes take less than the second after which
+/// a client retransmits its SYN (RFC 6298).
+const NODE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Inner {
+    /// Runs a pass after every change, and at least every [`RESYNC`].
+    pub(super) async fn reconcile(self: Arc<Self>) {
+        let mut assignments = self.assignments.subscribe();
+        let mut changed = self.changed.subscribe();
+        let mut described = self.description.subscribe();
+        let mut silent = self.silent.subscribe();
+        let mut workers = JoinSet::new();
+        let mut progress = self.recover().await;
+        let mut resync = time::interval_at(Instant::now() + RESYNC, RESYNC);
+        resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut peers, mut probe_paths_at) = (Vec::new(), Instant::now());
+        // Without any set, existing containers keep running.
+        while assignments.wait_for(Option::is_some).await.is_ok() {
+            let set = assignments.borrow_and_update().clone().unwrap_or_default();
+            changed.mark_unchanged();
+            described.mark_unchanged();
+            silent.mark_unchanged();
+            let effects = self.plan(&set, &progress);
+            let is_partial = matches!(effects.last(), Some(Effect::ReservePorts(_)));
+            for effect in effects {
+                let succeeded = self.execute(&effect, &mut workers).await;
+                progress.record(effect, succeeded);
+            }
+            if is_partial {
+                continue;
+            }
+            if peers != set.peers {
+                (peers, probe_paths_at) = (set.peers.clone(), Instant::now());
+            }
+            let retry = progress.retry_after();
+            // Cancel-safe: watches and the join set lose nothing, and a full pass follows every arm.
+            tokio::select! {
+                _ = assignments.changed() => {}
+                _ = changed.changed() => {}
+                _ = described.changed() => {}
+                _ = silent.changed() => {}
+                Some(_ended) = workers.join_next() => {}
+                () = time::sleep(retry.unwrap_or_default()), if retry.is_some() => {}
+                () = time::sleep_until(probe_paths_at), if !peers.is_empty() => {
+                    let has_sent = self.engine.datapath().look_at_paths().await;
+                    probe_paths_at = Instant::now() + if has_sent { PATH_PROBE_TIMEOUT } else { PATH_PROBE_INTERVAL };
+                    progress.resync();
+                }
+                _ = resync.tick() => {
+                    self.reread_host().await;
+                    progress.resync();
+                }
+            }
+        }
+    }
+
+    /// Takes over the saved set. After a reboot, first waits for a manager's set or a timeout.
+    async fn recover(&self) -> Progress {
+        let loaded = self.tools.loaded.as_ref();
+        let stale = loaded.filter(|_| !self.saved.is_of_this_boot());
+        let mut progress = Progress::new(loaded.cloned(), stale.is_some());
+        let Some(stale) = stale else {
+            self.save_boot_id();
+            return progress;
+        };
+        info!("the machine was rebooted; its tasks wait until a manager confirms them");
+        let is_suspended = || self.is_suspended.load(Ordering::Relaxed);
+        if !restart::is_answered(&mut self.assignments.subscribe(), stale, is_suspended).await {
+            warn!("no manager has answered since the reboot; restarting the saved tasks");
+            progress.run_offline();
+        }
+        progress
+    }
+
+    fn plan(&self, set: &Arc<Assignments>, progress: &Progress) -> Vec<Effect> {
+        let (mut ended, mut host_ports) = (BTreeMap::new(), BTreeMap::new());
+        let tasks = self.tasks();
+        for task in &set.tasks {
+            let entry = tasks.get(&task.id);
+            if entry.is_none() && !task.status.state.is_terminal() {
+                ended.extend(self.saved.end_of(&task.id).map(|status| (task.id, status)));
+            }
+            if ports::wanted(task).next().is_some() {
+                let bound = entry.map(|entry| entry.shown.lock().status.ports.clone());
+                host_ports.insert(
+                    task.id,
+                    bound.unwrap_or_else(|| self.saved.ports_of(&task.id)),
+                );
+            }
+        }
+        let workers = tasks
+            .iter()
+            .map(|(id, entry)| (*id, entry.view()))
+            .collect();
+        drop(tasks);
+        let (data_addr, can_encrypt) = {
+            let description = self.description.borrow();
+            (
+                description.data_addr,
+                description.extensions.tunnel_key.is_some(),
+            )
+        };
+        pass(&View {
+            set,
+            progress,
+            data_addr,
+            can_encrypt,
+            silent_nodes: &self.silent.borrow(),
+            taken_ports: &self.taken.borrow(),
+            workers,
+            ended: &ended,
+            host_ports: &host_ports,
+        })
+    }
+
+    /// Executes an effect, and returns whether it succeeded.
+    async fn execute(self: &Arc<Self>, effect: &Effect, workers: &mut JoinSet<()>) -> bool {
+        match effect {
+            Effect::Save(set) => return self.save(set),
+            Effect::ReservePorts(ports) => return self.reserve_ports(ports.clone()).await,
+            Effect::ApplyNetworks { networks, problems } => {
+                return self.apply_networks(networks, problems).await;
+            }
+            Effect::ScanMounts => return self.scan_mounts().await,
+            Effect::Sweep(set) => return self.sweep(set).await,
+            Effect::PlaceContainers(set) => self.engine.networks().placed(&set.containers),
+            Effect::Retire(id) => self.assign(id, None),
+            Effect::Update(task) => self.assign(&task.id, Some(task)),
+            Effect::Start(task, status) => self.start_worker(task, status, workers),
+            Effect::ReleaseVolumes => self.release_volumes(),
+            Effect::Report(tasks) => self.report(tasks),
+            Effect::Acknowledge(generation) => drop(self.applied.send_replace(*generation)),
+        }
+        true
+    }
+
+    fn save(&self, set: &Assignments) -> bool {
+        // With local statuses, a running task stays reachable after a restart, before its new worker has inspected it.
+        let set = {
+            let tasks = self.tasks();
+            restart::with_own_statuses(set, |id| Some(tasks.get(id)?.shown.lock().status.clone()))
+        };
+        let Err(error) = self.saved.store(&set) else {
+            *self.save_error.lock() = None;
+            self.save_boot_id();
+            return true;
+        };
+        let error = error_chain(&error);
+        if self.save_error.lock().replace(error.clone()).is_none() {
+            error!(
+                error,
+                "failed to save the assignments; a restart would revert to older ones"
+            );
+        }
+        false
+    }
+
+    /// Records that the saved set is from this boot.
+    fn save_boot_id(&self) {
+        if !self.has_saved_boot_id.swap(true, Ordering::Relaxed)
+            && let Err(error) = self.saved.store_boot()
+        {
+            let error = error_chain(&error);
+            warn!(
+                error,
+                "failed to save the boot id; the next daemon will wait for a manager"
+            );
+        }
+    }
+
+    async fn reserve_ports(&self, ports: BTreeSet<HostPort>) -> bool {
+        let mut taken = self.engine.datapath().reserve_ports(ports).await;
+        for (port, user) in &mut taken {
+            let container = self.engine.port_holder(*port);
+            user.held_for = container.map(|name| format!("container {name}"));
+        }
+        let is_complete = taken.is_empty();
+        self.taken.send_if_modified(|known| {
+            for (port, user) in taken.iter().filter(|(port, _)| !known.contains_key(port)) {
+                warn!("{}", network::not_published(*port, user));
+            }
+            std::mem::replace(known, taken) != *known
+        });
+        is_complete
+    }
+
+    async fn apply_networks(&self, networks: &[NetworkState], problems: &[String]) -> bool {
+        let errors = self.engine.networks().apply_swarm(networks.to_vec()).await;
+        let mut texts = problems.to_vec();
+        texts.extend(errors.iter().map(|error| error_chain(error)));
+        let mut known = self.network_errors.lock();
+        for text in texts.iter().filter(|text| !known.contains(text)) {
+            error!(error = text, "network differs from its desired state");
+        }
+        *known = texts;
+        errors.is_empty()
+    }
+
+    async fn scan_mounts(&self) -> bool {
+        let result = self.engine.mounted_volumes().look().await;
+        if let Err(error) = &result {
+            warn!(
+                error = error_chain(error),
+                "failed to list the mounted volumes"
+            );
+        }
+        result.is_ok()
+    }
+
+    /// Unmounts in the background, so that an unresponsive file server cannot block the pass.
+    fn release_volumes(self: &Arc<Self>) {
+        let mounted = self.engine.mounted_volumes();
+        for name in mounted.names() {
+            if mounted.is_changing(&name) || self.uses_volume(&name) {
+                continue;
+            }
+            let inner = self.clone();
+            tokio::spawn(async move {
+                let is_used = || inner.uses_volume(&name);
+                if let Err(error) = inner.engine.mounted_volumes().release(&name, is_used).await {
+                    let error = error_chain(&error);
+                    warn!(volume.name = name, error, "failed to unmount the volume");
+                }
+            });
+        }
+    }
+
+    /// A stopping agent has dropped its workers, but their containers still run.
+    fn uses_volume(&self, name: &str) -> bool {
+        self.engine.runs_with_volume(name) || self.stopping.is_cancelled()
+    }
+
+    fn report(&self, ids: &[TaskId]) {
+        let tasks = self.tasks();
+        for (id, entry) in ids.iter().filter_map(|id| tasks.get_key_value(id)) {
+            // The lock is held until the status is queued, so that it cannot overwrite a newer one.
+            let shown = entry.shown.lock();
+            self.tools.outbox.put(*id, shown.status.clone());
+        }
+    }
+
+    async fn sweep(&self, set: &Assignments) -> bool {
+        self.saved
+            .prune(|id| set.tasks.iter().any(|task| task.id.as_str() == id));
+        let assigned = set.tasks.iter().map(|task| container_id(&task.id));
+        let assigned: BTreeSet<ContainerId> = assigned.collect();
+        let is_forgotten = |owner: &ContainerId| {
+            !assigned.contains(owner) && self.engine.find_standalone(owner.as_str()).is_err()
+        };
+        if let Err(error) = mounts::keep_borrowed(&self.engine, is_forgotten) {
+            warn!(
+                error = error_chain(&error),
+                "failed to keep a borrowed volume"
+            );
+            return false;
+        }
+        self.engine.sweep(&assigned).await
+    }
+
+    /// Reads the host state that other programs may have changed: the datapath, mounts and name servers.
+    async fn reread_host(&self) {
+        let datapath = self.engine.datapath();
+        for difference in datapath.drift().await {
+            warn!(%difference, "another program changed the network configuration; restoring it");
+        }
+        self.scan_mounts().await;
+        if let Ok(servers) = (self.name_servers)() {
+            datapath.set_upstreams(servers).await;
+        }
+    }
+
+    /// Keeps the set of unresponsive nodes up to date while there are other nodes.
+    pub(super) async fn probe_nodes(self: Arc<Self>) {
+        let mut assignments = self.assignments.subscribe();
+        let has_peers =
+            |set: &Option<Arc<Assignments>>| set.as_ref().is_some_and(|set| !set.peers.is_empty());
+        while assignments.wait_for(has_peers).await.is_ok() {
+            let found = self.engine.datapath().silent_nodes().await;
+            self.silent
+                .send_if_modified(|silent| std::mem::replace(silent, found) != *silent);
+            time::sleep(NODE_PROBE_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,432 @@
+//! One pass of the agent as a pure function: from the newest assignment set and the node's state to a list of effects.
+//!
+//! The agent and the simulation both execute the effects in order, and report each result to [`Progress::record`]. The order
+//! carries the guarantees:
+//!
+//! 1. A set is saved before any of it starts, so that a restarted agent knows everything that runs.
+//! 2. Networks change before tasks do. A backend leaves its VIP before its task stops, and a task's networks exist before it
+//!    starts.
+//! 3. Containers are swept only for a set from a manager, because a saved set may be older than the running containers.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use shoal_engine::datapath::{HostPort, NetworkState, PortUser};
+use shoal_types::{
+    Desired, Generation, TaskId, TaskState, TaskStatus, object::Task, spec::PortConfig,
+    wire::Assignments,
+};
+
+use crate::{network, restart};
+
+/// The pause before networks that failed are applied again.
+const NETWORK_RETRY: Duration = Duration::from_millis(500);
+/// The pause before published ports that are in use are tried again.
+const PORT_RETRY: Duration = Duration::from_secs(1);
+
+/// The input of [`pass`].
+pub struct View<'a> {
+    /// The newest assignment set.
+    pub set: &'a Arc<Assignments>,
+    pub progress: &'a Progress,
+    pub data_addr: Option<IpAddr>,
+    /// The kernel supports WireGuard.
+    pub can_encrypt: bool,
+    /// The data addresses of nodes that do not answer probes.
+    pub silent_nodes: &'a BTreeSet<IpAddr>,
+    /// The published ports that the last [`Effect::ReservePorts`] found in use.
+    pub taken_ports: &'a BTreeMap<HostPort, PortUser>,
+    pub workers: BTreeMap<TaskId, WorkerView>,
+    /// The saved final statuses of tasks. Only those without a worker are read.
+    pub ended: &'a BTreeMap<TaskId, TaskStatus>,
+    /// The bound ports of each task that publishes ports in host mode.
+    pub host_ports: &'a BTreeMap<TaskId, Vec<PortConfig>>,
+}
+
+/// The state of a task's worker.
+pub struct WorkerView {
+    /// The task as the worker last saw it.
+    pub task: Arc<Task>,
+    /// The desired state that the worker was last sent. `None` once the task was retired.
+    pub desired: Option<Desired>,
+    pub state: TaskState,
+    /// The state for load balancing, which also depends on the container's health.
+    pub reachable: TaskState,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Effect {
+    /// Write the set to disk.
+    Save(Arc<Assignments>),
+    /// Reserve these published ports and release all others. Fails if any is in use. This is the last effect of its pass,
+    /// and the next pass must follow at once.
+    ReservePorts(BTreeSet<HostPort>),
+    /// Apply the networks. `problems` explain which nodes are unreachable.
+    ApplyNetworks {
+        networks: Vec<NetworkState>,
+        problems: Vec<String>,
+    },
+    /// Pass on the set's overlay addresses for standalone containers.
+    PlaceContainers(Arc<Assignments>),
+    /// Tell the worker that its task is no longer assigned.
+    Retire(TaskId),
+    /// Send the worker its task's new desired state.
+    Update(Arc<Task>),
+    /// Start a worker with this initial status.
+    Start(Arc<Task>, Box<TaskStatus>),
+    /// Find out which volumes an earlier agent left mounted.
+    ScanMounts,
+    /// Unmount the volumes that are no longer in use.
+    ReleaseVolumes,
+    /// Report the current status of these tasks, which an earlier agent failed to deliver.
+    Report(Vec<TaskId>),
+    /// Remove the containers and records of tasks that are not in the set.
+    Sweep(Arc<Assignments>),
+    /// Tell the manager that this generation is applied.
+    Acknowledge(Generation),
+}
+
+/// Returns the effects that bring the node to its assignment set.
+pub fn pass(view: &View) -> Vec<Effect> {
+    let progress = view.progress;
+    if progress.is_holding(view.set) {
+        return Vec::new();
+    }
+    let is_loaded = is_same(&progress.loaded, view.set);
+    let offline = progress.offline.as_ref().filter(|_| is_loaded);
+    let set = offline.unwrap_or(view.set);
+    let mut effects = Vec::new();
+    if !is_same(&progress.saved, set) {
+        effects.push(Effect::Save(set.clone()));
+    }
+
+    let nodes = network::Nodes::of(set, view.data_addr)
+        .encrypting(set, view.can_encrypt)
+        .avoiding(view.silent_nodes);
+    let workers = view.workers.values();
+    let gone = network::gone(set, workers.map(|worker| (&*worker.task, worker.reachable)));
+    let mut networks = network::desired(set, &gone, view.host_ports, &nodes);
+    let published = network::published(&networks);
+    if progress.reserved.as_ref() != Some(&published) {
+        effects.push(Effect::ReservePorts(published));
+        return effects;
+    }
+    network::leave(&mut networks, view.taken_ports);
+    if progress.networks.as_ref() != Some(&networks) {
+        let problems = nodes.problems;
+        effects.push(Effect::ApplyNetworks { networks, problems });
+    }
+    effects.push(Effect::PlaceContainers(set.clone()));
+
+    let ahead = assign_tasks(view, set, &mut effects);
+    if !progress.has_scanned_mounts {
+        effects.push(Effect::ScanMounts);
+    }
+    effects.push(Effect::ReleaseVolumes);
+    if !is_loaded && !progress.has_reported {
+        effects.push(Effect::Report(ahead));
+    }
+    if !is_loaded && !progress.has_swept {
+        effects.push(Effect::Sweep(set.clone()));
+    }
+    effects.push(Effect::Acknowledge(set.generation));
+    effects
+}
+
+/// Retires, updates and starts workers. Returns the tasks whose local state is ahead of the set's.
+fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Vec<TaskId> {
+    let assigned: BTreeSet<TaskId> = set.tasks.iter().map(|task| task.id).collect();
+    for (id, worker) in &view.workers {
+        if worker.desired.is_some() && !assigned.contains(id) {
+            effects.push(Effect::Retire(*id));
+        }
+    }
+    let mut ahead = Vec::new();
+    for task in &set.tasks {
+        let state = if let Some(worker) = view.workers.get(&task.id) {
+            if worker.desired != Some(task.desired) {
+                effects.push(Effect::Update(task.clone()));
+            }
+            worker.state
+        } else {
+            let status = initial_status(view, task);
+            let state = status.state;
+            effects.push(Effect::Start(task.clone(), Box::new(status)));
+            state
+        };
+        if state > task.status.state {
+            ahead.push(task.id);
+        }
+    }
+    ahead
+}
+
+/// A task that has ended never starts again, even if the managers have not heard of its end.
+fn initial_status(view: &View, task: &Task) -> TaskStatus {
+    if task.status.state.is_terminal() {
+        return task.status.clone();
+    }
+    let mut status = view.ended.get(&task.id).unwrap_or(&task.status).clone();
+    if let Some(ports) = view.host_ports.get(&task.id)
+        && !status.state.is_terminal()
+    {
+        status.ports.clone_from(ports);
+    }
+    status
+}
+
+/// The results of earlier passes since the agent started.
+#[derive(Debug, Default)]
+pub struct Progress {
+    /// The set that was read from disk at the start.
+    loaded: Option<Arc<Assignments>>,
+    /// The machine was rebooted, so `loaded` is held back until a manager answers.
+    is_held: bool,
+    /// Replaces `loaded` if no manager answered after a reboot.
+    offline: Option<Arc<Assignments>>,
+    saved: Option<Arc<Assignments>>,
+    /// The ports of the last reservation, unless it must be repeated.
+    reserved: Option<BTreeSet<HostPort>>,
+    has_taken_ports: bool,
+    /// The networks in the kernel, unless they must be applied again.
+    networks: Option<Vec<NetworkState>>,
+    has_failed_networks: bool,
+    has_scanned_mounts: bool,
+    has_reported: bool,
+    has_swept: bool,
+}
+
+impl Progress {
+    /// `loaded` is the saved set, and `was_rebooted` tells whether it was saved before the last boot.
+    pub fn new(loaded: Option<Arc<Assignments>>, was_rebooted: bool) -> Self {
+        Self {
+            saved: loaded.clone(),
+            loaded,
+            is_held: was_rebooted,
+            ..Self::default()
+        }
+    }
+
+    /// Whether `set` is from before a reboot and must not run yet.
+    pub fn is_holding(&self, set: &Arc<Assignments>) -> bool {
+        self.is_held && is_same(&self.loaded, set)
+    }
+
+    /// Stops waiting for a manager after a reboot, and restarts the saved tasks.
+    pub fn run_offline(&mut self) {
+        self.is_held = false;
+        self.offline = self.loaded.as_deref().map(restart::alone).map(Arc::new);
+    }
+
+    /// Makes the next pass reserve ports and apply networks, even if they have not changed.
+    pub fn resync(&mut self) {
+        (self.reserved, self.networks) = (None, None);
+    }
+
+    /// Returns the pause after which a pass is due even if nothing changes.
+    pub fn retry_after(&self) -> Option<Duration> {
+        let networks = self.has_failed_networks.then_some(NETWORK_RETRY);
+        networks.or_else(|| self.has_taken_ports.then_some(PORT_RETRY))
+    }
+
+    /// Records the result of an effect. A later pass repeats an effect that failed.
+    pub fn record(&mut self, effect: Effect, succeeded: bool) {
+        match effect {
+            Effect::Save(set) if succeeded => self.saved = Some(set),
+            Effect::ReservePorts(ports) => {
+                (self.reserved, self.has_taken_ports) = (Some(ports), !succeeded);
+            }
+            Effect::ApplyNetworks { networks, .. } => {
+                (self.networks, self.has_failed_networks) =
+                    (succeeded.then_some(networks), !succeeded);
+            }
+            Effect::ScanMounts => self.has_scanned_mounts = succeeded,
+            Effect::Report(_) => self.has_reported = succeeded,
+            Effect::Sweep(_) => self.has_swept = succeeded,
+            Effect::Acknowledge(_) if self.has_taken_ports => self.reserved = None,
+            _ => {}
+        }
+    }
+}
+
+fn is_same(known: &Option<Arc<Assignments>>, set: &Arc<Assignments>) -> bool {
+    known.as_ref().is_some_and(|known| Arc::ptr_eq(known, set))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Effect::*, *};
+
+    #[derive(Default)]
+    struct Node {
+        progress: Progress,
+        /// The desired and the observed state of each worker.
+        workers: Vec<(Arc<Task>, Option<Desired>, TaskState)>,
+        ended: BTreeMap<TaskId, TaskStatus>,
+    }
+
+    impl Node {
+        /// Runs passes until one is complete, and returns their effects.
+        fn reconcile(&mut self, set: &Arc<Assignments>, fails: fn(&Effect) -> bool) -> Vec<Effect> {
+            let workers = self.workers.iter().cloned().map(|(task, desired, state)| {
+                let worker = WorkerView {
+                    task,
+                    desired,
+                    state,
+                    reachable: state,
+                };
+                (worker.task.id, worker)
+            });
+            let mut effects = pass(&View {
+                set,
+                progress: &self.progress,
+                data_addr: None,
+                can_encrypt: false,
+                silent_nodes: &BTreeSet::new(),
+                taken_ports: &BTreeMap::new(),
+                workers: workers.collect(),
+                ended: &self.ended,
+                host_ports: &BTreeMap::new(),
+            });
+            for effect in &effects {
+                self.progress.record(effect.clone(), !fails(effect));
+            }
+            if matches!(effects.last(), Some(ReservePorts(_))) {
+                effects.extend(self.reconcile(set, fails));
+            }
+            effects
+        }
+    }
+
+    fn status(state: TaskState) -> TaskStatus {
+        TaskStatus {
+            state,
+            ..TaskStatus::default()
+        }
+    }
+
+    fn assigned(state: TaskState) -> (Arc<Assignments>, Arc<Task>) {
+        let task = Arc::new(Task {
+            desired: Desired::Running,
+            status: status(state),
+            ..crate::task::tests::task()
+        });
+        let set = Assignments {
+            generation: Generation(7),
+            tasks: vec![task.clone()],
+            ..Assignments::default()
+        };
+        (Arc::new(set), task)
+    }
+
+    fn apply() -> Effect {
+        ApplyNetworks {
+            networks: Vec::new(),
+            problems: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_set_is_saved_then_networks_change_then_tasks_and_nothing_is_repeated() {
+        let (set, task) = assigned(TaskState::Running);
+        let mut node = Node::default();
+        node.ended.insert(task.id, status(TaskState::Failed));
+        assert_eq!(
+            node.reconcile(&set, |_| false),
+            [
+                Save(set.clone()),
+                ReservePorts(BTreeSet::new()),
+                apply(),
+                PlaceContainers(set.clone()),
+                Start(task.clone(), Box::new(status(TaskState::Failed))),
+                ScanMounts,
+                ReleaseVolumes,
+                Report(vec![task.id]),
+                Sweep(set.clone()),
+                Acknowledge(Generation(7)),
+            ]
+        );
+        node.workers = vec![(task, Some(Desired::Running), TaskState::Failed)];
+        assert_eq!(
+            node.reconcile(&set, |_| false),
+            [
+                PlaceContainers(set.clone()),
+                ReleaseVolumes,
+                Acknowledge(Generation(7))
+            ]
+        );
+        assert_eq!(node.progress.retry_after(), None);
+    }
+
+    #[test]
+    fn workers_hear_of_each_change_once() {
+        let (set, task) = assigned(TaskState::Ready);
+        let told = |set: &Arc<Assignments>, desired| {
+            let mut node = Node {
+                workers: vec![(task.clone(), desired, TaskState::Ready)],
+                ..Node::default()
+            };
+            let mut effects = node.reconcile(set, |_| false);
+            effects.retain(|effect| matches!(effect, Start(..) | Update(_) | Retire(_)));
+            effects
+        };
+        assert_eq!(told(&set, Some(Desired::Ready)), [Update(task.clone())]);
+        assert_eq!(told(&set, None), [Update(task.clone())]);
+        assert_eq!(
+            told(&Arc::default(), Some(Desired::Ready)),
+            [Retire(task.id)]
+        );
+        assert_eq!(told(&Arc::default(), None), []);
+    }
+
+    #[test]
+    fn after_a_reboot_the_saved_set_waits_and_never_sweeps() {
+        let (set, _) = assigned(TaskState::Running);
+        let mut node = Node {
+            progress: Progress::new(Some(set.clone()), true),
+            ..Node::default()
+        };
+        assert_eq!(node.reconcile(&set, |_| false), []);
+        node.progress.run_offline();
+        let restarted = Arc::new(restart::alone(&set));
+        assert_eq!(
+            node.reconcile(&set, |_| false),
+            [
+                Save(restarted.clone()),
+                ReservePorts(BTreeSet::new()),
+                apply(),
+                PlaceContainers(restarted.clone()),
+                Start(
+                    restarted.tasks[0].clone(),
+                    Box::new(restarted.tasks[0].status.clone())
+                ),
+                ScanMounts,
+                ReleaseVolumes,
+                Acknowledge(Generation(7)),
+            ]
+        );
+    }
+
+    #[test]
+    fn failed_networks_and_taken_ports_are_tried_again() {
+        let (set, mut node) = (Arc::default(), Node::default());
+        let expected = [ReservePorts(BTreeSet::new()), apply()];
+        node.reconcile(&set, |effect| {
+            matches!(effect, ReservePorts(_) | ApplyNetworks { .. })
+        });
+        assert_eq!(node.progress.retry_after(), Some(NETWORK_RETRY));
+        assert_eq!(
+            node.reconcile(&set, |effect| matches!(effect, ReservePorts(_)))[..2],
+            expected
+        );
+        assert_eq!(node.progress.retry_after(), Some(PORT_RETRY));
+        assert_eq!(node.reconcile(&set, |_| false)[0], expected[0]);
+        assert_eq!(node.progress.retry_after(), None);
+        node.progress.resync();
+        assert_eq!(node.reconcile(&set, |_| false)[..2], expected);
+    }
+}

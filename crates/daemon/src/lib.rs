@@ -1,17 +1,18 @@
-//! The daemon: one node, wired together, until it is told to stop.
+//! The daemon: opens the parts of a node, connects them, and serves the API until a signal stops it.
 //!
 //! ```text
-//! dirs ─► images, runtime, datapath ─► engine ─► agent ─┬─► node ─► API ─► sockets
-//!                                               manager ┘
+//! directories ─► images, runtime, datapath ─► engine ─► agent ─┬─► node ─► API ─► sockets
+//!                                                      manager ┘
 //! ```
 //!
-//! Whatever way it ends, containers and networks go on; the next daemon with the same directories
-//! takes them over. [`purge`] is the only thing that takes them away.
+//! Containers and networks keep running however the daemon exits, and the next daemon with the same directories takes them
+//! over. Only [`purge()`] removes them.
 
 mod address;
 mod advertise;
 mod config;
 mod directories;
+mod host_config;
 mod idle_memory;
 mod listen;
 mod logging;
@@ -38,9 +39,9 @@ use anyhow::{Context, Result, bail};
 use futures_util::FutureExt;
 use shoal_engine::{
     EngineConfig,
-    datapath::{Datapath, Ipv4Net, NetworkConfig},
+    datapath::Datapath,
     image::{ImageConfig, ImageStore},
-    runtime::{Runtime, RuntimeConfig},
+    runtime::Runtime,
     volumes::Volumes,
 };
 use shoal_engine_api as api;
@@ -55,8 +56,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use self::{
-    advertise::Addresses, directories::Directories, listen::Bound, logging::Logging,
-    membership::SwarmMembership, node::Node, pidfile::Pidfile, reload::Reloader,
+    advertise::Addresses,
+    directories::Directories,
+    host_config::{network_config, runtime_config},
+    listen::Bound,
+    logging::Logging,
+    membership::SwarmMembership,
+    node::Node,
+    pidfile::Pidfile,
+    reload::Reloader,
 };
 pub use self::{
     config::{Config, Reload},
@@ -64,10 +72,10 @@ pub use self::{
     logging::LogConfig,
 };
 
-/// How long the parts of a daemon have to end; after that it ends as a killed one does, which loses nothing either.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(5);
-/// How long work that cannot be cancelled may take after that, such as the removal of files.
-const LAST_WORK: Duration = Duration::from_millis(200);
+/// How long a graceful shutdown may take. After that the daemon exits as if it were killed, which also loses no data.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the exit then waits for blocking work, such as file removal.
+const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Runs a daemon on the calling thread until SIGTERM or SIGINT. `reload` is called after each SIGHUP.
 pub fn run(config: Config, reload: Reload) -> Result<()> {
@@ -78,34 +86,28 @@ pub fn run(config: Config, reload: Reload) -> Result<()> {
     // Every TLS client of the process uses this provider.
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     if provider.install_default().is_err() {
-        bail!("another TLS provider is in place already");
+        bail!("failed to install the TLS provider: another one is already installed");
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.context("start the async runtime")?;
-    // Boxed, here and below: the compiler would make all of it once for each kind of runtime.
+    let runtime = tokio::runtime::Runtime::new().context("failed to start the async runtime")?;
+    // The future is boxed to avoid compiling it once for each kind of runtime.
     let result = runtime.block_on(serve(config, reload, logging).boxed_local());
-    // A name server or a file system that does not answer holds up a thread for as long as it likes. The process does not
-    // wait for it, and what is on disk is whole at any moment.
-    runtime.shutdown_timeout(LAST_WORK);
+    // A hung name server or file system can block a thread forever. It is safe not to wait, because the files on disk are
+    // always consistent.
+    runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
     result
 }
 
 /// Removes everything that the daemon of these directories created. Returns the directories that remain, with the names of
 /// the foreign files in them.
 pub fn purge(data_root: &Path, exec_root: &Path) -> Result<Vec<(PathBuf, Vec<String>)>> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.context("start the async runtime")?;
+    let runtime = tokio::runtime::Runtime::new().context("failed to start the async runtime")?;
     runtime.block_on(purge::purge(data_root, exec_root).boxed_local())
 }
 
 /// Runs a daemon until SIGTERM or SIGINT.
 async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     // First, so that a SIGHUP during the start does not end the process.
-    let hangups = signal(SignalKind::hangup()).context("watch for SIGHUP")?;
+    let hangups = signal(SignalKind::hangup()).context("failed to handle SIGHUP")?;
     let addresses = &config.addresses;
     if !config.null_runtime && !shoal_engine::runtime::kernel_is_new_enough() {
         bail!("containers need Linux 5.12 or later; Debian 11 has a newer kernel in its backports");
@@ -124,8 +126,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     if config.null_runtime {
         dirs.check_null_runtime()?;
     }
-    // Complete before the agent looks at the networks it finds: without the node's address it would
-    // take their ways to other nodes away.
+    // The data address must be known before the agent's first pass, or that pass would remove the tunnels to other nodes.
     let membership = dirs.record()?;
     let cluster = membership.filter(|membership| membership.listen.is_some());
     let description = NodeDescription {
@@ -142,7 +143,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     let for_managers: Arc<OnceLock<api::Api>> = Arc::default();
     let serving = for_managers.clone();
     let serve_api: Serve = Arc::new(move |stream| {
-        // A caller that is too early asks again.
+        // A caller that arrives before the API exists retries.
         if let Some(api) = serving.get() {
             tokio::spawn(api::serve_stream(api.clone(), stream));
         }
@@ -161,7 +162,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         info!(address = %listener, "the API listens");
         serving.spawn(listener.serve(api.clone(), stop.clone()));
     }
-    // The start does not wait for it: containers whose mount is an earlier daemon's are few.
+    // Updates containers that mount an earlier daemon's socket. This is rare, so the start does not wait for it.
     let containers = node.agent().engine().clone();
     tokio::spawn(async move { containers.renew_socket().await });
 
@@ -173,14 +174,14 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     };
     tokio::spawn(reloader.run(hangups));
 
-    let mut terminate = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("watch for SIGINT")?;
+    let mut terminate = signal(SignalKind::terminate()).context("failed to handle SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("failed to handle SIGINT")?;
     let mut failure = None;
-    // Each arm only says that the daemon is to end, but for the last, which never ends.
+    // Cancel-safe: every arm only signals that the daemon must stop, and the last never completes.
     tokio::select! {
         _ = terminate.recv() => info!("stopping: SIGTERM"),
         _ = interrupt.recv() => info!("stopping: SIGINT"),
-        Some(_) = serving.join_next() => warn!("stopping: a listener ended"),
+        Some(_) = serving.join_next() => warn!("stopping: an API listener failed"),
         reason = node.storage_failure() => failure = Some(reason),
         never = idle_memory::run() => match never {},
     }
@@ -190,11 +191,11 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         while serving.join_next().await.is_some() {}
         node.shutdown().await;
     };
-    match time::timeout(SHUTDOWN_PATIENCE, end).await {
-        Ok(()) => info!("stopped; containers and networks go on"),
+    match time::timeout(SHUTDOWN_TIMEOUT, end).await {
+        Ok(()) => info!("stopped; containers and networks keep running"),
         Err(_elapsed) => warn!(
-            patience = ?SHUTDOWN_PATIENCE,
-            "stopped without waiting any longer for all parts to end; containers and networks go on"
+            timeout = ?SHUTDOWN_TIMEOUT,
+            "the shutdown timed out; containers and networks keep running"
         ),
     }
     if node::is_host_shutting_down().await {
@@ -203,7 +204,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         engine.end(endings).await;
     }
     node.agent().engine().close_log_drivers();
-    // What is on the disk is known only to a manager that reads it again.
+    // After a storage error, only a restart can tell which writes reached the disk.
     match failure {
         Some(reason) => bail!("the swarm's state cannot be stored on this manager: {reason}"),
         None => Ok(()),
@@ -216,21 +217,21 @@ async fn start_agent(
     mut description: NodeDescription,
     socket: Option<PathBuf>,
 ) -> Result<Agent> {
-    // First, because it tells a new data root from an old one by the directories in it.
+    // This comes first, because it recognises a new data root by its missing directories.
     let uplink_pool = uplinks::select(dirs, config)?;
     let images = ImageStore::open(ImageConfig {
         registry: config.registries.clone(),
         ..ImageConfig::new(dirs.directory("image")?)
     })
     .await
-    .context("open the image store")?;
+    .context("failed to open the image store")?;
     let runtime = runtime_config(dirs)?;
     let runtime = if config.null_runtime {
         Runtime::fake(runtime)
     } else {
         Runtime::open(runtime).await
     };
-    let runtime = runtime.context("reach the supervisor")?;
+    let runtime = runtime.context("failed to connect to the supervisor")?;
     let resolver = resolver::read().unwrap_or_default();
     let configured = config
         .containers
@@ -248,12 +249,12 @@ async fn start_agent(
     };
     let datapath = Datapath::open(network_config(dirs, uplink_pool, servers))
         .await
-        .context("open the datapath")?;
+        .context("failed to open the datapath")?;
     description.extensions.tunnel_key = datapath.tunnel_key().await;
     let engine = shoal_engine::Engine::open(EngineConfig {
         dir: dirs.directory("engine")?,
         volatile: dirs.exec.join("engine"),
-        volumes: Volumes::open(dirs.directory("volumes")?).context("open the volumes")?,
+        volumes: Volumes::open(dirs.directory("volumes")?).context("failed to open the volumes")?,
         images,
         runtime,
         host_subnets: datapath.taken_subnets().await,
@@ -268,30 +269,8 @@ async fn start_agent(
     Ok(Agent::start(AgentConfig {
         dir: dirs.directory("agent")?,
         volatile: dirs.exec.clone(),
-        engine: engine.context("open the containers")?,
+        engine: engine.context("failed to open the containers")?,
         description,
         name_servers,
     }))
-}
-
-fn runtime_config(dirs: &Directories) -> Result<RuntimeConfig> {
-    Ok(RuntimeConfig {
-        exec_root: dirs.exec.clone(),
-        state_root: dirs.directory("containers")?,
-        supervisor_exe: std::env::current_exe().context("find the own executable")?,
-        cgroup_parent: dirs.cgroup_parent(),
-    })
-}
-
-fn network_config(
-    dirs: &Directories,
-    uplink_pool: Ipv4Net,
-    dns_upstreams: Vec<SocketAddr>,
-) -> NetworkConfig {
-    NetworkConfig {
-        exec_root: dirs.exec.clone(),
-        instance: dirs.instance.clone(),
-        uplink_pool,
-        dns_upstreams,
-    }
 }

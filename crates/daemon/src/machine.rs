@@ -76,7 +76,7 @@ pub(crate) fn show(info: &mut NodeInfo, config: &Config) {
     info.host_cgroupns = config.containers.host_cgroupns;
 }
 
-/// Docker's words for what the kernel cannot do, and what is otherwise than there.
+/// Returns Docker's warnings for missing kernel features, and a warning if AppArmor profiles cannot be loaded.
 fn warnings(limits: LimitSupport) -> Vec<String> {
     let lacking = [
         (limits.memory, "memory limit"),
@@ -87,10 +87,12 @@ fn warnings(limits: LimitSupport) -> Vec<String> {
         (limits.cpuset, "cpuset"),
         (limits.pids, "pids limit"),
     ];
-    let lacking = lacking.into_iter().filter(|(is_there, _)| !is_there);
+    let lacking = lacking
+        .into_iter()
+        .filter(|(is_supported, _)| !is_supported);
     let profile = "containers have no AppArmor profile: apparmor_parser is not installed";
     lacking
-        .map(|(_, what)| format!("WARNING: No {what} support"))
+        .map(|(_, feature)| format!("WARNING: No {feature} support"))
         .chain(apparmor::is_lacking().then(|| format!("WARNING: {profile}")))
         .collect()
 }
@@ -104,7 +106,7 @@ fn masked(url: &str) -> String {
     format!("{scheme}xxxxx:xxxxx@{host}")
 }
 
-/// os-release(5): `KEY=value` lines, values perhaps in quotes.
+/// Parses os-release(5): `KEY=value` lines with optional quotes.
 fn os_release(text: &str) -> BTreeMap<String, String> {
     let lines = text.lines().filter_map(|line| line.split_once('='));
     lines

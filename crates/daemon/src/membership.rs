@@ -1,4 +1,4 @@
-//! The node's addresses in a swarm, as the API asks for it and changes it.
+//! Implements the API's swarm operations on a [`Node`].
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -156,7 +156,7 @@ impl SwarmMembership {
         let state = manager.control().local_state();
         let known = state.node(&node);
         let addr = known.map(|node| node.status.addr.clone());
-        // Not those of a cluster that is no more, whose role is all that is left of it.
+        // After `--force-new-cluster`, former managers keep their role but have no manager status.
         let managers = state.nodes().filter(|node| node.manager.is_some());
         let managers = managers
             .map(|node| {
@@ -176,7 +176,7 @@ impl SwarmMembership {
             node_addr: addr.unwrap_or_default(),
             control: Some(Arc::new(manager.control())),
             leader: match manager.leader() {
-                // The one before is named until there is another.
+                // Without a quorum, the last known leader is stale.
                 _ if trouble.is_some() => None,
                 Leader::Here => Some(node),
                 Leader::At(leader) => Some(leader.node),
@@ -226,7 +226,7 @@ impl SwarmMembership {
             }
         };
         let node = self.node.clone();
-        // In a task of its own: a client that hangs up must not leave half a swarm.
+        // Spawned, so that a client's disconnect cannot cancel the operation halfway.
         let initialised = tokio::spawn(async move { node.init(addresses, edit).await });
         let initialised = initialised.await.map_err(failed("initialise the swarm"))?;
         initialised.map_err(|error| match error {
@@ -256,7 +256,7 @@ impl SwarmMembership {
             availability: request.availability,
         };
         let node = self.node.clone();
-        // In a task of its own: a client that hangs up must not leave half a member.
+        // Spawned, so that a client's disconnect cannot cancel the operation halfway.
         let joined = tokio::spawn(async move { node.join(params).await });
         let joined = joined.await.map_err(failed("join the swarm"))?;
         joined.map_err(|error| match error {
@@ -278,20 +278,20 @@ impl SwarmMembership {
 
     async fn unlock_swarm(&self, key: UnlockKey) -> Result<()> {
         let node = self.node.clone();
-        // In a task of its own: a client that hangs up must not leave half a member.
+        // Spawned, so that a client's disconnect cannot cancel the operation halfway.
         let unlocked = tokio::spawn(async move { node.unlock(key).await });
         let unlocked = unlocked.await.map_err(failed("unlock the swarm"))?;
         if unlocked.map_err(failed("unlock the swarm"))? {
             return Ok(());
         }
-        // Docker's words.
+        // Docker's message.
         let reason = "swarm could not be unlocked: invalid key provided".to_owned();
         Err(EngineError::Unauthorized(reason))
     }
 
     async fn leave_swarm(&self, force: bool) -> Result<()> {
         let node = self.node.clone();
-        // In a task of its own: a client that hangs up must not leave half a swarm.
+        // Spawned, so that a client's disconnect cannot cancel the operation halfway.
         let left = tokio::spawn(async move { node.leave(force).await });
         let left = left.await.map_err(failed("leave the swarm"))?;
         left.map_err(|error| match error {

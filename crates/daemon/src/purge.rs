@@ -11,7 +11,8 @@ use shoal_engine::{datapath::Datapath, runtime::Runtime};
 
 use super::{
     directories::{self, Directories},
-    network_config, runtime_config, uplinks,
+    host_config::{network_config, runtime_config},
+    uplinks,
 };
 
 /// How long the supervisor may take to list its containers.

@@ -1,4 +1,4 @@
-//! The swarm's things in the API's words.
+//! Converts certificates, tokens, networks and remote task logs for the API.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -13,10 +13,10 @@ use shoal_types::{
     wire::{LogFrame, LogOptions, NetworkAssignment},
 };
 
-/// Letters of a line in PEM (RFC 7468).
+/// The line length of PEM (RFC 7468).
 const PEM_LINE: usize = 64;
 
-/// A certificate in PEM.
+/// Encodes a DER certificate as PEM.
 pub(crate) fn pem(der: &[u8]) -> String {
     if der.is_empty() {
         return String::new();
@@ -32,7 +32,7 @@ pub(crate) fn pem(der: &[u8]) -> String {
     text
 }
 
-/// What others join with.
+/// Returns the swarm's join tokens.
 pub(crate) fn tokens(trust: &Trust) -> Tokens {
     let digest = ca::digest(&trust.root_certificate);
     let token = |secret| JoinToken { digest, secret }.to_string();
@@ -55,7 +55,7 @@ pub(crate) fn local_network(network: &NetworkAssignment) -> LocalNetwork {
     }
 }
 
-/// The predefined network for tasks without one is the only one that is not the cluster's.
+/// The predefined `bridge` network is the only assigned network that is not an overlay.
 fn driver(network: &NetworkAssignment) -> &'static str {
     if network.name == "bridge" {
         "bridge"
@@ -64,7 +64,7 @@ fn driver(network: &NetworkAssignment) -> &'static str {
     }
 }
 
-/// The output of a task that is not on this node.
+/// Streams the logs of a task on another node.
 pub(crate) async fn task_logs(
     manager: &Manager,
     here: NodeId,
@@ -73,7 +73,7 @@ pub(crate) async fn task_logs(
 ) -> Result<LogRecords> {
     let nothing = || Ok(Box::pin(stream::empty()) as LogRecords);
     let state = manager.control().local_state();
-    // A task without a container has written nothing.
+    // A local task gets here only if it has no container, and so no logs.
     if state
         .task(&task)
         .is_some_and(|task| task.node == Some(here))
@@ -91,7 +91,7 @@ pub(crate) async fn task_logs(
         }
     };
     let (to_agent, from_agent) = session::open::<LogFrame, LogFrame, _>(stream);
-    // The agent takes the end of the other half for the end of all interest.
+    // The sending half stays open, because the agent stops streaming when it closes.
     let halves = Some((to_agent, from_agent));
     Ok(Box::pin(stream::unfold(halves, move |halves| async move {
         let (to_agent, mut from_agent) = halves?;

@@ -1,7 +1,7 @@
-//! The last assignment set, on disk: a node that restarts while no manager answers goes on with the
-//! tasks and networks it had. Secrets are never written; tasks that use them keep the files they have.
+//! Saves the last assignment set and per-task state, so that a node that restarts without a manager keeps its tasks and
+//! networks. Secrets are never written; running tasks keep the files they have.
 //!
-//! Nothing here is flushed to the disk: what a boot loses, the next one does without (`restart`).
+//! Nothing is flushed, because saved state is not trusted after a reboot anyway (see `restart`).
 
 use std::{
     fs,
@@ -18,7 +18,7 @@ use tracing::warn;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SaveError {
-    #[error("write {path}")]
+    #[error("failed to write {path}")]
     Write {
         path: PathBuf,
         #[source]
@@ -31,21 +31,20 @@ pub(crate) enum SaveError {
 #[derive(Debug, Clone)]
 pub(crate) struct Saved {
     path: PathBuf,
-    /// A file of this directory says of a task that its container was healthy: it keeps serving over a restart.
+    /// One marker file per task whose container was healthy, so that it keeps serving across a restart.
     healthy: PathBuf,
-    /// A file of this directory has the last status of a task that has ended, which must not begin anew.
+    /// One file per ended task with its final status, so that it does not start again.
     ended: PathBuf,
-    /// A file of this directory has the ports of the node that lead to a task.
+    /// One file per task with its host-mode ports.
     ports: PathBuf,
     /// One file per task with the `HostConfig` fields that `update` has changed, as JSON.
     updated: PathBuf,
-    /// Says in which boot the records were written last. It is where a boot leaves nothing, and names the boot
-    /// for the case that one does.
+    /// The id of the boot in which the state was last written.
     boot: PathBuf,
 }
 
 impl Saved {
-    /// `volatile` is a directory that a boot empties.
+    /// `volatile` is a directory that is empty after a reboot.
     pub(crate) fn new(directory: &Path, volatile: &Path) -> Self {
         Self {
             path: directory.join("assignments"),
@@ -57,7 +56,7 @@ impl Saved {
         }
     }
 
-    /// Whether the machine still runs as it did when the records were written.
+    /// Whether the state was written since the last boot.
     pub(crate) fn is_of_this_boot(&self) -> bool {
         fs::read_to_string(&self.boot).is_ok_and(|boot| boot == boot_id())
     }
@@ -77,27 +76,26 @@ impl Saved {
             })
     }
 
-    /// What was saved; `None` when nothing was, or it can't be read any more (a manager will send it
-    /// again).
+    /// Loads the saved set. Returns `None` if it is missing or unreadable; a manager sends it again.
     pub(crate) fn load(&self) -> Option<Arc<Assignments>> {
         let bytes = match fs::read(&self.path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             Err(error) => {
-                warn!(path = %self.path.display(), %error, "saved assignments not readable");
+                warn!(path = %self.path.display(), %error, "failed to read the saved assignments");
                 return None;
             }
         };
         match codec::decode::<Assignments>(&bytes) {
             Ok(set) => Some(Arc::new(set)),
             Err(error) => {
-                warn!(path = %self.path.display(), %error, "saved assignments not usable");
+                warn!(path = %self.path.display(), %error, "failed to decode the saved assignments");
                 None
             }
         }
     }
 
-    /// Replaces what was saved.
+    /// Replaces the saved set.
     pub(crate) fn store(&self, set: &Assignments) -> Result<(), SaveError> {
         let public = Assignments {
             secrets: Vec::new(),
@@ -121,7 +119,7 @@ impl Saved {
         write_below(&self.healthy, task, b"")
     }
 
-    /// How the task has ended, if it has.
+    /// Returns the task's final status, if it has ended.
     pub(crate) fn end_of(&self, task: &TaskId) -> Option<TaskStatus> {
         let bytes = fs::read(self.ended.join(task.as_str())).ok()?;
         codec::decode(&bytes).ok()
@@ -160,15 +158,15 @@ impl Saved {
         [&self.healthy, &self.ended, &self.ports, &self.updated]
     }
 
-    /// Forgets what is known of one task.
+    /// Deletes the state of one task.
     pub(crate) fn forget_task(&self, task: &TaskId) {
         for directory in self.of_tasks() {
-            // What could not be removed goes with the next pruning.
+            // A file that remains is deleted by the next `prune`.
             let _ = fs::remove_file(directory.join(task.as_str()));
         }
     }
 
-    /// Forgets the tasks that are not `known`.
+    /// Deletes the state of tasks that are not `known`.
     pub(crate) fn prune(&self, known: impl Fn(&str) -> bool) {
         let directories = self.of_tasks().into_iter();
         let entries = directories.flat_map(fs::read_dir).flatten().flatten();
@@ -190,7 +188,7 @@ impl Saved {
     }
 }
 
-/// A file that is half written when the daemon is killed is as good as none.
+/// The write is not atomic: a partial file is treated as missing.
 fn write_below(directory: &Path, task: &TaskId, bytes: &[u8]) -> Result<(), SaveError> {
     let path = directory.join(task.as_str());
     fs::create_dir_all(directory)
@@ -198,7 +196,7 @@ fn write_below(directory: &Path, task: &TaskId, bytes: &[u8]) -> Result<(), Save
         .map_err(|source| SaveError::Write { path, source })
 }
 
-/// Another one after each boot (`random(4)`).
+/// The kernel's boot id (random(4)).
 fn boot_id() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.unwrap_or_default()

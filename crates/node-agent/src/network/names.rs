@@ -175,7 +175,7 @@ mod tests {
     fn serving() -> Serving {
         Serving {
             gone: BTreeSet::new(),
-            unheard: BTreeSet::new(),
+            on_silent_nodes: BTreeSet::new(),
         }
     }
 

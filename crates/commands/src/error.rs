@@ -4,7 +4,7 @@ use std::{io, process::ExitCode};
 
 use http::StatusCode;
 use shoal_api_types::{
-    client::Endpoint,
+    client::ClientError,
     wire::{ErrorBody, ErrorCode, ObjectRef, docker_phrases},
 };
 
@@ -32,36 +32,9 @@ pub enum CliError {
         after: String,
         exit_status: Option<u8>,
     },
-    #[error(
-        "Cannot connect to the Shoal daemon at {endpoint}. Is the daemon running? Start it with: shoal daemon"
-    )]
-    Unreachable {
-        endpoint: Endpoint,
-        #[source]
-        source: io::Error,
-    },
-    #[error(
-        "permission denied while trying to connect to the Shoal daemon socket at {endpoint}. Run this as root or join the group that owns the socket (the daemon's --group)"
-    )]
-    Forbidden { endpoint: Endpoint },
-    #[error("error during connect: {method} {path}: {source}{}", error_hints::for_transport(.source))]
-    Transport {
-        method: http::Method,
-        path: String,
-        #[source]
-        source: hyper::Error,
-    },
-    #[error("the daemon's answer to {method} {path} is not JSON: {source}")]
-    Answer {
-        method: http::Method,
-        path: String,
-        #[source]
-        source: serde_json::Error,
-    },
-    #[error("connection to the daemon lost: {0}")]
-    Lost(#[source] hyper::Error),
-    #[error(transparent)]
-    Frame(#[from] shoal_api_types::wire::FrameError),
+    /// An API call failed without a response from the daemon, or the response is malformed.
+    #[error("{0}{hint}", hint = error_hints::for_transport(.0))]
+    Client(ClientError),
     #[error("template parsing error: {0}")]
     Template(#[from] TemplateError),
     #[error(transparent)]
@@ -93,6 +66,15 @@ const BROKEN_PIPE: u8 = 128 + 13;
 
 /// Wrong use of flags, as in Docker.
 pub(crate) const USAGE: u8 = 125;
+
+impl From<ClientError> for CliError {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Refused { status, body } => Self::refused(status, *body),
+            error => Self::Client(error),
+        }
+    }
+}
 
 impl CliError {
     /// Ctrl-C, with the status that a shell shows for it.

@@ -4,6 +4,7 @@
 
 use std::ffi::OsString;
 
+use shoal_api_types::client::ClientError;
 use shoal_api_types::wire::{ErrorBody, ErrorCode};
 
 pub(crate) const EXTRA_HOST: &str = "\nWrite NAME=ADDRESS";
@@ -62,8 +63,8 @@ pub(crate) fn for_code(code: ErrorCode) -> &'static str {
 }
 
 /// Returns the text to append to a failed HTTP exchange.
-pub(crate) fn for_transport(error: &hyper::Error) -> &'static str {
-    if error.is_parse() {
+pub(crate) fn for_transport(error: &ClientError) -> &'static str {
+    if matches!(error, ClientError::Transport { source, .. } if source.is_parse()) {
         "\nThat port does not serve the API; port 2377 is only for traffic between nodes"
     } else {
         ""
@@ -195,7 +196,9 @@ mod tests {
             ),
             (list::extra_host("db").unwrap_err().to_string(), EXTRA_HOST),
             (
-                crate::image::parse("http://a").unwrap_err().to_string(),
+                crate::opts::reference::parse("http://a")
+                    .unwrap_err()
+                    .to_string(),
                 REFERENCE,
             ),
         ] {
@@ -205,7 +208,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_that_does_not_speak_http_has_a_hint() {
-        use shoal_api_types::client::{Endpoint, exchange};
+        use shoal_api_types::client::{Client, Endpoint};
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
@@ -220,8 +223,7 @@ mod tests {
                 .unwrap();
             stream
         };
-        let connection = Endpoint::Unix(path).connect().await.unwrap();
-        let request = exchange(connection, http::Request::new(String::new()));
+        let request = Client::new(Endpoint::Unix(path)).info().into_future();
         let (response, _stream) = tokio::join!(request, server);
         let error = response.unwrap_err();
         assert!(for_transport(&error).contains("2377"), "{error:?}");

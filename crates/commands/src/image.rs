@@ -8,9 +8,8 @@ mod search;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-use serde_json::Value;
+use futures_util::TryStreamExt;
+use shoal_api_types::{client::ByteStream, wire::DeleteItem};
 use tokio::io::AsyncWriteExt;
 
 pub(crate) use self::{
@@ -20,17 +19,15 @@ pub(crate) use self::{
     search::{SearchArgs, search},
 };
 use crate::{
-    api::Request,
     error::{CliError, Result},
     error_hints::REFERENCE,
     inspect,
-    json::text,
-    opts::{Filter, Filters, ObjectFormat, reference::Reference},
+    opts::{self, Filter, ObjectFormat, reference::Reference},
     output::{
         self,
         progress::{self, Board},
     },
-    session::Session,
+    session::{Session, confirm_prune, refusal},
 };
 
 #[derive(Debug, Subcommand)]
@@ -198,24 +195,24 @@ pub(crate) async fn run(session: &Session, command: ImageCommand) -> Result {
         ImageCommand::History(args) => history::history(session, &args).await,
         ImageCommand::Import(args) => import(session, &args).await,
         ImageCommand::Inspect { format, images } => {
-            inspect::print(&session.api, &images, &format, |image| {
-                Request::get(&["images", image, "json"])
-            })
-            .await
+            inspect::print(&images, &format, |image| session.api.image(image)).await
         }
         ImageCommand::Load(args) => load(session, &args).await,
         ImageCommand::Ls(args) => list::ls(session, &args).await,
-        ImageCommand::Prune { all, filter, force } => prune(session, all, &filter, force).await,
+        ImageCommand::Prune { all, filter, force } => {
+            output::reclaimed(prune(session, all, &filter, force).await?)
+        }
         ImageCommand::Pull(args) => pull(session, &args).await,
         ImageCommand::Push(args) => push::push(session, &args).await,
         ImageCommand::Rm(args) => rm(session, &args).await,
         ImageCommand::Save(args) => save(session, &args).await,
         ImageCommand::Tag(args) => {
             let target = parse(&args.target)?;
-            let request = Request::post(&["images", &args.source, "tag"])
-                .query("repo", target.name())
-                .query("tag", target.tag().unwrap_or("latest"));
-            session.api.done(request).await
+            let tag = target.tag().unwrap_or("latest");
+            Ok(session
+                .api
+                .tag_image(&args.source, target.name(), tag)
+                .await?)
         }
     }
 }
@@ -235,48 +232,34 @@ pub(crate) fn parse(name: &str) -> Result<Reference> {
 }
 
 async fn pull(session: &Session, args: &PullArgs) -> Result {
-    let reference = parse(&args.name)?;
+    let mut reference = parse(&args.name)?;
     if args.all_tags && !reference.is_name_only() {
         return Err(CliError::message("tag can't be used with --all-tags/-a"));
     }
-    let auth = session.config.registry_auth(reference.registry())?;
-    let tagged = if args.all_tags {
-        reference
-    } else {
-        reference.with_default_tag()
-    };
-    if parse(&args.name)?.is_name_only() && !args.all_tags && !args.quiet {
-        output::line("Using default tag: latest")?;
+    if reference.is_name_only() && !args.all_tags {
+        if !args.quiet {
+            output::line("Using default tag: latest")?;
+        }
+        reference = reference.with_default_tag();
     }
-    let request = pull_request(&tagged, &args.platform, &auth);
-    let mut lines = session.api.lines(request).await?;
-    progress::stream(&mut lines, args.quiet).await?;
-    output::line(tagged.full())
+    pull_to(session, &reference, &args.platform, Board::new(args.quiet)).await?;
+    output::line(reference.full())
 }
 
-/// Pulls an image that another command needs, whose own output the progress must not mix with.
-pub(crate) async fn pull_for(
+/// Pulls an image and shows the progress on `board`. A reference without a tag or digest pulls all tags.
+pub(crate) async fn pull_to(
     session: &Session,
     reference: &Reference,
     platform: &str,
-    quiet: bool,
+    board: Board,
 ) -> Result {
     let auth = session.config.registry_auth(reference.registry())?;
-    let request = pull_request(reference, platform, &auth);
-    let mut lines = session.api.lines(request).await?;
-    progress::stream_to(&mut lines, Board::on_stderr(quiet), quiet)
+    // The `tag` parameter also accepts a digest.
+    let tag = reference.digest().or_else(|| reference.tag()).unwrap_or("");
+    let call = session.api.pull_image(reference.name(), Some(&auth));
+    progress::stream(call.query("tag", tag).query("platform", platform), board)
         .await
         .map(drop)
-}
-
-fn pull_request(reference: &Reference, platform: &str, auth: &str) -> Request {
-    // A digest goes where the tag would be.
-    let tag = reference.digest().or_else(|| reference.tag()).unwrap_or("");
-    Request::post(&["images", "create"])
-        .query("fromImage", reference.name())
-        .query("tag", tag)
-        .query("platform", platform)
-        .registry_auth(Some(auth))
 }
 
 async fn open(path: &Path) -> Result<tokio::fs::File> {
@@ -286,68 +269,58 @@ async fn open(path: &Path) -> Result<tokio::fs::File> {
 
 async fn load(session: &Session, args: &LoadArgs) -> Result {
     use std::io::IsTerminal;
-    // Said in any case: without the word the daemon takes it for yes.
-    let is_quiet = args.quiet || !output::is_terminal();
-    let request = Request::post(&["images", "load"])
-        .query("quiet", if is_quiet { "1" } else { "0" })
-        .query("platform", args.platform.as_str());
-    let request = match &args.input {
-        Some(path) => request.tar(open(path).await?),
-        None if std::io::stdin().is_terminal() => {
-            return Err(CliError::message(
-                "requested load from stdin, but stdin is empty: name the archive with --input",
-            ));
-        }
-        None => request.tar(open(Path::new(STDIN)).await?),
+    if args.input.is_none() && std::io::stdin().is_terminal() {
+        return Err(CliError::message(
+            "requested load from stdin, but stdin is empty: name the archive with --input",
+        ));
+    }
+    let archive = open(args.input.as_deref().unwrap_or_else(|| Path::new(STDIN))).await?;
+    // Always sent, because the daemon's default is quiet.
+    let quiet = if args.quiet || !output::is_terminal() {
+        "1"
+    } else {
+        "0"
     };
-    let mut lines = session.api.lines(request).await?;
-    progress::stream(&mut lines, false).await
+    let call = session
+        .api
+        .load_images()
+        .query("quiet", quiet)
+        .query("platform", &args.platform);
+    progress::stream(call.tar(archive), Board::new(false))
+        .await
+        .map(drop)
 }
 
 async fn import(session: &Session, args: &ImportArgs) -> Result {
-    let mut request = Request::post(&["images", "create"])
-        .query("message", args.message.as_str())
-        .query("platform", args.platform.as_str());
-    if let Some(name) = &args.reference {
-        let reference = parse(name)?;
-        request = request
+    let reference = args.reference.as_deref().map(parse).transpose()?;
+    let source = args.source.as_str();
+    let mut call = if source.starts_with("http://") || source.starts_with("https://") {
+        session.api.import_image(source)
+    } else {
+        let archive = open(Path::new(if source == "-" { STDIN } else { source })).await?;
+        session.api.import_image("-").tar(archive)
+    };
+    call = call
+        .query("message", &args.message)
+        .query("platform", &args.platform);
+    if let Some(reference) = reference {
+        call = call
             .query("repo", reference.name())
             .query("tag", reference.tag().unwrap_or(""));
     }
     for change in &args.change {
-        request = request.query("changes", change.as_str());
+        call = call.query("changes", change);
     }
-    let is_url = ["http://", "https://"]
-        .iter()
-        .any(|s| args.source.starts_with(s));
-    let request = if args.source == "-" {
-        let archive = open(Path::new(STDIN)).await?;
-        request.query("fromSrc", "-").tar(archive)
-    } else if is_url {
-        request.query("fromSrc", args.source.as_str())
-    } else {
-        let file = open(Path::new(&args.source)).await?;
-        request.query("fromSrc", "-").tar(file)
-    };
-    let mut lines = session.api.lines(request).await?;
-    progress::stream(&mut lines, false).await
+    progress::stream(call, Board::new(false)).await.map(drop)
 }
 
 async fn save(session: &Session, args: &SaveArgs) -> Result {
     check_archive(args.output.as_deref())?;
-    let request = match args.images.as_slice() {
-        [image] => Request::get(&["images", image, "get"]),
-        images => images
-            .iter()
-            .fold(Request::get(&["images", "get"]), |request, image| {
-                request.query("names", image.as_str())
-            }),
-    };
-    let body = session.api.send(request).await?.into_body();
-    keep_archive(body, args.output.as_deref()).await
+    let archive = session.api.save_images(&args.images).await?;
+    write_archive(archive, args.output.as_deref()).await
 }
 
-/// Fails if an archive would fill a terminal.
+/// Fails if an archive would be written to a terminal.
 pub(crate) fn check_archive(to: Option<&Path>) -> Result {
     if to.is_none() && output::is_terminal() {
         return Err(CliError::message(
@@ -358,16 +331,14 @@ pub(crate) fn check_archive(to: Option<&Path>) -> Result {
 }
 
 /// Writes an archive to a file, or to standard output.
-pub(crate) async fn keep_archive(mut body: Incoming, to: Option<&Path>) -> Result {
+pub(crate) async fn write_archive(mut archive: ByteStream, to: Option<&Path>) -> Result {
     let Some(path) = to else {
-        while let Some(frame) = body.frame().await {
-            if let Ok(data) = frame.map_err(CliError::Lost)?.into_data() {
-                output::write(&data)?;
-            }
+        while let Some(chunk) = archive.try_next().await? {
+            output::write(chunk)?;
         }
         return Ok(());
     };
-    // A file of that name is only replaced by a whole archive.
+    // An existing file is only replaced by a complete archive.
     let mut partial = path.as_os_str().to_owned();
     partial.push(".partial");
     let partial = PathBuf::from(partial);
@@ -376,12 +347,10 @@ pub(crate) async fn keep_archive(mut body: Incoming, to: Option<&Path>) -> Resul
         let mut file = tokio::fs::File::create(&partial)
             .await
             .map_err(CliError::file(&shown))?;
-        while let Some(frame) = body.frame().await {
-            if let Ok(data) = frame.map_err(CliError::Lost)?.into_data() {
-                file.write_all(&data)
-                    .await
-                    .map_err(CliError::file(&shown))?;
-            }
+        while let Some(chunk) = archive.try_next().await? {
+            file.write_all(&chunk)
+                .await
+                .map_err(CliError::file(&shown))?;
         }
         file.sync_all().await.map_err(CliError::file(&shown))?;
         tokio::fs::rename(&partial, path)
@@ -390,69 +359,65 @@ pub(crate) async fn keep_archive(mut body: Incoming, to: Option<&Path>) -> Resul
     }
     .await;
     if result.is_err() {
-        // It may never have been made.
+        // The file may not exist.
         let _ = tokio::fs::remove_file(&partial).await;
     }
     result
 }
 
-/// A line for each step of a removal, which begins with one of these words.
-fn removed(items: &[Value], (deleted, untagged): (&str, &str)) -> String {
+/// Formats a line for each deleted and each untagged item, with the given prefixes.
+fn removed(items: &[DeleteItem], deleted: &str, untagged: &str) -> String {
     let mut lines = String::new();
     for item in items {
-        for (key, word) in [("/Deleted", deleted), ("/Untagged", untagged)] {
-            let name = text(item, key);
+        for (prefix, name) in [(deleted, &item.deleted), (untagged, &item.untagged)] {
             if !name.is_empty() {
-                lines.push_str(&format!("{word}: {name}\n"));
+                lines.push_str(&format!("{prefix}: {name}\n"));
             }
         }
     }
     lines
 }
 
-async fn prune(session: &Session, all: bool, filter: &[Filter], force: bool) -> Result {
-    output::reclaimed(&remove_unused(session, all, filter, force).await?)
-}
-
-/// Names what it removed, and gives the daemon's report.
-pub(crate) async fn remove_unused(
+/// Removes and lists the unused images. Returns the number of bytes freed.
+pub(crate) async fn prune(
     session: &Session,
     all: bool,
     filter: &[Filter],
     force: bool,
-) -> Result<Value> {
-    let what = if all {
-        "all images without at least one container associated to them"
+) -> Result<u64> {
+    let (objects, dangling) = if all {
+        (
+            "all images without at least one container associated to them",
+            "false",
+        )
     } else {
-        "all dangling images"
+        ("all dangling images", "true")
     };
-    let mut filters = Filters::new(filter);
-    filters.add("dangling", if all { "false" } else { "true" });
-    let report = session.prune("image", what, force, &filters).await?;
-    let items = report["ImagesDeleted"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
-    if !items.is_empty() {
-        let lines = removed(&items, ("deleted", "untagged"));
-        output::line(format!("Deleted Images:\n{lines}"))?;
+    confirm_prune(objects, force)?;
+    let report = session
+        .api
+        .prune_images(&opts::filters(filter).with("dangling", dangling))
+        .await?;
+    if let Some(items) = report.deleted.filter(|items| !items.is_empty()) {
+        output::line(format!(
+            "Deleted Images:\n{}",
+            removed(&items, "deleted", "untagged")
+        ))?;
     }
-    Ok(report)
+    Ok(report.reclaimed)
 }
 
 async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     let mut errors = Vec::new();
     for image in &args.images {
-        let request = Request::delete(&["images", image])
-            .flag("force", args.force)
+        let call = session
+            .api
+            .remove_image(image, args.force)
             .flag("noprune", args.no_prune);
-        match session.api.list(request).await {
-            Ok(items) => output::write(removed(&items, ("Deleted", "Untagged")))?,
-            Err(error) if args.force && error.is_not_found() => {
-                output::note(error.to_string());
-            }
-            Err(error @ CliError::Refused { .. }) => errors.push(error),
-            Err(error) => return Err(error),
+        match call.await.map_err(CliError::from) {
+            Ok(items) => output::write(removed(&items, "Deleted", "Untagged"))?,
+            Err(error) if args.force && error.is_not_found() => output::note(error.to_string()),
+            Err(error) => errors.push(refusal(error)?),
         }
     }
     CliError::all(errors)

@@ -1,55 +1,69 @@
-//! `inspect` of any kind of object: the daemon's JSON, or a template over it.
+//! `inspect` for all kinds of objects. It prints the daemon's JSON undecoded, so that unknown fields are shown too.
 
 use serde_json::Value;
+use shoal_api_types::{
+    client::{Call, Client, ClientError, DataKind},
+    wire,
+};
 
 use crate::{
-    api::{Api, Request},
     error::{CliError, Result},
-    json::text,
     output::{self, indent},
+    session::refusal,
     template::{Missing, Scope, Template},
 };
 
 /// Prints the objects that exist, then fails for those that do not.
-pub(crate) async fn print(
-    api: &Api,
+pub(crate) async fn print<T>(
     names: &[String],
     format: &str,
-    request: impl Fn(&str) -> Request,
+    call: impl Fn(&str) -> Call<T>,
 ) -> Result {
     let mut documents = Vec::new();
     let mut errors = Vec::new();
     for name in names {
-        let request = request(name);
-        let path = request.subject().to_owned();
-        match api.bytes(request).await {
-            Ok(bytes) => documents.push(Document::new(&path, &bytes)),
-            Err(error @ CliError::Refused { .. }) => errors.push(error),
-            Err(error) => return Err(error),
+        match Document::fetch(call(name).raw()).await {
+            Ok(document) => documents.push(document),
+            Err(error) => errors.push(refusal(error)?),
         }
     }
     show(&documents, format)?;
     CliError::all(errors)
 }
 
-/// An object as the daemon shows it.
-pub(crate) struct Document {
-    /// What stands first in its path in the API; empty for what is none of the objects there.
+/// Whether the flags ask for the human-readable format.
+pub(crate) fn is_pretty(pretty: bool, format: &str) -> Result<bool> {
+    if pretty && !format.is_empty() {
+        return Err(CliError::message(
+            "--format is incompatible with human friendly format",
+        ));
+    }
+    Ok(pretty || format == "pretty")
+}
+
+/// An object as the daemon sent it.
+struct Document {
+    /// The first segment of its API path, such as `services`.
     path: String,
     json: String,
 }
 
 impl Document {
-    pub(crate) fn new(path: &str, json: &[u8]) -> Self {
+    fn new(path: &str, json: &[u8]) -> Self {
         Self {
             path: path.to_owned(),
             json: String::from_utf8_lossy(json).into_owned(),
         }
     }
+
+    async fn fetch(call: Call<bytes::Bytes>) -> Result<Self, ClientError> {
+        let path = call.resource().to_owned();
+        Ok(Self::new(&path, &call.await?))
+    }
 }
 
-/// Prints documents: indented in an array, one a line for `json`, or each through a template.
-pub(crate) fn show(documents: &[Document], format: &str) -> Result {
+/// Prints documents as an indented array, as compact JSON, or each through a template.
+fn show(documents: &[Document], format: &str) -> Result {
     let texts: Vec<&str> = documents.iter().map(|d| d.json.trim()).collect();
     match format {
         "" => output::write(indent::array(&texts)),
@@ -64,18 +78,29 @@ pub(crate) fn show(documents: &[Document], format: &str) -> Result {
     }
 }
 
-/// The template over the daemon's JSON; if that lacks a field, over the object with all fields that its type has in Go.
+/// Parses a response with all of its fields.
+pub(crate) fn untyped(json: &[u8]) -> Result<Value> {
+    Ok(wire::json::parse(json).map_err(ClientError::from)?)
+}
+
+/// Prints a response as JSON or through a template. `optional` has the zero values of fields that the response may omit.
+pub(crate) fn print_formatted(json: &[u8], format: &str, optional: Value) -> Result {
+    if format == "json" {
+        return output::line(String::from_utf8_lossy(json).trim());
+    }
+    output::line(fill_with(&parse(format)?, &untyped(json)?, optional)?)
+}
+
+/// Executes a template on the daemon's JSON. If a field is missing, retries with every field of the object's Go type.
 fn fill(template: &Template, document: &Document) -> Result<String> {
-    let value: Value = serde_json::from_str(&document.json)
-        .map_err(|error| CliError::message(format!("the daemon's answer is not JSON: {error}")))?;
-    match shoal_api_types::wire::whole(&document.path, &document.json) {
+    let value = untyped(document.json.as_bytes())?;
+    match wire::whole(&document.path, &document.json) {
         Some(whole) => fill_either(template, &value, &whole, times(&document.path)),
         None => Ok(template.execute(&value, Scope::default())?),
     }
 }
 
-/// The template over `value`, in which a field that is empty may be left out, or else over `whole`, which has all that its
-/// type has. A field that neither has is an error.
+/// Executes a template on `value`, or on `whole` if `value` omits a field. A field that both lack is an error.
 fn fill_either(
     template: &Template,
     value: &Value,
@@ -95,14 +120,14 @@ fn fill_either(
     Ok(filled?)
 }
 
-/// The template over what is no object of the cluster; `optional` has the fields that may be left out of it.
+/// Executes a template on `value`. `optional` has the zero values of fields that `value` may omit.
 pub(crate) fn fill_with(template: &Template, value: &Value, optional: Value) -> Result<String> {
     let mut whole = optional;
     lay_over(&mut whole, value);
     fill_either(template, value, &whole, &[])
 }
 
-/// The fields with a time of objects below `/PATH`; in others a time is a text.
+/// The fields that are a `time.Time` in Go, and so are printed in Go's format.
 fn times(path: &str) -> &'static [&'static str] {
     match path {
         "configs" | "nodes" | "secrets" | "services" | "tasks" => &[
@@ -128,50 +153,45 @@ fn lay_over(under: &mut Value, over: &Value) {
     }
 }
 
-/// A template as the user wrote it, with `\t` and `\n` in their short forms.
+/// Parses a `--format` template, in which `\t` and `\n` stand for a tab and a line feed.
 pub(crate) fn parse(format: &str) -> Result<Template> {
     Ok(Template::parse(
         &format.replace("\\t", "\t").replace("\\n", "\n"),
     )?)
 }
 
-/// Kinds of objects in the order in which `inspect` looks for a name.
-const KINDS: [(&str, &str, &str, bool); 9] = [
-    ("container", "containers", "json", false),
-    ("image", "images", "json", false),
-    ("network", "networks", "", false),
-    ("volume", "volumes", "", false),
-    ("service", "services", "", true),
-    ("task", "tasks", "", true),
-    ("node", "nodes", "", true),
-    ("secret", "secrets", "", true),
-    ("config", "configs", "", true),
+/// The values of `--type`, in the order in which `inspect` searches them.
+pub(crate) const KINDS: [&str; 9] = [
+    "container",
+    "image",
+    "network",
+    "volume",
+    "service",
+    "task",
+    "node",
+    "secret",
+    "config",
 ];
-
-/// What `--type` can be.
-pub(crate) fn kinds() -> [&'static str; KINDS.len()] {
-    KINDS.map(|(known, ..)| known)
-}
 
 /// `shoal inspect`: any object by its name.
 pub(crate) async fn any(
-    api: &Api,
+    api: &Client,
     names: &[String],
     format: &str,
     kind: &str,
     size: bool,
 ) -> Result {
-    if !kind.is_empty() && !KINDS.iter().any(|(known, ..)| *known == kind) {
+    if !kind.is_empty() && !KINDS.contains(&kind) {
         return Err(CliError::message(format!(
             "{kind:?} is not a valid value for --type. It must be one of {}",
-            kinds().join(", ")
+            KINDS.join(", ")
         )));
     }
-    let mut cluster = None;
+    let mut is_manager = None;
     let mut documents = Vec::new();
     let mut errors = Vec::new();
     for name in names {
-        match find(api, name, kind, size, &mut cluster).await? {
+        match find(api, name, kind, size, &mut is_manager).await? {
             Some(document) => documents.push(document),
             None => {
                 let kind = if kind.is_empty() { "object" } else { kind };
@@ -184,59 +204,44 @@ pub(crate) async fn any(
     CliError::all(errors)
 }
 
-/// `cluster`: whether the daemon answers for the cluster, asked once and only when it matters.
+/// `is_manager` caches whether the daemon is a manager, which is only requested when it is needed.
 async fn find(
-    api: &Api,
+    api: &Client,
     name: &str,
     kind: &str,
     size: bool,
-    cluster: &mut Option<bool>,
+    is_manager: &mut Option<bool>,
 ) -> Result<Option<Document>> {
-    for (known, path, tail, of_cluster) in KINDS {
-        if !kind.is_empty() && kind != known {
+    for candidate in KINDS
+        .into_iter()
+        .filter(|known| kind.is_empty() || kind == *known)
+    {
+        let (call, needs_manager) = match candidate {
+            "container" => (api.container(name).flag("size", size).raw(), false),
+            "image" => (api.image(name).raw(), false),
+            "network" => (api.network(name).raw(), false),
+            "volume" => (api.volume(name).raw(), false),
+            "service" => (api.service(name, true).raw(), true),
+            "task" => (api.task(name).raw(), true),
+            "node" => (api.node(name).raw(), true),
+            "secret" => (api.data_object(DataKind::Secret, name).raw(), true),
+            _ => (api.data_object(DataKind::Config, name).raw(), true),
+        };
+        if needs_manager && is_manager.is_none() {
+            *is_manager = Some(api.info().await?.swarm.control_available);
+        }
+        if needs_manager && *is_manager == Some(false) {
             continue;
         }
-        if of_cluster {
-            let available = if let Some(available) = *cluster {
-                available
-            } else {
-                let info = api.json(Request::get(&["info"])).await?;
-                *cluster.insert(info["Swarm"]["ControlAvailable"] == true)
-            };
-            if !available {
-                continue;
-            }
-        }
-        let segments = [path, name, tail];
-        let segments = if tail.is_empty() {
-            &segments[..2]
-        } else {
-            &segments[..]
-        };
-        let defaults = if known == "service" { "true" } else { "" };
-        let request = Request::get(segments)
-            .flag("size", size && known == "container")
-            .query("insertDefaults", defaults);
-        match api.bytes(request).await {
-            Ok(bytes) => return Ok(Some(Document::new(path, &bytes))),
-            // A daemon without volumes has no such route, or says that it has none.
-            Err(CliError::Refused { status, .. })
-                if status == 404 || (kind.is_empty() && matches!(status, 400 | 501)) => {}
-            Err(error) => return Err(error),
+        match Document::fetch(call).await {
+            Ok(document) => return Ok(Some(document)),
+            Err(error) if error.is_not_found() => {}
+            // The daemon does not support this kind of object.
+            Err(error) if kind.is_empty() && matches!(error.status(), Some(400 | 501)) => {}
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(None)
-}
-
-/// The JSON of an object whose name is only known by another call, such as `self`.
-pub(crate) async fn own_node(api: &Api) -> Result<String> {
-    let info = api.json(Request::get(&["info"])).await?;
-    let id = text(&info, "/Swarm/NodeID");
-    if id.is_empty() {
-        // The daemon's own refusal says what to do.
-        api.done(Request::get(&["nodes"])).await?;
-    }
-    Ok(id.to_owned())
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@
     reason = "a page of text is built once a command; one more allocation a line is nothing"
 )]
 
-mod api;
 mod build;
 mod cli;
 mod complete;
@@ -140,10 +139,10 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Swarm(command) => swarm::run(session, command).await,
         TopCommand::System(command) => system::run(session, command).await,
         TopCommand::Volume(command) => volume::run(session, command).await,
-        TopCommand::Doctor(args) => system::doctor(session, &args).await,
+        TopCommand::Doctor(args) => system::doctor(session, &args.format).await,
         TopCommand::Events(args) => system::events(session, &args).await,
-        TopCommand::Info(args) => system::info(session, &args).await,
-        TopCommand::Version(args) => system::version(session, &args).await,
+        TopCommand::Info(args) => system::info(session, &args.format).await,
+        TopCommand::Version(args) => system::version(session, &args.format).await,
         TopCommand::Inspect {
             format,
             size,

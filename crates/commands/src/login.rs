@@ -1,15 +1,13 @@
-//! `shoal login` and `shoal logout`: what registries are told is kept where Docker's client keeps it.
+//! `shoal login` and `shoal logout`. Credentials are stored where Docker's client stores them.
 
 use std::io::IsTerminal;
 
 use clap::Args;
-use serde_json::json;
+use shoal_api_types::wire::RegistryAuth;
 
 use crate::{
-    api::Request,
     credentials,
     error::{CliError, Result},
-    json::text,
     output::{self, secret},
     session::Session,
 };
@@ -65,21 +63,19 @@ pub(crate) async fn login(session: &Session, args: LoginArgs) -> Result {
     if username.is_empty() || password.is_empty() {
         return Err(CliError::message("username and password are needed"));
     }
-    let tried = json!({
-        "username": username,
-        "password": password,
-        "serveraddress": registry,
-    });
-    let answer = session
-        .api
-        .json(Request::post(&["auth"]).json(&tried))
-        .await?;
-    // Some registries give a token to be used instead of the password.
-    let token = text(&answer, "/IdentityToken");
-    let kept = session
-        .config
-        .keep_login(registry, &username, &password, token)?;
-    if let Some(file) = kept {
+    let auth = RegistryAuth {
+        username,
+        password,
+        server_address: registry.to_owned(),
+        ..RegistryAuth::default()
+    };
+    // Some registries return a token that replaces the password.
+    let token = session.api.login(&auth).await?.identity_token;
+    if let Some(file) =
+        session
+            .config
+            .keep_login(registry, &auth.username, &auth.password, &token)?
+    {
         output::note(format!(
             "\nWARNING! Your credentials are stored unencrypted in '{}'.",
             file.display()

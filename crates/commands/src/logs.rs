@@ -1,46 +1,13 @@
-//! Output of containers, tasks and services: what is asked for, and its frames cut into lines.
+//! Time arguments and escaping, for `logs`, `service logs` and `events`.
 
-use std::borrow::Cow;
-
-use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use jiff::Timestamp;
-use shoal_api_types::wire::{FrameDecoder, LogStream};
 
 use crate::{
-    api::{Api, Request},
     error::{CliError, Result},
     opts::GoDuration,
-    output,
 };
 
-/// Which lines.
-pub(crate) struct Query<'a> {
-    pub(crate) follow: bool,
-    pub(crate) timestamps: bool,
-    pub(crate) details: bool,
-    pub(crate) since: &'a str,
-    pub(crate) until: &'a str,
-    pub(crate) tail: &'a str,
-}
-
-impl Query<'_> {
-    pub(crate) fn request(&self, path: &[&str]) -> Result<Request> {
-        let now = Timestamp::now();
-        Ok(Request::get(path)
-            .flag("stdout", true)
-            .flag("stderr", true)
-            .flag("follow", self.follow)
-            .flag("timestamps", self.timestamps)
-            .flag("details", self.details)
-            .query("since", point_in_time(self.since, now, "since")?)
-            .query("until", point_in_time(self.until, now, "until")?)
-            .query("tail", self.tail))
-    }
-}
-
-/// Seconds since the epoch, from a time, a number of seconds, or a duration before `now` (Docker's `GetTimestamp`).
+/// Converts a date, a Unix time, or a duration before `now` to a Unix time. `flag` is named in errors.
 pub(crate) fn point_in_time(text: &str, now: Timestamp, flag: &str) -> Result<String> {
     let seconds = |time: Timestamp| format!("{}.{:09}", time.as_second(), time.subsec_nanosecond());
     if text.is_empty() {
@@ -58,7 +25,7 @@ pub(crate) fn point_in_time(text: &str, now: Timestamp, flag: &str) -> Result<St
     if let Ok(time) = text.parse::<Timestamp>() {
         return Ok(seconds(time));
     }
-    // Without a zone a time is the user's own.
+    // A time without a zone is local time.
     let local = text.parse::<jiff::civil::DateTime>().or_else(|_| {
         text.parse::<jiff::civil::Date>()
             .map(|date| date.at(0, 0, 0, 0))
@@ -75,104 +42,7 @@ pub(crate) fn point_in_time(text: &str, now: Timestamp, flag: &str) -> Result<St
         })
 }
 
-/// One line, or what there was of it.
-#[derive(Debug)]
-pub(crate) struct LogLine {
-    stream: LogStream,
-    bytes: Bytes,
-}
-
-impl LogLine {
-    pub(crate) fn text(&self) -> Cow<'_, str> {
-        String::from_utf8_lossy(&self.bytes)
-    }
-
-    /// It is the daemon's, and ends the output.
-    pub(crate) fn is_error(&self) -> bool {
-        matches!(self.stream, LogStream::System)
-    }
-
-    pub(crate) fn print(&self) -> Result {
-        self.print_bytes(&self.bytes)
-    }
-
-    /// Prints `text` where this line would have gone.
-    pub(crate) fn print_as(&self, text: &str) -> Result {
-        self.print_bytes(text.as_bytes())
-    }
-
-    fn print_bytes(&self, bytes: &[u8]) -> Result {
-        match self.stream {
-            LogStream::Stdout | LogStream::Stdin => output::write(bytes),
-            LogStream::Stderr => {
-                output::write_error(bytes);
-                Ok(())
-            }
-            LogStream::System => Err(CliError::message(format!(
-                "error from daemon in stream: {}",
-                self.text().trim_end()
-            ))),
-        }
-    }
-}
-
-/// A stream of output.
-pub(crate) struct Frames {
-    body: Incoming,
-    /// `None` when there is a terminal, whose output has no frames.
-    decoder: Option<FrameDecoder>,
-    pending: BytesMut,
-}
-
-impl Frames {
-    pub(crate) async fn open(api: &Api, request: Request) -> Result<Self> {
-        let response = api.send(request).await?;
-        let kind = response.headers().get(http::header::CONTENT_TYPE);
-        let raw = kind.is_some_and(|kind| kind == "application/vnd.docker.raw-stream");
-        Ok(Self {
-            body: response.into_body(),
-            decoder: (!raw).then(FrameDecoder::default),
-            pending: BytesMut::new(),
-        })
-    }
-
-    /// The next frame, which is a whole line unless the line was very long; `None` at the end.
-    pub(crate) async fn next(&mut self) -> Result<Option<LogLine>> {
-        loop {
-            match &mut self.decoder {
-                Some(decoder) => {
-                    if let Some(frame) = decoder.next_frame()? {
-                        return Ok(Some(LogLine {
-                            stream: frame.stream,
-                            bytes: frame.payload,
-                        }));
-                    }
-                }
-                None if !self.pending.is_empty() => {
-                    return Ok(Some(LogLine {
-                        stream: LogStream::Stdout,
-                        bytes: self.pending.split().freeze(),
-                    }));
-                }
-                None => {}
-            }
-            let Some(frame) = self.body.frame().await else {
-                if let Some(decoder) = &self.decoder {
-                    decoder.finish()?;
-                }
-                return Ok(None);
-            };
-            if let Ok(data) = frame.map_err(CliError::Lost)?.into_data() {
-                match &mut self.decoder {
-                    Some(decoder) => decoder.push(&data),
-                    None => self.pending.extend_from_slice(&data),
-                }
-            }
-        }
-    }
-}
-
-/// Undoes the percent encoding of details.
+/// Decodes the percent encoding of log details.
 pub(crate) fn unescape(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -3,19 +3,20 @@
 use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
-use serde_json::{Map, Value, json};
+use shoal_api_types::wire::{
+    ConfigReference, Ipam, IpamConfig, NetworkConnect, NetworkCreate, NetworkDisconnect,
+    NetworkInspect,
+};
 
 use crate::{
-    api::Request,
     error::{CliError, Result},
     inspect,
-    json::{put, text},
     opts::{
-        Filter, Filters, NetworkAttachment, ObjectFormat, TableFormat, int, list,
+        self, Filter, NetworkAttachment, ObjectFormat, TableFormat, int, list,
         network::driver_option,
     },
     output::{self, Columns, Row, human, table},
-    session::Session,
+    session::{Session, confirm_prune, for_each_name},
 };
 
 #[derive(Debug, Subcommand)]
@@ -191,43 +192,38 @@ pub(crate) async fn run(session: &Session, command: NetworkCommand) -> Result {
     match command {
         NetworkCommand::Connect(args) => connect(session, args).await,
         NetworkCommand::Create(args) => {
-            let request = Request::post(&["networks", "create"]).json(&create_request(&args)?);
-            let created = api.json(request).await?;
-            let warning = text(&created, "/Warning");
-            if !warning.is_empty() {
-                output::note(format!("WARNING: {warning}"));
+            let created = api.create_network(&create_request(&args)?).await?;
+            if !created.warning.is_empty() {
+                output::note(format!("WARNING: {}", created.warning));
             }
-            output::line(text(&created, "/Id"))
+            output::line(created.id)
         }
         NetworkCommand::Disconnect {
             force,
             network,
             container,
         } => {
-            let body = json!({"Container": container, "Force": force});
-            api.done(Request::post(&["networks", &network, "disconnect"]).json(&body))
-                .await
+            let request = NetworkDisconnect { container, force };
+            Ok(api.disconnect_network(&network, &request).await?)
         }
         NetworkCommand::Inspect {
             format,
             verbose,
             networks,
         } => {
-            inspect::print(api, &networks, &format, |network| {
-                Request::get(&["networks", network])
-                    .query("verbose", if verbose { "true" } else { "" })
+            inspect::print(&networks, &format, |network| {
+                api.network(network).flag("verbose", verbose)
             })
             .await
         }
         NetworkCommand::Ls(args) => ls(session, &args).await,
         NetworkCommand::Prune { filter, force } => prune(session, &filter, force).await,
         NetworkCommand::Rm { force, networks } => {
-            let wanted = agreed(session, networks).await?;
-            let request = |network: &str| Request::delete(&["networks", network]);
-            session.remove(&wanted, force, request).await?;
-            for name in &wanted {
-                let twin = session.api.json(Request::get(&["networks", name])).await;
-                if twin.is_ok_and(|twin| twin["Name"] == **name && twin["Scope"] == "swarm") {
+            let names = confirm_ingress_removal(session, networks).await?;
+            for_each_name(&names, force, |network| api.remove_network(network)).await?;
+            for name in &names {
+                let twin = api.network(name).await;
+                if twin.is_ok_and(|twin| twin.name == *name && twin.scope == "swarm") {
                     output::note(format!(
                         "The swarm has a network {name} too, made for services: the same command removes that."
                     ));
@@ -238,15 +234,14 @@ pub(crate) async fn run(session: &Session, command: NetworkCommand) -> Result {
     }
 }
 
-/// The networks without the one of the routing mesh, unless the user agrees: every published port ends with it.
-async fn agreed(session: &Session, networks: Vec<String>) -> Result<Vec<String>> {
+/// Drops the ingress network from `networks` unless the user confirms its removal, which breaks all published ports.
+async fn confirm_ingress_removal(session: &Session, networks: Vec<String>) -> Result<Vec<String>> {
     const QUESTION: &str = "WARNING! Without the routing-mesh network, services can publish ports only with\nmode=host, until it is made again (network create -d overlay --ingress).\nAre you sure you want to continue?";
     let mut agreed = Vec::with_capacity(networks.len());
     for network in networks {
-        // What cannot be looked at is refused, or missing, when it is removed.
-        let found = session.api.json(Request::get(&["networks", &network]));
-        let is_mesh = found.await.is_ok_and(|found| found["Ingress"] == true);
-        if !is_mesh || output::confirm(QUESTION)? {
+        // The removal reports any error.
+        let found = session.api.network(&network).await;
+        if !found.is_ok_and(|found| found.ingress) || output::confirm(QUESTION)? {
             agreed.push(network);
         }
     }
@@ -267,136 +262,119 @@ async fn connect(session: &Session, args: ConnectArgs) -> Result {
         ..NetworkAttachment::default()
     };
     let mut endpoint = attachment.endpoint();
-    // Unlike `run`, Docker's client writes these as empty here.
-    endpoint["Aliases"] = json!(attachment.aliases);
-    endpoint["DriverOpts"] = json!(attachment.driver_options);
-    if endpoint["IPAMConfig"].is_null() {
-        endpoint["IPAMConfig"] = json!({});
-    }
-    let body = json!({"Container": args.container, "EndpointConfig": endpoint});
-    let request = Request::post(&["networks", &attachment.target, "connect"]);
-    session.api.done(request.json(&body)).await
+    // Docker's client sends empty values here, but `null` in `run`.
+    endpoint.aliases.get_or_insert_default();
+    endpoint.driver_opts.get_or_insert_default();
+    endpoint
+        .ipam_config
+        .get_or_insert_with(|| serde_json::json!({}));
+    let request = NetworkConnect {
+        container: args.container,
+        endpoint_config: Some(endpoint),
+    };
+    Ok(session
+        .api
+        .connect_network(&attachment.target, &request)
+        .await?)
 }
 
 pub(crate) async fn prune(session: &Session, filter: &[Filter], force: bool) -> Result {
-    const WHAT: &str = "all custom networks not used by at least one container";
-    let filters = Filters::new(filter);
-    let report = session.prune("network", WHAT, force, &filters).await?;
-    output::deleted("Networks", &report["NetworksDeleted"])
+    confirm_prune(
+        "all custom networks not used by at least one container",
+        force,
+    )?;
+    let report = session.api.prune_networks(&opts::filters(filter)).await?;
+    output::deleted("Networks", report.deleted)
 }
 
-fn create_request(args: &CreateArgs) -> Result<Value> {
-    let mut body = json!({
-        "Name": args.name,
-        "Driver": args.driver,
-        "Scope": args.scope,
-        "IPAM": {
-            "Driver": args.ipam_driver,
-            "Options": list::pairs(&args.ipam_opt),
-            "Config": ipam(args)?,
-        },
-        "Internal": args.internal,
-        "Attachable": args.attachable,
-        "Ingress": args.ingress,
-        "ConfigOnly": args.config_only,
-        "ConfigFrom": null,
-        "Options": list::pairs(&args.opt),
-        "Labels": list::pairs(&args.label),
-    });
-    if !args.config_from.is_empty() {
-        body["ConfigFrom"] = json!({ "Network": args.config_from });
-    }
-    for (key, flag) in [("EnableIPv4", args.ipv4), ("EnableIPv6", args.ipv6)] {
-        if let Some(flag) = flag {
-            body[key] = flag.into();
-        }
-    }
-    Ok(body)
+fn create_request(args: &CreateArgs) -> Result<NetworkCreate> {
+    Ok(NetworkCreate {
+        name: args.name.clone(),
+        check_duplicate: false,
+        driver: args.driver.clone(),
+        scope: args.scope.clone(),
+        enable_ipv4: args.ipv4,
+        enable_ipv6: args.ipv6,
+        ipam: Some(Ipam {
+            driver: args.ipam_driver.clone(),
+            options: Some(list::pairs(&args.ipam_opt)),
+            config: Some(subnets(args)?),
+        }),
+        internal: args.internal,
+        attachable: args.attachable,
+        ingress: args.ingress,
+        config_only: args.config_only,
+        config_from: (!args.config_from.is_empty()).then(|| ConfigReference {
+            network: args.config_from.clone(),
+        }),
+        options: list::pairs(&args.opt),
+        labels: list::pairs(&args.label),
+    })
 }
 
-/// A subnet with what belongs to it.
-struct Subnet<'a> {
-    text: &'a str,
-    range: &'a str,
-    gateway: &'a str,
-    auxiliary: Map<String, Value>,
-}
-
-/// Gives each range, gateway and auxiliary address to the subnet that it lies in.
-fn ipam(args: &CreateArgs) -> Result<Vec<Value>> {
+/// Assigns each range, gateway and auxiliary address to the subnet that contains it.
+fn subnets(args: &CreateArgs) -> Result<Vec<IpamConfig>> {
     if args.subnet.len() < args.ip_range.len() || args.subnet.len() < args.gateway.len() {
         return Err(CliError::message(
             "every ip-range or gateway must have a corresponding subnet",
         ));
     }
-    let mut subnets: Vec<Subnet<'_>> = Vec::new();
-    for text in &args.subnet {
-        for other in &subnets {
-            if contains(text, other.text)? || contains(other.text, text)? {
+    let mut configs: Vec<IpamConfig> = Vec::new();
+    for subnet in &args.subnet {
+        for other in &configs {
+            if contains(subnet, &other.subnet)? || contains(&other.subnet, subnet)? {
                 return Err(CliError::message(
                     "multiple overlapping subnet configuration is not supported",
                 ));
             }
         }
-        // Checks the text even when it is the only one.
-        contains(text, text)?;
-        subnets.push(Subnet {
-            text,
-            range: "",
-            gateway: "",
-            auxiliary: Map::new(),
+        // Validates the first subnet, which the loop above does not see.
+        contains(subnet, subnet)?;
+        configs.push(IpamConfig {
+            subnet: subnet.clone(),
+            ..IpamConfig::default()
         });
     }
     for range in &args.ip_range {
         parse_cidr(range)?;
-        let subnet = holder(&mut subnets, range, "range")?;
-        if !subnet.range.is_empty() {
+        let config = subnet_of(&mut configs, range, "range")?;
+        if !config.ip_range.is_empty() {
             return Err(CliError::message(format!(
                 "cannot configure multiple ranges ({range}, {}) on the same subnet ({})",
-                subnet.range, subnet.text
+                config.ip_range, config.subnet
             )));
         }
-        subnet.range = range;
+        config.ip_range.clone_from(range);
     }
     for gateway in &args.gateway {
-        let subnet = holder(&mut subnets, gateway, "gateway")?;
-        if !subnet.gateway.is_empty() {
+        let config = subnet_of(&mut configs, gateway, "gateway")?;
+        if !config.gateway.is_empty() {
             return Err(CliError::message(format!(
                 "cannot configure multiple gateways ({gateway}, {}) for the same subnet ({})",
-                subnet.gateway, subnet.text
+                config.gateway, config.subnet
             )));
         }
-        subnet.gateway = gateway;
+        config.gateway.clone_from(gateway);
     }
     for (name, address) in list::pairs(&args.aux_address) {
-        let subnet = holder(&mut subnets, &address, "aux-address")?;
-        subnet.auxiliary.insert(name, address.into());
+        let config = subnet_of(&mut configs, &address, "aux-address")?;
+        config.aux_address.insert(name, address);
     }
-    Ok(subnets
-        .into_iter()
-        .map(|subnet| {
-            let mut config = Map::new();
-            put(&mut config, "Subnet", subnet.text);
-            put(&mut config, "IPRange", subnet.range);
-            put(&mut config, "Gateway", subnet.gateway);
-            put(&mut config, "AuxiliaryAddresses", subnet.auxiliary);
-            Value::Object(config)
-        })
-        .collect())
+    Ok(configs)
 }
 
-fn holder<'a, 'b>(
-    subnets: &'a mut [Subnet<'b>],
+fn subnet_of<'a>(
+    configs: &'a mut [IpamConfig],
     address: &str,
-    what: &str,
-) -> Result<&'a mut Subnet<'b>> {
-    for subnet in subnets {
-        if contains(subnet.text, address)? {
-            return Ok(subnet);
+    flag: &str,
+) -> Result<&'a mut IpamConfig> {
+    for config in configs {
+        if contains(&config.subnet, address)? {
+            return Ok(config);
         }
     }
     Err(CliError::message(format!(
-        "no matching subnet for {what} {address}"
+        "no matching subnet for {flag} {address}"
     )))
 }
 
@@ -412,7 +390,7 @@ fn parse_cidr(text: &str) -> Result<(IpAddr, u32)> {
     Ok((address, bits))
 }
 
-/// Whether an address, or the address of a network, lies in `subnet`.
+/// Whether `subnet` contains an address, or the base address of another subnet.
 fn contains(subnet: &str, data: &str) -> Result<bool> {
     let (network, bits) = parse_cidr(subnet)
         .map_err(|error| CliError::message(format!("invalid subnet: {error}")))?;
@@ -451,9 +429,8 @@ const COLUMNS: Columns = Columns {
 };
 
 async fn ls(session: &Session, args: &ListArgs) -> Result {
-    let request = Request::get(&["networks"]).filters(&Filters::new(&args.filter));
-    let mut networks = session.api.list(request).await?;
-    networks.sort_by(|a, b| human::natural(text(a, "/Name"), text(b, "/Name")));
+    let mut networks = session.api.networks(&opts::filters(&args.filter)).await?;
+    networks.sort_by(|a, b| human::natural(&a.name, &b.name));
     let rows: Vec<Row> = networks
         .iter()
         .map(|network| row(network, args.no_trunc))
@@ -464,36 +441,25 @@ async fn ls(session: &Session, args: &ListArgs) -> Result {
     table::print_whole(&format, args.quiet, args.no_trunc, &COLUMNS, &rows)
 }
 
-fn row(network: &Value, whole: bool) -> Row {
-    let id = text(network, "/Id");
-    let flag = |key: &str| (network[key] == true).to_string();
-    Row::new([
-        (
-            "ID",
-            if whole {
-                id.into()
-            } else {
-                human::short_id(id).into()
-            },
-        ),
-        ("Name", text(network, "/Name").into()),
-        ("Driver", text(network, "/Driver").into()),
-        ("Scope", text(network, "/Scope").into()),
-        ("IPv4", flag("EnableIPv4").into()),
-        ("IPv6", flag("EnableIPv6").into()),
-        ("Internal", flag("Internal").into()),
-        ("Labels", human::labels(&network["Labels"]).into()),
-        (
-            "CreatedAt",
-            human::go_time(&network["Created"], jiff::tz::TimeZone::UTC).into(),
-        ),
-    ])
-    .with_labels(&network["Labels"])
+fn row(network: &NetworkInspect, no_trunc: bool) -> Row {
+    Row::default()
+        .with("ID", human::id(&network.id, !no_trunc))
+        .with("Name", &network.name)
+        .with("Driver", &network.driver)
+        .with("Scope", &network.scope)
+        .with("IPv4", network.enable_ipv4)
+        .with("IPv6", network.enable_ipv6)
+        .with("Internal", network.internal)
+        .with("CreatedAt", human::utc(network.created))
+        .with_labels(network.labels.iter().flatten())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::json::typed;
 
     #[test]
     fn addresses_lie_in_their_subnets() {
@@ -512,7 +478,7 @@ mod tests {
     fn the_table_is_docker_s() {
         let network = json!({"Id": "0123456789abcdef", "Name": "ingress", "Driver": "overlay", "Scope": "swarm"});
         assert_eq!(
-            table::render("", false, &COLUMNS, &[row(&network, false)]).unwrap(),
+            table::render("", false, &COLUMNS, &[row(&typed(network), false)]).unwrap(),
             "NETWORK ID     NAME      DRIVER    SCOPE\n0123456789ab   ingress   overlay   swarm\n"
         );
     }

@@ -1,17 +1,19 @@
 //! `shoal node …`.
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use shoal_api_types::{
+    client::Client,
+    wire::{Map, Node, NodeSpec, SwarmInfo, TlsInfo},
+};
 
 use crate::{
-    api::{Api, Request},
     error::{CliError, Result},
     inspect,
-    json::{number, object, put, text},
-    opts::{Filters, ListArgs, ObjectFormat, list},
+    opts::{self, ListArgs, ObjectFormat, list},
     output::{self, Columns, Row, human, table},
-    service::{TaskListArgs, print_tasks},
-    session::Session,
+    service::{TaskListArgs, node_id, print_tasks},
+    session::{Session, for_each_name, refusal},
 };
 
 #[derive(Debug, Subcommand)]
@@ -95,87 +97,49 @@ pub(crate) struct UpdateArgs {
 }
 
 pub(crate) async fn run(session: &Session, command: NodeCommand) -> Result {
+    let api = &session.api;
     match command {
-        NodeCommand::Demote(args) => set_role(session, &args.nodes, "worker").await,
-        NodeCommand::Promote(args) => set_role(session, &args.nodes, "manager").await,
+        NodeCommand::Demote(args) => set_role(api, &args.nodes, "worker").await,
+        NodeCommand::Promote(args) => set_role(api, &args.nodes, "manager").await,
         NodeCommand::Inspect(args) => inspect_nodes(session, &args).await,
         NodeCommand::Ls(args) => ls(session, &args).await,
         NodeCommand::Ps(args) => ps(session, &args).await,
         NodeCommand::Rm(args) => {
-            session
-                .each(&args.nodes, |node| {
-                    Request::delete(&["nodes", node]).flag("force", args.force)
-                })
-                .await
+            for_each_name(&args.nodes, false, |node| api.remove_node(node, args.force)).await
         }
-        NodeCommand::Update(args) => update(session, &args).await,
+        NodeCommand::Update(args) => {
+            let mut node = api.edit_node(&args.node).await?;
+            edit(&mut node.spec, &args)?;
+            api.update_node(&node).await?;
+            output::line(&args.node)
+        }
     }
 }
 
-/// A node as the API knows it: `self` is the one that answers.
-pub(crate) async fn reference(api: &Api, node: &str) -> Result<String> {
-    if node == "self" {
-        inspect::own_node(api).await
-    } else {
-        Ok(node.to_owned())
-    }
-}
-
-async fn set_role(session: &Session, nodes: &[String], role: &str) -> Result {
+async fn set_role(api: &Client, nodes: &[String], role: &str) -> Result {
     for name in nodes {
-        let node = session.api.json(Request::get(&["nodes", name])).await?;
-        if text(&node, "/Spec/Role") == role {
+        let mut node = api.edit_node(name).await?;
+        if node.spec.role == role {
             output::line(format!("Node {name} is already a {role}."))?;
             continue;
         }
-        let mut spec = node["Spec"].clone();
-        spec["Role"] = role.into();
-        session.api.done(update_request(&node, &spec)).await?;
-        let (verb, preposition) = match role {
-            "manager" => ("promoted", "to a manager"),
-            _ => ("demoted", "in the swarm"),
-        };
+        role.clone_into(&mut node.spec.role);
+        api.update_node(&node).await?;
         output::line(if role == "manager" {
-            format!("Node {name} {verb} {preposition} in the swarm.")
+            format!("Node {name} promoted to a manager in the swarm.")
         } else {
-            format!("Manager {name} {verb} {preposition}.")
+            format!("Manager {name} demoted in the swarm.")
         })?;
     }
     Ok(())
 }
 
-fn update_request(node: &Value, spec: &Value) -> Request {
-    Request::post(&["nodes", text(node, "/ID"), "update"])
-        .query("version", number(node, "/Version/Index").to_string())
-        .json(spec)
-}
-
-async fn update(session: &Session, args: &UpdateArgs) -> Result {
-    let node = session
-        .api
-        .json(Request::get(&["nodes", &args.node]))
-        .await?;
-    let mut spec = node["Spec"].clone();
-    edit(&mut spec, args)?;
-    session.api.done(update_request(&node, &spec)).await?;
-    output::line(&args.node)
-}
-
-fn edit(spec: &mut Value, args: &UpdateArgs) -> Result {
-    let Some(spec) = spec.as_object_mut() else {
-        return Err(CliError::message("the daemon's answer has no node spec"));
-    };
-    for (key, value) in [("Role", &args.role), ("Availability", &args.availability)] {
-        if let Some(value) = value {
-            put(spec, key, value.as_str());
-        }
-    }
-    let labels = object(spec, "Labels");
-    for (key, value) in list::pairs(&args.label_add) {
-        labels.insert(key, value.into());
-    }
+fn edit(spec: &mut NodeSpec, args: &UpdateArgs) -> Result {
+    opts::assign(&mut spec.role, args.role.clone());
+    opts::assign(&mut spec.availability, args.availability.clone());
+    spec.labels.extend(list::pairs(&args.label_add));
     for key in &args.label_rm {
-        if labels.remove(key).is_none() {
+        if spec.labels.remove(key).is_none() {
             return Err(CliError::message(format!(
                 "key {key} doesn't exist in node's labels"
             )));
@@ -200,66 +164,47 @@ const COLUMNS: Columns = Columns {
 };
 
 async fn ls(session: &Session, args: &ListArgs) -> Result {
-    let filters = Filters::new(&args.filter);
-    let mut nodes = session
-        .api
-        .list(Request::get(&["nodes"]).filters(&filters))
-        .await?;
-    let info = if nodes.is_empty() || args.quiet {
-        Value::Null
+    let mut nodes = session.api.nodes(&opts::filters(&args.filter)).await?;
+    let swarm = if nodes.is_empty() || args.quiet {
+        SwarmInfo::default()
     } else {
-        session.api.json(Request::get(&["info"])).await?
+        session.api.info().await?.swarm
     };
-    let hostname = |node: &Value| text(node, "/Description/Hostname").to_owned();
-    nodes.sort_by(|a, b| human::natural(&hostname(a), &hostname(b)));
-    let rows: Vec<Row> = nodes.iter().map(|node| row(node, &info)).collect();
+    nodes.sort_by(|a, b| human::natural(&a.description.hostname, &b.description.hostname));
+    let rows: Vec<Row> = nodes.iter().map(|node| row(node, &swarm)).collect();
     let format = session
         .config
         .format(&args.format, args.quiet, "nodesFormat");
     table::print(&format, args.quiet, &COLUMNS, &rows)
 }
 
-fn row(node: &Value, info: &Value) -> Row {
-    let manager = &node["ManagerStatus"];
-    let reachability = if manager["Leader"] == true {
-        "Leader"
-    } else {
-        text(manager, "/Reachability")
+fn row(node: &Node, swarm: &SwarmInfo) -> Row {
+    let reachability = match &node.manager_status {
+        Some(manager) if manager.leader => "Leader",
+        Some(manager) => &manager.reachability,
+        None => "",
     };
-    let (own, cluster) = (
-        &node["Description"]["TLSInfo"],
-        &info["Swarm"]["Cluster"]["TLSInfo"],
-    );
-    let tls = if crate::json::is_empty(own) || crate::json::is_empty(cluster) {
+    let (own, unknown) = (&node.description.tls_info, TlsInfo::default());
+    let cluster = swarm
+        .cluster
+        .as_ref()
+        .map_or(&unknown, |cluster| &cluster.tls_info);
+    let tls = if *own == unknown || *cluster == unknown {
         "Unknown"
     } else if own == cluster {
         "Ready"
     } else {
         "Needs Rotation"
     };
-    let id = text(node, "/ID");
-    Row::new([
-        ("ID", id.into()),
-        (
-            "Self",
-            (!id.is_empty() && id == text(info, "/Swarm/NodeID")).into(),
-        ),
-        ("Hostname", text(node, "/Description/Hostname").into()),
-        (
-            "Status",
-            human::capitalized(text(node, "/Status/State")).into(),
-        ),
-        (
-            "Availability",
-            human::capitalized(text(node, "/Spec/Availability")).into(),
-        ),
-        ("ManagerStatus", human::capitalized(reachability).into()),
-        (
-            "EngineVersion",
-            text(node, "/Description/Engine/EngineVersion").into(),
-        ),
-        ("TLSStatus", tls.into()),
-    ])
+    Row::default()
+        .with("ID", &node.id)
+        .with_value("Self", !node.id.is_empty() && node.id == swarm.node_id)
+        .with("Hostname", &node.description.hostname)
+        .with("Status", human::capitalized(&node.status.state))
+        .with("Availability", human::capitalized(&node.spec.availability))
+        .with("ManagerStatus", human::capitalized(reachability))
+        .with("EngineVersion", &node.description.engine.engine_version)
+        .with("TLSStatus", tls)
 }
 
 async fn ps(session: &Session, args: &PsArgs) -> Result {
@@ -272,19 +217,13 @@ async fn ps(session: &Session, args: &PsArgs) -> Result {
     let mut tasks = Vec::new();
     let mut errors = Vec::new();
     for name in nodes {
-        let id = reference(&session.api, name).await?;
-        match session.api.json(Request::get(&["nodes", &id])).await {
+        let id = node_id(&session.api, name).await?;
+        match session.api.node(&id).await {
             Ok(node) => {
-                let filters = Filters::new(&args.tasks.filter).with("node", text(&node, "/ID"));
-                tasks.extend(
-                    session
-                        .api
-                        .list(Request::get(&["tasks"]).filters(&filters))
-                        .await?,
-                );
+                let filters = opts::filters(&args.tasks.filter).with("node", node.id);
+                tasks.extend(session.api.tasks(&filters).await?);
             }
-            Err(error @ CliError::Refused { .. }) => errors.push(error),
-            Err(error) => return Err(error),
+            Err(error) => errors.push(refusal(error)?),
         }
     }
     if errors.len() < nodes.len() {
@@ -294,140 +233,111 @@ async fn ps(session: &Session, args: &PsArgs) -> Result {
 }
 
 async fn inspect_nodes(session: &Session, args: &InspectArgs) -> Result {
+    let api = &session.api;
     let mut ids = Vec::new();
     for node in &args.nodes {
-        ids.push(reference(&session.api, node).await?);
+        ids.push(node_id(api, node).await?);
     }
-    if args.pretty && !args.format.is_empty() {
-        return Err(CliError::message(
-            "--format is incompatible with human friendly format",
-        ));
-    }
-    if !args.pretty && &*args.format != "pretty" {
-        return inspect::print(&session.api, &ids, &args.format, |node| {
-            Request::get(&["nodes", node])
-        })
-        .await;
+    if !inspect::is_pretty(args.pretty, &args.format)? {
+        return inspect::print(&ids, &args.format, |node| api.node(node)).await;
     }
     for id in ids {
-        let node = session.api.json(Request::get(&["nodes", &id])).await?;
-        output::line(pretty(&node))?;
+        output::line(pretty(&api.node(&id).await?))?;
     }
     Ok(())
 }
 
-fn pretty(node: &Value) -> String {
-    use std::fmt::Write;
-    let mut page = String::new();
-    let mut line = |title: &str, value: &str| {
-        // Writing to a text cannot fail.
-        let _ = writeln!(page, "{title:<24}{value}");
-    };
-    line("ID:", text(node, "/ID"));
-    if !text(node, "/Spec/Name").is_empty() {
-        line("Name:", text(node, "/Spec/Name"));
+/// The lines of `node inspect --pretty`.
+#[derive(Default)]
+struct Page(Vec<String>);
+
+impl Page {
+    fn line(&mut self, title: &str, value: impl std::fmt::Display) {
+        let text = format!("{title:<24}{value}");
+        self.0
+            .extend(text.lines().map(|line| line.trim_end().to_owned()));
     }
-    let pairs = |value: &Value| -> Vec<String> {
-        let all = value.as_object().into_iter().flatten();
-        all.map(|(k, v)| format!(" - {k}={}", v.as_str().unwrap_or("")))
-            .collect()
-    };
-    {
-        let (title, labels) = ("Labels:", &node["Spec"]["Labels"]);
-        let labels = pairs(labels);
+
+    fn optional(&mut self, title: &str, value: &str) {
+        if !value.is_empty() {
+            self.line(title, value);
+        }
+    }
+
+    fn labels(&mut self, title: &str, labels: &Map) {
         if !labels.is_empty() {
-            line(title, "");
+            self.line(title, "");
         }
-        for label in &labels {
-            line(label, "");
+        for (key, value) in labels {
+            self.line(&format!(" - {key}={value}"), "");
         }
     }
-    line("Hostname:", text(node, "/Description/Hostname"));
-    let joined = human::go_time(&node["CreatedAt"], jiff::tz::TimeZone::UTC);
-    line("Joined at:", &joined.to_lowercase());
-    line("Status:", "");
-    line(" State:", &human::capitalized(text(node, "/Status/State")));
-    if !text(node, "/Status/Message").is_empty() {
-        line(
-            " Message:",
-            &human::capitalized(text(node, "/Status/Message")),
-        );
-    }
-    line(
-        " Availability:",
-        &human::capitalized(text(node, "/Spec/Availability")),
-    );
-    if !text(node, "/Status/Addr").is_empty() {
-        line(" Address:", text(node, "/Status/Addr"));
-    }
-    let manager = &node["ManagerStatus"];
-    if manager.is_object() {
-        line("Manager Status:", "");
-        line(" Address:", text(manager, "/Addr"));
-        line(
-            " Raft Status:",
-            &human::capitalized(text(manager, "/Reachability")),
-        );
-        line(
-            " Leader:",
-            if manager["Leader"] == true {
-                "Yes"
-            } else {
-                "No"
-            },
-        );
-    }
-    let description = &node["Description"];
-    line("Platform:", "");
-    line(" Operating System:", text(description, "/Platform/OS"));
-    line(
-        " Architecture:",
-        text(description, "/Platform/Architecture"),
-    );
-    line("Resources:", "");
-    let cpus = number(description, "/Resources/NanoCPUs") / 1_000_000_000;
-    line(" CPUs:", &cpus.to_string());
-    #[expect(clippy::cast_precision_loss, reason = "four digits are shown")]
-    let memory = human::binary_size(number(description, "/Resources/MemoryBytes") as f64);
-    line(" Memory:", &memory);
-    line(
-        "Engine Version:",
-        text(description, "/Engine/EngineVersion"),
-    );
-    let labels = pairs(&description["Engine"]["Labels"]);
-    if !labels.is_empty() {
-        line("Engine Labels:", "");
-    }
-    for label in &labels {
-        line(label, "");
-    }
-    let tls = &description["TLSInfo"];
-    if !text(tls, "/TrustRoot").is_empty() {
-        line("TLS Info:", "");
-        line(" TrustRoot:", "");
-        line(text(tls, "/TrustRoot").trim_end(), "");
-        line(" Issuer Subject:", text(tls, "/CertIssuerSubject"));
-        line(" Issuer Public Key:", text(tls, "/CertIssuerPublicKey"));
-    }
-    page.lines()
-        .map(str::trim_end)
-        .collect::<Vec<_>>()
-        .join("\n")
 }
 
-/// Labels, role and availability of a new spec, for tests of what a command sends.
+fn pretty(node: &Node) -> String {
+    let (description, mut page) = (&node.description, Page::default());
+    page.line("ID:", &node.id);
+    page.optional("Name:", &node.spec.name);
+    page.labels("Labels:", &node.spec.labels);
+    page.line("Hostname:", &description.hostname);
+    page.line("Joined at:", human::utc(node.created_at).to_lowercase());
+    page.line("Status:", "");
+    page.line(" State:", human::capitalized(&node.status.state));
+    page.optional(" Message:", &human::capitalized(&node.status.message));
+    page.line(
+        " Availability:",
+        human::capitalized(&node.spec.availability),
+    );
+    page.optional(" Address:", &node.status.addr);
+    if let Some(manager) = &node.manager_status {
+        page.line("Manager Status:", "");
+        page.line(" Address:", &manager.addr);
+        page.line(" Raft Status:", human::capitalized(&manager.reachability));
+        page.line(" Leader:", if manager.leader { "Yes" } else { "No" });
+    }
+    page.line("Platform:", "");
+    page.line(" Operating System:", &description.platform.os);
+    page.line(" Architecture:", &description.platform.architecture);
+    page.line("Resources:", "");
+    page.line(" CPUs:", description.resources.nano_cpus / 1_000_000_000);
+    page.line(
+        " Memory:",
+        human::binary_size(description.resources.memory_bytes),
+    );
+    page.line("Engine Version:", &description.engine.engine_version);
+    page.labels("Engine Labels:", &description.engine.labels);
+    let tls = &description.tls_info;
+    if !tls.trust_root.is_empty() {
+        page.line("TLS Info:", "");
+        page.line(" TrustRoot:", "");
+        page.line(tls.trust_root.trim_end(), "");
+        page.line(
+            " Issuer Subject:",
+            STANDARD.encode(&tls.cert_issuer_subject),
+        );
+        page.line(
+            " Issuer Public Key:",
+            STANDARD.encode(&tls.cert_issuer_public_key),
+        );
+    }
+    page.0.join("\n")
+}
+
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::json::typed;
 
     #[test]
     fn the_table_marks_the_node_that_answers() {
-        let info = json!({"Swarm": {"NodeID": "n1"}});
+        let info = typed(json!({"NodeID": "n1"}));
         let node = |id: &str, host: &str, manager: Value| {
-            json!({"ID": id, "Spec": {"Availability": "active"}, "Status": {"State": "ready"},
-                   "Description": {"Hostname": host, "Engine": {"EngineVersion": "1.0"}}, "ManagerStatus": manager})
+            typed(
+                json!({"ID": id, "Spec": {"Availability": "active"}, "Status": {"State": "ready"},
+                   "Description": {"Hostname": host, "Engine": {"EngineVersion": "1.0"}}, "ManagerStatus": manager}),
+            )
         };
         let rows = [
             row(&node("n1", "a", json!({"Leader": true})), &info),
@@ -450,11 +360,11 @@ mod tests {
             role: None,
             node: "n".into(),
         };
-        let mut spec = json!({"Role": "worker", "Availability": "active", "Labels": null});
+        let mut spec = typed(json!({"Role": "worker", "Availability": "active", "Labels": null}));
         edit(&mut spec, &args).unwrap();
         assert_eq!(
             spec,
-            json!({"Role": "worker", "Availability": "drain", "Labels": {"a": "1"}})
+            typed(json!({"Role": "worker", "Availability": "drain", "Labels": {"a": "1"}}))
         );
         args.label_rm = vec!["zone".into()];
         assert_eq!(

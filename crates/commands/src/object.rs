@@ -1,20 +1,20 @@
-//! `shoal secret …` and `shoal config …`, which differ in a few words.
+//! `shoal secret …` and `shoal config …`.
 
 use std::{io::Read, path::Path};
 
-use base64::Engine;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use shoal_api_types::{
+    client::DataKind,
+    wire::{DriverConfig, Secret, SecretSpec},
+};
 
 use crate::{
-    api::Request,
     error::{CliError, Result},
     inspect,
-    json::{put, text},
-    opts::{Filters, ListArgs, ObjectFormat, list},
+    opts::{self, ListArgs, ObjectFormat, list},
     output::{self, Columns, Row, human, table},
-    session::Session,
+    session::{Session, for_each_name},
 };
 
 #[derive(Debug, Subcommand)]
@@ -108,57 +108,66 @@ pub(crate) struct InspectArgs {
     names: Vec<String>,
 }
 
-/// Largest content that the cluster stores (SwarmKit: 500 KiB for a secret, 1000 KiB for a config) is checked there;
-/// this only keeps a wrong file from being read whole.
+/// Avoids reading a huge file by mistake. The daemon enforces the real size limits.
 const READ_LIMIT: u64 = 64 << 20;
 
 pub(crate) async fn run_secret(session: &Session, command: SecretCommand) -> Result {
     let args = match command {
-        SecretCommand::Other(command) => return run(session, command, "secret").await,
+        SecretCommand::Other(command) => return run(session, command, DataKind::Secret).await,
         SecretCommand::Create(args) => args,
     };
-    if !args.driver.is_empty() && args.file.is_some() {
+    let mut spec = spec(args.name, &args.label, &args.template_driver);
+    spec.driver = driver(&args.driver);
+    if spec.driver.is_none() {
+        spec.data = read(args.file.as_deref().unwrap_or("-"))?;
+    } else if args.file.is_some() {
         return Err(CliError::message(
             "When using secret driver secret data must be empty",
         ));
     }
-    let mut spec = Map::new();
-    if args.driver.is_empty() {
-        let data = encoded(args.file.as_deref().unwrap_or("-"))?;
-        put(&mut spec, "Data", data);
-    } else {
-        spec.insert("Driver".into(), json!({ "Name": args.driver }));
-    }
-    create(
-        session,
-        "secrets",
-        &args.name,
-        &args.label,
-        &args.template_driver,
-        spec,
+    output::line(
+        session
+            .api
+            .create_data_object(DataKind::Secret, &spec)
+            .await?
+            .id,
     )
-    .await
 }
 
 pub(crate) async fn run_config(session: &Session, command: ConfigCommand) -> Result {
     let args = match command {
-        ConfigCommand::Other(command) => return run(session, command, "config").await,
+        ConfigCommand::Other(command) => return run(session, command, DataKind::Config).await,
         ConfigCommand::Create(args) => args,
     };
-    let mut spec = Map::new();
-    put(&mut spec, "Data", encoded(&args.file)?);
-    create(
-        session,
-        "configs",
-        &args.name,
-        &args.label,
-        &args.template_driver,
-        spec,
+    let mut spec = spec(args.name, &args.label, &args.template_driver);
+    spec.data = read(&args.file)?;
+    output::line(
+        session
+            .api
+            .create_data_object(DataKind::Config, &spec)
+            .await?
+            .id,
     )
-    .await
 }
 
-/// The content of a file, or of standard input for `-`.
+fn spec(name: String, labels: &[String], template_driver: &str) -> SecretSpec {
+    SecretSpec {
+        name,
+        labels: list::pairs(labels),
+        templating: driver(template_driver),
+        ..SecretSpec::default()
+    }
+}
+
+/// Returns a driver without options, or `None` if the name is empty.
+pub(crate) fn driver(name: &str) -> Option<DriverConfig> {
+    (!name.is_empty()).then(|| DriverConfig {
+        name: name.to_owned(),
+        ..DriverConfig::default()
+    })
+}
+
+/// Reads a file, or standard input for `-`.
 pub(crate) fn read(file: &str) -> Result<Vec<u8>> {
     let mut data = Vec::new();
     let read =
@@ -175,29 +184,6 @@ pub(crate) fn read(file: &str) -> Result<Vec<u8>> {
         "error reading content from {file:?}"
     )))?;
     Ok(data)
-}
-
-/// The same in the API's form.
-fn encoded(file: &str) -> Result<String> {
-    Ok(base64::engine::general_purpose::STANDARD.encode(read(file)?))
-}
-
-async fn create(
-    session: &Session,
-    path: &str,
-    name: &str,
-    labels: &[String],
-    template: &str,
-    mut spec: Map<String, Value>,
-) -> Result {
-    put(&mut spec, "Name", name);
-    spec.insert("Labels".into(), json!(list::pairs(labels)));
-    if !template.is_empty() {
-        spec.insert("Templating".into(), json!({ "Name": template }));
-    }
-    let request = Request::post(&[path, "create"]).json(&Value::Object(spec));
-    let created = session.api.json(request).await?;
-    output::line(text(&created, "/ID"))
 }
 
 const SECRETS: Columns = Columns {
@@ -225,121 +211,106 @@ const CONFIGS: Columns = Columns {
     table: "{{.ID}}\t{{.Name}}\t{{.CreatedAt}}\t{{.UpdatedAt}}",
 };
 
-async fn run(session: &Session, command: ObjectCommand, word: &str) -> Result {
-    let (path, columns, key) = match word {
-        "secret" => ("secrets", &SECRETS, "secretFormat"),
-        _ => ("configs", &CONFIGS, "configFormat"),
-    };
+async fn run(session: &Session, command: ObjectCommand, kind: DataKind) -> Result {
+    let api = &session.api;
     match command {
         ObjectCommand::Rm { names } => {
-            session
-                .each(&names, |name| Request::delete(&[path, name]))
-                .await
+            for_each_name(&names, false, |name| api.remove_data_object(kind, name)).await
         }
         ObjectCommand::Ls(args) => {
-            let filters = Filters::new(&args.filter);
-            let mut objects = session
-                .api
-                .list(Request::get(&[path]).filters(&filters))
-                .await?;
-            objects.sort_by(|a, b| human::natural(text(a, "/Spec/Name"), text(b, "/Spec/Name")));
+            let (columns, key) = match kind {
+                DataKind::Secret => (&SECRETS, "secretFormat"),
+                DataKind::Config => (&CONFIGS, "configFormat"),
+            };
+            let mut objects = api.data_objects(kind, &opts::filters(&args.filter)).await?;
+            objects.sort_by(|a, b| human::natural(&a.spec.name, &b.spec.name));
             let now = Timestamp::now();
             let rows: Vec<Row> = objects
                 .iter()
-                .map(|object| row(object, word, now))
+                .map(|object| row(object, kind, now))
                 .collect();
             let format = session.config.format(&args.format, args.quiet, key);
             table::print(&format, args.quiet, columns, &rows)
         }
-        ObjectCommand::Inspect(args) if args.pretty || &*args.format == "pretty" => {
-            if args.pretty && !args.format.is_empty() {
-                return Err(CliError::message(
-                    "--format is incompatible with human friendly format",
-                ));
+        ObjectCommand::Inspect(args) => {
+            if !inspect::is_pretty(args.pretty, &args.format)? {
+                return inspect::print(&args.names, &args.format, |name| {
+                    api.data_object(kind, name)
+                })
+                .await;
             }
             for name in &args.names {
-                let object = session.api.json(Request::get(&[path, name])).await?;
-                output::line(pretty(&object, word))?;
+                output::line(pretty(&api.data_object(kind, name).await?, kind))?;
             }
             Ok(())
         }
-        ObjectCommand::Inspect(args) => {
-            inspect::print(&session.api, &args.names, &args.format, |name| {
-                Request::get(&[path, name])
-            })
-            .await
-        }
     }
 }
 
-fn row(object: &Value, word: &str, now: Timestamp) -> Row {
-    let labels = &object["Spec"]["Labels"];
-    let common = [
-        ("ID", text(object, "/ID").into()),
-        ("Name", text(object, "/Spec/Name").into()),
-        ("CreatedAt", human::ago(&object["CreatedAt"], now).into()),
-        ("UpdatedAt", human::ago(&object["UpdatedAt"], now).into()),
-        ("Labels", human::labels(labels).into()),
-    ];
-    if word == "config" {
-        return Row::new(common).with_labels(labels);
-    }
-    let [id, name, created, updated, all] = common;
-    let driver = ("Driver", text(object, "/Spec/Driver/Name").into());
-    Row::new([id, name, driver, created, updated, all]).with_labels(labels)
+fn driver_name(object: &Secret) -> &str {
+    object
+        .spec
+        .driver
+        .as_ref()
+        .map_or("", |driver| &driver.name)
 }
 
-fn pretty(object: &Value, word: &str) -> String {
-    let time = |key: &str| human::go_time(&object[key], jiff::tz::TimeZone::UTC);
-    let mut page = format!(
-        "ID:\t\t\t{}\nName:\t\t\t{}\n",
-        text(object, "/ID"),
-        text(object, "/Spec/Name")
-    );
-    let labels = object["Spec"]["Labels"].as_object();
-    if let Some(labels) = labels.filter(|labels| !labels.is_empty()) {
+fn row(object: &Secret, kind: DataKind, now: Timestamp) -> Row {
+    let row = Row::default()
+        .with("ID", &object.id)
+        .with("Name", &object.spec.name)
+        .with("CreatedAt", human::ago(object.created_at.to_jiff(), now))
+        .with("UpdatedAt", human::ago(object.updated_at.to_jiff(), now))
+        .with_labels(&object.spec.labels);
+    match kind {
+        DataKind::Secret => row.with("Driver", driver_name(object)),
+        DataKind::Config => row,
+    }
+}
+
+fn pretty(object: &Secret, kind: DataKind) -> String {
+    let spec = &object.spec;
+    let mut page = format!("ID:\t\t\t{}\nName:\t\t\t{}\n", object.id, spec.name);
+    if !spec.labels.is_empty() {
         page.push_str("Labels:\n");
-        for (key, value) in labels {
-            let value = value.as_str().unwrap_or("");
-            let label = format!("{key}={value}");
-            page.push_str(&format!(" - {}\n", output::printable::one_line(&label)));
-        }
     }
-    if word == "secret" {
-        page.push_str(&format!(
-            "Driver:\t\t\t{}\n",
-            text(object, "/Spec/Driver/Name")
-        ));
+    for (key, value) in &spec.labels {
+        let label = format!("{key}={value}");
+        page.push_str(&format!(" - {}\n", output::printable::one_line(&label)));
+    }
+    if kind == DataKind::Secret {
+        page.push_str(&format!("Driver:\t\t\t{}\n", driver_name(object)));
     }
     page.push_str(&format!(
         "Created at:            \t{}\nUpdated at:            \t{}",
-        time("CreatedAt"),
-        time("UpdatedAt")
+        human::utc(object.created_at),
+        human::utc(object.updated_at)
     ));
-    if word == "config" {
-        let data = base64::engine::general_purpose::STANDARD.decode(text(object, "/Spec/Data"));
-        let data = String::from_utf8_lossy(&data.unwrap_or_default()).into_owned();
-        page.push_str(&format!("\nData:\n{data}"));
+    if kind == DataKind::Config {
+        page.push_str(&format!("\nData:\n{}", String::from_utf8_lossy(&spec.data)));
     }
     page
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::json::typed;
 
     #[test]
     fn secrets_have_a_driver_and_configs_have_none() {
         let now: Timestamp = "2026-01-01T00:01:00Z".parse().unwrap();
-        let object = json!({"ID": "id1", "CreatedAt": "2026-01-01T00:00:00Z",
-            "UpdatedAt": "2026-01-01T00:00:57Z", "Spec": {"Name": "db", "Labels": {"a": "1"}}});
+        let object = typed(json!({"ID": "id1", "CreatedAt": "2026-01-01T00:00:00Z",
+            "UpdatedAt": "2026-01-01T00:00:57Z", "Spec": {"Name": "db", "Labels": {"a": "1"}}}));
         assert_eq!(
-            table::render("", false, &SECRETS, &[row(&object, "secret", now)]).unwrap(),
+            table::render("", false, &SECRETS, &[row(&object, DataKind::Secret, now)]).unwrap(),
             "ID        NAME      DRIVER    CREATED              UPDATED\n\
              id1       db                  About a minute ago   3 seconds ago\n"
         );
         assert_eq!(
-            table::render("", false, &CONFIGS, &[row(&object, "config", now)]).unwrap(),
+            table::render("", false, &CONFIGS, &[row(&object, DataKind::Config, now)]).unwrap(),
             "ID        NAME      CREATED              UPDATED\n\
              id1       db        About a minute ago   3 seconds ago\n"
         );

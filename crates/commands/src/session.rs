@@ -1,43 +1,45 @@
-//! What every client command works with.
+//! The daemon connection and the user's configuration, which every client command needs.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Once,
+};
 
-use serde_json::Value;
-use shoal_api_types::client::{Endpoint, TlsFiles};
+use shoal_api_types::client::{Call, Client, Endpoint, TlsFiles};
 
 use crate::{
-    api::{Api, Request},
     cli::TlsFlags,
     config::Config,
     error::{CliError, Result},
-    opts::Filters,
     output,
 };
 
 const SHOAL_SOCKET: &str = "/run/shoal/shoal.sock";
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
-/// A daemon and the user's configuration.
 pub(crate) struct Session {
-    pub(crate) api: Api,
+    pub(crate) api: Client,
     pub(crate) config: Config,
 }
 
 impl Session {
-    /// The daemon that `--host` names, or else the environment.
+    /// Selects the daemon by `--host`, then by the environment, then by the default sockets.
     pub(crate) fn of(host: Option<&str>, config: Config, tls: &TlsFlags) -> Result<Self> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let host = host
             .map(str::to_owned)
             .or_else(|| variable("SHOAL_HOST"))
             .or_else(|| variable("DOCKER_HOST"));
-        let mut session = Self::new(host.as_deref(), config)?;
-        let is_secure = tls.is_on || tls.verifies || variable("DOCKER_TLS_VERIFY").is_some();
-        if let Endpoint::Tcp(address) = session.api.endpoint()
-            && is_secure
+        let mut endpoint = match &host {
+            Some(host) => parse_host(host)?,
+            None => default_endpoint(Path::new(SHOAL_SOCKET), Path::new(DOCKER_SOCKET)),
+        };
+        let uses_tls = tls.is_on || tls.verifies || variable("DOCKER_TLS_VERIFY").is_some();
+        if let Endpoint::Tcp(address) = &endpoint
+            && uses_tls
         {
             let directory = variable("DOCKER_CERT_PATH").map(PathBuf::from);
-            let directory = directory.or_else(|| session.config.directory().map(Path::to_owned));
+            let directory = directory.or_else(|| config.directory().map(Path::to_owned));
             let mut files = TlsFiles::in_directory(&directory.unwrap_or_default());
             for (file, given) in [
                 (&mut files.ca, &tls.ca),
@@ -48,71 +50,60 @@ impl Session {
                     file.clone_from(given);
                 }
             }
-            let given = host.unwrap_or_default();
-            let address = secure_port(address, &given);
-            let endpoint = Endpoint::Tls(address, files);
-            session.api = Api::new(endpoint).with_headers(session.config.headers());
+            endpoint = Endpoint::Tls(secure_port(address, &host.unwrap_or_default()), files);
         }
-        Ok(session)
-    }
-
-    /// `host` in the form of `DOCKER_HOST`; `None` takes Shoal's socket, or Docker's when only that exists.
-    pub(crate) fn new(host: Option<&str>, config: Config) -> Result<Self> {
-        let endpoint = match host {
-            Some(host) => parse_host(host)?,
-            None => default_endpoint(Path::new(SHOAL_SOCKET), Path::new(DOCKER_SOCKET)),
-        };
-        Ok(Self {
-            api: Api::new(endpoint).with_headers(config.headers()),
-            config,
-        })
-    }
-
-    /// Sends a request for each name and prints the name when it worked; goes on after an error.
-    pub(crate) async fn each(&self, names: &[String], request: impl Fn(&str) -> Request) -> Result {
-        self.remove(names, false, request).await
-    }
-
-    /// As [`Session::each`]; with `force`, what is not there is no error.
-    pub(crate) async fn remove(
-        &self,
-        names: &[String],
-        force: bool,
-        request: impl Fn(&str) -> Request,
-    ) -> Result {
-        let mut errors = Vec::new();
-        for name in names {
-            match self.api.done(request(name)).await {
-                Ok(()) => output::line(name)?,
-                Err(error) if force && error.is_not_found() => {}
-                Err(error @ CliError::Refused { .. }) => errors.push(error),
-                Err(error) => return Err(error),
-            }
-        }
-        CliError::all(errors)
-    }
-
-    /// Asks before unused objects of `kind` are removed, unless `force` says not to ask, and has them removed.
-    pub(crate) async fn prune(
-        &self,
-        kind: &str,
-        what: &str,
-        force: bool,
-        filters: &Filters,
-    ) -> Result<Value> {
-        let question =
-            format!("WARNING! This will remove {what}.\nAre you sure you want to continue?");
-        if !force {
-            agree(&question)?;
-        }
-        let path = format!("{kind}s");
-        self.api
-            .json(Request::post(&[&path, "prune"]).filters(filters))
-            .await
+        let api = Client::new(endpoint)
+            .with_headers(config.headers())
+            .on_warning(warn_of_stale_response);
+        Ok(Self { api, config })
     }
 }
 
-/// Asks; anything but yes ends the command, which has then done what it was told.
+/// Warns once that the cluster has no leader, so responses show the last state that the manager knew.
+fn warn_of_stale_response(warning: &str) {
+    static WARNED: Once = Once::new();
+    // `info` and refused changes show the details, which are in parentheses.
+    let summary = warning.split(" (").next().unwrap_or(warning);
+    WARNED.call_once(|| output::note(format!("WARNING: this may be out of date. {summary}")));
+}
+
+/// Returns `Ok` if the daemon refused a request, so that a command can continue with its next argument. Any other error ends
+/// the command.
+pub(crate) fn refusal(error: impl Into<CliError>) -> Result<CliError> {
+    match error.into() {
+        error @ CliError::Refused { .. } => Ok(error),
+        error => Err(error),
+    }
+}
+
+/// Sends `call` for each name, and prints the names that succeeded. With `ignore_missing`, a missing object is not an error.
+pub(crate) async fn for_each_name(
+    names: &[String],
+    ignore_missing: bool,
+    call: impl Fn(&str) -> Call<()>,
+) -> Result {
+    let mut errors = Vec::new();
+    for name in names {
+        match call(name).await {
+            Ok(()) => output::line(name)?,
+            Err(error) if ignore_missing && error.is_not_found() => {}
+            Err(error) => errors.push(refusal(error)?),
+        }
+    }
+    CliError::all(errors)
+}
+
+/// Asks for confirmation before a prune removes `objects`, unless `force` is set.
+pub(crate) fn confirm_prune(objects: &str, force: bool) -> Result {
+    if force {
+        return Ok(());
+    }
+    agree(&format!(
+        "WARNING! This will remove {objects}.\nAre you sure you want to continue?"
+    ))
+}
+
+/// Asks for confirmation. Any answer except yes ends the command with exit status 0.
 pub(crate) fn agree(question: &str) -> Result {
     if output::confirm(question)? {
         return Ok(());
@@ -126,7 +117,7 @@ pub(crate) fn agree(question: &str) -> Result {
     })
 }
 
-/// The port is another one with TLS, if the user did not name it.
+/// Replaces the default port 2375 with the TLS port 2376, unless the user wrote the port.
 fn secure_port(address: &str, given: &str) -> String {
     match address.strip_suffix(":2375") {
         Some(host) if !given.trim_end_matches('/').ends_with(":2375") => format!("{host}:2376"),
@@ -135,7 +126,7 @@ fn secure_port(address: &str, given: &str) -> String {
 }
 
 fn parse_host(host: &str) -> Result<Endpoint> {
-    // A bare path or `host:port` is meant as its usual scheme, as in Docker.
+    // As in Docker, the scheme is optional.
     let full = if host.contains("://") {
         host.to_owned()
     } else if host.starts_with('/') {
@@ -161,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_own_socket_comes_before_docker_s() {
+    fn shoal_s_socket_is_preferred_to_docker_s() {
         let dir = tempfile::tempdir().unwrap();
         let (shoal, docker) = (dir.path().join("s"), dir.path().join("d"));
         let chosen = || default_endpoint(&shoal, &docker);

@@ -1,13 +1,14 @@
 //! Adds names to errors: a similar name when an object was not found, and the names behind the IDs of its users.
 
-use shoal_api_types::wire::{ErrorCode, ObjectRef};
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{ErrorCode, ObjectRef},
+};
 
 use crate::{
-    api::{Api, Request},
     cli::nearest,
     complete::{Kind, PATIENCE, list_names},
     error::CliError,
-    json::text,
     output::human,
 };
 
@@ -22,7 +23,7 @@ const MISTAKEN: [(Kind, Kind, &str); 6] = [
 ];
 
 /// Adds names to `error`, up to the first missing object: each suggestion costs requests to the daemon.
-pub(crate) async fn with_names(api: &Api, mut error: CliError) -> CliError {
+pub(crate) async fn with_names(api: &Client, mut error: CliError) -> CliError {
     for body in error.bodies() {
         let hint = match &body.object {
             Some(object) => similar(api, object).await,
@@ -42,7 +43,7 @@ pub(crate) async fn with_names(api: &Api, mut error: CliError) -> CliError {
 }
 
 /// Suggests an object of another kind with the same name, or else one with a similar name.
-async fn similar(api: &Api, missing: &ObjectRef) -> Option<String> {
+async fn similar(api: &Client, missing: &ObjectRef) -> Option<String> {
     let (kind, name) = (kind_named(&missing.kind)?, missing.name.as_str());
     let names = async |kind| {
         let known = tokio::time::timeout(PATIENCE, list_names(api, kind)).await;
@@ -67,25 +68,26 @@ async fn similar(api: &Api, missing: &ObjectRef) -> Option<String> {
 }
 
 /// Returns a line with the name of each container and node whose ID appears in `error`.
-async fn users(api: &Api, error: &str) -> String {
-    let containers = Request::get(&["containers", "json"]).flag("all", true);
-    let mut lines = Vec::new();
-    for (request, id, name) in [
-        (containers, "/Id", "/Names/0"),
-        (Request::get(&["nodes"]), "/ID", "/Description/Hostname"),
-    ] {
-        for user in api.list(request).await.unwrap_or_default() {
-            let (id, name) = (text(&user, id), text(&user, name).trim_start_matches('/'));
-            if !id.is_empty() && error.contains(id) {
-                lines.push(format!("\n{} is {name}", human::short_id(id)));
-            }
-        }
-    }
+async fn users(api: &Client, error: &str) -> String {
+    let containers = api.containers(true).await.unwrap_or_default();
+    let nodes = api.nodes(&Filters::default()).await.unwrap_or_default();
+    let containers = containers
+        .iter()
+        .map(|container| (&container.id, container.name()));
+    let nodes = nodes
+        .iter()
+        .map(|node| (&node.id, node.description.hostname.as_str()));
+    let users = containers
+        .chain(nodes)
+        .filter(|(id, _)| !id.is_empty() && error.contains(*id));
+    let lines: Vec<String> = users
+        .map(|(id, name)| format!("\n{} is {name}", human::short_id(id)))
+        .collect();
     lines.concat()
 }
 
 /// Adds a local image with a name similar to `name` to the error of a pull.
-pub(crate) async fn with_images(api: &Api, name: &str, error: CliError) -> CliError {
+pub(crate) async fn with_images(api: &Client, name: &str, error: CliError) -> CliError {
     let known = tokio::time::timeout(PATIENCE, list_names(api, Kind::Image)).await;
     match closest(Kind::Image, name, &known.unwrap_or_default()) {
         Some(near) => error.wrap("", format!("\nDid you mean {near}, which this node has?")),

@@ -4,19 +4,20 @@ mod ca;
 mod lock;
 
 use clap::{Args, Subcommand};
-use serde_json::{Map, Value, json};
+use shoal_api_types::{
+    client::{Client, Editable},
+    wire::{InitRequest, JoinRequest, NO_JOIN_TOKEN, Swarm, SwarmSpec},
+};
 
 use self::{
     ca::{CaArgs, CaSettings, apply_ca, ca},
     lock::{UnlockKeyArgs, print_unlock_command, unlock, unlock_key},
 };
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    inspect,
-    json::{number, object, put, text},
-    opts::{BadValue, GoDuration, int, uint},
+    opts::{BadValue, GoDuration, assign, int, uint},
     output,
+    service::node_id,
     session::Session,
 };
 
@@ -77,7 +78,7 @@ pub(crate) struct Settings {
     autolock: Option<bool>,
 }
 
-// What a node is told of itself.
+// Settings of the local node.
 #[derive(Debug, Args)]
 struct OwnArgs {
     /// Advertised address (format: "<ip|interface>[:port]")
@@ -163,7 +164,7 @@ pub(crate) struct UpdateArgs {
     settings: Settings,
 }
 
-/// `ADDRESS/BITS` with the host bits taken off.
+/// Parses `ADDRESS/BITS` and clears the host bits.
 fn cidr(text: &str) -> Result<String, BadValue> {
     let invalid = || BadValue::new(format!("invalid string being converted to CIDR: {text}"));
     let (address, bits) = text.trim().split_once('/').ok_or_else(invalid)?;
@@ -181,7 +182,7 @@ fn cidr(text: &str) -> Result<String, BadValue> {
     }
 }
 
-/// `ADDRESS[:PORT]` or `:PORT`, the missing part that of the default.
+/// Parses `ADDRESS[:PORT]` or `:PORT`. The defaults are 0.0.0.0 and 2377.
 fn node_addr(text: &str) -> Result<String, BadValue> {
     let invalid = || BadValue::new(format!("invalid bind address format: {text}"));
     let bare = text.strip_prefix("tcp://").unwrap_or(text);
@@ -211,8 +212,7 @@ pub(crate) async fn run(session: &Session, command: SwarmCommand) -> Result {
         SwarmCommand::Join(args) => join(session, &args).await,
         SwarmCommand::JoinToken(args) => join_token(session, &args).await,
         SwarmCommand::Leave { force } => {
-            let request = Request::post(&["swarm", "leave"]).flag("force", force);
-            session.api.done(request).await?;
+            session.api.leave_swarm(force).await?;
             output::line("Node left the swarm.")
         }
         SwarmCommand::Unlock => unlock(session).await,
@@ -221,23 +221,20 @@ pub(crate) async fn run(session: &Session, command: SwarmCommand) -> Result {
     }
 }
 
-fn apply(spec: &mut Map<String, Value>, settings: &Settings, trust_root: Option<&str>) {
-    if let Some(limit) = settings.task_history_limit {
-        object(spec, "Orchestration").insert("TaskHistoryRetentionLimit".into(), limit.into());
-    }
-    if let Some(GoDuration(period)) = settings.dispatcher_heartbeat {
-        put(object(spec, "Dispatcher"), "HeartbeatPeriod", period);
-    }
-    if let Some(keep) = settings.max_snapshots {
-        object(spec, "Raft").insert("KeepOldSnapshots".into(), keep.into());
-    }
-    if let Some(interval) = settings.snapshot_interval {
-        put(object(spec, "Raft"), "SnapshotInterval", interval);
-    }
-    if let Some(autolock) = settings.autolock {
-        object(spec, "EncryptionConfig").insert("AutoLockManagers".into(), autolock.into());
-    }
-    apply_ca(spec, &settings.ca, trust_root);
+fn apply(spec: &mut SwarmSpec, settings: &Settings, trust_root: Option<&str>) {
+    let history = &mut spec.orchestration.task_history_retention_limit;
+    *history = settings.task_history_limit.or(*history);
+    spec.raft.keep_old_snapshots = settings.max_snapshots.or(spec.raft.keep_old_snapshots);
+    assign(
+        &mut spec.dispatcher.heartbeat_period,
+        settings.dispatcher_heartbeat,
+    );
+    assign(&mut spec.raft.snapshot_interval, settings.snapshot_interval);
+    assign(
+        &mut spec.encryption_config.auto_lock_managers,
+        settings.autolock,
+    );
+    apply_ca(&mut spec.ca_config, &settings.ca, trust_root);
 }
 
 fn availability(given: Option<&str>) -> Result<String> {
@@ -254,37 +251,30 @@ fn availability(given: Option<&str>) -> Result<String> {
     }
 }
 
-fn init_request(args: &InitArgs) -> Result<Value> {
-    let mut spec = json!({
-        "Labels": null, "Orchestration": {}, "Raft": {"ElectionTick": 0, "HeartbeatTick": 0},
-        "Dispatcher": {}, "CAConfig": {}, "TaskDefaults": {},
-        "EncryptionConfig": {"AutoLockManagers": false},
-    });
-    if let Some(spec) = spec.as_object_mut() {
-        apply(spec, &args.settings, None);
-    }
-    Ok(json!({
-        "ListenAddr": args.own.listen_addr,
-        "AdvertiseAddr": args.own.advertise_addr,
-        "DataPathAddr": args.own.data_path_addr,
-        "DataPathPort": args.data_path_port,
-        "ForceNewCluster": args.force_new_cluster,
-        "Spec": spec,
-        "AutoLockManagers": args.settings.autolock.unwrap_or(false),
-        "Availability": availability(args.own.availability.as_deref())?,
-        "DefaultAddrPool": args.default_addr_pool,
-        "SubnetSize": args.default_addr_pool_mask_length,
-    }))
+fn init_request(args: &InitArgs) -> Result<InitRequest> {
+    let mut spec = SwarmSpec::default();
+    apply(&mut spec, &args.settings, None);
+    Ok(InitRequest {
+        listen_addr: args.own.listen_addr.clone(),
+        advertise_addr: args.own.advertise_addr.clone(),
+        data_path_addr: args.own.data_path_addr.clone(),
+        data_path_port: args.data_path_port,
+        force_new_cluster: args.force_new_cluster,
+        spec,
+        auto_lock_managers: args.settings.autolock.unwrap_or(false),
+        availability: availability(args.own.availability.as_deref())?,
+        default_addr_pool: args.default_addr_pool.clone(),
+        subnet_size: args.default_addr_pool_mask_length,
+    })
 }
 
 async fn init(session: &Session, args: &InitArgs) -> Result {
-    let request = Request::post(&["swarm", "init"]).json(&init_request(args)?);
-    let node = session.api.json(request).await?;
-    let node = node.as_str().unwrap_or("");
+    let node = session.api.init_swarm(&init_request(args)?).await?;
+
     output::line(format!(
         "Swarm initialized: current node ({node}) is now a manager.\n"
     ))?;
-    print_join_command(session, node, "worker").await?;
+    print_join_command(session, &node, "worker").await?;
     if args.force_new_cluster {
         output::line(
             "Workers of the old cluster that stay Down in 'shoal node ls' do not know this address: run the same command on \
@@ -301,24 +291,23 @@ async fn init(session: &Session, args: &InitArgs) -> Result {
 }
 
 async fn print_join_command(session: &Session, node: &str, role: &str) -> Result {
-    let node = session.api.json(Request::get(&["nodes", node])).await?;
-    let swarm = session.api.json(Request::get(&["swarm"])).await?;
-    let address = text(&node, "/ManagerStatus/Addr");
-    if !node["ManagerStatus"].is_object() {
+    let node = session.api.node(node).await?;
+    let swarm = session.api.swarm().await?;
+    let Some(address) = node.manager_status.map(|manager| manager.addr) else {
         return Ok(());
-    }
+    };
     let token = token(&swarm, role)?;
     output::line(format!(
         "To add a {role} to this swarm, run the following command:\n\n    shoal swarm join --token {token} {address}\n"
     ))
 }
 
-fn token<'a>(swarm: &'a Value, role: &str) -> Result<&'a str> {
-    let token = match role {
-        "worker" => text(swarm, "/JoinTokens/Worker"),
-        _ => text(swarm, "/JoinTokens/Manager"),
+fn token<'a>(swarm: &'a Swarm, role: &str) -> Result<&'a str> {
+    let token: &str = match role {
+        "worker" => &swarm.join_tokens.worker,
+        _ => &swarm.join_tokens.manager,
     };
-    if matches!(token, "" | shoal_api_types::wire::NO_JOIN_TOKEN) {
+    if matches!(token, "" | NO_JOIN_TOKEN) {
         return Err(CliError::message(
             "no node can join this swarm: it was made by a daemon with --local. For a swarm of several, \
              leave it (shoal swarm leave --force, which erases its services and secrets), start the daemon without --local, and run shoal swarm init",
@@ -332,31 +321,21 @@ async fn join(session: &Session, args: &JoinArgs) -> Result {
         let text = "--token is missing: on a manager, \"shoal swarm join-token worker\" prints the whole command";
         return Err(CliError::message(text));
     }
-    let request = json!({
-        "ListenAddr": args.own.listen_addr,
-        "AdvertiseAddr": args.own.advertise_addr,
-        "DataPathAddr": args.own.data_path_addr,
-        "RemoteAddrs": [args.remote],
-        "JoinToken": args.token,
-        "Availability": availability(args.own.availability.as_deref())?,
-    });
-    session
-        .api
-        .done(Request::post(&["swarm", "join"]).json(&request))
-        .await?;
-    let info = session.api.json(Request::get(&["info"])).await?;
-    let role = if info["Swarm"]["ControlAvailable"] == true {
+    let request = JoinRequest {
+        listen_addr: args.own.listen_addr.clone(),
+        advertise_addr: args.own.advertise_addr.clone(),
+        data_path_addr: args.own.data_path_addr.clone(),
+        remote_addrs: vec![args.remote.clone()],
+        join_token: args.token.clone(),
+        availability: availability(args.own.availability.as_deref())?,
+    };
+    session.api.join_swarm(&request).await?;
+    let role = if session.api.info().await?.swarm.control_available {
         "manager"
     } else {
         "worker"
     };
     output::line(format!("This node joined a swarm as a {role}."))
-}
-
-fn update_request(swarm: &Value, spec: &Value) -> Request {
-    Request::post(&["swarm", "update"])
-        .query("version", number(swarm, "/Version/Index").to_string())
-        .json(spec)
 }
 
 async fn join_token(session: &Session, args: &JoinTokenArgs) -> Result {
@@ -371,47 +350,55 @@ async fn join_token(session: &Session, args: &JoinTokenArgs) -> Result {
         }
     };
     if args.rotate {
-        let rotation = |swarm: &Value| update_request(swarm, &swarm["Spec"]).query(rotate, "true");
-        change(session, rotation).await?;
+        change(&session.api, Some(rotate), |_| {}).await?;
         if !args.quiet {
             output::line(format!("Successfully rotated {role} join token.\n"))?;
         }
     }
     if args.quiet {
-        let swarm = session.api.json(Request::get(&["swarm"])).await?;
+        let swarm = session.api.swarm().await?;
         return output::line(token(&swarm, role)?);
     }
-    let node = inspect::own_node(&session.api).await?;
+    let node = node_id(&session.api, "self").await?;
     print_join_command(session, &node, role).await
 }
 
 async fn update(session: &Session, args: &UpdateArgs) -> Result {
-    let updated = |swarm: &Value| {
-        let mut spec = swarm["Spec"].clone();
-        if let Some(spec) = spec.as_object_mut() {
-            let trust_root = text(swarm, "/TLSInfo/TrustRoot");
-            apply(spec, &args.settings, Some(trust_root));
-        }
-        update_request(swarm, &spec)
-    };
-    let before = change(session, updated).await?;
+    let before = change(&session.api, None, |swarm| {
+        apply(
+            &mut swarm.spec,
+            &args.settings,
+            Some(&swarm.tls_info.trust_root),
+        );
+    })
+    .await?;
     output::line("Swarm updated.")?;
-    let was_locked = before["Spec"]["EncryptionConfig"]["AutoLockManagers"] == true;
+    let was_locked = before.spec.encryption_config.auto_lock_managers;
     if args.settings.autolock == Some(true) && !was_locked {
         print_unlock_command(session).await?;
     }
     Ok(())
 }
 
-/// Sends the update that `request` makes of the swarm, and makes another one when somebody else's came in between. Gives the
-/// swarm as it was before.
-async fn change(session: &Session, request: impl Fn(&Value) -> Request) -> Result<Value> {
+/// Updates the swarm with `edit`, and retries if a concurrent update came first. `rotate` is the query parameter that rotates a
+/// token. Returns the swarm before the update.
+async fn change(
+    api: &Client,
+    rotate: Option<&str>,
+    edit: impl Fn(&mut Swarm),
+) -> Result<Editable<Swarm>> {
     const ATTEMPTS: usize = 16;
     let mut attempts = 0;
     loop {
-        let swarm = session.api.json(Request::get(&["swarm"])).await?;
+        let swarm = api.edit_swarm().await?;
+        let mut edited = swarm.clone();
+        edit(&mut edited);
+        let mut call = api.update_swarm(&edited);
+        if let Some(rotate) = rotate {
+            call = call.query(rotate, "true");
+        }
         attempts += 1;
-        match session.api.done(request(&swarm)).await {
+        match call.await.map_err(CliError::from) {
             Err(error) if error.is_out_of_sequence() && attempts < ATTEMPTS => {}
             done => return done.map(|()| swarm),
         }

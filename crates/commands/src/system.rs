@@ -6,20 +6,19 @@ mod prune;
 mod version;
 
 use clap::{Args, Subcommand};
+use futures_util::TryStreamExt;
 use jiff::{Timestamp, tz::TimeZone};
 use serde_json::{Value, json};
+use shoal_api_types::{client::EventOptions, wire::Event};
 
 pub(crate) use self::{
     info::info,
     version::{docker_version_line, version},
 };
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    inspect,
-    json::text,
-    logs,
-    opts::{Filter, Filters, ObjectFormat},
+    inspect, logs,
+    opts::{self, Filter, ObjectFormat},
     output::{self, human},
     session::Session,
 };
@@ -43,7 +42,7 @@ pub(crate) enum SystemCommand {
 #[derive(Debug, Args)]
 pub(crate) struct FormatArgs {
     #[command(flatten)]
-    format: ObjectFormat,
+    pub(crate) format: ObjectFormat,
 }
 
 #[derive(Debug, Args)]
@@ -81,7 +80,7 @@ pub(crate) async fn run(session: &Session, command: SystemCommand) -> Result {
     match command {
         SystemCommand::Df(args) => df::run(session, &args).await,
         SystemCommand::Events(args) => events(session, &args).await,
-        SystemCommand::Info(args) => info(session, &args).await,
+        SystemCommand::Info(args) => info(session, &args.format).await,
         SystemCommand::Prune(args) => prune::run(session, &args).await,
     }
 }
@@ -93,21 +92,26 @@ pub(crate) async fn events(session: &Session, args: &EventsArgs) -> Result {
         format => Some(inspect::parse(format)?),
     };
     let now = Timestamp::now();
-    let request = Request::get(&["events"])
-        .query("since", logs::point_in_time(&args.since, now, "since")?)
-        .query("until", logs::point_in_time(&args.until, now, "until")?)
-        .filters(&Filters::new(&args.filter));
-    let mut lines = session.api.lines(request).await?;
-    while let Some(event) = lines.next().await? {
-        output::line(match &template {
-            Some(template) => inspect::fill_with(template, &event, event_fields(&event))?,
-            None => event_line(&event, TimeZone::system()),
-        })?;
+    let options = EventOptions {
+        since: logs::point_in_time(&args.since, now, "since")?,
+        until: logs::point_in_time(&args.until, now, "until")?,
+        filters: opts::filters(&args.filter),
+    };
+    let mut events = session.api.events(&options).await?;
+    if let Some(template) = template {
+        let mut events = events.untyped();
+        while let Some(event) = events.try_next().await? {
+            output::line(inspect::fill_with(&template, &event, event_fields(&event))?)?;
+        }
+    } else {
+        while let Some(event) = events.try_next().await? {
+            output::line(event_line(&event, TimeZone::system()))?;
+        }
     }
     Ok(())
 }
 
-/// What an event has for Docker's templates beside its JSON, where some names are written otherwise.
+/// The fields of an event by their Go names, which templates use instead of the JSON keys.
 fn event_fields(event: &Value) -> Value {
     let text = |key: &str| event[key].as_str().unwrap_or_default();
     json!({
@@ -124,12 +128,11 @@ fn event_fields(event: &Value) -> Value {
 }
 
 /// `2026-01-02T15:04:05.000000000Z service create ID (name=web)`.
-fn event_line(event: &Value, zone: TimeZone) -> String {
-    let nanos = event["timeNano"].as_i64().unwrap_or(0);
-    let time = if nanos == 0 {
-        human::timestamp(&event["time"])
-    } else {
-        Timestamp::from_nanosecond(nanos.into()).ok()
+fn event_line(event: &Event, zone: TimeZone) -> String {
+    let time = match (event.time_nano, event.time) {
+        (0, 0) => None,
+        (0, seconds) => human::unix(seconds),
+        (nanos, _) => Timestamp::from_nanosecond(nanos.into()).ok(),
     };
     let time = time.map_or_else(String::new, |time| {
         let zoned = time.to_zoned(zone);
@@ -140,17 +143,10 @@ fn event_line(event: &Value, zone: TimeZone) -> String {
         };
         format!("{}{offset} ", zoned.strftime("%Y-%m-%dT%H:%M:%S.%9f"))
     });
-    let mut line = format!(
-        "{time}{} {} {}",
-        text(event, "/Type"),
-        text(event, "/Action"),
-        text(event, "/Actor/ID")
-    );
-    let attributes: Vec<String> = event["Actor"]["Attributes"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or("")))
+    let mut line = format!("{time}{} {} {}", event.kind, event.action, event.actor.id);
+    let attributes = event.actor.attributes.iter();
+    let attributes: Vec<String> = attributes
+        .map(|(key, value)| format!("{key}={value}"))
         .collect();
     if !attributes.is_empty() {
         line.push_str(&format!(" ({})", attributes.join(", ")));
@@ -158,34 +154,18 @@ fn event_line(event: &Value, zone: TimeZone) -> String {
     line
 }
 
-fn no_json(error: serde_json::Error) -> CliError {
-    CliError::message(format!("the daemon's answer is not JSON: {error}"))
-}
-
-/// `shoal doctor`: what differs between the state that is wanted on the node and the kernel's. Nothing is good news.
-pub(crate) async fn doctor(session: &Session, args: &FormatArgs) -> Result {
-    let answer = session.api.bytes(Request::get(&["doctor"])).await?;
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    if !args.format.is_empty() {
-        return match &*args.format {
-            "json" => output::line(answer.trim()),
-            format => {
-                let report = serde_json::from_str(&answer).map_err(no_json)?;
-                let fields = json!({"Findings": [], "Warnings": []});
-                output::line(inspect::fill_with(
-                    &inspect::parse(format)?,
-                    &report,
-                    fields,
-                )?)
-            }
-        };
+/// `shoal doctor`: prints the differences between the node's desired state and its kernel state, and fails if there are any.
+pub(crate) async fn doctor(session: &Session, format: &str) -> Result {
+    let api = &session.api;
+    if !format.is_empty() {
+        let optional = json!({"Findings": [], "Warnings": []});
+        return inspect::print_formatted(&api.doctor().raw().await?, format, optional);
     }
-    let report: Value = serde_json::from_str(&answer).map_err(no_json)?;
-    output::warnings(&report);
-    let findings = report["Findings"].as_array().map_or(&[][..], Vec::as_slice);
+    let report = api.doctor().await?;
+    report.warnings.iter().for_each(output::note);
+    let findings = &report.findings;
     if findings.is_empty() {
-        let info = session.api.json(Request::get(&["info"])).await?;
-        if info["Swarm"]["LocalNodeState"] == "locked" {
+        if api.info().await?.swarm.local_node_state == "locked" {
             let text =
                 "This manager is locked and takes no part in its cluster: shoal swarm unlock";
             return Err(CliError::message(text));
@@ -193,7 +173,7 @@ pub(crate) async fn doctor(session: &Session, args: &FormatArgs) -> Result {
         return output::line("The kernel is as the cluster wants it.");
     }
     for finding in findings {
-        output::line(finding.as_str().unwrap_or_default())?;
+        output::line(finding)?;
     }
     let plural = if findings.len() == 1 { "" } else { "s" };
     Err(CliError::message(format!(
@@ -244,7 +224,7 @@ mod tests {
         let event = json!({"Type": "service", "Action": "create", "timeNano": 1_767_225_600_000_000_005_i64,
             "Actor": {"ID": "s1", "Attributes": {"name": "web"}}});
         assert_eq!(
-            event_line(&event, TimeZone::UTC),
+            event_line(&crate::json::typed(event), TimeZone::UTC),
             "2026-01-01T00:00:00.000000005Z service create s1 (name=web)"
         );
     }

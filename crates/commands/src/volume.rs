@@ -1,16 +1,14 @@
 //! `shoal volume …`.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use shoal_api_types::wire::{Volume, VolumeCreate};
 
 use crate::{
-    api::Request,
     error::{CliError, Result},
     inspect,
-    json::text,
-    opts::{Filter, Filters, ObjectFormat, TableFormat, list},
+    opts::{self, Filter, ObjectFormat, TableFormat, list},
     output::{self, Columns, Row, human, table},
-    session::Session,
+    session::{Session, confirm_prune, for_each_name},
 };
 
 #[derive(Debug, Subcommand)]
@@ -101,52 +99,47 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
                     "conflicting options: cannot specify a volume-name through both --name and as a positional arg",
                 ));
             }
-            let body = json!({
-                "Name": args.name.unwrap_or(args.flag_name),
-                "Driver": args.driver,
-                "DriverOpts": list::pairs(&args.opt),
-                "Labels": list::pairs(&args.label),
-            });
-            let created = api
-                .json(Request::post(&["volumes", "create"]).json(&body))
-                .await?;
-            output::line(text(&created, "/Name"))
+            let request = VolumeCreate {
+                name: args.name.unwrap_or(args.flag_name),
+                driver: args.driver,
+                options: list::pairs(&args.opt),
+                labels: list::pairs(&args.label),
+                cluster: None,
+            };
+            output::line(api.create_volume(&request).await?.name)
         }
         VolumeCommand::Inspect { format, volumes } => {
-            inspect::print(api, &volumes, &format, |volume| {
-                Request::get(&["volumes", volume])
-            })
-            .await
+            inspect::print(&volumes, &format, |volume| api.volume(volume)).await
         }
         VolumeCommand::Ls(args) => ls(session, &args).await,
-        VolumeCommand::Prune { all, filter, force } => prune(session, all, &filter, force).await,
+        VolumeCommand::Prune { all, filter, force } => {
+            output::reclaimed(prune(session, all, &filter, force).await?)
+        }
         VolumeCommand::Rm { force, volumes } => {
-            let request = |volume: &str| Request::delete(&["volumes", volume]).flag("force", force);
-            session.each(&volumes, request).await
+            for_each_name(&volumes, false, |volume| api.remove_volume(volume, force)).await
         }
     }
 }
 
-async fn prune(session: &Session, all: bool, filter: &[Filter], force: bool) -> Result {
-    output::reclaimed(&remove_unused(session, all, filter, force).await?)
-}
-
-/// Names what it removed, and gives the daemon's report.
-pub(crate) async fn remove_unused(
+/// Removes and lists the unused volumes. Returns the number of bytes freed.
+pub(crate) async fn prune(
     session: &Session,
     all: bool,
     filter: &[Filter],
     force: bool,
-) -> Result<Value> {
+) -> Result<u64> {
     let which = if all { "all" } else { "anonymous" };
-    let what = format!("{which} local volumes not used by at least one container");
-    let mut filters = Filters::new(filter);
+    confirm_prune(
+        &format!("{which} local volumes not used by at least one container"),
+        force,
+    )?;
+    let mut filters = opts::filters(filter);
     if all {
         filters.add("all", "true");
     }
-    let report = session.prune("volume", &what, force, &filters).await?;
-    output::deleted("Volumes", &report["VolumesDeleted"])?;
-    Ok(report)
+    let report = session.api.prune_volumes(&filters).await?;
+    output::deleted("Volumes", report.deleted)?;
+    Ok(report.reclaimed)
 }
 
 pub(crate) const COLUMNS: Columns = Columns {
@@ -167,12 +160,14 @@ pub(crate) const COLUMNS: Columns = Columns {
 };
 
 async fn ls(session: &Session, args: &ListArgs) -> Result {
-    let request = Request::get(&["volumes"]).filters(&Filters::new(&args.filter));
-    let answer = session.api.json(request).await?;
-    let mut volumes = answer["Volumes"].as_array().cloned().unwrap_or_default();
-    volumes.sort_by(|a, b| human::natural(text(a, "/Name"), text(b, "/Name")));
+    let mut volumes = session
+        .api
+        .volumes(&opts::filters(&args.filter))
+        .await?
+        .volumes;
+    volumes.sort_by(|a, b| human::natural(&a.name, &b.name));
     let rows: Vec<Row> = volumes.iter().map(row).collect();
-    // Docker's quiet is the name, which here is what identifies.
+    // Volumes have no ID, so `--quiet` prints their names.
     let format = if args.quiet && args.format.is_empty() {
         "{{.Name}}".to_owned()
     } else {
@@ -183,45 +178,37 @@ async fn ls(session: &Session, args: &ListArgs) -> Result {
     table::print(&format, args.quiet, &COLUMNS, &rows)
 }
 
-pub(crate) fn row(volume: &Value) -> Row {
-    // Only `system df` counts.
-    let usage = &volume["UsageData"];
-    let links = usage["RefCount"].as_i64().filter(|count| *count >= 0);
-    let size = usage["Size"].as_f64().filter(|bytes| *bytes >= 0.0);
-    let not_counted = || "N/A".to_owned();
-    Row::new([
-        ("Name", text(volume, "/Name").into()),
-        ("Driver", text(volume, "/Driver").into()),
-        ("Scope", text(volume, "/Scope").into()),
-        ("Availability", "N/A".into()),
-        ("Mountpoint", text(volume, "/Mountpoint").into()),
-        ("Labels", human::labels(&volume["Labels"]).into()),
-        (
-            "Links",
-            links
-                .map_or_else(not_counted, |count| count.to_string())
-                .into(),
-        ),
-        (
-            "Size",
-            size.map_or_else(not_counted, |bytes| human::size(bytes, 3))
-                .into(),
-        ),
-        ("Group", "N/A".into()),
-        ("Status", "N/A".into()),
-    ])
-    .with_labels(&volume["Labels"])
+pub(crate) fn row(volume: &Volume) -> Row {
+    // Only `system df` requests the usage.
+    let (links, size) = volume
+        .usage
+        .as_ref()
+        .map_or((-1, -1), |usage| (usage.ref_count, usage.size));
+    Row::default()
+        .with("Name", &volume.name)
+        .with("Driver", &volume.driver)
+        .with("Scope", &volume.scope)
+        .with("Availability", "N/A")
+        .with("Mountpoint", &volume.mountpoint)
+        .with("Links", human::if_known(links, |links| links.to_string()))
+        .with("Size", human::if_known(size, |size| human::size(size, 3)))
+        .with("Group", "N/A")
+        .with("Status", "N/A")
+        .with_labels(&volume.labels)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::json::typed;
 
     #[test]
     fn the_table_is_docker_s() {
         let volume = json!({"Name": "data", "Driver": "local", "Scope": "local"});
         assert_eq!(
-            table::render("", false, &COLUMNS, &[row(&volume)]).unwrap(),
+            table::render("", false, &COLUMNS, &[row(&typed(volume))]).unwrap(),
             "DRIVER    VOLUME NAME\nlocal     data\n"
         );
     }

@@ -305,10 +305,7 @@ async fn events_tell_what_changes_and_end_at_their_time() {
     let service = client.service("web", false).await.unwrap();
     let mut scaled = service.spec.clone();
     scaled.mode.replicated = Some(wire::Replicated { replicas: Some(2) });
-    client
-        .update_service("web", service.version.index, &scaled, &Default::default())
-        .await
-        .unwrap();
+    client.replace_service(&service, &scaled).await.unwrap();
     let updated = loop {
         let event = events.next().await.unwrap().unwrap();
         if event.actor.attributes.contains_key("replicas.new") {
@@ -364,10 +361,7 @@ async fn streams_stop_their_work_when_the_client_goes_away() {
     let service = client.service("web", false).await.unwrap();
     let mut scaled = service.spec.clone();
     scaled.mode.replicated = Some(wire::Replicated { replicas: Some(2) });
-    client
-        .update_service("web", service.version.index, &scaled, &Default::default())
-        .await
-        .unwrap();
+    client.replace_service(&service, &scaled).await.unwrap();
     assert_eq!(logs.next().await.unwrap().unwrap().payload, "one\n");
     assert!(open.load(Ordering::SeqCst) > 1);
     drop(logs);
@@ -416,13 +410,8 @@ async fn optimistic_writes_and_rollback_work_through_the_client() {
     let old = client.service("web", false).await.unwrap();
     let mut spec = old.spec.clone();
     spec.task_template.container_spec.as_mut().unwrap().image = "x:2".into();
-    client
-        .update_service("web", old.version.index, &spec, &Default::default())
-        .await
-        .unwrap();
-    let stale = client
-        .update_service("web", old.version.index, &spec, &Default::default())
-        .await;
+    client.replace_service(&old, &spec).await.unwrap();
+    let stale = client.replace_service(&old, &spec).await;
     let stale = stale.unwrap_err();
     assert_eq!(
         stale.to_string(),

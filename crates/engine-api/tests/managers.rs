@@ -19,7 +19,7 @@ use common::{
 use futures_util::StreamExt;
 use rand::random;
 use shoal_api_types::{
-    client::{Filters, LogOptions},
+    client::{DataKind, Filters, LogOptions},
     wire,
 };
 use shoal_engine_api::{
@@ -510,7 +510,11 @@ async fn bodies_are_kept_for_a_second_attempt_up_to_a_bound() {
     let (status, _, body) = raw(&follower, "POST", "/configs/create", JSON, &fits).await;
     assert_eq!(status, 201, "{body}");
     assert_eq!(leader.cluster().now().list::<kind::Config>().count(), 1);
-    let config = follower.client().config("c").await.unwrap();
+    let config = follower
+        .client()
+        .data_object(DataKind::Config, "c")
+        .await
+        .unwrap();
     assert_eq!(config.spec.data.len(), 3 * (200 << 10));
     let large = "x".repeat((4 << 20) + 1);
     let (status, _, body) = raw(&follower, "POST", "/configs/create", JSON, &large).await;

@@ -1,169 +1,552 @@
-//! The calls, in the order of the API.
+//! The endpoints of the API, with their request and response types. Optional query parameters are added to the returned [`Call`].
 
-use bytes::Bytes;
-use http_body_util::BodyExt;
-use tokio::io::AsyncRead;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use futures_util::{FutureExt, future};
+use http::Method;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
 
 use super::{
-    ByteStream, Call, Client, ClientError, EventOptions, Filters, JsonStream, LogFrames,
-    LogOptions, ServiceUpdate,
+    call::{Call, Client, Response, collect},
+    connection::Hijacked,
+    editable::Editable,
+    options::{DataKind, EventOptions, Filters, LogOptions},
+    stream::{ByteStream, JsonStream, LogFrames, PendingExit},
 };
-use crate::wire::{
-    Config, ConfigSpec, ContainerInspect, ContainerSummary, Created, DeleteItem, Diagnosis,
-    DiskUsage, Distribution, Event, History, ImageInspect, ImageSummary, Info, InitRequest,
-    JoinRequest, NetworkCreate, NetworkCreated, NetworkInspect, Node, NodeSpec, Progress, Secret,
-    SecretSpec, Service, ServiceCreated, ServiceSpec, ServiceUpdated, Swarm, SwarmSpec, Task,
-    VersionInfo,
-};
+use crate::wire::{self, json};
 
-type Result<T, E = ClientError> = std::result::Result<T, E>;
-
-/// The engine itself.
+/// The system.
 impl Client {
-    /// `OK` when somebody answers.
-    pub async fn ping(&self) -> Result<Bytes> {
-        let response = self.send(Call::get(&["_ping"])).await?;
-        let body = response.into_body().collect().await;
-        Ok(body.map_err(super::StreamError::from)?.to_bytes())
+    pub fn version(&self) -> Call<wire::VersionInfo> {
+        self.get(&["version"]).decode()
     }
 
-    pub async fn version(&self) -> Result<VersionInfo> {
-        self.json(Call::get(&["version"])).await
+    pub fn info(&self) -> Call<wire::Info> {
+        self.get(&["info"]).decode()
     }
 
-    pub async fn info(&self) -> Result<Info> {
-        self.json(Call::get(&["info"])).await
+    /// Compares the node's kernel state with its desired state. Docker lacks this endpoint.
+    pub fn doctor(&self) -> Call<wire::Diagnosis> {
+        self.get(&["doctor"]).decode()
     }
 
-    /// What is wrong on the node.
-    pub async fn doctor(&self) -> Result<Diagnosis> {
-        self.json(Call::get(&["doctor"])).await
+    pub fn disk_usage(&self) -> Call<wire::DiskUsage> {
+        self.get(&["system", "df"]).decode()
     }
 
-    pub async fn disk_usage(&self) -> Result<DiskUsage> {
-        self.json(Call::get(&["system", "df"])).await
+    pub fn events(&self, options: &EventOptions) -> Call<JsonStream<wire::Event>> {
+        let call = self.get(&["events"]).query("since", &options.since);
+        call.query("until", &options.until)
+            .filters(&options.filters)
+            .lines()
     }
 
-    pub async fn events(&self, options: &EventOptions) -> Result<JsonStream<Event>> {
-        let call = Call::get(&["events"])
-            .query("since", &options.since)
-            .query("until", &options.until)
-            .filters(&options.filters);
-        self.stream(call).await
+    pub fn login(&self, credentials: &wire::RegistryAuth) -> Call<wire::LoggedIn> {
+        self.post(&["auth"]).json(credentials).decode()
     }
 }
 
 /// The swarm and its nodes.
 impl Client {
-    /// The id of the node.
-    pub async fn init_swarm(&self, request: &InitRequest) -> Result<String> {
-        self.json(Call::post(&["swarm", "init"]).json(request))
-            .await
+    /// Returns the ID of the node.
+    pub fn init_swarm(&self, request: &wire::InitRequest) -> Call<String> {
+        self.post(&["swarm", "init"]).json(request).decode()
     }
 
-    pub async fn join_swarm(&self, request: &JoinRequest) -> Result<()> {
-        self.done(Call::post(&["swarm", "join"]).json(request))
-            .await
+    pub fn join_swarm(&self, request: &wire::JoinRequest) -> Call<()> {
+        self.post(&["swarm", "join"]).json(request)
     }
 
-    pub async fn swarm(&self) -> Result<Swarm> {
-        self.json(Call::get(&["swarm"])).await
+    pub fn leave_swarm(&self, force: bool) -> Call<()> {
+        self.post(&["swarm", "leave"]).flag("force", force)
     }
 
-    pub async fn leave_swarm(&self, force: bool) -> Result<()> {
-        self.done(Call::post(&["swarm", "leave"]).flag("force", force))
-            .await
+    pub fn swarm(&self) -> Call<wire::Swarm> {
+        self.get(&["swarm"]).decode()
     }
 
-    pub async fn update_swarm(&self, version: u64, spec: &SwarmSpec) -> Result<()> {
-        let call = Call::post(&["swarm", "update"]).query("version", version.to_string());
-        self.done(call.json(spec)).await
+    pub fn edit_swarm(&self) -> Call<Editable<wire::Swarm>> {
+        self.swarm().editable()
     }
 
-    pub async fn nodes(&self, filters: &Filters) -> Result<Vec<Node>> {
-        self.json(Call::get(&["nodes"]).filters(filters)).await
+    pub fn update_swarm(&self, swarm: &Editable<wire::Swarm>) -> Call<()> {
+        self.update(&["swarm", "update"], swarm.version, &swarm.modified_spec())
     }
 
-    pub async fn node(&self, node: &str) -> Result<Node> {
-        self.json(Call::get(&["nodes", node])).await
+    pub fn unlock_key(&self) -> Call<wire::UnlockKey> {
+        self.get(&["swarm", "unlockkey"]).decode()
     }
 
-    pub async fn update_node(&self, node: &str, version: u64, spec: &NodeSpec) -> Result<()> {
-        let call = Call::post(&["nodes", node, "update"]).query("version", version.to_string());
-        self.done(call.json(spec)).await
+    pub fn unlock_swarm(&self, key: &wire::UnlockKey) -> Call<()> {
+        self.post(&["swarm", "unlock"]).json(key)
     }
 
-    pub async fn remove_node(&self, node: &str, force: bool) -> Result<()> {
-        self.done(Call::delete(&["nodes", node]).flag("force", force))
-            .await
+    /// Returns the objects of a deployment that the cluster would refuse. Docker lacks this endpoint.
+    pub fn check_deployment(
+        &self,
+        check: &wire::DeploymentCheck,
+    ) -> Call<Vec<wire::DeploymentProblem>> {
+        self.post(&["swarm", "check"]).json(check).decode()
+    }
+
+    pub fn nodes(&self, filters: &Filters) -> Call<Vec<wire::Node>> {
+        self.get(&["nodes"]).filters(filters).decode()
+    }
+
+    pub fn node(&self, node: &str) -> Call<wire::Node> {
+        self.get(&["nodes", node]).decode()
+    }
+
+    pub fn edit_node(&self, node: &str) -> Call<Editable<wire::Node>> {
+        self.node(node).editable()
+    }
+
+    pub fn update_node(&self, node: &Editable<wire::Node>) -> Call<()> {
+        self.update(
+            &["nodes", &node.id, "update"],
+            node.version,
+            &node.modified_spec(),
+        )
+    }
+
+    pub fn remove_node(&self, node: &str, force: bool) -> Call<()> {
+        self.delete(&["nodes", node]).flag("force", force)
     }
 }
 
 /// Services and tasks.
 impl Client {
-    /// With `status`, each service says how many of its tasks run.
-    pub async fn services(&self, filters: &Filters, status: bool) -> Result<Vec<Service>> {
-        self.json(
-            Call::get(&["services"])
-                .filters(filters)
-                .flag("status", status),
-        )
-        .await
+    /// With `status`, each service includes its task counts.
+    pub fn services(&self, filters: &Filters, status: bool) -> Call<Vec<wire::Service>> {
+        self.get(&["services"])
+            .filters(filters)
+            .flag("status", status)
+            .decode()
     }
 
-    /// With `defaults`, what the user left out is shown as it takes effect.
-    pub async fn service(&self, service: &str, defaults: bool) -> Result<Service> {
-        self.json(Call::get(&["services", service]).flag("insertDefaults", defaults))
-            .await
+    /// With `defaults`, unset fields have their default values.
+    pub fn service(&self, service: &str, defaults: bool) -> Call<wire::Service> {
+        self.get(&["services", service])
+            .flag("insertDefaults", defaults)
+            .decode()
     }
 
-    pub async fn create_service(
+    pub fn create_service(
         &self,
-        spec: &ServiceSpec,
-        registry_auth: Option<&str>,
-    ) -> Result<ServiceCreated> {
-        let call = Call::post(&["services", "create"]).registry_auth(registry_auth);
-        self.json(call.json(spec)).await
+        spec: &wire::ServiceSpec,
+        auth: Option<&str>,
+    ) -> Call<wire::ServiceCreated> {
+        self.post(&["services", "create"])
+            .json(spec)
+            .registry_auth(auth)
+            .decode()
     }
 
-    /// `version` is that of the service the new spec was made from.
-    pub async fn update_service(
+    pub fn edit_service(&self, service: &str) -> Call<Editable<wire::Service>> {
+        self.service(service, false).editable()
+    }
+
+    pub fn update_service(&self, service: &Editable<wire::Service>) -> Call<wire::ServiceUpdated> {
+        let path = ["services", &service.id, "update"];
+        self.update(&path, service.version, &service.modified_spec())
+            .decode()
+    }
+
+    /// Replaces the whole spec of `service`. Use [`Self::update_service`] to change a part of it.
+    pub fn replace_service(
         &self,
-        service: &str,
-        version: u64,
-        spec: &ServiceSpec,
-        options: &ServiceUpdate,
-    ) -> Result<ServiceUpdated> {
-        let call = Call::post(&["services", service, "update"])
-            .query("version", version.to_string())
-            .query("registryAuthFrom", &options.registry_auth_from)
-            .query("rollback", if options.rollback { "previous" } else { "" })
-            .registry_auth(options.registry_auth.as_deref());
-        self.json(call.json(spec)).await
+        service: &wire::Service,
+        spec: &wire::ServiceSpec,
+    ) -> Call<wire::ServiceUpdated> {
+        self.update(&["services", &service.id, "update"], service.version, spec)
+            .decode()
     }
 
-    pub async fn remove_service(&self, service: &str) -> Result<()> {
-        self.done(Call::delete(&["services", service])).await
+    pub fn remove_service(&self, service: &str) -> Call<()> {
+        self.delete(&["services", service])
     }
 
-    pub async fn service_logs(&self, service: &str, options: &LogOptions) -> Result<LogFrames> {
-        self.logs(&["services", service, "logs"], options).await
+    pub fn service_logs(&self, service: &str, options: &LogOptions) -> Call<LogFrames> {
+        self.logs(&["services", service, "logs"], options)
     }
 
-    pub async fn tasks(&self, filters: &Filters) -> Result<Vec<Task>> {
-        self.json(Call::get(&["tasks"]).filters(filters)).await
+    pub fn tasks(&self, filters: &Filters) -> Call<Vec<wire::Task>> {
+        self.get(&["tasks"]).filters(filters).decode()
     }
 
-    pub async fn task(&self, task: &str) -> Result<Task> {
-        self.json(Call::get(&["tasks", task])).await
+    pub fn task(&self, task: &str) -> Call<wire::Task> {
+        self.get(&["tasks", task]).decode()
     }
 
-    pub async fn task_logs(&self, task: &str, options: &LogOptions) -> Result<LogFrames> {
-        self.logs(&["tasks", task, "logs"], options).await
+    pub fn task_logs(&self, task: &str, options: &LogOptions) -> Call<LogFrames> {
+        self.logs(&["tasks", task, "logs"], options)
+    }
+}
+
+/// Secrets and configs.
+impl Client {
+    pub fn data_objects(&self, kind: DataKind, filters: &Filters) -> Call<Vec<wire::Secret>> {
+        self.get(&[kind.plural()]).filters(filters).decode()
     }
 
-    async fn logs(&self, path: &[&str], options: &LogOptions) -> Result<LogFrames> {
-        let call = Call::get(path)
+    pub fn data_object(&self, kind: DataKind, name: &str) -> Call<wire::Secret> {
+        self.get(&[kind.plural(), name]).decode()
+    }
+
+    pub fn create_data_object(
+        &self,
+        kind: DataKind,
+        spec: &wire::SecretSpec,
+    ) -> Call<wire::Created> {
+        self.post(&[kind.plural(), "create"]).json(spec).decode()
+    }
+
+    pub fn replace_data_object(
+        &self,
+        kind: DataKind,
+        object: &wire::Secret,
+        spec: &wire::SecretSpec,
+    ) -> Call<()> {
+        self.update(&[kind.plural(), &object.id, "update"], object.version, spec)
+    }
+
+    pub fn remove_data_object(&self, kind: DataKind, name: &str) -> Call<()> {
+        self.delete(&[kind.plural(), name])
+    }
+}
+
+/// Networks and volumes.
+impl Client {
+    pub fn networks(&self, filters: &Filters) -> Call<Vec<wire::NetworkInspect>> {
+        self.get(&["networks"]).filters(filters).decode()
+    }
+
+    pub fn network(&self, network: &str) -> Call<wire::NetworkInspect> {
+        self.get(&["networks", network]).decode()
+    }
+
+    pub fn create_network(&self, request: &wire::NetworkCreate) -> Call<wire::NetworkCreated> {
+        self.post(&["networks", "create"]).json(request).decode()
+    }
+
+    pub fn connect_network(&self, network: &str, request: &wire::NetworkConnect) -> Call<()> {
+        self.post(&["networks", network, "connect"]).json(request)
+    }
+
+    pub fn disconnect_network(&self, network: &str, request: &wire::NetworkDisconnect) -> Call<()> {
+        self.post(&["networks", network, "disconnect"])
+            .json(request)
+    }
+
+    pub fn remove_network(&self, network: &str) -> Call<()> {
+        self.delete(&["networks", network])
+    }
+
+    pub fn prune_networks(&self, filters: &Filters) -> Call<wire::NetworksPruned> {
+        self.post(&["networks", "prune"]).filters(filters).decode()
+    }
+
+    pub fn volumes(&self, filters: &Filters) -> Call<wire::VolumeList> {
+        self.get(&["volumes"]).filters(filters).decode()
+    }
+
+    pub fn volume(&self, volume: &str) -> Call<wire::Volume> {
+        self.get(&["volumes", volume]).decode()
+    }
+
+    pub fn create_volume(&self, request: &wire::VolumeCreate) -> Call<wire::Volume> {
+        self.post(&["volumes", "create"]).json(request).decode()
+    }
+
+    pub fn remove_volume(&self, volume: &str, force: bool) -> Call<()> {
+        self.delete(&["volumes", volume]).flag("force", force)
+    }
+
+    pub fn prune_volumes(&self, filters: &Filters) -> Call<wire::VolumesPruned> {
+        self.post(&["volumes", "prune"]).filters(filters).decode()
+    }
+}
+
+/// Images and builds.
+impl Client {
+    pub fn images(&self, filters: &Filters) -> Call<Vec<wire::ImageSummary>> {
+        self.get(&["images", "json"]).filters(filters).decode()
+    }
+
+    pub fn image(&self, image: &str) -> Call<wire::ImageInspect> {
+        self.get(&["images", image, "json"]).decode()
+    }
+
+    pub fn image_history(&self, image: &str) -> Call<Vec<wire::History>> {
+        self.get(&["images", image, "history"]).decode()
+    }
+
+    pub fn search_images(&self, term: &str) -> Call<Vec<wire::SearchResult>> {
+        self.get(&["images", "search"]).query("term", term).decode()
+    }
+
+    /// Looks an image up in its registry without pulling it.
+    pub fn distribution(&self, image: &str, auth: Option<&str>) -> Call<wire::Distribution> {
+        self.get(&["distribution", image, "json"])
+            .registry_auth(auth)
+            .decode()
+    }
+
+    pub fn pull_image(&self, image: &str, auth: Option<&str>) -> Call<JsonStream<wire::Progress>> {
+        let call = self.post(&["images", "create"]).query("fromImage", image);
+        call.registry_auth(auth).lines()
+    }
+
+    pub fn push_image(&self, image: &str, auth: Option<&str>) -> Call<JsonStream<wire::Progress>> {
+        self.post(&["images", image, "push"])
+            .registry_auth(auth)
+            .lines()
+    }
+
+    /// `source` is a URL, or `-` for an archive that is attached with [`Call::tar`].
+    pub fn import_image(&self, source: &str) -> Call<JsonStream<wire::Progress>> {
+        self.post(&["images", "create"])
+            .query("fromSrc", source)
+            .lines()
+    }
+
+    /// Attach the archive with [`Call::tar`].
+    pub fn load_images(&self) -> Call<JsonStream<wire::Progress>> {
+        self.post(&["images", "load"]).lines()
+    }
+
+    pub fn save_images(&self, images: &[String]) -> Call<ByteStream> {
+        if let [image] = images {
+            return self.get(&["images", image, "get"]).bytes();
+        }
+        let call = self.get(&["images", "get"]).bytes();
+        images
+            .iter()
+            .fold(call, |call, image| call.query("names", image))
+    }
+
+    pub fn tag_image(&self, image: &str, repository: &str, tag: &str) -> Call<()> {
+        self.post(&["images", image, "tag"])
+            .query("repo", repository)
+            .query("tag", tag)
+    }
+
+    pub fn remove_image(&self, image: &str, force: bool) -> Call<Vec<wire::DeleteItem>> {
+        self.delete(&["images", image])
+            .flag("force", force)
+            .decode()
+    }
+
+    pub fn prune_images(&self, filters: &Filters) -> Call<wire::ImagesPruned> {
+        self.post(&["images", "prune"]).filters(filters).decode()
+    }
+
+    pub fn prune_builds(&self, all: bool, filters: &Filters) -> Call<wire::BuildsPruned> {
+        self.post(&["build", "prune"])
+            .flag("all", all)
+            .filters(filters)
+            .decode()
+    }
+
+    /// Opens the connection on which builds request files and credentials from this client. The daemon caches the files of
+    /// sessions with the same `shared_key`.
+    pub fn build_session(&self, id: &str, shared_key: &str) -> Call<Hijacked> {
+        self.post(&["session"])
+            .header("x-docker-expose-session-uuid", id)
+            .header("x-docker-expose-session-sharedkey", shared_key)
+            .upgrade("h2c")
+    }
+
+    /// Opens a gRPC connection to the builder.
+    pub fn build_control(&self) -> Call<Hijacked> {
+        self.post(&["grpc"]).upgrade("h2c")
+    }
+}
+
+/// The fields of `HostConfig` that are sent in an update: Docker's `Resources`, and the restart policy.
+const UPDATE_FIELDS: &str = "CpuShares Memory NanoCpus CgroupParent BlkioWeight BlkioWeightDevice BlkioDeviceReadBps \
+    BlkioDeviceWriteBps BlkioDeviceReadIOps BlkioDeviceWriteIOps CpuPeriod CpuQuota CpuRealtimePeriod CpuRealtimeRuntime \
+    CpusetCpus CpusetMems Devices DeviceCgroupRules DeviceRequests MemoryReservation MemorySwap MemorySwappiness \
+    OomKillDisable PidsLimit Ulimits CpuCount CpuPercent IOMaximumIOps IOMaximumBandwidth RestartPolicy";
+
+/// Containers.
+impl Client {
+    /// With `all`, includes stopped containers.
+    pub fn containers(&self, all: bool) -> Call<Vec<wire::ContainerSummary>> {
+        self.get(&["containers", "json"]).flag("all", all).decode()
+    }
+
+    pub fn container(&self, container: &str) -> Call<wire::ContainerInspect> {
+        self.get(&["containers", container, "json"]).decode()
+    }
+
+    pub fn create_container(
+        &self,
+        config: &wire::ContainerConfig,
+        rest: &wire::ContainerCreate,
+    ) -> Call<wire::ContainerCreated> {
+        let mut body = json::to_value(config);
+        if let (Some(body), Value::Object(rest)) = (body.as_object_mut(), json::to_value(rest)) {
+            body.extend(rest);
+        }
+        self.post(&["containers", "create"]).json(&body).decode()
+    }
+
+    /// Changes the resource limits and the restart policy. Other fields of `host` are ignored.
+    pub fn update_container(
+        &self,
+        container: &str,
+        host: &wire::HostConfig,
+    ) -> Call<wire::ContainerUpdated> {
+        let mut host = json::to_value(host);
+        let body: Value = UPDATE_FIELDS
+            .split(' ')
+            .map(|key| (key, host[key].take()))
+            .collect();
+        self.post(&["containers", container, "update"])
+            .json(&body)
+            .decode()
+    }
+
+    /// `action` is `start`, `stop`, `restart`, `kill`, `pause`, `unpause`, `rename` or `resize`.
+    pub fn container_action(&self, container: &str, action: &str) -> Call<()> {
+        self.post(&["containers", container, action])
+    }
+
+    pub fn wait_container(&self, container: &str) -> Call<PendingExit> {
+        let call = self.post(&["containers", container, "wait"]);
+        call.read_with(|response| future::ok(PendingExit(response)).boxed())
+    }
+
+    pub fn attach_container(&self, container: &str) -> Call<Hijacked> {
+        self.post(&["containers", container, "attach"])
+            .flag("stream", true)
+            .upgrade("tcp")
+    }
+
+    pub fn remove_container(&self, container: &str) -> Call<()> {
+        self.delete(&["containers", container])
+    }
+
+    pub fn prune_containers(&self, filters: &Filters) -> Call<wire::ContainersPruned> {
+        self.post(&["containers", "prune"])
+            .filters(filters)
+            .decode()
+    }
+
+    pub fn container_logs(&self, container: &str, options: &LogOptions) -> Call<LogFrames> {
+        self.logs(&["containers", container, "logs"], options)
+    }
+
+    pub fn container_stats(&self, container: &str) -> Call<wire::Stats> {
+        self.get(&["containers", container, "stats"])
+            .query("stream", "0")
+            .decode()
+    }
+
+    /// Streams one sample per second.
+    pub fn follow_container_stats(&self, container: &str) -> Call<JsonStream<wire::Stats>> {
+        self.get(&["containers", container, "stats"])
+            .query("stream", "1")
+            .lines()
+    }
+
+    pub fn container_processes(&self, container: &str, ps_args: &str) -> Call<wire::TopList> {
+        self.get(&["containers", container, "top"])
+            .query("ps_args", ps_args)
+            .decode()
+    }
+
+    pub fn container_changes(&self, container: &str) -> Call<Vec<wire::FilesystemChange>> {
+        self.get(&["containers", container, "changes"]).decode()
+    }
+
+    pub fn export_container(&self, container: &str) -> Call<ByteStream> {
+        self.get(&["containers", container, "export"]).bytes()
+    }
+
+    pub fn commit_container(&self, container: &str) -> Call<wire::Committed> {
+        self.post(&["commit"])
+            .query("container", container)
+            .decode()
+    }
+
+    pub fn stat_path(&self, container: &str, path: &str) -> Call<Option<wire::PathStat>> {
+        let call = self.archive(Method::HEAD, container, path);
+        call.read_with(|response| future::ok(path_stat(&response)).boxed())
+    }
+
+    /// Returns information about `path`, and a tar archive of it.
+    pub fn download_path(
+        &self,
+        container: &str,
+        path: &str,
+    ) -> Call<(Option<wire::PathStat>, ByteStream)> {
+        let call = self.archive(Method::GET, container, path);
+        call.read_with(|response| {
+            future::ok((path_stat(&response), ByteStream::new(response))).boxed()
+        })
+    }
+
+    /// Extracts an archive into `directory`. Attach the archive with [`Call::tar`].
+    pub fn upload_to(&self, container: &str, directory: &str) -> Call<()> {
+        self.archive(Method::PUT, container, directory)
+    }
+
+    pub fn create_exec(
+        &self,
+        container: &str,
+        request: &wire::ExecCreate,
+    ) -> Call<wire::ExecCreated> {
+        self.post(&["containers", container, "exec"])
+            .json(request)
+            .decode()
+    }
+
+    pub fn start_exec(&self, exec: &str, request: &wire::ExecStart) -> Call<()> {
+        self.post(&["exec", exec, "start"]).json(request)
+    }
+
+    /// Starts an exec and connects to its streams.
+    pub fn attach_exec(&self, exec: &str, request: &wire::ExecStart) -> Call<Hijacked> {
+        self.start_exec(exec, request).upgrade("tcp")
+    }
+
+    pub fn resize_exec(&self, exec: &str) -> Call<()> {
+        self.post(&["exec", exec, "resize"])
+    }
+
+    pub fn exec(&self, exec: &str) -> Call<wire::ExecInspect> {
+        self.get(&["exec", exec, "json"]).decode()
+    }
+}
+
+impl Client {
+    fn get(&self, path: &[&str]) -> Call<()> {
+        self.call(Method::GET, path)
+    }
+
+    fn post(&self, path: &[&str]) -> Call<()> {
+        self.call(Method::POST, path)
+    }
+
+    fn delete(&self, path: &[&str]) -> Call<()> {
+        self.call(Method::DELETE, path)
+    }
+
+    fn update(&self, path: &[&str], version: wire::Version, spec: &impl Serialize) -> Call<()> {
+        self.post(path)
+            .query("version", version.index.to_string())
+            .json(spec)
+    }
+
+    fn archive(&self, method: Method, container: &str, path: &str) -> Call<()> {
+        self.call(method, &["containers", container, "archive"])
+            .query("path", path)
+    }
+
+    fn logs(&self, path: &[&str], options: &LogOptions) -> Call<LogFrames> {
+        self.get(path)
             .flag("stdout", options.stdout)
             .flag("stderr", options.stderr)
             .flag("follow", options.follow)
@@ -171,175 +554,30 @@ impl Client {
             .flag("details", options.details)
             .query("since", &options.since)
             .query("until", &options.until)
-            .query("tail", &options.tail);
-        Ok(LogFrames::new(self.send(call).await?))
+            .query("tail", &options.tail)
+            .read_with(|response| future::ok(LogFrames::new(response)).boxed())
     }
 }
 
-/// Networks, secrets and configs.
-impl Client {
-    pub async fn networks(&self, filters: &Filters) -> Result<Vec<NetworkInspect>> {
-        self.json(Call::get(&["networks"]).filters(filters)).await
-    }
-
-    pub async fn network(&self, network: &str) -> Result<NetworkInspect> {
-        self.json(Call::get(&["networks", network])).await
-    }
-
-    pub async fn create_network(&self, request: &NetworkCreate) -> Result<NetworkCreated> {
-        self.json(Call::post(&["networks", "create"]).json(request))
-            .await
-    }
-
-    pub async fn remove_network(&self, network: &str) -> Result<()> {
-        self.done(Call::delete(&["networks", network])).await
-    }
-
-    pub async fn secrets(&self, filters: &Filters) -> Result<Vec<Secret>> {
-        self.json(Call::get(&["secrets"]).filters(filters)).await
-    }
-
-    pub async fn secret(&self, secret: &str) -> Result<Secret> {
-        self.json(Call::get(&["secrets", secret])).await
-    }
-
-    pub async fn create_secret(&self, spec: &SecretSpec) -> Result<Created> {
-        self.json(Call::post(&["secrets", "create"]).json(spec))
-            .await
-    }
-
-    pub async fn update_secret(&self, secret: &str, version: u64, spec: &SecretSpec) -> Result<()> {
-        let call = Call::post(&["secrets", secret, "update"]).query("version", version.to_string());
-        self.done(call.json(spec)).await
-    }
-
-    pub async fn remove_secret(&self, secret: &str) -> Result<()> {
-        self.done(Call::delete(&["secrets", secret])).await
-    }
-
-    pub async fn configs(&self, filters: &Filters) -> Result<Vec<Config>> {
-        self.json(Call::get(&["configs"]).filters(filters)).await
-    }
-
-    pub async fn config(&self, config: &str) -> Result<Config> {
-        self.json(Call::get(&["configs", config])).await
-    }
-
-    pub async fn create_config(&self, spec: &ConfigSpec) -> Result<Created> {
-        self.json(Call::post(&["configs", "create"]).json(spec))
-            .await
-    }
-
-    pub async fn update_config(&self, config: &str, version: u64, spec: &ConfigSpec) -> Result<()> {
-        let call = Call::post(&["configs", config, "update"]).query("version", version.to_string());
-        self.done(call.json(spec)).await
-    }
-
-    pub async fn remove_config(&self, config: &str) -> Result<()> {
-        self.done(Call::delete(&["configs", config])).await
+impl<T: Serialize + DeserializeOwned + 'static> Call<T> {
+    fn editable(self) -> Call<Editable<T>> {
+        self.read_with(|response| {
+            async { Ok(Editable::decode(&collect(response).await?)?) }.boxed()
+        })
     }
 }
 
-/// Images and containers of the node that answers.
-impl Client {
-    pub async fn images(&self, filters: &Filters) -> Result<Vec<ImageSummary>> {
-        self.json(Call::get(&["images", "json"]).filters(filters))
-            .await
+impl Call<()> {
+    fn lines<T: DeserializeOwned + 'static>(self) -> Call<JsonStream<T>> {
+        self.read_with(|response| future::ok(JsonStream::new(response)).boxed())
     }
 
-    pub async fn image(&self, image: &str) -> Result<ImageInspect> {
-        self.json(Call::get(&["images", image, "json"])).await
+    fn bytes(self) -> Call<ByteStream> {
+        self.read_with(|response| future::ok(ByteStream::new(response)).boxed())
     }
+}
 
-    pub async fn image_history(&self, image: &str) -> Result<Vec<History>> {
-        self.json(Call::get(&["images", image, "history"])).await
-    }
-
-    /// `reference` with its tag or digest.
-    pub async fn pull_image(
-        &self,
-        reference: &str,
-        registry_auth: Option<&str>,
-    ) -> Result<JsonStream<Progress>> {
-        let call = Call::post(&["images", "create"]).query("fromImage", reference);
-        self.stream(call.registry_auth(registry_auth)).await
-    }
-
-    /// Makes an image of a file system; `repository` and `tag` may be empty.
-    pub async fn import_image<R>(
-        &self,
-        archive: R,
-        repository: &str,
-        tag: &str,
-        message: &str,
-        changes: &[String],
-    ) -> Result<JsonStream<Progress>>
-    where
-        R: AsyncRead + Send + 'static,
-    {
-        let call = Call::post(&["images", "create"])
-            .query("fromSrc", "-")
-            .query("repo", repository)
-            .query("tag", tag)
-            .query("message", message);
-        let call = changes
-            .iter()
-            .fold(call, |call, change| call.query("changes", change));
-        self.stream(call.tar(archive)).await
-    }
-
-    /// Takes the images of an archive that `save_image` made.
-    pub async fn load_images<R>(&self, archive: R) -> Result<JsonStream<Progress>>
-    where
-        R: AsyncRead + Send + 'static,
-    {
-        self.stream(Call::post(&["images", "load"]).tar(archive))
-            .await
-    }
-
-    pub async fn save_image(&self, image: &str) -> Result<ByteStream> {
-        let response = self.send(Call::get(&["images", image, "get"])).await?;
-        Ok(ByteStream::new(response.into_body()))
-    }
-
-    pub async fn tag_image(&self, image: &str, repository: &str, tag: &str) -> Result<()> {
-        let call = Call::post(&["images", image, "tag"])
-            .query("repo", repository)
-            .query("tag", tag);
-        self.done(call).await
-    }
-
-    pub async fn remove_image(&self, image: &str, force: bool) -> Result<Vec<DeleteItem>> {
-        self.json(Call::delete(&["images", image]).flag("force", force))
-            .await
-    }
-
-    /// What the registry says of an image, without pulling it.
-    pub async fn distribution(
-        &self,
-        reference: &str,
-        registry_auth: Option<&str>,
-    ) -> Result<Distribution> {
-        let call = Call::get(&["distribution", reference, "json"]);
-        self.json(call.registry_auth(registry_auth)).await
-    }
-
-    /// With `all`, ended ones too.
-    pub async fn containers(&self, all: bool, filters: &Filters) -> Result<Vec<ContainerSummary>> {
-        self.json(
-            Call::get(&["containers", "json"])
-                .flag("all", all)
-                .filters(filters),
-        )
-        .await
-    }
-
-    pub async fn container(&self, container: &str) -> Result<ContainerInspect> {
-        self.json(Call::get(&["containers", container, "json"]))
-            .await
-    }
-
-    pub async fn container_logs(&self, container: &str, options: &LogOptions) -> Result<LogFrames> {
-        self.logs(&["containers", container, "logs"], options).await
-    }
+fn path_stat(response: &Response) -> Option<wire::PathStat> {
+    let header = response.headers().get("x-docker-container-path-stat")?;
+    json::from_slice(&STANDARD.decode(header).ok()?).ok()
 }

@@ -1,4 +1,4 @@
-//! A connection to an engine: it carries one request, and then whatever the two ends agreed on.
+//! A connection to a daemon. It carries one request, and may then be upgraded to another protocol.
 
 use std::{
     error::Error,
@@ -17,8 +17,8 @@ use tokio::{
 };
 use tokio_rustls::client::TlsStream;
 
-/// A stream to an engine, of any kind. What the engine does not hear any more, because it has answered and closed, is
-/// thrown away: the answer says why, and can still be read.
+/// A stream to a daemon. Write errors are ignored after the daemon has closed its side, so that its error response can still
+/// be read.
 #[derive(Debug)]
 pub enum Connection {
     Unix(UnixStream),
@@ -66,7 +66,7 @@ impl AsyncWrite for Connection {
     }
 }
 
-/// `done`, if all that is wrong is that the other end listens no more.
+/// Returns `done` if the error only means that the peer has closed the connection.
 fn closed<T>(error: io::Error, done: T) -> io::Result<T> {
     match error.kind() {
         io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Ok(done),
@@ -74,9 +74,8 @@ fn closed<T>(error: io::Error, done: T) -> io::Result<T> {
     }
 }
 
-/// Sends the one request of `connection`. It stays open for as long as the answer's body is read, or until a
-/// [`Hijacked`] ends.
-pub async fn exchange<B>(
+/// Sends a request. The connection stays open until the response body or the [`Hijacked`] stream is dropped.
+pub(super) async fn exchange<B>(
     connection: Connection,
     request: Request<B>,
 ) -> hyper::Result<Response<Incoming>>
@@ -87,17 +86,17 @@ where
 {
     let stream = TokioIo::new(connection);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-    // Its errors reach whoever reads the answer.
+    // Connection errors are reported through the response.
     tokio::spawn(connection.with_upgrades());
     sender.send_request(request).await
 }
 
-/// A connection that is no longer HTTP: bytes go both ways, and shutting down the writer leaves the reader open.
+/// An upgraded connection. Shutting down the writer leaves the reader open.
 #[derive(Debug)]
 pub struct Hijacked(TokioIo<Upgraded>);
 
 impl Hijacked {
-    /// Takes over the connection of an answer. `None`: the engine did not agree to that.
+    /// Takes over the connection of a response. Returns `None` if the daemon did not upgrade it.
     pub async fn take(response: Response<Incoming>) -> Option<hyper::Result<Self>> {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return None;

@@ -1,8 +1,10 @@
-//! What calls can be asked for.
+//! Parameters of API calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Filters of a list: values under the same key are alternatives, keys narrow.
+use serde_json::Value;
+
+/// The filters of a request. An object must match one value of every key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Filters(BTreeMap<String, BTreeSet<String>>);
 
@@ -17,62 +19,79 @@ impl Filters {
         self.0.entry(key.into()).or_default().insert(value.into());
     }
 
+    /// Removes and returns all values of `key`.
+    pub fn take(&mut self, key: &str) -> BTreeSet<String> {
+        self.0.remove(key).unwrap_or_default()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Docker's newer form, `{"key":{"value":true}}`; empty for no filters.
-    pub(super) fn to_query(&self) -> String {
+    /// Returns the query parameter, `{"key":{"value":true}}`, or an empty string if there are no filters.
+    pub fn to_query(&self) -> String {
         if self.is_empty() {
             return String::new();
         }
-        let object: serde_json::Map<_, _> = self
+        let set =
+            |values: &BTreeSet<String>| values.iter().map(|v| (v.clone(), true)).collect::<Value>();
+        let filters = self
             .0
             .iter()
-            .map(|(key, values)| {
-                let values = values.iter().map(|v| (v.clone(), true.into())).collect();
-                (key.clone(), serde_json::Value::Object(values))
-            })
-            .collect();
-        serde_json::Value::Object(object).to_string()
+            .map(|(key, values)| (key.clone(), set(values)));
+        filters.collect::<Value>().to_string()
     }
 }
 
-/// Which output of a container, task or service.
+/// Selects the logs of a container, task or service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogOptions {
     pub stdout: bool,
     pub stderr: bool,
-    /// Go on with what is written from now on.
+    /// Keeps streaming new output.
     pub follow: bool,
-    /// Puts the time before each line.
+    /// Prefixes each line with its time.
     pub timestamps: bool,
-    /// Puts `key=value,key=value ` before each line; for services and tasks the ids of node, service and task.
+    /// Prefixes each line with `key=value,key=value `. For services and tasks, these include the node, service and task IDs.
     pub details: bool,
-    /// Seconds since the epoch, with a fraction; empty: no limit.
+    /// A Unix time with an optional fraction, or empty for no limit.
     pub since: String,
     pub until: String,
-    /// A number of lines, or empty for all.
+    /// The number of lines, or empty for all lines.
     pub tail: String,
 }
 
-/// How a service is updated.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ServiceUpdate {
-    /// Encoded `X-Registry-Auth` for the nodes that pull.
-    pub registry_auth: Option<String>,
-    /// Where credentials come from when none are given: `spec` (the default) or `previous-spec`.
-    pub registry_auth_from: String,
-    /// Back to the spec before the current one; the body is checked but not used.
-    pub rollback: bool,
-}
-
-/// Which events.
+/// Selects events.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EventOptions {
     pub filters: Filters,
-    /// Seconds since the epoch, with a fraction; empty: from now on.
+    /// A Unix time with an optional fraction, or empty for now.
     pub since: String,
-    /// As `since`; empty: for ever.
+    /// A Unix time with an optional fraction, or empty to stream without end.
     pub until: String,
+}
+
+/// Secrets and configs have the same calls and types.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DataKind {
+    Secret,
+    Config,
+}
+
+impl DataKind {
+    pub const ALL: [Self; 2] = [Self::Secret, Self::Config];
+
+    pub fn singular(self) -> &'static str {
+        match self {
+            Self::Secret => "secret",
+            Self::Config => "config",
+        }
+    }
+
+    pub fn plural(self) -> &'static str {
+        match self {
+            Self::Secret => "secrets",
+            Self::Config => "configs",
+        }
+    }
 }

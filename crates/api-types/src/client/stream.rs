@@ -1,8 +1,6 @@
-//! Answers that arrive piece by piece.
+//! Streamed responses.
 
 use std::{
-    collections::VecDeque,
-    marker::PhantomData,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -12,60 +10,76 @@ use futures_util::{Stream, StreamExt};
 use http_body::Body;
 use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
-use super::StreamError;
-use crate::wire::{FrameDecoder, LogFrame, LogStream, json};
+use super::{
+    call::{Response, collect},
+    error::{ClientError, Result},
+};
+use crate::wire::{
+    FrameDecoder, LogFrame, LogStream, WaitResult,
+    json::{self, ReadError},
+};
 
-/// A message of a JSON stream is longer only when something is broken.
+/// The maximum size of one message of a JSON stream.
 const MAX_MESSAGE: usize = 16 << 20;
 
-/// Bytes as they arrive.
+/// The chunks of a response body.
 #[derive(Debug)]
 pub struct ByteStream(Incoming);
 
 impl ByteStream {
-    pub(super) fn new(body: Incoming) -> Self {
-        Self(body)
+    pub(super) fn new(response: Response) -> Self {
+        Self(response.into_body())
     }
 }
 
 impl Stream for ByteStream {
-    type Item = Result<Bytes, StreamError>;
+    type Item = Result<Bytes>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        loop {
-            let frame = match ready!(Pin::new(&mut self.0).poll_frame(cx)) {
-                None => return Poll::Ready(None),
-                Some(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
-                Some(Ok(frame)) => frame,
-            };
-            if let Ok(data) = frame.into_data() {
+        while let Some(frame) = ready!(Pin::new(&mut self.0).poll_frame(cx)) {
+            if let Ok(data) = frame.map_err(ClientError::Lost)?.into_data() {
                 return Poll::Ready(Some(Ok(data)));
             }
         }
+        Poll::Ready(None)
     }
 }
 
-/// One JSON document a line: events, progress.
+/// A response with one JSON document per line: events, progress or statistics.
 #[derive(Debug)]
 pub struct JsonStream<T> {
     bytes: ByteStream,
     pending: BytesMut,
     ended: bool,
-    item: PhantomData<fn() -> T>,
+    decode: fn(&[u8]) -> std::result::Result<T, ReadError>,
 }
 
 impl<T> JsonStream<T> {
-    pub(super) fn new(body: Incoming) -> Self {
+    pub(super) fn new(response: Response) -> Self
+    where
+        T: DeserializeOwned,
+    {
         Self {
-            bytes: ByteStream::new(body),
+            bytes: ByteStream::new(response),
             pending: BytesMut::new(),
             ended: false,
-            item: PhantomData,
+            decode: json::from_slice,
         }
     }
 
-    /// The next whole line, the last one even without its line feed.
+    /// Yields the documents with all fields that the daemon sent, for `--format`.
+    pub fn untyped(self) -> JsonStream<Value> {
+        JsonStream {
+            bytes: self.bytes,
+            pending: self.pending,
+            ended: self.ended,
+            decode: json::parse,
+        }
+    }
+
+    /// Returns the next complete line. The last line does not need a line feed.
     fn take_line(&mut self) -> Option<BytesMut> {
         while let Some(end) = self.pending.iter().position(|&b| b == b'\n') {
             let line = self.pending.split_to(end + 1);
@@ -75,108 +89,99 @@ impl<T> JsonStream<T> {
         }
         (self.ended && !self.pending.trim_ascii().is_empty()).then(|| self.pending.split())
     }
+
+    fn fail(&mut self, error: ClientError) -> Poll<Option<Result<T>>> {
+        self.ended = true;
+        self.pending.clear();
+        Poll::Ready(Some(Err(error)))
+    }
 }
 
-impl<T: DeserializeOwned> Stream for JsonStream<T> {
-    type Item = Result<T, StreamError>;
+impl<T> Stream for JsonStream<T> {
+    type Item = Result<T>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             if let Some(line) = self.take_line() {
-                return Poll::Ready(Some(json::from_slice(&line).map_err(StreamError::from)));
+                return Poll::Ready(Some(Ok((self.decode)(&line)?)));
             }
             if self.ended {
                 return Poll::Ready(None);
             }
+            if self.pending.len() > MAX_MESSAGE {
+                return self.fail(ClientError::TooLong { limit: MAX_MESSAGE });
+            }
             match ready!(self.bytes.poll_next_unpin(cx)) {
                 None => self.ended = true,
-                Some(Err(error)) => {
-                    self.ended = true;
-                    self.pending.clear();
-                    return Poll::Ready(Some(Err(error)));
-                }
+                Some(Err(error)) => return self.fail(error),
                 Some(Ok(bytes)) => self.pending.extend_from_slice(&bytes),
-            }
-            if self.pending.len() > MAX_MESSAGE {
-                self.ended = true;
-                self.pending.clear();
-                let error = StreamError::TooLong { limit: MAX_MESSAGE };
-                return Poll::Ready(Some(Err(error)));
             }
         }
     }
 }
 
-/// Output of containers: frames, or everything as standard output when there is a terminal.
+/// The logs of a container, task or service. Output of a terminal has no frames and is returned as standard output.
 #[derive(Debug)]
 pub struct LogFrames {
     bytes: ByteStream,
-    /// `None` for raw output.
+    /// `None` for the output of a terminal.
     decoder: Option<FrameDecoder>,
-    ready: VecDeque<LogFrame>,
-    ended: bool,
 }
 
 impl LogFrames {
-    pub(super) fn new(response: http::Response<Incoming>) -> Self {
-        let kind = response.headers().get(http::header::CONTENT_TYPE);
-        let raw = kind.is_some_and(|kind| kind == "application/vnd.docker.raw-stream");
+    pub(super) fn new(response: Response) -> Self {
+        let content_type = response.headers().get(http::header::CONTENT_TYPE);
+        let raw = content_type.is_some_and(|kind| kind == "application/vnd.docker.raw-stream");
         Self {
             decoder: (!raw).then(FrameDecoder::default),
-            bytes: ByteStream::new(response.into_body()),
-            ready: VecDeque::new(),
-            ended: false,
+            bytes: ByteStream::new(response),
         }
+    }
+
+    /// Whether the bytes of [`Self::into_bytes`] contain frame headers.
+    pub fn is_multiplexed(&self) -> bool {
+        self.decoder.is_some()
+    }
+
+    /// Returns the undecoded stream.
+    pub fn into_bytes(self) -> ByteStream {
+        self.bytes
     }
 }
 
 impl Stream for LogFrames {
-    type Item = Result<LogFrame, StreamError>;
+    type Item = Result<LogFrame>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let this = &mut *self;
+        let Self { bytes, decoder } = &mut *self;
+        let Some(decoder) = decoder else {
+            let stream = LogStream::Stdout;
+            return bytes
+                .poll_next_unpin(cx)
+                .map_ok(|payload| LogFrame { stream, payload });
+        };
         loop {
-            if let Some(frame) = this.ready.pop_front() {
+            if let Some(frame) = decoder.next_frame()? {
                 return Poll::Ready(Some(Ok(frame)));
             }
-            if this.ended {
+            let Some(chunk) = ready!(bytes.poll_next_unpin(cx)) else {
+                std::mem::take(decoder).finish()?;
                 return Poll::Ready(None);
-            }
-            let result = match (ready!(this.bytes.poll_next_unpin(cx)), &mut this.decoder) {
-                (None, decoder) => {
-                    this.ended = true;
-                    decoder
-                        .as_ref()
-                        .map_or(Ok(()), FrameDecoder::finish)
-                        .map_err(StreamError::from)
-                }
-                (Some(Err(error)), _) => Err(error),
-                (Some(Ok(payload)), None) => {
-                    this.ready.push_back(LogFrame {
-                        stream: LogStream::Stdout,
-                        payload,
-                    });
-                    Ok(())
-                }
-                (Some(Ok(bytes)), Some(decoder)) => {
-                    decoder.push(&bytes);
-                    take_frames(decoder, &mut this.ready)
-                }
             };
-            if let Err(error) = result {
-                this.ended = true;
-                return Poll::Ready(Some(Err(error)));
-            }
+            decoder.push(&chunk?);
         }
     }
 }
 
-fn take_frames(
-    decoder: &mut FrameDecoder,
-    into: &mut VecDeque<LogFrame>,
-) -> Result<(), StreamError> {
-    while let Some(frame) = decoder.next_frame()? {
-        into.push_back(frame);
+/// A wait that the daemon has registered, so it cannot miss the container's exit.
+#[derive(Debug)]
+pub struct PendingExit(pub(super) Response);
+
+impl PendingExit {
+    /// Waits for the exit. Returns `None` if the daemon ends the response without an exit status.
+    pub async fn result(self) -> Result<Option<WaitResult>> {
+        let result = json::parse(&collect(self.0).await?).ok();
+        let result = result.filter(|result| result.get("StatusCode").is_some());
+        Ok(result.map(json::from_value).transpose()?)
     }
-    Ok(())
 }

@@ -1,14 +1,11 @@
-//! What becomes of a service's spec in the cluster, for clients that want to know before they send it.
+//! Predicts how the cluster stores a service spec, for `stack deploy`.
 
-use serde_json::Value;
+use std::mem::take;
+
 use shoal_types::NetworkId;
 
 use super::{Resolve, SpecError, service_spec, service_spec_out};
-use crate::wire::{self, json};
-
-fn malformed(error: impl std::error::Error) -> SpecError {
-    SpecError::invalid("", error.to_string())
-}
+use crate::wire;
 
 struct Nowhere;
 
@@ -18,27 +15,23 @@ impl Resolve for Nowhere {
     }
 }
 
-/// The spec in the API's own words, the same for all specs that mean the same, and without what it refers to by id: networks,
-/// secrets and configs. An error says what is wrong with it whatever cluster it is sent to; `None` if it asks for more than this
-/// build can do.
-pub fn kept_spec(spec: &Value) -> Result<Option<Value>, SpecError> {
+/// Normalizes a spec, so that equivalent specs are equal. Networks, secrets and configs are left unchanged.
+///
+/// Fails if every cluster would refuse the spec. Returns `None` if it needs a feature that this build lacks.
+pub fn kept_spec(spec: &wire::ServiceSpec) -> Result<Option<wire::ServiceSpec>, SpecError> {
     let mut spec = spec.clone();
-    let task = &mut spec["TaskTemplate"];
-    if let Some(task) = task.as_object_mut() {
-        task.remove("Networks");
-    }
-    if let Some(container) = task["ContainerSpec"].as_object_mut() {
-        container.remove("Secrets");
-        container.remove("Configs");
-    }
-    let spec: wire::ServiceSpec = json::from_value(spec).map_err(malformed)?;
+    let networks = take(&mut spec.task_template.networks);
+    let container = spec.task_template.container_spec.as_mut();
+    let files =
+        container.map(|container| (take(&mut container.secrets), take(&mut container.configs)));
     match service_spec(spec, None, &Nowhere) {
         Ok(mut spec) => {
             spec.extensions.client_diff = None;
-            // By way of the text, in which a ratio has its shortest digits.
-            let text = json::to_bytes(&service_spec_out(&spec, false));
-            let kept = serde_json::from_slice(&text);
-            kept.map(Some).map_err(malformed)
+            let mut spec = service_spec_out(&spec, false);
+            spec.task_template.networks = networks;
+            let container = spec.container_mut();
+            (container.secrets, container.configs) = files.unwrap_or_default();
+            Ok(Some(spec))
         }
         Err(error @ SpecError::Invalid { .. }) => Err(error),
         Err(_) => Ok(None),

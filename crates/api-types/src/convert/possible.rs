@@ -312,6 +312,7 @@ mod tests {
             .as_object_mut()
             .unwrap()
             .extend(fields);
+        let spec = crate::wire::json::from_value(spec).map_err(|error| error.to_string())?;
         kept_spec(&spec)
             .map(drop)
             .map_err(|error| error.to_string())
@@ -337,7 +338,8 @@ mod tests {
             ("Dir", json!("here"), ErrorCode::InvalidArgument),
         ] {
             let task = json!({"ContainerSpec": {"Image": "x", key: value}});
-            let error = kept_spec(&json!({"Name": "x", "TaskTemplate": task})).unwrap_err();
+            let spec = crate::wire::json::from_value(json!({"Name": "x", "TaskTemplate": task}));
+            let error = kept_spec(&spec.unwrap()).unwrap_err();
             assert_eq!(error.code(), code, "{error}");
             assert!(
                 error.field().starts_with(&format!("{FIELD}.{key}")),

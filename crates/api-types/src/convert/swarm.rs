@@ -21,7 +21,7 @@ const SLOW_FOLLOWERS: u64 = 500;
 pub fn swarm_spec(cluster: &Cluster) -> wire::SwarmSpec {
     let mut spec = default_swarm_spec();
     spec.name.clone_from(&cluster.name);
-    spec.labels.clone_from(&cluster.labels);
+    spec.labels = Some(cluster.labels.clone());
     spec.orchestration.task_history_retention_limit = Some(cluster.task_history_limit);
     spec.dispatcher.heartbeat_period = nanos(cluster.heartbeat_period);
     if cluster.snapshots.interval != 0 {

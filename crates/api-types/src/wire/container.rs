@@ -29,6 +29,8 @@ object! {
         host_config: SummaryHostConfig = "HostConfig";
         network_settings: SummaryNetworks = "NetworkSettings";
         mounts: Vec<MountPoint> = "Mounts";
+        /// Only sent by dockerd.
+        image_manifest_descriptor: Option<serde_json::Value> = "ImageManifestDescriptor" omitempty;
     }
 
     PortSummary {
@@ -174,7 +176,7 @@ object! {
         userns_mode: String = "UsernsMode";
         shm_size: i64 = "ShmSize";
         sysctls: Map = "Sysctls" omitempty;
-        runtime: String = "Runtime";
+        runtime: String = "Runtime" omitempty;
         isolation: String = "Isolation";
         cpu_shares: i64 = "CpuShares";
         memory: i64 = "Memory";
@@ -270,13 +272,15 @@ object! {
         attach_stdout: bool = "AttachStdout";
         attach_stderr: bool = "AttachStderr";
         tty: bool = "Tty";
+        detach: bool = "Detach";
         detach_keys: String = "DetachKeys";
+        #[serde(serialize_with = "super::json::null_if_empty")]
         env: Vec<String> = "Env";
         cmd: Vec<String> = "Cmd";
         privileged: bool = "Privileged";
         user: String = "User";
         working_dir: String = "WorkingDir";
-        console_size: Option<[u16; 2]> = "ConsoleSize";
+        console_size: Option<[u16; 2]> = "ConsoleSize" omitempty;
     }
 
     ExecCreated {
@@ -286,7 +290,7 @@ object! {
     ExecStart {
         detach: bool = "Detach";
         tty: bool = "Tty";
-        console_size: Option<[u16; 2]> = "ConsoleSize";
+        console_size: Option<[u16; 2]> = "ConsoleSize" omitempty;
     }
 
     ExecInspect {
@@ -343,5 +347,14 @@ object! {
         ip_prefix_len: u8 = "IPPrefixLen";
         mac_address: String = "MacAddress";
         networks: BTreeMap<String, EndpointSettings> = "Networks";
+    }
+}
+
+impl ContainerSummary {
+    /// The container's first name, without the leading slash.
+    pub fn name(&self) -> &str {
+        self.names
+            .first()
+            .map_or("", |name| name.trim_start_matches('/'))
     }
 }

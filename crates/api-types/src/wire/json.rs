@@ -68,6 +68,19 @@ pub fn to_bytes<T: Serialize + ?Sized>(value: &T) -> Bytes {
     out.into_inner().freeze()
 }
 
+/// Converts a wire type to JSON. Unlike `serde_json::to_value`, this keeps the shortest form of an `f32`.
+pub fn to_value<T: Serialize + ?Sized>(value: &T) -> Value {
+    serde_json::from_slice(&to_bytes(value)).expect("serde_json writes valid JSON")
+}
+
+/// Writes an empty list as `null`, like a Go slice that was never assigned.
+pub(super) fn null_if_empty<S: serde::Serializer>(
+    items: &[String],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    (!items.is_empty()).then_some(items).serialize(serializer)
+}
+
 /// A float as Go writes it: whole numbers without a fraction.
 #[expect(
     clippy::trivially_copy_pass_by_ref,

@@ -73,9 +73,9 @@ pub use self::{
         ThrottlingData,
     },
     swarm::{
-        CaConfig, ClusterInfo, Dispatcher, Encryption, ExternalCa, InitRequest, JoinRequest,
-        JoinTokens, NO_JOIN_TOKEN, Orchestration, Peer, Raft, Swarm, SwarmInfo, SwarmSpec,
-        TaskDefaults, UnlockKey,
+        CaConfig, ClusterInfo, DeployedService, DeploymentCheck, DeploymentProblem, Dispatcher,
+        Encryption, ExternalCa, InitRequest, JoinRequest, JoinTokens, NO_JOIN_TOKEN, Orchestration,
+        Peer, Raft, Swarm, SwarmInfo, SwarmSpec, TaskDefaults, UnlockKey,
     },
     system::{
         AddressPool, BuildCacheUsage, Commit, Component, Diagnosis, DiskUsage, IndexInfo, Info,

@@ -70,5 +70,16 @@ object! {
     }
 }
 
+impl Node {
+    /// The name in the node's spec, or else its hostname.
+    pub fn name(&self) -> &str {
+        if self.spec.name.is_empty() {
+            &self.description.hostname
+        } else {
+            &self.spec.name
+        }
+    }
+}
+
 /// `unknown`, `unreachable` or `reachable`.
 pub type Reachability = String;

@@ -355,3 +355,68 @@ object! {
         options: Vec<Vec<String>> = "Options" omitempty;
     }
 }
+
+impl ServiceSpec {
+    /// The image reference, or an empty string if the service does not run containers.
+    pub fn image(&self) -> &str {
+        self.task_template.image()
+    }
+
+    /// Returns the container spec, and creates it if it is missing.
+    pub fn container_mut(&mut self) -> &mut ContainerSpec {
+        self.task_template.container_spec.get_or_insert_default()
+    }
+
+    pub fn ports(&self) -> &[PortConfig] {
+        self.endpoint_spec.as_ref().map_or(&[], |spec| &spec.ports)
+    }
+}
+
+impl TaskSpec {
+    /// The image reference, or an empty string if the task is not a container.
+    pub fn image(&self) -> &str {
+        self.container_spec.as_ref().map_or("", |spec| &spec.image)
+    }
+
+    pub fn constraints(&self) -> &[String] {
+        self.placement
+            .as_ref()
+            .map_or(&[], |placement| &placement.constraints)
+    }
+}
+
+impl ServiceMode {
+    pub fn is_job(&self) -> bool {
+        self.replicated_job.is_some() || self.global_job.is_some()
+    }
+
+    /// The desired number of replicas of a replicated service.
+    pub fn replicas(&self) -> Option<u64> {
+        self.replicated.as_ref()?.replicas
+    }
+}
+
+impl PortConfig {
+    /// The protocol and the publish mode, with their defaults applied.
+    pub fn protocol_and_mode(&self) -> (&str, &str) {
+        let [protocol, mode] = [(&self.protocol, "tcp"), (&self.publish_mode, "ingress")]
+            .map(|(value, default)| if value.is_empty() { default } else { value });
+        (protocol, mode)
+    }
+}
+
+impl FileReference {
+    /// The name of the secret or config.
+    pub fn source(&self) -> &str {
+        if self.secret_name.is_empty() {
+            &self.config_name
+        } else {
+            &self.secret_name
+        }
+    }
+
+    /// The path of the file in the container.
+    pub fn target(&self) -> &str {
+        self.file.as_ref().map_or("", |file| &file.name)
+    }
+}

@@ -44,7 +44,8 @@ object! {
 
     SwarmSpec {
         name: String = "Name" omitempty;
-        labels: Map = "Labels";
+        /// Docker's client sends `null` in `swarm init`.
+        labels: Option<Map> = "Labels";
         orchestration: Orchestration = "Orchestration";
         raft: Raft = "Raft";
         dispatcher: Dispatcher = "Dispatcher";
@@ -116,6 +117,32 @@ object! {
         remote_addrs: Vec<String> = "RemoteAddrs";
         join_token: String = "JoinToken";
         availability: String = "Availability";
+    }
+
+    /// The body of `POST /swarm/check`, which reports the objects of a deployment that the cluster would refuse.
+    DeploymentCheck {
+        /// The IDs of the services that the deployment removes first.
+        remove: Vec<String> = "Remove" omitempty;
+        networks: Vec<super::NetworkCreate> = "Networks" omitempty;
+        secrets: Vec<super::SecretSpec> = "Secrets" omitempty;
+        configs: Vec<super::SecretSpec> = "Configs" omitempty;
+        services: Vec<DeployedService> = "Services" omitempty;
+    }
+
+    DeployedService {
+        /// `None` for a new service.
+        id: Option<String> = "ID";
+        /// Refers to secrets and configs by name.
+        spec: super::ServiceSpec = "Spec";
+    }
+
+    DeploymentProblem {
+        /// The name of the list in [`DeploymentCheck`] that holds the object.
+        kind: String = "Kind";
+        name: String = "Name";
+        message: String = "Message";
+        /// The path of the invalid field.
+        field: String = "Field";
     }
 
     UnlockKey {

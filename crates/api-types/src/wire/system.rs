@@ -153,6 +153,8 @@ object! {
         shared: bool = "Shared";
         created_at: String = "CreatedAt";
         last_used_at: String = "LastUsedAt";
+        /// Only sent by dockerd.
+        usage_count: i64 = "UsageCount" omitempty;
         size: i64 = "Size";
     }
 }

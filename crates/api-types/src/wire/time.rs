@@ -19,6 +19,13 @@ pub struct ParseTimeError {
     text: String,
 }
 
+impl Time {
+    /// Returns `None` for the zero time.
+    pub fn to_jiff(self) -> Option<jiff::Timestamp> {
+        jiff::Timestamp::from_nanosecond(self.0?.0.into()).ok()
+    }
+}
+
 impl From<Timestamp> for Time {
     /// The epoch stands for "never" in stored objects.
     fn from(at: Timestamp) -> Self {
@@ -45,13 +52,9 @@ impl std::str::FromStr for Time {
 
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
+        match self.to_jiff() {
             None => f.pad(ZERO),
-            Some(at) => {
-                let at = jiff::Timestamp::from_nanosecond(i128::from(at.0))
-                    .expect("every i64 of nanoseconds lies in jiff's range");
-                fmt::Display::fmt(&at, f)
-            }
+            Some(at) => fmt::Display::fmt(&at, f),
         }
     }
 }

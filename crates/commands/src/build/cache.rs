@@ -4,9 +4,8 @@ use clap::{Args, Subcommand};
 
 use super::BuildArgs;
 use crate::{
-    api::Request,
     error::Result,
-    opts::{Bytes, Filter, Filters},
+    opts::{self, Bytes, Filter},
     output,
     session::{Session, agree},
 };
@@ -49,11 +48,10 @@ pub(crate) async fn run(session: &Session, command: BuilderCommand) -> Result {
         ))?;
     }
     let kept = args.keep_storage.map(|Bytes(kept)| kept.to_string());
-    let request = Request::post(&["build", "prune"])
-        .flag("all", args.all)
-        .query("keep-storage", kept.unwrap_or_default())
-        .filters(&Filters::new(&args.filter));
-    let report = session.api.json(request).await?;
-    output::deleted("build cache objects", &report["CachesDeleted"])?;
-    output::reclaimed(&report)
+    let call = session
+        .api
+        .prune_builds(args.all, &opts::filters(&args.filter));
+    let report = call.query("keep-storage", kept.unwrap_or_default()).await?;
+    output::deleted("build cache objects", report.deleted)?;
+    output::reclaimed(report.reclaimed)
 }

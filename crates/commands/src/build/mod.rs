@@ -23,6 +23,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde_json::{Value, json};
+use shoal_api_types::client::ClientError;
 use shoal_buildkit::{
     client::{self, Builder},
     grpc::Status,
@@ -40,7 +41,6 @@ use self::{
     output::Output,
 };
 use crate::{
-    api::Request,
     error::{CliError, Result, own_commands},
     json::text,
     output as terminal,
@@ -73,13 +73,13 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     provider.output = Mutex::new(output.receiver(Arc::clone(&is_pipe_closed)));
     let api = &session.api;
     let (session_connection, control_connection) = tokio::try_join!(
-        api.hijack(Request::post(&["session"]).session(&request.session, &key)),
-        api.hijack(Request::post(&["grpc"]).http2()),
+        api.build_session(&request.session, &key),
+        api.build_control(),
     )?;
     tokio::spawn(provider.serve(session_connection.into_inner()));
     let builder = Builder::connect(control_connection.into_inner())
         .await
-        .map_err(CliError::Lost)?;
+        .map_err(ClientError::Lost)?;
     let steps = builder.status(&request.reference).await.map_err(failure)?;
     let built = progress::show(shown, steps, builder.solve(&request)).await;
     if is_pipe_closed.load(Ordering::Relaxed) {

@@ -1,12 +1,12 @@
-//! Names of what a cluster and a node have.
+//! Lists object names, for completion and for suggestions.
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use shoal_api_types::client::{Client, ClientError, DataKind, Filters};
 
-use crate::api::{Api, Request};
+use crate::stack::NAMESPACE;
 
-/// What a word is the name of.
+/// The kind of object that an argument names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Config,
@@ -18,30 +18,12 @@ pub(crate) enum Kind {
     Service,
     Stack,
     Volume,
-    /// What `inspect` finds.
+    /// Any object that `inspect` accepts.
     Any,
 }
 
-impl Kind {
-    /// Where the names are listed, and at which places of each element.
-    fn source(self) -> (&'static [&'static str], &'static [&'static str]) {
-        match self {
-            Self::Config => (&["configs"], &["/Spec/Name"]),
-            Self::Container => (&["containers", "json"], &["/Names/0"]),
-            Self::Image => (&["images", "json"], &["/RepoTags"]),
-            Self::Network => (&["networks"], &["/Name"]),
-            Self::Node => (&["nodes"], &["/Description/Hostname"]),
-            Self::Secret => (&["secrets"], &["/Spec/Name"]),
-            Self::Service => (&["services"], &["/Spec/Name"]),
-            Self::Stack => (&["services"], &["/Spec/Labels/com.docker.stack.namespace"]),
-            Self::Volume => (&["volumes"], &["/Name"]),
-            Self::Any => (&[], &[]),
-        }
-    }
-}
-
-/// The names of that kind, sorted; none where the daemon does not say.
-pub(crate) async fn list(api: &Api, kind: Kind) -> Vec<String> {
+/// Returns the sorted names of all objects of a kind. Errors are ignored.
+pub(crate) async fn list(api: &Client, kind: Kind) -> Vec<String> {
     let kinds: &[Kind] = match kind {
         Kind::Any => &[
             Kind::Config,
@@ -57,29 +39,40 @@ pub(crate) async fn list(api: &Api, kind: Kind) -> Vec<String> {
     };
     let mut names = BTreeSet::new();
     for kind in kinds {
-        let (path, places) = kind.source();
-        let request = Request::get(path).flag("all", *kind == Kind::Container);
-        let answer = api.json(request).await.unwrap_or_default();
-        // Volumes come in an object, all others as an array.
-        let items = answer.get("Volumes").unwrap_or(&answer);
-        for item in items.as_array().into_iter().flatten() {
-            names.extend(places.iter().flat_map(|place| texts(item.pointer(place))));
-        }
+        names.extend(fetch(api, *kind).await.unwrap_or_default());
     }
+    names.retain(|name| !name.is_empty() && !name.starts_with("<none>"));
     names.into_iter().collect()
 }
 
-/// A string, or those of an array; without the slash before names of containers.
-fn texts(value: Option<&Value>) -> Vec<String> {
-    let words = match value {
-        Some(Value::String(text)) => vec![text.as_str()],
-        Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).collect(),
-        _ => Vec::new(),
-    };
-    let named = |word: &&str| !word.is_empty() && !word.starts_with("<none>");
-    words
-        .into_iter()
-        .filter(named)
-        .map(|word| word.trim_start_matches('/').to_owned())
-        .collect()
+async fn fetch(api: &Client, kind: Kind) -> Result<Vec<String>, ClientError> {
+    fn each<T>(objects: Vec<T>, name: impl FnMut(T) -> String) -> Vec<String> {
+        objects.into_iter().map(name).collect()
+    }
+    let all = Filters::default();
+    Ok(match kind {
+        Kind::Config => each(api.data_objects(DataKind::Config, &all).await?, |c| {
+            c.spec.name
+        }),
+        Kind::Secret => each(api.data_objects(DataKind::Secret, &all).await?, |s| {
+            s.spec.name
+        }),
+        Kind::Container => each(api.containers(true).await?, |c| c.name().to_owned()),
+        Kind::Image => api
+            .images(&all)
+            .await?
+            .into_iter()
+            .flat_map(|image| image.repo_tags)
+            .collect(),
+        Kind::Network => each(api.networks(&all).await?, |network| network.name),
+        Kind::Node => each(api.nodes(&all).await?, |node| node.description.hostname),
+        Kind::Service => each(api.services(&all, false).await?, |service| {
+            service.spec.name
+        }),
+        Kind::Stack => each(api.services(&all, false).await?, |mut service| {
+            service.spec.labels.remove(NAMESPACE).unwrap_or_default()
+        }),
+        Kind::Volume => each(api.volumes(&all).await?.volumes, |volume| volume.name),
+        Kind::Any => Vec::new(),
+    })
 }

@@ -138,7 +138,7 @@ fn value_of(flag: &Arg, command: &Command, path: &str, place: &mut Place) {
             place.candidates = words(filters(path));
             place.suffix = "=";
         }
-        "type" if path == "shoal inspect" => place.candidates = words(&crate::inspect::kinds()),
+        "type" if path == "shoal inspect" => place.candidates = words(&crate::inspect::KINDS),
         _ => {
             let is_number = |name: &str| {
                 ["bytes", "decimal", "duration", "float", "int", "uint"].contains(&name)

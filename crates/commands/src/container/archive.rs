@@ -1,11 +1,11 @@
-//! `shoal export` and `commit`: a container's files as an archive or an image.
+//! `shoal export` and `shoal commit`, which save a container's files as an archive or an image.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
 use super::find;
-use crate::{api::Request, error::Result, image, json::text, output, session::Session};
+use crate::{error::Result, image, output, session::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
@@ -38,17 +38,18 @@ pub(crate) struct CommitArgs {
 
 pub(super) async fn export(session: &Session, args: &ExportArgs) -> Result {
     image::check_archive(args.output.as_deref())?;
-    let answer = find::or_task(&session.api, &args.container, async |container| {
-        let request = Request::get(&["containers", container, "export"]);
-        session.api.send(request).await
+    let api = &session.api;
+    let archive = find::or_task(api, &args.container, |container| {
+        api.export_container(container)
     })
     .await?;
-    image::keep_archive(answer.into_body(), args.output.as_deref()).await
+    image::write_archive(archive, args.output.as_deref()).await
 }
 
 pub(super) async fn commit(session: &Session, args: &CommitArgs) -> Result {
-    let mut request = Request::post(&["commit"])
-        .query("container", args.container.as_str())
+    let mut request = session
+        .api
+        .commit_container(&args.container)
         .query("author", args.author.as_deref().unwrap_or_default())
         .query("comment", args.message.as_deref().unwrap_or_default());
     for change in &args.change {
@@ -63,6 +64,5 @@ pub(super) async fn commit(session: &Session, args: &CommitArgs) -> Result {
             .query("repo", reference.full_name())
             .query("tag", reference.tag().unwrap_or_default());
     }
-    let made = session.api.json(request).await?;
-    output::line(text(&made, "/Id"))
+    output::line(request.await?.id)
 }

@@ -1,12 +1,13 @@
-//! The flags of `run`, `create` and `update`, word for word Docker's.
+//! The flags of `run`, `create` and `update`, which are the same as Docker's.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::Value;
+use shoal_api_types::wire::{ThrottleDevice, WeightDevice};
 
 use crate::opts::{
-    Bytes, Device, GoDuration, Mount, NanoCpus, NetworkAttachment, Ulimit, device, int, list, uint,
+    Bytes, GoDuration, Mount, NanoCpus, NetworkAttachment, Ulimit, device, int, list, uint,
 };
 
 /// Flags that `run` and `create` have.
@@ -114,7 +115,7 @@ pub(crate) struct ContainerFlags {
 pub(crate) struct DeviceFlags {
     /// Block IO weight (relative device weight)
     #[arg(long, value_name = "list", value_parser = device::weight)]
-    pub(super) blkio_weight_device: Vec<Value>,
+    pub(super) blkio_weight_device: Vec<WeightDevice>,
     /// Add a host device to the container
     #[arg(long, value_name = "list")]
     pub(super) device: Vec<String>,
@@ -123,16 +124,16 @@ pub(crate) struct DeviceFlags {
     pub(super) device_cgroup_rule: Vec<String>,
     /// Limit read rate (bytes per second) from a device
     #[arg(long, value_name = "list", value_parser = device::bytes_rate)]
-    pub(super) device_read_bps: Vec<Value>,
+    pub(super) device_read_bps: Vec<ThrottleDevice>,
     /// Limit read rate (IO per second) from a device
     #[arg(long, value_name = "list", value_parser = device::operations_rate)]
-    pub(super) device_read_iops: Vec<Value>,
+    pub(super) device_read_iops: Vec<ThrottleDevice>,
     /// Limit write rate (bytes per second) to a device
     #[arg(long, value_name = "list", value_parser = device::bytes_rate)]
-    pub(super) device_write_bps: Vec<Value>,
+    pub(super) device_write_bps: Vec<ThrottleDevice>,
     /// Limit write rate (IO per second) to a device
     #[arg(long, value_name = "list", value_parser = device::operations_rate)]
-    pub(super) device_write_iops: Vec<Value>,
+    pub(super) device_write_iops: Vec<ThrottleDevice>,
     /// GPU devices to add to the container ('all' to pass all GPUs)
     #[arg(long, value_name = "gpu-request", value_parser = device::gpus)]
     pub(super) gpus: Vec<Value>,
@@ -367,18 +368,4 @@ pub(crate) struct StorageFlags {
     /// Mount volumes from the specified container(s)
     #[arg(long, value_name = "list")]
     pub(super) volumes_from: Vec<String>,
-}
-
-/// What `--device` asks for: files, and names that the daemon looks up.
-pub(super) fn devices(
-    given: &[String],
-) -> Result<(Vec<Value>, Vec<String>), crate::opts::BadValue> {
-    let (mut files, mut names) = (Vec::new(), Vec::new());
-    for text in given {
-        match text.parse()? {
-            Device::File(file) => files.push(file),
-            Device::Named(name) => names.push(name),
-        }
-    }
-    Ok((files, names))
 }

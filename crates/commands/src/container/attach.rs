@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::Value;
+use shoal_api_types::wire::ContainerState;
 
 use super::{
     attached::{self, Streams, follow_window},
@@ -13,9 +13,7 @@ use super::{
     terminal,
 };
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    json::text,
     session::Session,
 };
 
@@ -34,15 +32,14 @@ pub(crate) struct AttachArgs {
     container: String,
 }
 
-/// A program on a busy node sees the other size within this. If it saw only the old one again, it would draw nothing.
-const SIZE_IS_SEEN: Duration = Duration::from_millis(100);
+/// The time that a program on a busy node needs to notice a resize. If the size were restored sooner, it would not redraw.
+const RESIZE_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) async fn attach(session: &Session, args: &AttachArgs) -> Result {
     let api = &session.api;
     let container = find::inspect(api, &args.container).await?;
-    check(&container["State"])?;
-    let (id, config) = (text(&container, "/Id"), &container["Config"]);
-    let has_terminal = config["Tty"] == true;
+    check(&container.state)?;
+    let (id, has_terminal) = (&container.id, container.config.tty);
     terminal::check(!args.no_stdin, has_terminal)?;
 
     let is_proxy = args.sig_proxy.unwrap_or(true) && !has_terminal;
@@ -51,27 +48,23 @@ pub(super) async fn attach(session: &Session, args: &AttachArgs) -> Result {
         stdout: true,
         stderr: true,
         relay: Relay {
-            input: !args.no_stdin && config["OpenStdin"] == true,
+            input: !args.no_stdin && container.config.open_stdin,
             output: true,
             terminal: has_terminal,
             keys: session.config.detach_keys(&args.detach_keys),
             forwards_signals: is_proxy,
         },
     };
-    let wait = Request::post(&["containers", id, "wait"]);
-    let (connection, ended) = tokio::join!(api.hijack(streams.request(id)), api.send(wait));
+    let (connection, ended) = tokio::join!(streams.attach(api, id), api.wait_container(id));
     let (connection, ended) = (connection?, ended?);
-    let path = ["containers", id, "resize"];
-    if has_terminal && let Some([rows, columns]) = terminal::window() {
-        // A program draws its prompt again only when the size changes.
-        let other = Request::post(&path)
-            .query("h", rows.saturating_add(1).to_string())
-            .query("w", columns.saturating_add(1).to_string());
-        let _ = api.done(other).await;
+    let resize = || api.container_action(id, "resize");
+    if has_terminal && let Some(size) = terminal::window() {
+        // A program only redraws its prompt when the size changes.
+        attached::resize(resize(), size.map(|cells| cells.saturating_add(1))).await;
     }
     let window = async {
-        tokio::time::sleep(SIZE_IS_SEEN).await;
-        follow_window(api, &path).await
+        tokio::time::sleep(RESIZE_DELAY).await;
+        follow_window(resize).await
     };
     let attended = async {
         let end = tokio::select! {
@@ -86,12 +79,12 @@ pub(super) async fn attach(session: &Session, args: &AttachArgs) -> Result {
     Forwarding::during(forwarding, attended).await
 }
 
-fn check(state: &Value) -> Result {
-    let refused = if state["Running"] != true {
+fn check(state: &ContainerState) -> Result {
+    let refused = if !state.running {
         "You cannot attach to a stopped container, start it first"
-    } else if state["Paused"] == true {
+    } else if state.paused {
         "You cannot attach to a paused container, unpause it first"
-    } else if state["Restarting"] == true {
+    } else if state.restarting {
         "You cannot attach to a restarting container, wait until it is running"
     } else {
         return Ok(());

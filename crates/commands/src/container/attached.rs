@@ -1,8 +1,8 @@
-//! A container that is started, or a process in one, with this process at its streams.
+//! Runs a container or an exec with this process attached to its streams.
 
 use std::convert::Infallible;
 
-use serde_json::Value;
+use shoal_api_types::client::{Call, Client, Hijacked, PendingExit};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
@@ -10,58 +10,56 @@ use super::{
     terminal,
 };
 use crate::{
-    api::{Api, Request},
     error::{CliError, Result},
-    json::text,
     output,
 };
 
-/// Starts the container `id` and stays with it until it has ended or the user has left it. All of what it writes is seen,
-/// since its streams are connected before. `is_removed`: the end is when the container has gone.
+/// Attaches to a container, starts it, and returns its exit status, or `None` if the user detached. With `is_removed`, also waits
+/// for the container's removal.
 pub(super) async fn start(
-    api: &Api,
+    api: &Client,
     id: &str,
     streams: Streams,
     is_removed: bool,
 ) -> Result<Option<u8>> {
     let condition = if is_removed { "removed" } else { "next-exit" };
-    let wait = Request::post(&["containers", id, "wait"]).query("condition", condition);
-    // The head of the answer says that an end is not missed; the rest comes with it.
-    let (connection, ended) = tokio::join!(api.hijack(streams.request(id)), api.send(wait));
+    // Attach and register the wait before the start, so that neither output nor the exit is missed.
+    let wait = api.wait_container(id).query("condition", condition);
+    let (connection, ended) = tokio::join!(streams.attach(api, id), wait);
     let (connection, ended) = (connection?, ended?);
 
     let mut relayed = Box::pin(streams.relay.run(connection));
-    let mut started = Box::pin(api.done(Request::post(&["containers", id, "start"])));
+    let mut started = api.container_action(id, "start").into_future();
     let early = tokio::select! {
         started = &mut started => {
             started?;
             None
         }
-        // A program can be quicker than the answer that says that it was started.
+        // The program can exit before the response to the start arrives.
         end = &mut relayed => {
             started.await?;
             Some(end)
         }
     };
-    let window = ["containers", id, "resize"];
+
     let end = match early {
         Some(end) => end?,
         None if streams.relay.terminal => {
             tokio::select! {
                 end = &mut relayed => end?,
-                never = Box::pin(follow_window(api, &window)) => match never {},
+                never = Box::pin(follow_window(|| api.container_action(id, "resize"))) => match never {},
             }
         }
         None => relayed.await?,
     };
-    // With nothing to read there is nothing to stay for.
+    // Without attached output, the command does not wait for the exit.
     if end == End::Detached || !streams.relay.output {
         return Ok(None);
     }
     exit_code(ended).await.map(Some)
 }
 
-/// Which of a container's streams this process is at.
+/// The streams to attach to.
 #[derive(Debug, Clone)]
 pub(super) struct Streams {
     pub(super) stdout: bool,
@@ -70,38 +68,33 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    /// `POST /containers/{id}/attach`.
-    pub(super) fn request(&self, id: &str) -> Request {
-        Request::post(&["containers", id, "attach"])
-            .query("detachKeys", self.relay.keys.as_str())
+    pub(super) fn attach(&self, api: &Client, id: &str) -> Call<Hijacked> {
+        api.attach_container(id)
+            .query("detachKeys", &self.relay.keys)
             .flag("stderr", self.stderr)
             .flag("stdin", self.relay.input)
             .flag("stdout", self.stdout)
-            .flag("stream", true)
     }
 }
 
-/// The answer of a wait, which comes with the container's end.
-pub(super) async fn exit_code(answer: http::Response<hyper::body::Incoming>) -> Result<u8> {
-    use http_body_util::BodyExt;
-    let body = answer.into_body().collect().await.map_err(CliError::Lost)?;
-    let result: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
-    let error = text(&result, "/Error/Message");
-    if !error.is_empty() {
-        output::note(format!("Error waiting for container: {error}"));
+/// Waits for a container to exit, and returns its status.
+pub(super) async fn exit_code(exit: PendingExit) -> Result<u8> {
+    let result = exit.result().await?;
+    let result =
+        result.ok_or_else(|| CliError::message("the daemon has ended before the container"))?;
+    if let Some(error) = result.error.filter(|error| !error.message.is_empty()) {
+        output::note(format!("Error waiting for container: {}", error.message));
         return Ok(crate::error::USAGE);
     }
-    let code = result["StatusCode"].as_i64();
-    code.map(status)
-        .ok_or_else(|| CliError::message("the daemon has ended before the container"))
+    Ok(status(result.status_code))
 }
 
-/// What a shell sees of a status: its last eight bits.
+/// An exit status has eight bits.
 pub(super) fn status(code: i64) -> u8 {
     u8::try_from(code & 0xff).unwrap_or(u8::MAX)
 }
 
-/// Ends this process as the container's program ended.
+/// Makes this process exit with the container's status.
 pub(super) fn end_with(code: u8) -> Result {
     match code {
         0 => Ok(()),
@@ -112,16 +105,21 @@ pub(super) fn end_with(code: u8) -> Result {
     }
 }
 
-/// Gives a container's terminal the size of this one, now and whenever it changes.
-pub(super) async fn follow_window(api: &Api, path: &[&str]) -> Infallible {
+/// Sends a resize call with the size `[rows, columns]`.
+pub(super) async fn resize(call: Call<()>, [rows, columns]: [u16; 2]) {
+    // This fails if the program has just exited.
+    let _ = call
+        .query("h", rows.to_string())
+        .query("w", columns.to_string())
+        .await;
+}
+
+/// Keeps a container's terminal at the size of the local one. `call` returns the resize call.
+pub(super) async fn follow_window(call: impl Fn() -> Call<()>) -> Infallible {
     let mut changes = signal(SignalKind::window_change()).ok();
     loop {
-        if let Some([rows, columns]) = terminal::window() {
-            let request = Request::post(path)
-                .query("h", rows.to_string())
-                .query("w", columns.to_string());
-            // A program that has just ended has no window.
-            let _ = api.done(request).await;
+        if let Some(size) = terminal::window() {
+            resize(call(), size).await;
         }
         match &mut changes {
             Some(changes) => changes.recv().await,

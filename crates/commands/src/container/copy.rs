@@ -12,13 +12,13 @@ use std::{
     },
 };
 
-use base64::Engine;
 use bytes::Bytes;
 use clap::Args;
-use futures_util::{StreamExt, stream};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-use serde_json::Value;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use shoal_api_types::{
+    client::{ByteStream, Client},
+    wire::PathStat,
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::unix::pipe,
@@ -28,9 +28,7 @@ use tokio_util::io::StreamReader;
 
 use super::{find, relay::Output};
 use crate::{
-    api::{Api, Request},
     error::{CliError, Result},
-    json::text,
     opts::list::lower_os,
     output::{self, human},
     session::Session,
@@ -138,39 +136,33 @@ struct Stat {
 
 impl Stat {
     /// Bits of Go's `FileMode`.
-    const DIRECTORY: u64 = 1 << 31;
-    const LINK: u64 = 1 << 27;
+    const DIRECTORY: u32 = 1 << 31;
+    const LINK: u32 = 1 << 27;
 
-    fn of(answer: &http::Response<Incoming>, path: &str) -> Option<Self> {
-        let header = answer.headers().get("x-docker-container-path-stat")?;
-        let json = base64::engine::general_purpose::STANDARD.decode(header);
-        let stat: Value = serde_json::from_slice(&json.ok()?).ok()?;
-        let mode = stat["mode"].as_u64()?;
-        let target = text(&stat, "/linkTarget");
-        let is_link = mode & Self::LINK != 0 && !target.is_empty();
-        Some(Self {
-            kind: if mode & Self::DIRECTORY != 0 {
+    fn new(stat: PathStat, path: &str) -> Self {
+        let (is_directory, target) = (stat.mode & Self::DIRECTORY != 0, stat.link_target);
+        let is_link = stat.mode & Self::LINK != 0 && !target.is_empty();
+        Self {
+            kind: if is_directory {
                 Kind::Directory
             } else {
                 Kind::Other
             },
             link: is_link.then(|| {
                 if target.starts_with('/') {
-                    target.to_owned()
+                    target
                 } else {
                     format!("{}/{target}", parent(path).0)
                 }
             }),
-        })
+        }
     }
 
-    /// `None`: there is nothing.
-    async fn ask(api: &Api, container: &str, path: &str) -> Result<Option<Self>> {
-        let request = Request::head(&["containers", container, "archive"]).query("path", path);
-        match api.send(request).await {
-            Ok(answer) => Ok(Self::of(&answer, path)),
+    /// Returns `None` if the path does not exist.
+    async fn ask(api: &Client, container: &str, path: &str) -> Result<Option<Self>> {
+        match api.stat_path(container, path).await {
             Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error),
+            stat => Ok(stat?.map(|stat| Self::new(stat, path))),
         }
     }
 }
@@ -179,9 +171,8 @@ fn is_quiet(args: &CopyArgs) -> bool {
     args.quiet.unwrap_or_else(|| !output::is_terminal())
 }
 
-#[expect(clippy::cast_precision_loss, reason = "three digits are shown")]
 fn note_size(size: u64, to: &str) {
-    let size = human::size(size as f64, 3);
+    let size = human::size(size, 3);
     output::note(format!("Successfully copied {size} to {to}"));
 }
 
@@ -189,7 +180,7 @@ async fn receive(session: &Session, args: &CopyArgs, container: &str, path: &str
     let api = &session.api;
     let to = args.destination.as_str();
     let there = if to == "-" { None } else { local(to)? };
-    let container = find::id(api, container).await?;
+    let container = find::inspect(api, container).await?.id;
     let mut source = path.to_owned();
     let mut own_name = None;
     if args.follow_link
@@ -199,26 +190,18 @@ async fn receive(session: &Session, args: &CopyArgs, container: &str, path: &str
         own_name = Some(parent(path).1);
         source = target;
     }
-    let request = Request::get(&["containers", &container, "archive"]).query("path", &*source);
-    let answer = api.send(request).await?;
+    let (stat, archive) = api.download_path(&container, &source).await?;
     if to == "-" {
-        let mut output = Output::new(false)?;
-        let mut body = answer.into_body();
-        while let Some(frame) = body.frame().await {
-            if let Ok(data) = frame.map_err(CliError::Lost)?.into_data() {
-                output.pass(&data).await?;
-            }
-        }
-        return output.finish().await;
+        return Output::new(false)?.copy(archive).await;
     }
-    let kind = Stat::of(&answer, &source).map_or(Kind::Other, |stat| stat.kind);
+    let kind = stat.map_or(Kind::Other, |stat| Stat::new(stat, &source).kind);
     let place = Place::decide(to, there, kind)?;
     let directory = PathBuf::from(place.directory);
     let size = match place.name.or(own_name) {
-        None => unpack(answer.into_body(), &directory).await?,
+        None => unpack(archive, &directory).await?,
         Some(name) => {
             let is_bare = source.ends_with("/.") || matches!(source.as_str(), "" | "." | "/");
-            unpack_as(answer.into_body(), &directory, &name, is_bare).await?
+            unpack_as(archive, &directory, &name, is_bare).await?
         }
     };
     if !is_quiet(args) {
@@ -247,7 +230,7 @@ fn local(path: &str) -> Result<Option<Kind>> {
 
 /// Unpacks an archive beside its place, and moves its content there under another name: a file of that name is replaced
 /// by a whole one. `is_bare`: the archive holds what is in a directory, without that directory.
-async fn unpack_as(body: Incoming, directory: &Path, name: &str, is_bare: bool) -> Result<u64> {
+async fn unpack_as(body: ByteStream, directory: &Path, name: &str, is_bare: bool) -> Result<u64> {
     let failed = |path: &Path| CliError::file(path.display().to_string());
     let aside = directory.join(format!(".shoal-cp-{}", std::process::id()));
     fs::create_dir(&aside).map_err(failed(&aside))?;
@@ -270,7 +253,7 @@ async fn unpack_as(body: Incoming, directory: &Path, name: &str, is_bare: bool) 
 }
 
 /// Unpacks an archive as it comes; gives its size.
-async fn unpack(mut body: Incoming, directory: &Path) -> Result<u64> {
+async fn unpack(mut body: ByteStream, directory: &Path) -> Result<u64> {
     let failed = || CliError::file(format!("copy to {}", directory.display()));
     let (reader, writer) = io::pipe().map_err(failed())?;
     let writer = pipe::Sender::from_owned_fd(OwnedFd::from(writer));
@@ -278,13 +261,11 @@ async fn unpack(mut body: Incoming, directory: &Path) -> Result<u64> {
     let into = directory.to_owned();
     let unpacking = tokio::task::spawn_blocking(move || extract(reader, &into));
     let mut size = 0;
-    while let Some(frame) = body.frame().await {
-        if let Ok(data) = frame.map_err(CliError::Lost)?.into_data() {
-            size += data.len() as u64;
-            // The other end says why it reads no more.
-            if writer.write_all(&data).await.is_err() {
-                break;
-            }
+    while let Some(chunk) = body.try_next().await? {
+        size += chunk.len() as u64;
+        // The extraction has failed, and reports the reason below.
+        if writer.write_all(&chunk).await.is_err() {
+            break;
         }
     }
     drop(writer);
@@ -318,7 +299,7 @@ fn extract(mut archive: impl io::Read, directory: &Path) -> io::Result<()> {
 async fn send(session: &Session, args: &CopyArgs, container: &str, path: &str) -> Result {
     let api = &session.api;
     let from = args.source.as_str();
-    let container_id = find::id(api, container).await?;
+    let container_id = find::inspect(api, container).await?.id;
     let mut target = path.to_owned();
     let mut there = Stat::ask(api, &container_id, path).await?;
     if let Some(link) = there.as_mut().and_then(|stat| stat.link.take()) {
@@ -327,8 +308,7 @@ async fn send(session: &Session, args: &CopyArgs, container: &str, path: &str) -
     }
     let there = there.map(|stat| stat.kind);
     let put = |directory: &str| {
-        Request::put(&["containers", &container_id, "archive"])
-            .query("path", directory)
+        api.upload_to(&container_id, directory)
             .query("noOverwriteDirNonDir", "true")
             .query("copyUIDGID", if args.archive { "true" } else { "" })
     };
@@ -340,7 +320,7 @@ async fn send(session: &Session, args: &CopyArgs, container: &str, path: &str) -
         }
         let stdin = tokio::fs::File::open("/dev/stdin").await;
         let stdin = stdin.map_err(CliError::file("standard input"))?;
-        return api.done(put(&target).tar(stdin)).await;
+        return Ok(put(&target).tar(stdin).await?);
     }
 
     let content = if from.ends_with('/') || from.ends_with("/.") || args.follow_link {
@@ -365,7 +345,7 @@ async fn send(session: &Session, args: &CopyArgs, container: &str, path: &str) -
     let packed = Packed::default();
     let archive = packed.pack(PathBuf::from(from), PathBuf::from(name), args.follow_link);
     let archive = archive.map_err(CliError::file(from))?;
-    let sent = api.done(put(&place.directory).tar(archive)).await;
+    let sent = put(&place.directory).tar(archive).await;
     if let Some(why) = packed.failure.get() {
         return Err(CliError::message(why));
     }

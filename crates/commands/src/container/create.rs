@@ -1,31 +1,36 @@
-//! `shoal create`, and the part of `run` that is the same.
+//! `shoal create`, which is also the first half of `shoal run`.
 
 use std::{
     fs::File,
     io::Write,
+    net::IpAddr,
     path::{Path, PathBuf},
 };
 
-use serde_json::Value;
-
-use super::{args::ContainerFlags, request, terminal};
+use super::{
+    args::ContainerFlags,
+    request::{self, CreateRequest},
+    terminal,
+};
 use crate::{
-    api::Request,
     error::{CliError, Result, USAGE},
     image,
-    json::text,
     opts::reference::Reference,
-    output,
+    output::{self, progress::Board},
     session::Session,
 };
 
 pub(super) async fn create(session: &Session, flags: &ContainerFlags) -> Result {
     let body = body(session, flags, "create")?;
-    output::line(make(session, flags, &body).await?)
+    output::line(create_container(session, flags, &body).await?)
 }
 
-/// The request that the flags of `command` make.
-pub(super) fn body(session: &Session, flags: &ContainerFlags, command: &str) -> Result<Value> {
+/// Builds the request from the flags. `command` is named in errors.
+pub(super) fn body(
+    session: &Session,
+    flags: &ContainerFlags,
+    command: &str,
+) -> Result<CreateRequest> {
     let checked = match flags.pull.as_str() {
         "" | "always" | "missing" | "never" => {
             let proxies = session.config.proxies(&session.api.endpoint().to_string());
@@ -39,7 +44,7 @@ pub(super) fn body(session: &Session, flags: &ContainerFlags, command: &str) -> 
     checked.map_err(|error| refusal(error, command, USAGE))
 }
 
-/// An error of `run` or `create`, with the way to their flags.
+/// Formats an error of `run` or `create` as Docker does, with a pointer to the help.
 pub(super) fn refusal(error: CliError, command: &str, exit_status: u8) -> CliError {
     CliError::Wrapped {
         before: "shoal: ".to_owned(),
@@ -49,14 +54,14 @@ pub(super) fn refusal(error: CliError, command: &str, exit_status: u8) -> CliErr
     }
 }
 
-/// Makes a container, and pulls its image if need be; gives the container's id.
-pub(super) async fn make(
+/// Creates a container, and pulls its image if necessary. Returns the container's ID.
+pub(super) async fn create_container(
     session: &Session,
     flags: &ContainerFlags,
-    body: &Value,
+    body: &CreateRequest,
 ) -> Result<String> {
     let id_file = flags.cidfile.as_deref().map(IdFile::create).transpose()?;
-    let name = text(body, "/Image");
+    let name = &body.config.image;
     let is_id = name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit());
     let reference = if is_id {
         None
@@ -65,7 +70,8 @@ pub(super) async fn make(
     };
     let platform = flags.platform.as_deref().unwrap_or_default();
     let pull = async |reference: &Reference| {
-        image::pull_for(session, reference, platform, flags.quiet).await
+        // Standard output belongs to the container.
+        image::pull_to(session, reference, platform, Board::on_stderr(flags.quiet)).await
     };
     if flags.pull == "always"
         && let Some(reference) = &reference
@@ -73,12 +79,13 @@ pub(super) async fn make(
         pull(reference).await?;
     }
     let request = || {
-        Request::post(&["containers", "create"])
+        session
+            .api
+            .create_container(&body.config, &body.rest)
             .query("name", flags.name.as_deref().unwrap_or_default())
             .query("platform", platform)
-            .json(body)
     };
-    let made = match session.api.json(request()).await {
+    let made = match request().await.map_err(CliError::from) {
         Err(error) if flags.pull == "missing" && error.is_missing_image() => {
             let Some(reference) = &reference else {
                 return Err(error);
@@ -89,36 +96,32 @@ pub(super) async fn make(
             if let Err(error) = pull(reference).await {
                 return Err(crate::suggest::with_images(&session.api, name, error).await);
             }
-            session.api.json(request()).await?
+            request().await?
         }
         made => made?,
     };
-    for warning in made["Warnings"].as_array().into_iter().flatten() {
-        let warning = warning.as_str().unwrap_or_default();
+    for warning in made.warnings {
         output::note(format!("WARNING: {warning}"));
     }
-    warn_of_local_dns(&body["HostConfig"]);
-    let id = text(&made, "/Id");
+    warn_of_local_dns(&body.rest.host_config.dns);
     if let Some(file) = id_file {
-        file.write(id)?;
+        file.write(&made.id)?;
     }
-    Ok(id.to_owned())
+    Ok(made.id)
 }
 
-/// Says that a container has a host of its own, where the name server will hardly be.
-fn warn_of_local_dns(host: &Value) {
-    let servers = host["Dns"].as_array().into_iter().flatten();
-    let is_local = |ip: &std::net::IpAddr| ip.is_loopback();
-    let mut servers = servers.filter_map(|server| server.as_str()?.parse().ok());
-    if let Some(server) = servers.find(is_local) {
+/// A container has its own loopback interface, so a name server on the host's is unreachable.
+fn warn_of_local_dns(servers: &[String]) {
+    let mut servers = servers.iter().filter_map(|server| server.parse().ok());
+    if let Some(server) = servers.find(IpAddr::is_loopback) {
         output::note(format!(
             "WARNING: Localhost DNS ({server}) may fail in containers."
         ));
     }
 }
 
-/// The file of `--cidfile`. It is made before the container, so that two commands cannot both believe it theirs, and goes
-/// away if no container was made.
+/// The `--cidfile`. It is created before the container, so that two commands cannot share it, and removed if no container is
+/// created.
 struct IdFile {
     path: PathBuf,
     file: File,

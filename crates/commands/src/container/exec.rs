@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use serde_json::{Value, json};
+use shoal_api_types::wire::{ExecCreate, ExecStart};
 
 use super::{
     attached::{self, follow_window},
@@ -12,10 +12,8 @@ use super::{
     terminal,
 };
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    json::text,
-    opts::{BadValue, list},
+    opts::list,
     session::Session,
 };
 
@@ -50,7 +48,7 @@ pub(crate) struct ExecArgs {
     workdir: Option<String>,
     #[arg(hide = true, value_name = "CONTAINER")]
     container: String,
-    /// Flags end at the container: these are the command's own.
+    /// Flags after the container belong to the command.
     #[arg(hide = true, required = true, value_name = "COMMAND", num_args = 1..)]
     command: Vec<String>,
 }
@@ -76,24 +74,35 @@ pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
     let api = &session.api;
     let keys = session.config.detach_keys(&args.detach_keys);
     let window = terminal::window().filter(|_| args.tty);
-    let body = request(args, &keys, window)?;
-    // That there is no such container is said before anything about terminals.
+    let request = ExecCreate {
+        attach_stdin: args.interactive && !args.detach,
+        attach_stdout: !args.detach,
+        attach_stderr: !args.detach,
+        tty: args.tty,
+        detach: args.detach,
+        detach_keys: keys.clone(),
+        env: [list::env_files(&args.env_file)?, args.env.clone()].concat(),
+        cmd: args.command.clone(),
+        privileged: args.privileged,
+        user: args.user.clone().unwrap_or_default(),
+        working_dir: args.workdir.clone().unwrap_or_default(),
+        console_size: window,
+    };
+    // A missing container is reported before a missing terminal.
     let container = find::inspect(api, &args.container).await?;
-    terminal::check(args.interactive && !args.detach, args.tty)?;
+    terminal::check(request.attach_stdin, args.tty)?;
 
-    let create = Request::post(&["containers", text(&container, "/Id"), "exec"]).json(&body);
-    let created = api.json(create).await?;
-    let id = text(&created, "/Id");
-    let mut start = json!({"Detach": args.detach, "Tty": args.tty});
-    if let Some(window) = window {
-        start["ConsoleSize"] = json!(window);
-    }
-    let start = Request::post(&["exec", id, "start"]).json(&start);
+    let id = api.create_exec(&container.id, &request).await?.id;
+    let start = ExecStart {
+        detach: args.detach,
+        tty: args.tty,
+        console_size: window,
+    };
     if args.detach {
-        return api.done(start).await;
+        return Ok(api.start_exec(&id, &start).await?);
     }
 
-    let connection = api.hijack(start).await?;
+    let connection = api.attach_exec(&id, &start).await?;
     let relay = Relay {
         input: args.interactive,
         output: true,
@@ -101,40 +110,14 @@ pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
         keys,
         forwards_signals: false,
     };
-    let window = ["exec", id, "resize"];
+
     let end = tokio::select! {
         end = relay.run(connection) => end?,
-        never = follow_window(api, &window), if args.tty => match never {},
+        never = follow_window(|| api.resize_exec(&id)), if args.tty => match never {},
     };
     if end == End::Detached {
         return Err(CliError::message("read escape sequence"));
     }
-    let ended = api.json(Request::get(&["exec", id, "json"])).await?;
-    let code = ended["ExitCode"].as_i64().unwrap_or(0);
+    let code = api.exec(&id).await?.exit_code.unwrap_or(0);
     attached::end_with(attached::status(code))
-}
-
-fn request(args: &ExecArgs, keys: &str, window: Option<[u16; 2]>) -> Result<Value, BadValue> {
-    let mut variables = Vec::new();
-    for path in &args.env_file {
-        variables.extend(list::env_file(path)?);
-    }
-    variables.extend(args.env.iter().cloned());
-    let mut body = json!({
-        "User": args.user.as_deref().unwrap_or_default(),
-        "Privileged": args.privileged,
-        "Tty": args.tty,
-        "AttachStdin": args.interactive && !args.detach,
-        "AttachStdout": !args.detach,
-        "AttachStderr": !args.detach,
-        "Detach": args.detach,
-        "DetachKeys": keys,
-        "Env": Some(variables).filter(|variables| !variables.is_empty()),
-        "WorkingDir": args.workdir.as_deref().unwrap_or_default(),
-        "Cmd": args.command,
-    });
-    if let Some(window) = window {
-        body["ConsoleSize"] = json!(window);
-    }
-    Ok(body)
 }

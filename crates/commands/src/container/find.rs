@@ -1,117 +1,101 @@
-//! Containers by the names of their tasks: `web.1` stands for `web.1.ID`, and `web` for one of its tasks.
+//! Finds containers by task or service name: `web.1` matches `web.1.ID`, and `web` matches one of its tasks.
 
 use std::io::{self, IsTerminal as _};
 
-use serde_json::Value;
+use shoal_api_types::{
+    client::{Call, Client, Filters},
+    wire::{ContainerInspect, ContainerSummary},
+};
 
 use crate::{
-    api::{Api, Request},
     error::Result,
-    json::text,
-    opts::Filters,
     output::{self, human},
 };
 
-/// What the daemon says of a container or task.
-pub(super) async fn inspect(api: &Api, name: &str) -> Result<Value> {
-    or_task(api, name, async |container| {
-        api.json(Request::get(&["containers", container, "json"]))
-            .await
-    })
-    .await
+/// Inspects a container, or the container of a task.
+pub(super) async fn inspect(api: &Client, name: &str) -> Result<ContainerInspect> {
+    or_task(api, name, |container| api.container(container)).await
 }
 
-/// The id of a container or task.
-pub(super) async fn id(api: &Api, name: &str) -> Result<String> {
-    Ok(text(&inspect(api, name).await?, "/Id").to_owned())
-}
-
-/// Has `call` done for the container `name`; if there is none, for that of the task `name`.
-pub(super) async fn or_task<T>(
-    api: &Api,
+/// Sends `call` for the container `name`. If there is none, sends it for the container of the task `name`.
+pub(super) async fn or_task<T: Send + 'static>(
+    api: &Client,
     name: &str,
-    call: impl AsyncFn(&str) -> Result<T>,
+    call: impl Fn(&str) -> Call<T>,
 ) -> Result<T> {
-    match call(name).await {
-        Err(error) if error.is_not_found() => match task(api, name).await? {
-            Some(container) => call(&container).await,
-            None => Err(error),
-        },
-        other => other,
-    }
+    let error = match call(name).await {
+        Err(error) if error.is_not_found() => error,
+        other => return Ok(other?),
+    };
+    let container = task(api, name).await?.ok_or(error)?;
+    Ok(call(&container).await?)
 }
 
-/// The container of a task: the one that runs, or else the latest.
-pub(super) async fn task(api: &Api, name: &str) -> Result<Option<String>> {
-    let request = Request::get(&["containers", "json"]).flag("all", true);
-    let containers = api.list(request).await?;
-    let chosen = choose(&containers, name);
-    if chosen.is_none() {
-        return Ok(elsewhere(api, name).await);
+/// Returns the ID of a task's running container, or else of its newest one.
+async fn task(api: &Client, name: &str) -> Result<Option<String>> {
+    let containers = api.containers(true).await?;
+    let Some(container) = choose(&containers, name) else {
+        return Ok(on_other_node(api, name).await);
+    };
+    if let Some(task) = task_of_service(container, name) {
+        note_chosen_task(name, task);
     }
-    if let Some(note) = chosen
-        .as_ref()
-        .and_then(|id| one_of_service(&containers, id, name))
-    {
-        tell(&note);
-    }
-    Ok(chosen)
+    Ok(Some(container.id.clone()))
 }
 
-/// The container of a task of the service `name` on another node, which managers reach.
-async fn elsewhere(api: &Api, name: &str) -> Option<String> {
-    let service = api.json(Request::get(&["services", name])).await.ok();
-    let service = service.filter(|service| service["Spec"]["Name"] == name)?;
-    let filters = Filters::default().with("service", text(&service, "/ID"));
+/// Returns the container of a running task of the service `name`. Managers forward requests for it to its node.
+async fn on_other_node(api: &Client, name: &str) -> Option<String> {
+    let service = api.service(name, false).await.ok();
+    let service = service.filter(|service| service.spec.name == name)?;
     let tasks = api
-        .list(Request::get(&["tasks"]).filters(&filters))
+        .tasks(&Filters::default().with("service", service.id))
         .await
         .ok()?;
     let task = tasks
-        .iter()
-        .find(|task| task["Status"]["State"] == "running" && task["DesiredState"] == "running")?;
-    tell(&format!(
-        "{name} is a service: this is its task {} alone",
-        human::short_id(text(task, "/ID"))
-    ));
-    Some(text(task, "/Status/ContainerStatus/ContainerID").to_owned())
+        .into_iter()
+        .find(|task| task.status.state == "running" && task.desired_state == "running")?;
+    note_chosen_task(name, &human::short_id(&task.id));
+    Some(
+        task.status
+            .container_status
+            .unwrap_or_default()
+            .container_id,
+    )
 }
 
-/// To a person only: standard error may be the container's.
-fn tell(note: &str) {
+/// Only writes to a terminal, because a redirected standard error belongs to the container.
+fn note_chosen_task(service: &str, task: &str) {
     if io::stderr().is_terminal() {
-        output::note(note);
+        output::note(format!(
+            "{service} is a service: this is its task {task} alone"
+        ));
     }
 }
 
-/// Says which task stands for the service `name`.
-fn one_of_service(containers: &[Value], id: &str, name: &str) -> Option<String> {
-    let labels = &containers.iter().find(|container| container["Id"] == id)?["Labels"];
-    let (task, _) = labels["com.docker.swarm.task.name"]
-        .as_str()?
-        .rsplit_once('.')?;
-    (labels["com.docker.swarm.service.name"] == name)
-        .then(|| format!("{name} is a service: this is its task {task} alone"))
+fn label<'a>(container: &'a ContainerSummary, key: &str) -> &'a str {
+    container.labels.get(key).map_or("", String::as_str)
 }
 
-fn choose(containers: &[Value], name: &str) -> Option<String> {
-    let is_it = |container: &&Value| {
-        let labels = &container["Labels"];
-        let label = |key: &str| labels[key].as_str().unwrap_or_default();
-        let id = label("com.docker.swarm.task.id");
-        let full = label("com.docker.swarm.task.name");
-        let named = full.strip_prefix(name);
+/// Returns the short name of the container's task, such as `web.1`, if it belongs to `service`.
+fn task_of_service<'a>(container: &'a ContainerSummary, service: &str) -> Option<&'a str> {
+    let (task, _) = label(container, "com.docker.swarm.task.name").rsplit_once('.')?;
+    (label(container, "com.docker.swarm.service.name") == service).then_some(task)
+}
+
+fn choose<'a>(containers: &'a [ContainerSummary], name: &str) -> Option<&'a ContainerSummary> {
+    let matches = |container: &&ContainerSummary| {
+        let id = label(container, "com.docker.swarm.task.id");
+        let rest = label(container, "com.docker.swarm.task.name").strip_prefix(name);
         !id.is_empty()
             && !name.is_empty()
-            && (id.starts_with(name) || named.is_some_and(|rest| rest.starts_with('.')))
+            && (id.starts_with(name) || rest.is_some_and(|rest| rest.starts_with('.')))
     };
-    // The newest come first.
-    let mut found = containers.iter().filter(is_it).peekable();
-    let latest = found.peek().copied();
-    let running = found.find(|container| text(container, "/State") == "running");
-    running
-        .or(latest)
-        .map(|container| text(container, "/Id").to_owned())
+    // The daemon lists the newest container first.
+    let mut found = containers.iter().filter(matches).peekable();
+    let newest = found.peek().copied();
+    found
+        .find(|container| container.state == "running")
+        .or(newest)
 }
 
 #[cfg(test)]
@@ -134,15 +118,15 @@ mod tests {
             container("new", "exited", "web.1", "xyz"),
             container("old", "running", "web.1", "abc"),
             container("ten", "running", "web.10", "def"),
-        ];
-        let choose = |name| choose(&containers, name);
+        ]
+        .map(crate::json::typed);
+        let choose = |name| choose(&containers, name).map(|container| container.id.clone());
         assert_eq!(choose("web.1").as_deref(), Some("old"));
         assert_eq!(choose("web.10").as_deref(), Some("ten"));
         assert_eq!(choose("xyz").as_deref(), Some("new"));
         assert_eq!(choose("web"), Some("old".to_owned()));
         assert_eq!(choose("api.1"), None);
-        let note = one_of_service(&containers, "old", "web").unwrap();
-        assert!(note.ends_with("its task web.1 alone"), "{note}");
-        assert_eq!(one_of_service(&containers, "old", "web.1"), None);
+        assert_eq!(task_of_service(&containers[2], "web"), Some("web.1"));
+        assert_eq!(task_of_service(&containers[2], "web.1"), None);
     }
 }

@@ -1,20 +1,19 @@
-//! Commands that change what containers do: `stop`, `restart`, `kill`, `pause`, `rename`, `wait`, `rm`, `prune`.
+//! The lifecycle commands: `stop`, `restart`, `kill`, `pause`, `unpause`, `rename`, `wait`, `rm` and `prune`.
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use serde_json::Value;
+use shoal_api_types::client::Call;
 
 use super::attached;
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    opts::{Filter, Filters, int},
+    opts::{self, Filter, int},
     output,
-    session::Session,
+    session::{Session, confirm_prune, refusal},
 };
 
-/// So many containers are worked on at once.
-const AT_ONCE: usize = 50;
+/// The maximum number of concurrent requests.
+const MAX_CONCURRENT: usize = 50;
 
 /// Flags of `stop` and `restart`.
 #[derive(Debug, Args)]
@@ -61,52 +60,59 @@ pub(crate) struct RemoveArgs {
     containers: Vec<String>,
 }
 
-/// Has `action` done to each container.
+/// Applies `action` to each container.
 pub(super) async fn each(session: &Session, containers: &[String], action: &str) -> Result {
-    let request = |name: &str| Request::post(&["containers", name, action]);
-    all(session, containers, request, |_| false).await
+    all(containers, false, |name| {
+        session.api.container_action(name, action)
+    })
+    .await
 }
 
-/// Sends all requests at once, and prints the names of the containers in their order. What `is_fine` is said at once and
-/// does not count.
+/// Sends the calls concurrently, and prints the names of the containers in order. With `ignore_missing`, a missing container is
+/// reported but is not an error.
 async fn all(
-    session: &Session,
     containers: &[String],
-    request: impl Fn(&str) -> Request,
-    is_fine: impl Fn(&CliError) -> bool,
+    ignore_missing: bool,
+    call: impl Fn(&str) -> Call<()>,
 ) -> Result {
-    let answers = containers.iter().map(|name| {
-        let request = request(name);
-        async move { (name, session.api.done(request).await) }
+    let results = containers.iter().map(|name| {
+        let call = call(name);
+        async move { (name, call.await.map_err(CliError::from)) }
     });
-    let mut answers = stream::iter(answers).buffered(AT_ONCE);
+    let mut results = stream::iter(results).buffered(MAX_CONCURRENT);
     let mut errors = Vec::new();
-    while let Some((name, answer)) = answers.next().await {
-        match answer {
+    while let Some((name, result)) = results.next().await {
+        match result {
             Ok(()) => output::line(name)?,
-            Err(error) if is_fine(&error) => output::note(error.to_string()),
-            Err(error @ CliError::Refused { .. }) => errors.push(error),
-            Err(error) => return Err(error),
+            Err(error) if ignore_missing && error.is_not_found() => output::note(error.to_string()),
+            Err(error) => errors.push(refusal(error)?),
         }
     }
     CliError::all(errors)
 }
 
-/// `action`: `stop` or `restart`.
+/// `action` is `stop` or `restart`.
 pub(super) async fn stop(session: &Session, args: &StopArgs, action: &str) -> Result {
-    let grace = args.timeout.map(|seconds| seconds.to_string());
-    let request = |name: &str| {
-        Request::post(&["containers", name, action])
+    let timeout = args.timeout.map(|seconds| seconds.to_string());
+    let call = |name: &str| {
+        session
+            .api
+            .container_action(name, action)
             .query("signal", args.signal.as_deref().unwrap_or_default())
-            .query("t", grace.as_deref().unwrap_or_default())
+            .query("t", timeout.as_deref().unwrap_or_default())
     };
-    all(session, &args.containers, request, |_| false).await
+    all(&args.containers, false, call).await
 }
 
 pub(super) async fn kill(session: &Session, args: &KillArgs) -> Result {
     let signal = args.signal.as_deref().unwrap_or_default();
-    let request = |name: &str| Request::post(&["containers", name, "kill"]).query("signal", signal);
-    all(session, &args.containers, request, |_| false).await
+    let call = |name: &str| {
+        session
+            .api
+            .container_action(name, "kill")
+            .query("signal", signal)
+    };
+    all(&args.containers, false, call).await
 }
 
 pub(super) async fn rename(session: &Session, args: &RenameArgs) -> Result {
@@ -116,18 +122,16 @@ pub(super) async fn rename(session: &Session, args: &RenameArgs) -> Result {
             "Error: Neither old nor new names may be empty",
         ));
     }
-    let request = Request::post(&["containers", old, "rename"]).query("name", new);
-    session
+    if let Err(error) = session
         .api
-        .done(request)
+        .container_action(old, "rename")
+        .query("name", new)
         .await
-        .map_err(|error| match error {
-            CliError::Refused { .. } => error.wrap(
-                "",
-                format!("\nError: failed to rename container named {old}"),
-            ),
-            error => error,
-        })
+    {
+        let context = format!("\nError: failed to rename container named {old}");
+        return Err(refusal(error)?.wrap("", context));
+    }
+    Ok(())
 }
 
 pub(super) async fn rm(session: &Session, args: &RemoveArgs) -> Result {
@@ -138,43 +142,32 @@ pub(super) async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     {
         return Err(CliError::message("Container name cannot be empty"));
     }
-    let request = |name: &str| {
-        Request::delete(&["containers", name.trim_matches('/')])
+    let call = |name: &str| {
+        session
+            .api
+            .remove_container(name.trim_matches('/'))
             .flag("force", args.force)
             .flag("link", args.link)
             .flag("v", args.volumes)
     };
-    let is_fine = |error: &CliError| args.force && error.is_not_found();
-    all(session, &args.containers, request, is_fine).await
+    all(&args.containers, args.force, call).await
 }
 
 pub(super) async fn wait(session: &Session, containers: &[String]) -> Result {
     let mut errors = Vec::new();
     for name in containers {
-        let request = Request::post(&["containers", name, "wait"]);
-        match session.api.send(request).await {
-            Ok(answer) => output::line(attached::exit_code(answer).await?.to_string())?,
-            Err(error @ CliError::Refused { .. }) => errors.push(error),
-            Err(error) => return Err(error),
+        match session.api.wait_container(name).await {
+            Ok(exit) => output::line(attached::exit_code(exit).await?.to_string())?,
+            Err(error) => errors.push(refusal(error)?),
         }
     }
     CliError::all(errors)
 }
 
-pub(super) async fn prune(session: &Session, filter: &[Filter], force: bool) -> Result {
-    output::reclaimed(&remove_stopped(session, filter, force).await?)
-}
-
-/// Names what it removed, and gives the daemon's report.
-pub(crate) async fn remove_stopped(
-    session: &Session,
-    filter: &[Filter],
-    force: bool,
-) -> Result<Value> {
-    let filters = Filters::new(filter);
-    let report = session
-        .prune("container", "all stopped containers", force, &filters)
-        .await?;
-    output::deleted("Containers", &report["ContainersDeleted"])?;
-    Ok(report)
+/// Removes and lists the stopped containers. Returns the number of bytes freed.
+pub(crate) async fn prune(session: &Session, filter: &[Filter], force: bool) -> Result<u64> {
+    confirm_prune("all stopped containers", force)?;
+    let report = session.api.prune_containers(&opts::filters(filter)).await?;
+    output::deleted("Containers", report.deleted)?;
+    Ok(report.reclaimed)
 }

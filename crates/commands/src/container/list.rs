@@ -1,14 +1,12 @@
-//! `shoal ps`: the containers of the node that answers.
+//! `shoal ps`: lists the containers of the daemon's node.
 
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
-use serde_json::Value;
+use shoal_api_types::wire::{ContainerSummary, PortSummary};
 
 use crate::{
-    api::Request,
     error::Result,
-    json::text,
-    opts::{Filter, Filters, TableFormat, reference::Reference},
+    opts::{self, Filter, TableFormat, reference::Reference},
     output::{Columns, Row, human, table},
     session::Session,
 };
@@ -71,15 +69,16 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
     let format = session.config.format(&args.format, args.quiet, "psFormat");
     let last = if args.latest { Some(1) } else { args.last };
     let last = last.filter(|last| *last > 0);
-    let request = Request::get(&["containers", "json"])
-        .flag("all", args.all)
+    let containers = session
+        .api
+        .containers(args.all)
         .query(
             "limit",
             last.map_or_else(String::new, |last| last.to_string()),
         )
         .flag("size", args.size || format.contains(".Size"))
-        .filters(&Filters::new(&args.filter));
-    let containers = session.api.list(request).await?;
+        .filters(&opts::filters(&args.filter))
+        .await?;
     let now = Timestamp::now();
     let rows: Vec<Row> = containers
         .iter()
@@ -93,100 +92,73 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
     table::print_whole(&format, args.quiet, args.no_trunc, columns, &rows)
 }
 
-pub(crate) fn row(container: &Value, truncate: bool, now: Timestamp) -> Row {
-    let id = text(container, "/Id");
-    let strings = |value: &Value| -> Vec<String> {
-        let all = value.as_array().into_iter().flatten();
-        all.filter_map(|item| item.as_str().map(str::to_owned))
-            .collect()
-    };
-    let mut names: Vec<String> = strings(&container["Names"])
+pub(crate) fn row(container: &ContainerSummary, truncate: bool, now: Timestamp) -> Row {
+    let mut names: Vec<&str> = container
+        .names
         .iter()
-        .map(|name| name.strip_prefix('/').unwrap_or(name).to_owned())
+        .map(|name| name.strip_prefix('/').unwrap_or(name))
         .collect();
-    // Names with a slash are those of links.
+    // Names that contain a slash belong to links.
     if truncate && let Some(own) = names.iter().find(|name| !name.contains('/')) {
-        names = vec![own.clone()];
+        names = vec![own];
     }
-    let command = text(container, "/Command");
-    let command = if truncate {
-        human::ellipsis(command, 20)
-    } else {
-        command.to_owned()
-    };
-    let mounts: Vec<String> = container["Mounts"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|mount| {
-            let name = [text(mount, "/Name"), text(mount, "/Source")];
-            let name = name.into_iter().find(|name| !name.is_empty()).unwrap_or("");
-            if truncate {
-                human::ellipsis(name, 15)
-            } else {
-                name.to_owned()
-            }
-        })
-        .collect();
-    let local = container["Mounts"].as_array().into_iter().flatten();
-    let local = local
-        .filter(|mount| text(mount, "/Driver") == "local")
-        .count();
-    let networks = container["NetworkSettings"]["Networks"].as_object();
-    let networks: Vec<&str> = networks
-        .into_iter()
-        .flatten()
-        .map(|(name, _)| name.as_str())
-        .collect();
-    let size = |key: &str| container[key].as_f64().unwrap_or(0.0);
-    let (own, whole) = (size("SizeRw"), size("SizeRootFs"));
-    let mut sizes = human::size(own, 3);
-    if whole > 0.0 {
-        sizes.push_str(&format!(" (virtual {})", human::size(whole, 3)));
+    let command = human::truncated(&container.command, 20, truncate);
+    let mounts = container.mounts.iter().map(|mount| {
+        let name = if mount.name.is_empty() {
+            &mount.source
+        } else {
+            &mount.name
+        };
+        human::truncated(name, 15, truncate)
+    });
+    let local_volumes = container
+        .mounts
+        .iter()
+        .filter(|mount| mount.driver == "local");
+    let networks = container
+        .network_settings
+        .networks
+        .keys()
+        .map(String::as_str);
+    let mut size = human::size(container.size_rw, 3);
+    if container.size_root_fs > 0 {
+        size.push_str(&format!(
+            " (virtual {})",
+            human::size(container.size_root_fs, 3)
+        ));
     }
-    let created = &container["Created"];
-    Row::new([
-        (
-            "ID",
-            if truncate {
-                human::short_id(id).into()
-            } else {
-                id.into()
-            },
-        ),
-        ("Names", names.join(",").into()),
-        ("Image", image(container, truncate).into()),
-        ("Command", format!("{command:?}").into()),
-        (
-            "CreatedAt",
-            human::go_time(created, TimeZone::system()).into(),
-        ),
-        ("RunningFor", human::ago(created, now).into()),
-        ("Ports", ports(&container["Ports"]).into()),
-        ("State", text(container, "/State").into()),
-        ("Status", text(container, "/Status").into()),
-        ("Size", sizes.into()),
-        ("Labels", human::labels(&container["Labels"]).into()),
-        ("Mounts", mounts.join(",").into()),
-        ("LocalVolumes", local.to_string().into()),
-        ("Networks", networks.join(",").into()),
-        (
+    let created = human::unix(container.created);
+    let manifest = container.image_manifest_descriptor.as_ref();
+    Row::default()
+        .with("ID", human::id(&container.id, truncate))
+        .with("Names", names.join(","))
+        .with("Image", image(container, truncate))
+        .with("Command", format!("{command:?}"))
+        .with("CreatedAt", human::go_time(created, TimeZone::system()))
+        .with("RunningFor", human::ago(created, now))
+        .with("Ports", ports(&container.ports))
+        .with("State", &container.state)
+        .with("Status", &container.status)
+        .with("Size", size)
+        .with("Mounts", mounts.collect::<Vec<_>>().join(","))
+        .with("LocalVolumes", local_volumes.count())
+        .with("Networks", networks.collect::<Vec<_>>().join(","))
+        .with_value(
             "Platform",
-            container["ImageManifestDescriptor"]["platform"].clone(),
-        ),
-    ])
-    .with_labels(&container["Labels"])
+            manifest.map(|manifest| manifest["platform"].clone()),
+        )
+        .with_labels(&container.labels)
 }
 
-fn image(container: &Value, truncate: bool) -> String {
-    let image = text(container, "/Image");
+fn image(container: &ContainerSummary, truncate: bool) -> String {
+    let image = container.image.as_str();
     if image.is_empty() {
         return "<no image>".into();
     }
     if !truncate {
         return image.to_owned();
     }
-    let short = human::short_id(text(container, "/ImageID"));
+    let short = human::short_id(&container.image_id);
     if !short.is_empty() && short == human::short_id(image) {
         return short;
     }
@@ -199,21 +171,14 @@ fn image(container: &Value, truncate: bool) -> String {
     }
 }
 
-/// `0.0.0.0:80->9090/tcp, 9988/tcp`: neighbours that are published under their own numbers are joined.
-fn ports(ports: &Value) -> String {
+/// `0.0.0.0:80->9090/tcp, 9988/tcp`. Consecutive ports are joined if they are unpublished or published under the same number.
+fn ports(ports: &[PortSummary]) -> String {
     struct Group {
         ip: String,
         protocol: String,
-        first: u64,
-        last: u64,
+        first: u16,
+        last: u16,
     }
-    let join = |ip: &str, port: &str| {
-        if ip.contains(':') {
-            format!("[{ip}]:{port}")
-        } else {
-            format!("{ip}:{port}")
-        }
-    };
     let show = |group: &Group| {
         let span = if group.first == group.last {
             group.first.to_string()
@@ -223,21 +188,18 @@ fn ports(ports: &Value) -> String {
         let span = if group.ip.is_empty() {
             span
         } else {
-            format!("{}->{span}", join(&group.ip, &span))
+            format!("{}->{span}", human::host_port(&group.ip, &span))
         };
         format!("{span}/{}", group.protocol)
     };
-    let number = |port: &Value, key: &str| port[key].as_u64().unwrap_or(0);
-    let mut sorted: Vec<(u64, &str, u64, &str)> = ports
-        .as_array()
-        .into_iter()
-        .flatten()
+    let mut sorted: Vec<(u16, &str, u16, &str)> = ports
+        .iter()
         .map(|port| {
             (
-                number(port, "PrivatePort"),
-                text(port, "/IP"),
-                number(port, "PublicPort"),
-                text(port, "/Type"),
+                port.private_port,
+                port.ip.as_str(),
+                port.public_port,
+                port.kind.as_str(),
             )
         })
         .collect();
@@ -248,7 +210,7 @@ fn ports(ports: &Value) -> String {
         if !ip.is_empty() && public != private {
             mapped.push(format!(
                 "{}->{private}/{protocol}",
-                join(ip, &public.to_string())
+                human::host_port(ip, public)
             ));
             continue;
         }
@@ -256,7 +218,7 @@ fn ports(ports: &Value) -> String {
             .iter_mut()
             .find(|group| group.ip == ip && group.protocol == protocol)
         {
-            Some(group) if private == group.last + 1 => group.last = private,
+            Some(group) if private - group.last == 1 => group.last = private,
             Some(group) => {
                 done.push(show(group));
                 (group.first, group.last) = (private, private);
@@ -279,6 +241,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::json::typed;
 
     #[test]
     fn the_table_is_docker_s() {
@@ -287,7 +250,7 @@ mod tests {
             "ImageID": "sha256:ff", "Command": "/docker-entrypoint.sh nginx", "Created": 1_767_225_600,
             "Ports": [{"PrivatePort": 80, "Type": "tcp"}], "State": "running", "Status": "Up 5 minutes"});
         assert_eq!(
-            table::render("", false, &COLUMNS, &[row(&container, true, now)]).unwrap(),
+            table::render("", false, &COLUMNS, &[row(&typed(container), true, now)]).unwrap(),
             "CONTAINER ID   IMAGE     COMMAND                  CREATED         STATUS         PORTS     NAMES\n\
              0123456789ab   nginx:1   \"/docker-entrypoint.…\"   5 minutes ago   Up 5 minutes   80/tcp    web.1.abc\n"
         );
@@ -311,7 +274,7 @@ mod tests {
             ),
         ];
         for (given, shown) in cases {
-            assert_eq!(ports(&given), shown);
+            assert_eq!(ports(&typed::<Vec<_>>(given)), shown);
         }
     }
 }

@@ -1,14 +1,11 @@
 //! `shoal logs`.
 
 use clap::Args;
-use http_body_util::BodyExt;
+use jiff::Timestamp;
+use shoal_api_types::client::LogOptions;
 
 use super::{find, relay::Output};
-use crate::{
-    error::{CliError, Result},
-    logs::Query,
-    session::Session,
-};
+use crate::{error::Result, logs::point_in_time, session::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
@@ -45,28 +42,22 @@ pub(crate) struct LogsArgs {
 }
 
 pub(super) async fn logs(session: &Session, args: &LogsArgs) -> Result {
-    let query = Query {
+    let (api, now) = (&session.api, Timestamp::now());
+    let options = LogOptions {
+        stdout: true,
+        stderr: true,
         follow: args.follow,
         timestamps: args.timestamps,
         details: args.details,
-        since: &args.since,
-        until: &args.until,
-        tail: &args.tail,
+        since: point_in_time(&args.since, now, "since")?,
+        until: point_in_time(&args.until, now, "until")?,
+        tail: args.tail.clone(),
     };
-    let response = find::or_task(&session.api, &args.container, async |container| {
-        let request = query.request(&["containers", container, "logs"])?;
-        session.api.send(request).await
+    let logs = find::or_task(api, &args.container, |container| {
+        api.container_logs(container, &options)
     })
     .await?;
-    // A terminal's output has no frames.
-    let kind = response.headers().get(http::header::CONTENT_TYPE);
-    let is_raw = kind.is_some_and(|kind| kind == "application/vnd.docker.raw-stream");
-    let mut output = Output::new(!is_raw)?;
-    let mut body = response.into_body();
-    while let Some(frame) = body.frame().await {
-        if let Ok(data) = frame.map_err(CliError::Lost)?.into_data() {
-            output.pass(&data).await?;
-        }
-    }
-    output.finish().await
+    Output::new(logs.is_multiplexed())?
+        .copy(logs.into_bytes())
+        .await
 }

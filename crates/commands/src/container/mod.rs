@@ -1,4 +1,4 @@
-//! `shoal run`, `ps`, `exec`, …: the containers of the node that answers. Each command also stands under `shoal container`.
+//! The container commands: `run`, `ps`, `exec` and so on. Each one also exists under `shoal container`.
 
 mod archive;
 mod args;
@@ -25,18 +25,18 @@ mod update;
 use clap::Subcommand;
 
 pub(crate) use self::{
-    life::{RemoveArgs, remove_stopped},
+    life::{RemoveArgs, prune},
     list::{COLUMNS, ListArgs, row},
 };
 use crate::{
-    api::Request,
     error::Result,
     inspect,
     opts::{Filter, ObjectFormat},
+    output,
     session::Session,
 };
 
-/// Commands that are the same at the top and under `container`. Their usage is written as at the top.
+/// Commands that exist both at the top level and under `container`. Their usage shows the top-level form.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SharedCommand {
     /// Attach local standard input, output, and error streams to a running container
@@ -169,13 +169,15 @@ pub(crate) async fn run(session: &Session, command: ContainerCommand) -> Result 
             size,
             containers,
         } => {
-            inspect::print(&session.api, &containers, &format, |container| {
-                Request::get(&["containers", container, "json"]).flag("size", size)
+            inspect::print(&containers, &format, |container| {
+                session.api.container(container).flag("size", size)
             })
             .await
         }
         ContainerCommand::Ls(args) => list::ls(session, &args).await,
-        ContainerCommand::Prune { filter, force } => life::prune(session, &filter, force).await,
+        ContainerCommand::Prune { filter, force } => {
+            output::reclaimed(prune(session, &filter, force).await?)
+        }
         ContainerCommand::Rm(args) => life::rm(session, &args).await,
     }
 }

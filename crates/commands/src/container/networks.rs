@@ -1,44 +1,48 @@
-//! The networks and ports that the flags of `run` and `create` ask for, in the words of the API.
+//! Converts the network and port flags of `run` and `create`.
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value, json};
+use shoal_api_types::wire::{Empty, EndpointSettings, PortBinding};
 
 use super::args::NetworkFlags;
 use crate::opts::{BadValue, NetworkAttachment, list, port};
 
 type Result<T> = std::result::Result<T, BadValue>;
 
-/// Ports that the program listens on, and where the host does.
+/// The container's ports, and the host ports that they are published on.
+#[derive(Default)]
 pub(super) struct Ports {
-    pub(super) exposed: Map<String, Value>,
-    pub(super) bindings: BTreeMap<String, Vec<Value>>,
+    pub(super) exposed: BTreeMap<String, Empty>,
+    pub(super) bindings: BTreeMap<String, Vec<PortBinding>>,
 }
 
 impl Ports {
     pub(super) fn of(flags: &NetworkFlags) -> Result<Self> {
-        let mut ports = Self {
-            exposed: Map::new(),
-            bindings: BTreeMap::new(),
-        };
+        let mut ports = Self::default();
         for text in &flags.publish {
             for binding in port::bindings(text)? {
-                ports.exposed.insert(binding.port.clone(), json!({}));
-                let of_port = ports.bindings.entry(binding.port).or_default();
-                of_port.push(json!({"HostIp": binding.ip, "HostPort": binding.host}));
+                ports.exposed.insert(binding.port.clone(), Empty {});
+                ports
+                    .bindings
+                    .entry(binding.port)
+                    .or_default()
+                    .push(PortBinding {
+                        host_ip: binding.ip,
+                        host_port: binding.host,
+                    });
             }
         }
         for text in &flags.expose {
             let exposed = port::exposed(text)?.into_iter();
-            ports.exposed.extend(exposed.map(|port| (port, json!({}))));
+            ports.exposed.extend(exposed.map(|port| (port, Empty {})));
         }
         Ok(ports)
     }
 }
 
-/// Networks by name. Flags without a network of their own, such as `--ip`, are for the first.
-pub(super) fn endpoints(flags: &NetworkFlags) -> Result<Map<String, Value>> {
-    let mut endpoints = Map::new();
+/// Returns the endpoint settings by network name. Flags such as `--ip` apply to the first network.
+pub(super) fn endpoints(flags: &NetworkFlags) -> Result<BTreeMap<String, EndpointSettings>> {
+    let mut endpoints = BTreeMap::new();
     if let Some(mac) = &flags.mac_address {
         list::mac(mac)?;
     }
@@ -60,12 +64,12 @@ pub(super) fn endpoints(flags: &NetworkFlags) -> Result<Map<String, Value>> {
         if target.trim().is_empty() {
             return Err(BadValue::new("no name set for network"));
         }
-        let is_own = is_own(target);
-        if !is_own && !network.aliases.is_empty() {
+        let is_user_defined = is_user_defined(target);
+        if !is_user_defined && !network.aliases.is_empty() {
             let message = "network-scoped aliases are only supported for user-defined networks";
             return Err(BadValue::new(message));
         }
-        if !is_own && !network.links.is_empty() {
+        if !is_user_defined && !network.links.is_empty() {
             let message = "links are only supported for user-defined networks";
             return Err(BadValue::new(message));
         }
@@ -76,7 +80,7 @@ pub(super) fn endpoints(flags: &NetworkFlags) -> Result<Map<String, Value>> {
             let message = format!("network {target:?} is specified multiple times");
             return Err(BadValue::new(message));
         }
-        // One network without options is named by the network mode alone.
+        // A single network without options only appears in `NetworkMode`.
         let is_plain = network
             == NetworkAttachment {
                 target: target.clone(),
@@ -86,8 +90,12 @@ pub(super) fn endpoints(flags: &NetworkFlags) -> Result<Map<String, Value>> {
             endpoints.insert(target.clone(), network.endpoint());
         }
     }
-    if networks.iter().any(|network| is_own(&network.target))
-        && networks.iter().any(|network| !is_own(&network.target))
+    if networks
+        .iter()
+        .any(|network| is_user_defined(&network.target))
+        && networks
+            .iter()
+            .any(|network| !is_user_defined(&network.target))
     {
         let message = "conflicting options: cannot attach both user-defined and non-user-defined network-modes";
         return Err(BadValue::new(message));
@@ -95,8 +103,7 @@ pub(super) fn endpoints(flags: &NetworkFlags) -> Result<Map<String, Value>> {
     Ok(endpoints)
 }
 
-/// Whether a user made the network.
-fn is_own(target: &str) -> bool {
+fn is_user_defined(target: &str) -> bool {
     !matches!(target, "" | "default" | "bridge" | "host" | "none")
         && !target.starts_with("container:")
 }
@@ -147,7 +154,7 @@ fn with_flags(mut network: NetworkAttachment, flags: &NetworkFlags) -> Result<Ne
             own.clone_from(given);
         }
     }
-    // Those of the default network stand in the host's part of the request.
+    // Links on the default network only appear in `HostConfig`.
     if network.target != "default" {
         network.links.clone_from(&flags.link);
     }

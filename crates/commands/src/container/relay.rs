@@ -5,10 +5,11 @@ use std::{
     os::fd::{AsFd, OwnedFd},
 };
 
+use futures_util::TryStreamExt;
 use nix::sys::signal::Signal;
 use shoal_api_types::{
     DetachKeys,
-    client::{Hijacked, HijackedReader, HijackedWriter},
+    client::{ByteStream, Hijacked, HijackedReader, HijackedWriter},
     wire::LogStream,
 };
 use tokio::{
@@ -136,6 +137,14 @@ pub(super) struct Output {
 }
 
 impl Output {
+    /// Writes a whole response body.
+    pub(super) async fn copy(mut self, mut body: ByteStream) -> Result {
+        while let Some(chunk) = body.try_next().await? {
+            self.pass(&chunk).await?;
+        }
+        self.finish().await
+    }
+
     pub(super) fn new(is_framed: bool) -> Result<Self> {
         Ok(Self {
             out: duplicate(io::stdout()).map_err(CliError::Output)?,

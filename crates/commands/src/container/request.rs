@@ -1,124 +1,118 @@
-//! From the flags of `run`, `create` and `update` to the JSON that Docker's client sends for them.
+//! Converts the flags of `run`, `create` and `update` to the requests that Docker's client sends for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value, json};
+use serde_json::json;
+use shoal_api_types::wire::{
+    ContainerConfig, ContainerCreate, Empty, HealthConfig, HostConfig, LogConfig, Map,
+    NetworkingConfig,
+};
 
 use super::{
-    args::{ContainerFlags, HealthFlags, IsolationFlags, LimitFlags, devices},
+    args::{ContainerFlags, HealthFlags, IsolationFlags, LimitFlags},
     networks::{Ports, endpoints},
 };
 use crate::{
-    json::put,
     opts::{
-        BadValue, Bytes, GoDuration, NanoCpus, Ulimit, Volume,
+        BadValue, Device, Ulimit, Volume,
         isolation::{self, shared},
-        list, restart,
+        list::{self, non_empty},
+        restart,
     },
+    service::no_healthcheck,
 };
 
 type Result<T> = std::result::Result<T, BadValue>;
 
-/// The body of `POST /containers/create`. `proxies` are variables that the user's configuration adds; `window` is the
-/// height and width of the terminal.
+/// The two parts of the body of `POST /containers/create`.
+pub(super) struct CreateRequest {
+    pub(super) config: ContainerConfig,
+    pub(super) rest: ContainerCreate,
+}
+
+/// `proxies` are environment variables from the user's configuration. `window` is the height and width of the terminal.
 pub(super) fn create(
     flags: &ContainerFlags,
     proxies: Vec<String>,
     window: [u16; 2],
-) -> Result<Value> {
+) -> Result<CreateRequest> {
     let ports = Ports::of(&flags.network)?;
-    let volumes = Volumes::of(&flags.storage.volume)?;
-    let networks = endpoints(&flags.network)?;
+    let (anonymous_volumes, binds) = volumes(&flags.storage.volume)?;
+    let endpoints_config = endpoints(&flags.network)?;
     let attached = |stream: &str| flags.attach.iter().any(|given| given == stream);
-    let attaches_input = flags.interactive || attached("stdin");
-    let (image, command) = flags.words.split_first().expect("clap asks for an image");
-
-    let mut body = object(json!({
-        "Hostname": text(&flags.hostname),
-        "Domainname": text(&flags.domainname),
-        "User": text(&flags.user),
-        "AttachStdin": attaches_input,
-        "AttachStdout": flags.attach.is_empty() || attached("stdout"),
-        "AttachStderr": flags.attach.is_empty() || attached("stderr"),
-        "Tty": flags.tty,
-        "OpenStdin": flags.interactive,
-        "StdinOnce": flags.interactive && attaches_input,
-        "Env": nullable(&environment(flags, proxies)?),
-        "Cmd": nullable(command),
-        "Image": image,
-        "Volumes": volumes.anonymous,
-        "WorkingDir": text(&flags.workdir),
-        "Entrypoint": flags.entrypoint.as_ref().map(|program| [program]),
-        "OnBuild": null,
-        "Labels": labels(flags)?,
-        "NetworkingConfig": { "EndpointsConfig": networks },
-    }));
-    put(&mut body, "ExposedPorts", ports.exposed);
-    put(&mut body, "Healthcheck", health(&flags.health)?);
-    put(&mut body, "StopSignal", text(&flags.stop_signal));
-    if let Some(timeout) = flags.stop_timeout {
-        body.insert("StopTimeout".into(), timeout.into());
-    }
-
-    let mut host = limits(&flags.limits);
-    host.extend(of_host(flags, window)?);
-    host.extend(isolated(&flags.isolation)?);
-    host.extend(object(json!({
-        "Binds": nullable(&volumes.binds),
-        "PortBindings": ports.bindings,
-        "NetworkMode": flags.network.network.first().map_or("default", |first| &first.target),
-    })));
-    body.insert("HostConfig".into(), host.into());
-    Ok(body.into())
+    let (image, command) = flags
+        .words
+        .split_first()
+        .expect("the image is a required argument");
+    let config = ContainerConfig {
+        hostname: text(&flags.hostname),
+        domainname: text(&flags.domainname),
+        user: text(&flags.user),
+        attach_stdin: flags.interactive || attached("stdin"),
+        attach_stdout: flags.attach.is_empty() || attached("stdout"),
+        attach_stderr: flags.attach.is_empty() || attached("stderr"),
+        exposed_ports: ports.exposed,
+        tty: flags.tty,
+        open_stdin: flags.interactive,
+        stdin_once: flags.interactive,
+        env: non_empty(&environment(flags, proxies)?),
+        cmd: non_empty(command),
+        image: image.clone(),
+        volumes: Some(anonymous_volumes),
+        working_dir: text(&flags.workdir),
+        entrypoint: flags.entrypoint.clone().map(|program| vec![program]),
+        labels: Some(labels(flags)?),
+        healthcheck: health(&flags.health)?,
+        stop_signal: text(&flags.stop_signal),
+        stop_timeout: flags.stop_timeout,
+        ..ContainerConfig::default()
+    };
+    let network = flags.network.network.first();
+    let host = HostConfig {
+        binds: non_empty(&binds),
+        port_bindings: Some(ports.bindings),
+        network_mode: network.map_or("default", |first| &first.target).to_owned(),
+        console_size: window,
+        ..limits(&flags.limits)
+    };
+    let host = with_resources(host, flags)?;
+    let host = with_settings(host, flags)?;
+    let rest = ContainerCreate {
+        host_config: with_isolation(host, &flags.isolation)?,
+        networking_config: NetworkingConfig { endpoints_config },
+        ..ContainerCreate::default()
+    };
+    Ok(CreateRequest { config, rest })
 }
 
-/// The body of `POST /containers/{id}/update`.
-pub(super) fn update(flags: &LimitFlags, policy: &str) -> Result<Value> {
-    let mut body = limits(flags);
-    // What is not asked for stays as it is.
-    let unlimited = flags.pids_limit.filter(|limit| *limit != 0);
-    body.insert("PidsLimit".into(), json!(unlimited));
-    body.insert("RestartPolicy".into(), restart::policy(policy)?);
-    Ok(body.into())
+/// The daemon leaves a limit unchanged if it is zero or `null`.
+pub(super) fn update(flags: &LimitFlags, policy: &str) -> Result<HostConfig> {
+    Ok(HostConfig {
+        pids_limit: flags.pids_limit.filter(|limit| *limit != 0),
+        restart_policy: restart::policy(policy)?,
+        ..limits(flags)
+    })
 }
 
-fn object(value: Value) -> Map<String, Value> {
-    match value {
-        Value::Object(map) => map,
-        _ => Map::new(),
-    }
+fn text(flag: &Option<String>) -> String {
+    flag.clone().unwrap_or_default()
 }
 
-fn text(flag: &Option<String>) -> &str {
-    flag.as_deref().unwrap_or_default()
+fn number(flag: Option<impl Into<i64>>) -> i64 {
+    flag.map_or(0, Into::into)
 }
 
-/// Go writes a list that was never filled as `null`.
-fn nullable<T: serde::Serialize>(items: &[T]) -> Value {
-    if items.is_empty() {
-        Value::Null
-    } else {
-        json!(items)
-    }
-}
-
-/// Files come first, and what is given one by one overrides them.
+/// `--env` overrides the proxy variables, and both override `--env-file`.
 fn environment(flags: &ContainerFlags, proxies: Vec<String>) -> Result<Vec<String>> {
-    let mut variables = Vec::new();
-    for path in &flags.env_file {
-        variables.extend(list::env_file(path)?);
-    }
     let mut given: Vec<String> = Vec::new();
     for variable in proxies.into_iter().chain(flags.env.iter().cloned()) {
-        let key = |variable: &str| variable.split('=').next().unwrap_or("").to_owned();
-        given.retain(|other| key(other) != key(&variable));
+        given.retain(|other| list::key(other) != list::key(&variable));
         given.push(variable);
     }
-    variables.extend(given);
-    Ok(variables)
+    Ok([list::env_files(&flags.env_file)?, given].concat())
 }
 
-fn labels(flags: &ContainerFlags) -> Result<BTreeMap<String, String>> {
+fn labels(flags: &ContainerFlags) -> Result<Map> {
     let mut labels = Vec::new();
     for path in &flags.label_file {
         labels.extend(list::label_file(path)?);
@@ -127,185 +121,131 @@ fn labels(flags: &ContainerFlags) -> Result<BTreeMap<String, String>> {
     Ok(list::pairs(&labels))
 }
 
-fn health(flags: &HealthFlags) -> Result<Map<String, Value>> {
-    let times = [
-        ("Interval", "interval", flags.health_interval),
-        ("Timeout", "timeout", flags.health_timeout),
-        ("StartPeriod", "start-period", flags.health_start_period),
-        (
-            "StartInterval",
-            "start-interval",
-            flags.health_start_interval,
-        ),
+fn health(flags: &HealthFlags) -> Result<Option<HealthConfig>> {
+    let command = flags
+        .health_cmd
+        .clone()
+        .filter(|command| !command.is_empty());
+    let check = HealthConfig {
+        test: command.map_or_else(Vec::new, |command| vec!["CMD-SHELL".into(), command]),
+        interval: number(flags.health_interval),
+        timeout: number(flags.health_timeout),
+        start_period: number(flags.health_start_period),
+        start_interval: number(flags.health_start_interval),
+        retries: number(flags.health_retries),
+    };
+    if check == HealthConfig::default() {
+        return Ok(flags.no_healthcheck.then(no_healthcheck));
+    }
+    if flags.no_healthcheck {
+        return Err(BadValue::new(
+            "--no-healthcheck conflicts with --health-* options",
+        ));
+    }
+    let numbers = [
+        ("interval", check.interval),
+        ("timeout", check.timeout),
+        ("start-period", check.start_period),
+        ("start-interval", check.start_interval),
+        ("retries", check.retries),
     ];
-    let mut check = Map::new();
-    let command = text(&flags.health_cmd);
-    if !command.is_empty() {
-        check.insert("Test".into(), json!(["CMD-SHELL", command]));
+    match numbers.iter().find(|(_, value)| *value < 0) {
+        Some((flag, _)) => Err(BadValue::new(format!("--health-{flag} cannot be negative"))),
+        None => Ok(Some(check)),
     }
-    let retries = (
-        "Retries",
-        "retries",
-        flags.health_retries.unwrap_or_default(),
-    );
-    let times = times.map(|(key, flag, time)| (key, flag, time.map_or(0, |GoDuration(time)| time)));
-    for (key, flag, value) in times.into_iter().chain([retries]) {
-        if value < 0 && !flags.no_healthcheck {
-            let message = format!("--health-{flag} cannot be negative");
-            return Err(BadValue::new(message));
-        }
-        put(&mut check, key, value);
-    }
-    if !flags.no_healthcheck {
-        return Ok(check);
-    }
-    if !check.is_empty() {
-        let message = "--no-healthcheck conflicts with --health-* options";
-        return Err(BadValue::new(message));
-    }
-    Ok(object(json!({"Test": ["NONE"]})))
 }
 
-/// Anonymous volumes belong to the container's config, which an image made of it keeps; others do not.
-struct Volumes {
-    anonymous: Map<String, Value>,
-    binds: Vec<String>,
-}
-
-impl Volumes {
-    fn of(flags: &[String]) -> Result<Self> {
-        let mut volumes = Self {
-            anonymous: Map::new(),
-            binds: Vec::new(),
-        };
-        for text in flags {
-            match text.parse()? {
-                Volume::Anonymous(target) => {
-                    volumes.anonymous.insert(target, json!({}));
-                }
-                Volume::Bind(bind) if volumes.binds.contains(&bind) => {}
-                Volume::Bind(bind) => volumes.binds.push(bind),
+/// Splits `--volume` flags into anonymous volumes and binds. Only the former are part of the config, which `commit` preserves.
+fn volumes(flags: &[String]) -> Result<(BTreeMap<String, Empty>, Vec<String>)> {
+    let (mut anonymous, mut binds) = (BTreeMap::new(), Vec::new());
+    for text in flags {
+        match text.parse()? {
+            Volume::Anonymous(target) => {
+                anonymous.insert(target, Empty {});
             }
+            Volume::Bind(bind) if binds.contains(&bind) => {}
+            Volume::Bind(bind) => binds.push(bind),
         }
-        Ok(volumes)
+    }
+    Ok((anonymous, binds))
+}
+
+/// The limits that `update` can change.
+fn limits(flags: &LimitFlags) -> HostConfig {
+    HostConfig {
+        cpu_shares: number(flags.cpu_shares),
+        memory: number(flags.memory),
+        nano_cpus: number(flags.cpus),
+        blkio_weight: flags.blkio_weight.unwrap_or(0),
+        cpu_period: number(flags.cpu_period),
+        cpu_quota: number(flags.cpu_quota),
+        cpu_realtime_period: number(flags.cpu_rt_period),
+        cpu_realtime_runtime: number(flags.cpu_rt_runtime),
+        cpuset_cpus: text(&flags.cpuset_cpus),
+        cpuset_mems: text(&flags.cpuset_mems),
+        memory_reservation: number(flags.memory_reservation),
+        memory_swap: number(flags.memory_swap),
+        pids_limit: Some(number(flags.pids_limit)),
+        ..HostConfig::default()
     }
 }
 
-/// What can be changed while the container runs, and the other fields of Docker's `Resources` at nothing.
-fn limits(flags: &LimitFlags) -> Map<String, Value> {
-    let bytes = |flag: Option<Bytes>| flag.map_or(0, |Bytes(bytes)| bytes);
-    let mut limits = object(json!({
-        "CpuShares": flags.cpu_shares.unwrap_or(0),
-        "Memory": bytes(flags.memory),
-        "NanoCpus": flags.cpus.map_or(0, |NanoCpus(cpus)| cpus),
-        "BlkioWeight": flags.blkio_weight.unwrap_or(0),
-        "CpuPeriod": flags.cpu_period.unwrap_or(0),
-        "CpuQuota": flags.cpu_quota.unwrap_or(0),
-        "CpuRealtimePeriod": flags.cpu_rt_period.unwrap_or(0),
-        "CpuRealtimeRuntime": flags.cpu_rt_runtime.unwrap_or(0),
-        "CpusetCpus": text(&flags.cpuset_cpus),
-        "CpusetMems": text(&flags.cpuset_mems),
-        "MemoryReservation": bytes(flags.memory_reservation),
-        "MemorySwap": bytes(flags.memory_swap),
-        "PidsLimit": flags.pids_limit.unwrap_or(0),
-    }));
-    limits.extend(object(json!({
-        "CgroupParent": "",
-        "BlkioWeightDevice": null,
-        "BlkioDeviceReadBps": null,
-        "BlkioDeviceWriteBps": null,
-        "BlkioDeviceReadIOps": null,
-        "BlkioDeviceWriteIOps": null,
-        "Devices": null,
-        "DeviceCgroupRules": null,
-        "DeviceRequests": null,
-        "MemorySwappiness": null,
-        "OomKillDisable": null,
-        "Ulimits": null,
-        "CpuCount": 0,
-        "CpuPercent": 0,
-        "IOMaximumIOps": 0,
-        "IOMaximumBandwidth": 0,
-    })));
-    limits
-}
-
-/// Devices, limits that are kept, mounts and names.
-fn of_host(flags: &ContainerFlags, window: [u16; 2]) -> Result<Map<String, Value>> {
-    let (kept, given) = (&flags.fixed, &flags.devices);
-    if kept.memory_swappiness != -1 && !(0..=100).contains(&kept.memory_swappiness) {
+/// Adds the devices, and the limits that `update` cannot change.
+fn with_resources(host: HostConfig, flags: &ContainerFlags) -> Result<HostConfig> {
+    let (fixed, devices) = (&flags.fixed, &flags.devices);
+    if !(-1..=100).contains(&fixed.memory_swappiness) {
         return Err(BadValue::new(format!(
             "invalid value: {}. Valid memory swappiness range is 0-100",
-            kept.memory_swappiness
+            fixed.memory_swappiness
         )));
     }
-    let (files, names) = devices(&given.device)?;
-    let mut requests = given.gpus.clone();
-    if !names.is_empty() {
+    let (mut files, mut cdi_names) = (Vec::new(), Vec::new());
+    for text in &devices.device {
+        match text.parse()? {
+            Device::File(file) => files.push(file),
+            Device::Named(name) => cdi_names.push(name),
+        }
+    }
+    let mut requests = devices.gpus.clone();
+    if !cdi_names.is_empty() {
         requests.push(json!({
-            "Driver": "cdi", "Count": 0, "DeviceIDs": names, "Capabilities": null, "Options": null,
+            "Driver": "cdi", "Count": 0, "DeviceIDs": cdi_names, "Capabilities": null, "Options": null,
         }));
     }
-    let ulimits: Vec<Value> = kept.ulimit.iter().map(Ulimit::to_json).collect();
-    let bytes = |flag: Option<Bytes>| flag.map_or(0, |Bytes(bytes)| bytes);
-    let mut host = object(json!({
-        "BlkioWeightDevice": given.blkio_weight_device,
-        "BlkioDeviceReadBps": given.device_read_bps,
-        "BlkioDeviceWriteBps": given.device_write_bps,
-        "BlkioDeviceReadIOps": given.device_read_iops,
-        "BlkioDeviceWriteIOps": given.device_write_iops,
-        "Devices": files,
-        "DeviceCgroupRules": nullable(&given.device_cgroup_rule),
-        "DeviceRequests": nullable(&requests),
-        "MemorySwappiness": kept.memory_swappiness,
-        "OomKillDisable": kept.oom_kill_disable,
-        "OomScoreAdj": kept.oom_score_adj.unwrap_or(0),
-        "ShmSize": bytes(kept.shm_size),
-        "Ulimits": ulimits,
-        "CpuCount": kept.cpu_count.unwrap_or(0),
-        "CpuPercent": kept.cpu_percent.unwrap_or(0),
-        "IOMaximumIOps": kept.io_maxiops.unwrap_or(0),
-        "IOMaximumBandwidth": bytes(kept.io_maxbandwidth),
-    }));
+    Ok(HostConfig {
+        blkio_weight_device: Some(devices.blkio_weight_device.clone()),
+        blkio_read_bps: Some(devices.device_read_bps.clone()),
+        blkio_write_bps: Some(devices.device_write_bps.clone()),
+        blkio_read_iops: Some(devices.device_read_iops.clone()),
+        blkio_write_iops: Some(devices.device_write_iops.clone()),
+        devices: Some(files),
+        device_cgroup_rules: non_empty(&devices.device_cgroup_rule),
+        device_requests: non_empty(&requests),
+        memory_swappiness: Some(fixed.memory_swappiness),
+        oom_kill_disable: Some(fixed.oom_kill_disable),
+        oom_score_adj: number(fixed.oom_score_adj),
+        shm_size: number(fixed.shm_size),
+        ulimits: Some(fixed.ulimit.iter().map(Ulimit::to_wire).collect()),
+        cpu_count: number(fixed.cpu_count),
+        cpu_percent: number(fixed.cpu_percent),
+        io_maximum_iops: fixed.io_maxiops.unwrap_or(0),
+        io_maximum_bandwidth: number(fixed.io_maxbandwidth).cast_unsigned(),
+        ..host
+    })
+}
 
-    let policy = restart::policy(&flags.restart)?;
-    if flags.rm && !matches!(policy["Name"].as_str(), Some("" | "no")) {
-        let message = "conflicting options: cannot specify both --restart and --rm";
-        return Err(BadValue::new(message));
-    }
-    let log_driver = text(&flags.log_driver);
-    if log_driver == "none" && !flags.log_opt.is_empty() {
-        let message = "invalid logging opts for driver none";
-        return Err(BadValue::new(message));
-    }
+/// Adds the restart policy, logging, name resolution and storage settings.
+fn with_settings(host: HostConfig, flags: &ContainerFlags) -> Result<HostConfig> {
     let (network, storage) = (&flags.network, &flags.storage);
-    host.extend(object(json!({
-        "ContainerIDFile": flags.cidfile.clone().unwrap_or_default(),
-        "LogConfig": { "Type": log_driver, "Config": list::pairs(&flags.log_opt) },
-        "RestartPolicy": policy,
-        "AutoRemove": flags.rm,
-        "VolumeDriver": text(&storage.volume_driver),
-        "VolumesFrom": nullable(&storage.volumes_from),
-        "ConsoleSize": window,
-        "Dns": network.dns,
-        "DnsOptions": network.dns_option,
-        "DnsSearch": network.dns_search,
-        "ExtraHosts": nullable(&network.add_host),
-        "Links": nullable(&network.link),
-        "PublishAllPorts": network.publish_all,
-    })));
-    put(
-        &mut host,
-        "Annotations",
-        json!(list::pairs(&flags.annotation)),
-    );
-    let mounts: Vec<Value> = storage.mount.iter().map(|mount| mount.0.clone()).collect();
-    put(&mut host, "Mounts", mounts);
-    let tmpfs = storage.tmpfs.iter().map(|text| {
-        let (target, options) = text.split_once(':').unwrap_or((text, ""));
-        (target.to_owned(), options.into())
-    });
-    put(&mut host, "Tmpfs", tmpfs.collect::<Map<_, _>>());
+    let restart_policy = restart::policy(&flags.restart)?;
+    if flags.rm && !matches!(restart_policy.name.as_str(), "" | "no") {
+        return Err(BadValue::new(
+            "conflicting options: cannot specify both --restart and --rm",
+        ));
+    }
+    if flags.log_driver.as_deref() == Some("none") && !flags.log_opt.is_empty() {
+        return Err(BadValue::new("invalid logging opts for driver none"));
+    }
     if storage
         .storage_opt
         .iter()
@@ -313,48 +253,69 @@ fn of_host(flags: &ContainerFlags, window: [u16; 2]) -> Result<Map<String, Value
     {
         return Err(BadValue::new("invalid storage option"));
     }
-    put(
-        &mut host,
-        "StorageOpt",
-        json!(list::pairs(&storage.storage_opt)),
-    );
-    if let Some(init) = flags.init {
-        host.insert("Init".into(), init.into());
-    }
-    Ok(host)
+    let tmpfs = storage.tmpfs.iter().map(|text| {
+        let (target, options) = text.split_once(':').unwrap_or((text, ""));
+        (target.to_owned(), options.to_owned())
+    });
+    Ok(HostConfig {
+        container_id_file: flags
+            .cidfile
+            .clone()
+            .unwrap_or_default()
+            .display()
+            .to_string(),
+        log_config: LogConfig {
+            kind: text(&flags.log_driver),
+            config: Some(list::pairs(&flags.log_opt)),
+        },
+        restart_policy,
+        auto_remove: flags.rm,
+        init: flags.init,
+        annotations: list::pairs(&flags.annotation),
+        dns: network.dns.clone(),
+        dns_options: network.dns_option.clone(),
+        dns_search: network.dns_search.clone(),
+        extra_hosts: non_empty(&network.add_host),
+        links: non_empty(&network.link),
+        publish_all_ports: network.publish_all,
+        volume_driver: text(&storage.volume_driver),
+        volumes_from: non_empty(&storage.volumes_from),
+        mounts: storage.mount.iter().map(|mount| mount.0.clone()).collect(),
+        tmpfs: tmpfs.collect(),
+        storage_opt: list::pairs(&storage.storage_opt),
+        ..host
+    })
 }
 
-fn isolated(flags: &IsolationFlags) -> Result<Map<String, Value>> {
+fn with_isolation(host: HostConfig, flags: &IsolationFlags) -> Result<HostConfig> {
     let security = isolation::security(&flags.security_opt)?;
-    let options = match flags.security_opt.as_slice() {
-        [] => Value::Null,
-        _ => json!(security.options),
-    };
-    let paths = security.has_system_paths.then(|| json!([]));
     let capabilities = |names: &[String]| {
-        let names: std::collections::BTreeSet<String> =
-            names.iter().map(|name| list::capability(name)).collect();
-        Some(names).filter(|names| !names.is_empty())
+        let names: BTreeSet<String> = names.iter().map(|name| list::capability(name)).collect();
+        non_empty(&Vec::from_iter(names))
     };
-    let mut host = object(json!({
-        "CapAdd": capabilities(&flags.cap_add),
-        "CapDrop": capabilities(&flags.cap_drop),
-        "Cgroup": "",
-        "CgroupParent": text(&flags.cgroup_parent),
-        "CgroupnsMode": shared(text(&flags.cgroupns), &["host", "private"], "cgroupns", "CGROUP")?,
-        "GroupAdd": nullable(&flags.group_add),
-        "IpcMode": text(&flags.ipc),
-        "Isolation": text(&flags.technology),
-        "PidMode": shared(text(&flags.pid), &["host", "container:NAME"], "pid", "PID")?,
-        "Privileged": flags.privileged,
-        "ReadonlyRootfs": flags.read_only,
-        "SecurityOpt": options,
-        "UTSMode": shared(text(&flags.uts), &["host"], "uts", "UTS")?,
-        "UsernsMode": shared(text(&flags.userns), &["host"], "userns", "USER")?,
-        "MaskedPaths": paths,
-        "ReadonlyPaths": paths,
-    }));
-    put(&mut host, "Sysctls", json!(list::pairs(&flags.sysctl)));
-    put(&mut host, "Runtime", text(&flags.runtime));
-    Ok(host)
+    Ok(HostConfig {
+        cap_add: capabilities(&flags.cap_add),
+        cap_drop: capabilities(&flags.cap_drop),
+        cgroup_parent: text(&flags.cgroup_parent),
+        cgroupns_mode: shared(
+            &text(&flags.cgroupns),
+            &["host", "private"],
+            "cgroupns",
+            "CGROUP",
+        )?,
+        group_add: non_empty(&flags.group_add),
+        ipc_mode: text(&flags.ipc),
+        isolation: text(&flags.technology),
+        pid_mode: shared(&text(&flags.pid), &["host", "container:NAME"], "pid", "PID")?,
+        privileged: flags.privileged,
+        readonly_rootfs: flags.read_only,
+        security_opt: (!flags.security_opt.is_empty()).then_some(security.options),
+        uts_mode: shared(&text(&flags.uts), &["host"], "uts", "UTS")?,
+        userns_mode: shared(&text(&flags.userns), &["host"], "userns", "USER")?,
+        masked_paths: security.has_system_paths.then(Vec::new),
+        readonly_paths: security.has_system_paths.then(Vec::new),
+        sysctls: list::pairs(&flags.sysctl),
+        runtime: text(&flags.runtime),
+        ..host
+    })
 }

@@ -1,7 +1,7 @@
 //! `shoal run`.
 
 use clap::Args;
-use shoal_api_types::wire::docker_phrases;
+use shoal_api_types::{client::ClientError, wire::docker_phrases};
 
 use super::{
     args::ContainerFlags,
@@ -12,7 +12,6 @@ use super::{
     terminal,
 };
 use crate::{
-    api::Request,
     error::{CliError, Result},
     error_hints, output,
     session::Session,
@@ -36,37 +35,37 @@ pub(crate) struct RunArgs {
 pub(super) async fn run(session: &Session, args: &RunArgs) -> Result {
     let flags = &args.container;
     let mut body = create::body(session, flags, "run")?;
+    let config = &mut body.config;
     if args.detach {
         if !flags.attach.is_empty() {
             return Err(CliError::message(
                 "conflicting options: cannot specify both --attach and --detach",
             ));
         }
-        for stream in ["AttachStdin", "AttachStdout", "AttachStderr", "StdinOnce"] {
-            body[stream] = false.into();
-        }
+        (
+            config.attach_stdin,
+            config.attach_stdout,
+            config.attach_stderr,
+        ) = (false, false, false);
+        config.stdin_once = false;
     }
     let (input, stdout, stderr) = (
-        body["AttachStdin"] == true,
-        body["AttachStdout"] == true,
-        body["AttachStderr"] == true,
+        config.attach_stdin,
+        config.attach_stdout,
+        config.attach_stderr,
     );
     terminal::check(input, flags.tty)?;
 
-    let id = create::make(session, flags, &body)
+    let id = create::create_container(session, flags, &body)
         .await
         .map_err(|error| failed(error, &[]))?;
     if !stdout && !stderr {
         output::line(&id)?;
     }
     if !input && !stdout && !stderr {
-        let started = session
-            .api
-            .done(Request::post(&["containers", &id, "start"]))
-            .await;
-        return match started {
+        return match session.api.container_action(&id, "start").await {
             Ok(()) => Ok(()),
-            Err(error) => Err(given_up(session, &id, flags, error).await),
+            Err(error) => Err(start_failed(session, &id, flags, error.into()).await),
         };
     }
 
@@ -86,20 +85,20 @@ pub(super) async fn run(session: &Session, args: &RunArgs) -> Result {
     let attended = async {
         match attached::start(&session.api, &id, streams, flags.rm).await {
             Ok(code) => attached::end_with(code.unwrap_or(0)),
-            Err(error) => Err(given_up(session, &id, flags, error).await),
+            Err(error) => Err(start_failed(session, &id, flags, error).await),
         }
     };
     Forwarding::during(forwarding, attended).await
 }
 
-/// What to say of a container that did not start. One that removes itself has gone by then: a script may want its name.
-async fn given_up(
+/// Handles a failed start. A `--rm` container is removed before this returns, so that a script can reuse its name.
+async fn start_failed(
     session: &Session,
     id: &str,
     flags: &ContainerFlags,
     error: CliError,
 ) -> CliError {
-    if matches!(error, CliError::Lost(_)) {
+    if matches!(error, CliError::Client(ClientError::Lost(_))) {
         let id = output::human::short_id(id);
         return CliError::Message(format!(
             "{error}\nThe container goes on: shoal logs --follow {id}"
@@ -110,11 +109,14 @@ async fn given_up(
     }
     if flags.rm {
         // The daemon removes `--rm` containers only after a start.
-        let remove = Request::delete(&["containers", id]).flag("v", true);
-        let _ = session.api.done(remove).await;
-        let wait = Request::post(&["containers", id, "wait"]).query("condition", "removed");
-        // If it has gone already, there is nothing to wait for.
-        let _ = session.api.done(wait).await;
+        let _ = session.api.remove_container(id).flag("v", true).await;
+        // This fails if the container is already gone.
+        let _ = session
+            .api
+            .wait_container(id)
+            .query("condition", "removed")
+            .raw()
+            .await;
     }
     failed(error, &flags.words)
 }

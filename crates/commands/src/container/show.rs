@@ -1,13 +1,13 @@
-//! `shoal port`, `top` and `diff`: what a container shows of itself.
+//! `shoal port`, `shoal top` and `shoal diff`.
+
+use std::collections::BTreeMap;
 
 use clap::Args;
-use serde_json::Value;
+use shoal_api_types::wire::PortBinding;
 
 use super::find;
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    json::text,
     output::{self, human, tabs},
     session::Session,
 };
@@ -24,14 +24,14 @@ pub(crate) struct PortArgs {
 pub(crate) struct TopArgs {
     #[arg(hide = true, value_name = "CONTAINER")]
     container: String,
-    /// What follows the container is for ps.
+    /// The arguments after the container are passed to ps.
     #[arg(hide = true, value_name = "ps OPTIONS", num_args = 0..)]
     options: Vec<String>,
 }
 
 pub(super) async fn port(session: &Session, args: &PortArgs) -> Result {
     let container = find::inspect(&session.api, &args.container).await?;
-    let ports = &container["NetworkSettings"]["Ports"];
+    let ports = &container.network_settings.ports;
     let mut lines = match &args.port {
         None => every_port(ports),
         Some(port) => {
@@ -42,14 +42,13 @@ pub(super) async fn port(session: &Session, args: &PortArgs) -> Result {
                 )));
             }
             let protocol = if protocol.is_empty() { "tcp" } else { protocol };
-            let bindings = &ports[format!("{number}/{protocol}")];
-            if bindings.is_null() {
+            let Some(Some(bindings)) = ports.get(&format!("{number}/{protocol}")) else {
                 return Err(CliError::message(format!(
                     "Error: No public port '{port}' published for {}",
                     args.container
                 )));
-            }
-            addresses(bindings)
+            };
+            bindings.iter().map(address).collect()
         }
     };
     lines.sort_by(|a, b| human::natural(a, b));
@@ -59,44 +58,26 @@ pub(super) async fn port(session: &Session, args: &PortArgs) -> Result {
     output::line(lines.join("\n"))
 }
 
-fn every_port(ports: &Value) -> Vec<String> {
-    let ports = ports.as_object().into_iter().flatten();
-    let lines = ports.flat_map(|(port, bindings)| {
-        let addresses = addresses(bindings).into_iter();
-        addresses.map(move |address| format!("{port} -> {address}"))
+fn every_port(ports: &BTreeMap<String, Option<Vec<PortBinding>>>) -> Vec<String> {
+    let lines = ports.iter().flat_map(|(port, bindings)| {
+        let bindings = bindings.iter().flatten();
+        bindings.map(move |binding| format!("{port} -> {}", address(binding)))
     });
     lines.collect()
 }
 
-/// Where the host listens: `0.0.0.0:80`, `[::]:80`.
-fn addresses(bindings: &Value) -> Vec<String> {
-    let bindings = bindings.as_array().into_iter().flatten();
-    let shown = bindings.map(|binding| {
-        let (ip, port) = (text(binding, "/HostIp"), text(binding, "/HostPort"));
-        if ip.contains(':') {
-            format!("[{ip}]:{port}")
-        } else {
-            format!("{ip}:{port}")
-        }
-    });
-    shown.collect()
+fn address(binding: &PortBinding) -> String {
+    human::host_port(&binding.host_ip, &binding.host_port)
 }
 
 pub(super) async fn top(session: &Session, args: &TopArgs) -> Result {
-    let options = args.options.join(" ");
-    let listed = find::or_task(&session.api, &args.container, async |container| {
-        let request = Request::get(&["containers", container, "top"]);
-        session
-            .api
-            .json(request.query("ps_args", options.as_str()))
-            .await
+    let (api, options) = (&session.api, args.options.join(" "));
+    let listed = find::or_task(api, &args.container, |container| {
+        api.container_processes(container, &options)
     })
     .await?;
-    let processes = listed["Processes"].as_array().into_iter().flatten();
     let mut page = String::new();
-    for row in std::iter::once(&listed["Titles"]).chain(processes) {
-        let cells = row.as_array().into_iter().flatten();
-        let cells: Vec<&str> = cells.filter_map(Value::as_str).collect();
+    for cells in std::iter::once(&listed.titles).chain(&listed.processes) {
         page.push_str(&cells.join("\t"));
         page.push('\n');
     }
@@ -106,20 +87,17 @@ pub(super) async fn top(session: &Session, args: &TopArgs) -> Result {
     output::write(tabs::align_with(&page, 20, 3))
 }
 
-/// A line for each path that differs from the image: changed, added or deleted.
+/// Prints each path that differs from the image: changed, added or deleted.
 pub(super) async fn diff(session: &Session, container: &str) -> Result {
-    let changes = find::or_task(&session.api, container, async |container| {
-        let request = Request::get(&["containers", container, "changes"]);
-        session.api.list(request).await
-    })
-    .await?;
-    let lines = changes.iter().map(|change| {
-        let kind = change["Kind"]
-            .as_u64()
-            .and_then(|kind| ["C", "A", "D"].get(usize::try_from(kind).ok()?));
-        format!("{} {}\n", kind.unwrap_or(&""), text(change, "/Path"))
-    });
-    output::write(lines.collect::<String>())
+    let api = &session.api;
+    let changes =
+        find::or_task(api, container, |container| api.container_changes(container)).await?;
+    let mut lines = String::new();
+    for change in changes {
+        let kind = ["C", "A", "D"].get(usize::from(change.kind)).unwrap_or(&"");
+        lines.push_str(&format!("{kind} {}\n", change.path));
+    }
+    output::write(lines)
 }
 
 #[cfg(test)]
@@ -135,7 +113,7 @@ mod tests {
             "81/tcp": null,
         });
         assert_eq!(
-            every_port(&ports),
+            every_port(&crate::json::typed(ports)),
             ["80/tcp -> 0.0.0.0:8080", "80/tcp -> [::]:8080"]
         );
     }

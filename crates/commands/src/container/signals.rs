@@ -3,6 +3,7 @@
 use std::task::Poll;
 
 use nix::sys::signal::Signal as Name;
+use shoal_api_types::client::Client;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::oneshot,
@@ -10,7 +11,6 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    api::{Api, Request},
     error::{CliError, Result},
     output::human,
 };
@@ -83,7 +83,7 @@ impl Forwarding {
     /// So many signals in a row that no container took mean that the user has had enough.
     const PATIENCE: u32 = 3;
 
-    pub(super) fn begin(api: &Api, container: &str) -> Self {
+    pub(super) fn begin(api: &Client, container: &str) -> Self {
         let endings = Signals::catch(&[Name::SIGINT, Name::SIGTERM]);
         let id = container.to_owned();
         let (api, container) = (api.clone(), container.to_owned());
@@ -93,8 +93,8 @@ impl Forwarding {
             let mut failures = 0;
             loop {
                 let signal = signals.next().await;
-                let request = Request::post(&["containers", &container, "kill"]);
-                let sent = api.done(request.query("signal", signal.as_str())).await;
+                let kill = api.container_action(&container, "kill");
+                let sent = kill.query("signal", signal.as_str()).await;
                 failures = if sent.is_ok() { 0 } else { failures + 1 };
                 if failures == Self::PATIENCE {
                     let _ = sender.send(signal);

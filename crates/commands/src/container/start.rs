@@ -8,11 +8,9 @@ use super::{
     signals::Forwarding,
 };
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    json::text,
     output,
-    session::Session,
+    session::{Session, refusal},
 };
 
 #[derive(Debug, Args)]
@@ -35,16 +33,16 @@ pub(super) async fn start(session: &Session, args: &StartArgs) -> Result {
     if !args.attach && !args.interactive {
         let mut failed = Vec::new();
         for name in &args.containers {
-            match api
-                .done(Request::post(&["containers", name, "start"]))
-                .await
-            {
+            match api.container_action(name, "start").await {
                 Ok(()) => output::line(name)?,
-                Err(error @ CliError::Refused { .. }) => {
-                    output::note(crate::suggest::with_names(api, error).await.to_string());
+                Err(error) => {
+                    output::note(
+                        crate::suggest::with_names(api, refusal(error)?)
+                            .await
+                            .to_string(),
+                    );
                     failed.push(name.as_str());
                 }
-                Err(error) => return Err(error),
             }
         }
         return if failed.is_empty() {
@@ -60,24 +58,21 @@ pub(super) async fn start(session: &Session, args: &StartArgs) -> Result {
             "you cannot start and attach multiple containers at once",
         ));
     };
-    let container = api
-        .json(Request::get(&["containers", name, "json"]))
-        .await?;
-    let (id, config) = (text(&container, "/Id"), &container["Config"]);
-    let has_terminal = config["Tty"] == true;
+    let container = api.container(name).await?;
+    let (id, has_terminal) = (&container.id, container.config.tty);
     let forwarding = (!has_terminal).then(|| Forwarding::begin(api, id));
     let streams = Streams {
         stdout: true,
         stderr: true,
         relay: Relay {
-            input: args.interactive && config["OpenStdin"] == true,
+            input: args.interactive && container.config.open_stdin,
             output: true,
             terminal: has_terminal,
             keys: session.config.detach_keys(&args.detach_keys),
             forwards_signals: !has_terminal,
         },
     };
-    let is_removed = container["HostConfig"]["AutoRemove"] == true;
+    let is_removed = container.host_config.auto_remove;
     let attended = attached::start(api, id, streams, is_removed);
     let code = Forwarding::during(forwarding, attended).await?;
     attached::end_with(code.unwrap_or(0))

@@ -1,18 +1,19 @@
-//! `shoal stats`: what containers use, as it changes.
+//! `shoal stats`: the live resource usage of containers.
 
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::join_all;
-use serde_json::Value;
+use futures_util::{TryStreamExt, future::join_all};
+use shoal_api_types::{
+    client::Client,
+    wire::{MemoryStats, Stats},
+};
 use tokio::{sync::mpsc, time};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::find;
 use crate::{
-    api::{Api, JsonLines, Request},
     error::{CliError, Result},
-    json::{number, text},
     opts::TableFormat,
     output::{self, Columns, Row, human, table},
     session::Session,
@@ -54,8 +55,8 @@ const COLUMNS: Columns = Columns {
 /// The interval at which the table is printed and the list of containers is updated.
 const TICK: Duration = Duration::from_millis(500);
 
-/// A container that has said nothing for so long has no figures.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// After this time without a sample, a container is shown without figures.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
     let api = &session.api;
@@ -70,12 +71,17 @@ pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
         names = present(api, args.all).await?;
     }
     if args.no_stream {
-        let answers = join_all(names.iter().map(|name| once(api, name))).await;
+        let answers = join_all(
+            names
+                .iter()
+                .map(|name| find::or_task(api, name, |container| api.container_stats(container))),
+        )
+        .await;
         let (mut figures, mut errors) = (Vec::new(), Vec::new());
         for (name, answer) in names.into_iter().zip(answers) {
             match answer {
                 Ok(latest) => figures.push(Figures::new(name, Some(latest))),
-                // One that was listed may have gone since.
+                // The container may have been removed since it was listed.
                 Err(_) if args.containers.is_empty() => {}
                 Err(error) => errors.push(error),
             }
@@ -100,7 +106,7 @@ pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
     let begin = time::Instant::now();
     loop {
-        // Cancel-safe: both only take what they return.
+        // Both branches are cancel-safe.
         tokio::select! {
             Some((name, latest)) = arrived.recv() => {
                 let known = watched.iter_mut().find(|known| known.figures.name == name);
@@ -113,8 +119,8 @@ pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
             }
             _ = ticks.tick() => {}
         }
-        let is_first = watched.iter().any(|known| known.figures.latest.is_none());
-        if is_first && begin.elapsed() < PATIENCE {
+        let is_first = watched.iter().any(|known| !known.figures.has_reported);
+        if is_first && begin.elapsed() < SAMPLE_TIMEOUT {
             continue;
         }
         if args.containers.is_empty() {
@@ -131,7 +137,7 @@ pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
     }
 }
 
-/// On a terminal, in place of what was shown before.
+/// Prints the table. On a terminal, it replaces the previous one.
 fn show(page: &str) -> Result {
     if !output::is_terminal() {
         return output::write(page);
@@ -145,62 +151,47 @@ fn show(page: &str) -> Result {
     output::write(frame)
 }
 
-/// The ids of the containers that there are.
-async fn present(api: &Api, all: bool) -> Result<Vec<String>> {
-    let containers = Request::get(&["containers", "json"]).flag("all", all);
-    let containers = api.list(containers).await?;
-    let ids = containers.iter().map(|container| text(container, "/Id"));
-    Ok(ids.map(str::to_owned).collect())
+/// Returns the IDs of the running containers, or of all containers.
+async fn present(api: &Client, all: bool) -> Result<Vec<String>> {
+    let containers = api.containers(all).await?;
+    Ok(containers
+        .into_iter()
+        .map(|container| container.id)
+        .collect())
 }
 
-async fn once(api: &Api, name: &str) -> Result<Value> {
-    find::or_task(api, name, async |container| {
-        let request = Request::get(&["containers", container, "stats"]).query("stream", "0");
-        api.json(request).await
-    })
-    .await
-}
+/// A container's name, and its next sample. `None` means that no sample arrived in time.
+type News = (String, Result<Option<Stats>>);
 
-/// The figures of a container or task, one document a second.
-async fn follow(api: &Api, name: &str) -> Result<JsonLines> {
-    let request = |name: &str| Request::get(&["containers", name, "stats"]).query("stream", "1");
-    match api.lines(request(name)).await {
-        Err(error) if error.is_not_found() => match find::task(api, name).await? {
-            Some(container) => api.lines(request(&container)).await,
-            None => Err(error),
-        },
-        other => other,
-    }
-}
-
-type News = (String, Result<Value>);
-
-/// A container whose figures arrive until this is dropped.
+/// A container whose samples are received until this is dropped.
 struct Watched {
     figures: Figures,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Watched {
-    fn begin(api: &Api, name: String, news: &mpsc::Sender<News>) -> Self {
+    fn begin(api: &Client, name: String, news: &mpsc::Sender<News>) -> Self {
         let (api, news, figures) = (api.clone(), news.clone(), Figures::new(name.clone(), None));
         let task = tokio::spawn(async move {
-            let mut lines = match follow(&api, &name).await {
-                Ok(lines) => lines,
+            let samples = find::or_task(&api, &name, |container| {
+                api.follow_container_stats(container)
+            });
+            let mut samples = match samples.await {
+                Ok(samples) => samples,
                 Err(error) => {
                     let _ = news.send((name, Err(error))).await;
                     return;
                 }
             };
             loop {
-                let latest = time::timeout(PATIENCE, lines.next()).await;
-                let (latest, has_ended) = match latest {
-                    Ok(Ok(Some(latest))) => (latest, false),
-                    Ok(_) => (Value::Null, true),
-                    Err(_) => (Value::Null, false),
-                };
-                // The receiver is gone when the command ends.
-                if news.send((name.clone(), Ok(latest))).await.is_err() || has_ended {
+                let (sample, has_ended) =
+                    match time::timeout(SAMPLE_TIMEOUT, samples.try_next()).await {
+                        Ok(Ok(Some(sample))) => (Some(sample), false),
+                        Ok(_) => (None, true),
+                        Err(_) => (None, false),
+                    };
+                // The receiver is dropped when the command ends.
+                if news.send((name.clone(), Ok(sample))).await.is_err() || has_ended {
                     return;
                 }
             }
@@ -212,154 +203,123 @@ impl Watched {
     }
 }
 
-/// What a container uses; `null`: it does not say.
-#[derive(Debug, Clone)]
+/// The latest resource usage of a container.
+#[derive(Debug, Clone, Default)]
 struct Figures {
-    /// As the user named it.
+    /// The name or ID that the user gave.
     name: String,
-    latest: Option<Value>,
-    /// Its own name and id, which are shown also when it says nothing.
+    latest: Option<Stats>,
+    /// Whether the first sample has arrived or timed out.
+    has_reported: bool,
+    /// The container's real name and ID, which stay visible when samples stop.
     identity: (String, String),
 }
 
 impl Figures {
-    fn new(name: String, latest: Option<Value>) -> Self {
+    fn new(name: String, latest: Option<Stats>) -> Self {
         let mut figures = Self {
             name,
-            latest: None,
-            identity: Default::default(),
+            ..Self::default()
         };
-        if let Some(latest) = latest {
+        if latest.is_some() {
             figures.set(latest);
         }
         figures
     }
 
-    fn set(&mut self, latest: Value) {
-        let id = [text(&latest, "/id"), text(&latest, "/ID")].concat();
-        if !id.is_empty() {
-            let name = text(&latest, "/name").trim_start_matches('/').to_owned();
-            self.identity = (name, id);
+    fn set(&mut self, latest: Option<Stats>) {
+        if let Some(stats) = latest.as_ref().filter(|stats| !stats.id.is_empty()) {
+            self.identity = (
+                stats.name.trim_start_matches('/').to_owned(),
+                stats.id.clone(),
+            );
         }
-        self.latest = Some(latest);
+        (self.latest, self.has_reported) = (latest, true);
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "a few digits are shown")]
     fn row(&self, truncate: bool) -> Row {
         let (name, id) = &self.identity;
-        let id = if truncate {
-            human::short_id(id)
-        } else {
-            id.clone()
+        let row = Row::default()
+            .with("Container", &self.name)
+            .with("Name", if name.is_empty() { "--" } else { name })
+            .with("ID", human::id(id, truncate));
+        let Some(stats) = &self.latest else {
+            let unknown = ["CPUPerc", "MemPerc", "NetIO", "BlockIO", "PIDs"].into_iter();
+            return unknown.fold(row.with("MemUsage", "-- / --"), |row, column| {
+                row.with(column, "--")
+            });
         };
-        let name = if name.is_empty() { "--" } else { name };
-        let identity = [
-            ("Container", Value::from(self.name.as_str())),
-            ("Name", name.into()),
-            ("ID", id.into()),
-        ];
-        let [container, name, id] = identity;
-        let Some(latest) = self.latest.as_ref().filter(|latest| !latest.is_null()) else {
-            let none = |key| (key, Value::from("--"));
-            return Row::new([
-                container,
-                name,
-                id,
-                none("CPUPerc"),
-                ("MemUsage", "-- / --".into()),
-                none("MemPerc"),
-                none("NetIO"),
-                none("BlockIO"),
-                none("PIDs"),
-            ]);
+        let (used, limit) = (used_memory(&stats.memory_stats), stats.memory_stats.limit);
+        let pair = |a: u64, b: u64| format!("{} / {}", human::size(a, 3), human::size(b, 3));
+        let received = stats
+            .networks
+            .values()
+            .map(|network| network.rx_bytes)
+            .sum();
+        let sent = stats
+            .networks
+            .values()
+            .map(|network| network.tx_bytes)
+            .sum();
+        let block_io = |operation: [char; 2]| {
+            let entries = stats
+                .blkio_stats
+                .io_service_bytes_recursive
+                .iter()
+                .flatten();
+            entries
+                .filter(|entry| entry.op.starts_with(operation))
+                .map(|entry| entry.value)
+                .sum()
         };
-        let (used, limit) = (
-            memory(latest) as f64,
-            number(latest, "/memory_stats/limit") as f64,
-        );
-        let share = if limit > 0.0 {
-            used / limit * 100.0
-        } else {
-            0.0
-        };
-        let pair = |(a, b): (u64, u64)| {
-            format!(
-                "{} / {}",
-                human::size(a as f64, 3),
-                human::size(b as f64, 3)
+        row.with("CPUPerc", format!("{:.2}%", cpu_percent(stats)))
+            .with(
+                "MemUsage",
+                format!(
+                    "{} / {}",
+                    human::binary_size(used),
+                    human::binary_size(limit)
+                ),
             )
-        };
-        let memory = format!(
-            "{} / {}",
-            human::binary_size(used),
-            human::binary_size(limit)
-        );
-        Row::new([
-            container,
-            name,
-            id,
-            ("CPUPerc", format!("{:.2}%", processors(latest)).into()),
-            ("MemUsage", memory.into()),
-            ("MemPerc", format!("{share:.2}%").into()),
-            ("NetIO", pair(traffic(latest)).into()),
-            ("BlockIO", pair(blocks(latest)).into()),
-            (
-                "PIDs",
-                number(latest, "/pids_stats/current").to_string().into(),
-            ),
-        ])
+            .with("MemPerc", format!("{:.2}%", ratio(used, limit) * 100.0))
+            .with("NetIO", pair(received, sent))
+            .with("BlockIO", pair(block_io(['r', 'R']), block_io(['w', 'W'])))
+            .with("PIDs", stats.pids_stats.current)
     }
 }
 
-/// Hundredths of a processor since the last figures.
-#[expect(clippy::cast_precision_loss, reason = "two decimals are shown")]
-fn processors(latest: &Value) -> f64 {
-    let since = |path: &str| {
-        let now = number(latest, &format!("/cpu_stats/{path}"));
-        now.saturating_sub(number(latest, &format!("/precpu_stats/{path}"))) as f64
-    };
-    let (own, all) = (since("cpu_usage/total_usage"), since("system_cpu_usage"));
-    let count = number(latest, "/cpu_stats/online_cpus") as f64;
-    if all > 0.0 {
-        own / all * count * 100.0
-    } else {
+#[expect(clippy::cast_precision_loss, reason = "only a few digits are shown")]
+fn ratio(part: u64, whole: u64) -> f64 {
+    if whole == 0 {
         0.0
+    } else {
+        part as f64 / whole as f64
     }
 }
 
-/// Without the files that the kernel would drop first: `total_inactive_file` with cgroup v1, `inactive_file` with v2.
-fn memory(latest: &Value) -> u64 {
-    let used = number(latest, "/memory_stats/usage");
-    let stats = &latest["memory_stats"]["stats"];
+/// The CPU usage since the previous sample. One fully used CPU is 100 %.
+fn cpu_percent(stats: &Stats) -> f64 {
+    let (now, before) = (&stats.cpu_stats, &stats.precpu_stats);
+    let own = now
+        .cpu_usage
+        .total_usage
+        .saturating_sub(before.cpu_usage.total_usage);
+    let system = now.system_cpu_usage.saturating_sub(before.system_cpu_usage);
+    ratio(own, system) * f64::from(now.online_cpus) * 100.0
+}
+
+/// The memory usage without the inactive page cache: `total_inactive_file` with cgroup v1, `inactive_file` with v2.
+fn used_memory(memory: &MemoryStats) -> u64 {
     let cached = ["total_inactive_file", "inactive_file"]
         .iter()
-        .find_map(|key| stats[*key].as_u64().filter(|cached| *cached < used));
-    used - cached.unwrap_or(0)
-}
-
-/// Bytes received and sent.
-fn traffic(latest: &Value) -> (u64, u64) {
-    let networks = latest["networks"].as_object().into_iter().flatten();
-    networks.fold((0, 0), |(received, sent), (_, network)| {
-        (
-            received + number(network, "/rx_bytes"),
-            sent + number(network, "/tx_bytes"),
-        )
-    })
-}
-
-/// Bytes read from disks and written to them.
-fn blocks(latest: &Value) -> (u64, u64) {
-    let entries = latest["blkio_stats"]["io_service_bytes_recursive"].as_array();
-    let entries = entries.into_iter().flatten();
-    entries.fold((0, 0), |(read, written), entry| {
-        let value = number(entry, "/value");
-        match text(entry, "/op").chars().next() {
-            Some('r' | 'R') => (read + value, written),
-            Some('w' | 'W') => (read, written + value),
-            _ => (read, written),
-        }
-    })
+        .find_map(|key| {
+            memory
+                .stats
+                .get(*key)
+                .copied()
+                .filter(|cached| *cached < memory.usage)
+        });
+    memory.usage - cached.unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -379,7 +339,7 @@ mod tests {
             "blkio_stats": {"io_service_bytes_recursive": [{"op": "Read", "value": 4096}, {"op": "write", "value": 1}]},
         });
         let figures = [
-            Figures::new("web".into(), Some(latest)),
+            Figures::new("web".into(), Some(crate::json::typed(latest))),
             Figures::new("gone".into(), None),
         ];
         let rows: Vec<Row> = figures.iter().map(|figures| figures.row(true)).collect();

@@ -1,14 +1,12 @@
 //! `shoal update`.
 
 use clap::Args;
-use serde_json::Value;
 
 use super::{args::LimitFlags, request};
 use crate::{
-    api::Request,
     error::{CliError, Result},
     output,
-    session::Session,
+    session::{Session, refusal},
 };
 
 #[derive(Debug, Args)]
@@ -31,18 +29,14 @@ pub(super) async fn update(session: &Session, args: &UpdateArgs) -> Result {
     let body = request::update(&args.limits, args.restart.as_deref().unwrap_or_default())?;
     let (mut warnings, mut errors) = (Vec::new(), Vec::new());
     for name in &args.containers {
-        let request = Request::post(&["containers", name, "update"]).json(&body);
-        match session.api.json(request).await {
-            Ok(mut answer) => {
+        match session.api.update_container(name, &body).await {
+            Ok(updated) => {
                 output::line(name)?;
-                warnings.push(answer["Warnings"].take());
+                warnings.extend(updated.warnings);
             }
-            Err(error @ CliError::Refused { .. }) => errors.push(error),
-            Err(error) => return Err(error),
+            Err(error) => errors.push(refusal(error)?),
         }
     }
-    for warning in warnings.iter().filter_map(Value::as_array).flatten() {
-        output::line(warning.as_str().unwrap_or_default())?;
-    }
+    warnings.into_iter().try_for_each(output::line)?;
     CliError::all(errors)
 }

@@ -7,9 +7,7 @@ use jiff::{
 };
 
 use crate::{
-    api::Request,
     error::Result,
-    json::text,
     opts::TableFormat,
     output::{Columns, Row, human, table},
     session::Session,
@@ -50,22 +48,18 @@ const HISTORY_EXACT: Columns = Columns {
     ..HISTORY
 };
 
-/// 2000-01-01: a layer from before then says nothing about its age.
+/// 2000-01-01. Earlier creation times come from reproducible builds and are not shown.
 const EPOCH: i64 = 946_684_800;
 
 pub(super) async fn history(session: &Session, args: &HistoryArgs) -> Result {
-    let layers = session
-        .api
-        .list(Request::get(&["images", &args.image, "history"]))
-        .await?;
+    let layers = session.api.image_history(&args.image).await?;
     let readable = args.human.unwrap_or(true);
     let now = Timestamp::now();
     let rows: Vec<Row> = layers
         .iter()
         .map(|layer| {
-            let id = text(layer, "/Id");
-            let created = layer["Created"].as_i64().unwrap_or(0);
-            let at = human::timestamp(&layer["Created"]).map_or_else(String::new, |time| {
+            let created = human::unix(layer.created);
+            let at = created.map_or_else(String::new, |time| {
                 let time = time.to_zoned(TimeZone::system());
                 let zone = if time.offset() == Offset::UTC {
                     "Z"
@@ -75,36 +69,24 @@ pub(super) async fn history(session: &Session, args: &HistoryArgs) -> Result {
                 time.strftime(&format!("%Y-%m-%dT%H:%M:%S{zone}"))
                     .to_string()
             });
-            let since = match created {
+            let since = match layer.created {
                 _ if !readable => at.clone(),
                 ..=EPOCH => "N/A".into(),
-                _ => human::ago(&layer["Created"], now),
+                _ => human::ago(created, now),
             };
-            let by = text(layer, "/CreatedBy").replace('\t', " ");
-            let bytes = layer["Size"].as_f64().unwrap_or(0.0);
             let size = if readable {
-                human::size(bytes, 3)
+                human::size(layer.size, 3)
             } else {
-                bytes.to_string()
+                layer.size.to_string()
             };
-            let id = if args.no_trunc {
-                id.to_owned()
-            } else {
-                human::short_id(id)
-            };
-            let by = if args.no_trunc {
-                by
-            } else {
-                human::ellipsis(&by, 45)
-            };
-            Row::new([
-                ("ID", id.into()),
-                ("CreatedSince", since.into()),
-                ("CreatedAt", at.into()),
-                ("CreatedBy", by.into()),
-                ("Size", size.into()),
-                ("Comment", text(layer, "/Comment").into()),
-            ])
+            let command = layer.created_by.replace('\t', " ");
+            Row::default()
+                .with("ID", human::id(&layer.id, !args.no_trunc))
+                .with("CreatedSince", since)
+                .with("CreatedAt", at)
+                .with("CreatedBy", human::truncated(&command, 45, !args.no_trunc))
+                .with("Size", size)
+                .with("Comment", &layer.comment)
         })
         .collect();
     let columns = if readable { &HISTORY } else { &HISTORY_EXACT };

@@ -2,13 +2,11 @@
 
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
-use serde_json::Value;
+use shoal_api_types::wire::ImageSummary;
 
 use crate::{
-    api::Request,
     error::Result,
-    json::text,
-    opts::{Filter, Filters, TableFormat, reference::Reference},
+    opts::{self, Filter, TableFormat, reference::Reference},
     output::{Columns, Row, human, table},
     session::Session,
 };
@@ -62,14 +60,11 @@ const COLUMNS_WITH_DIGEST: Columns = Columns {
 };
 
 pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
-    let mut filters = Filters::new(&args.filter);
+    let mut filters = opts::filters(&args.filter);
     if let Some(reference) = &args.reference {
         filters.add("reference", reference);
     }
-    let request = Request::get(&["images", "json"])
-        .flag("all", args.all)
-        .filters(&filters);
-    let images = session.api.list(request).await?;
+    let images = session.api.images(&filters).flag("all", args.all).await?;
     let format = session
         .config
         .format(&args.format, args.quiet, "imagesFormat");
@@ -84,7 +79,7 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
     } else {
         &COLUMNS
     };
-    // Half a digest is of no use.
+    // A shortened digest is useless.
     table::print_whole(
         &format,
         args.quiet,
@@ -94,14 +89,20 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
     )
 }
 
-/// A line for each name of an image; one of `<none>` when it has none.
-pub(crate) fn rows(image: &Value, digests: bool, truncate: bool, now: Timestamp) -> Vec<Row> {
-    let names = |key: &str| -> Vec<Reference> {
-        let all = image[key].as_array().into_iter().flatten();
-        all.filter_map(|name| Reference::parse(name.as_str()?))
-            .collect()
-    };
-    let (tagged, pinned) = (names("RepoTags"), names("RepoDigests"));
+/// Returns one row per name of an image, or one `<none>` row if it has no name.
+pub(crate) fn rows(
+    image: &ImageSummary,
+    digests: bool,
+    truncate: bool,
+    now: Timestamp,
+) -> Vec<Row> {
+    let [tagged, pinned]: [Vec<Reference>; 2] =
+        [&image.repo_tags, &image.repo_digests].map(|names| {
+            names
+                .iter()
+                .filter_map(|name| Reference::parse(name))
+                .collect()
+        });
     let none = "<none>";
     let mut lines: Vec<(String, String, String)> = Vec::new();
     for reference in &tagged {
@@ -145,51 +146,39 @@ pub(crate) fn rows(image: &Value, digests: bool, truncate: bool, now: Timestamp)
         .collect()
 }
 
-fn row(image: &Value, [name, tag, digest]: [String; 3], truncate: bool, now: Timestamp) -> Row {
-    let id = text(image, "/Id");
-    let size = |key: &str| image[key].as_f64().unwrap_or(-1.0);
-    let (all, shared) = (size("Size"), size("SharedSize"));
-    let known = |bytes: f64| {
-        if bytes < 0.0 {
-            "N/A".into()
-        } else {
-            human::size(bytes, 4)
-        }
-    };
-    let containers = image["Containers"].as_i64().filter(|count| *count >= 0);
-    let unique = if all < 0.0 || shared < 0.0 {
-        -1.0
+fn row(
+    image: &ImageSummary,
+    [name, tag, digest]: [String; 3],
+    truncate: bool,
+    now: Timestamp,
+) -> Row {
+    let (size, shared, created) = (image.size, image.shared_size, human::unix(image.created));
+    let unique = if size < 0 || shared < 0 {
+        -1
     } else {
-        all - shared
+        size - shared
     };
-    Row::new([
-        (
-            "ID",
-            if truncate {
-                human::short_id(id).into()
-            } else {
-                id.into()
-            },
-        ),
-        ("Repository", name.into()),
-        ("Tag", tag.into()),
-        ("Digest", digest.into()),
-        ("CreatedSince", human::ago(&image["Created"], now).into()),
-        (
-            "CreatedAt",
-            human::go_time(&image["Created"], TimeZone::system()).into(),
-        ),
-        ("Size", human::size(all.max(0.0), 3).into()),
-        (
+    Row::default()
+        .with("ID", human::id(&image.id, truncate))
+        .with("Repository", name)
+        .with("Tag", tag)
+        .with("Digest", digest)
+        .with("CreatedSince", human::ago(created, now))
+        .with("CreatedAt", human::go_time(created, TimeZone::system()))
+        .with("Size", human::size(size.max(0), 3))
+        .with(
             "Containers",
-            containers
-                .map_or_else(|| "N/A".to_owned(), |count| count.to_string())
-                .into(),
-        ),
-        ("VirtualSize", human::size(all.max(0.0), 4).into()),
-        ("SharedSize", Value::String(known(shared))),
-        ("UniqueSize", Value::String(known(unique))),
-    ])
+            human::if_known(image.containers, |count| count.to_string()),
+        )
+        .with("VirtualSize", human::size(size.max(0), 4))
+        .with(
+            "SharedSize",
+            human::if_known(shared, |bytes| human::size(bytes, 4)),
+        )
+        .with(
+            "UniqueSize",
+            human::if_known(unique, |bytes| human::size(bytes, 4)),
+        )
 }
 
 #[cfg(test)]
@@ -207,7 +196,8 @@ mod tests {
             json!({"Id": "sha256:0123456789abcdef", "Created": created, "Size": 7_833_600,
                    "RepoTags": ["alpine:3", "r.io/a:1"], "RepoDigests": [format!("alpine@{digest}")]}),
             json!({"Id": "sha256:fedcba9876543210", "Created": created, "Size": 10, "RepoTags": [], "RepoDigests": []}),
-        ];
+        ]
+        .map(crate::json::typed);
         let shown: Vec<Row> = images
             .iter()
             .flat_map(|i| rows(i, false, true, now))

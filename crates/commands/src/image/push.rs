@@ -4,7 +4,6 @@ use clap::Args;
 
 use super::parse;
 use crate::{
-    api::Request,
     error::{CliError, Result},
     opts::reference::Reference,
     output::{
@@ -49,17 +48,15 @@ pub(super) async fn push(session: &Session, args: &PushArgs) -> Result {
     Ok(())
 }
 
-/// A name without a tag stands for all of its tags. Gives the digest of the last manifest.
+/// Pushes one tag, or all tags if the reference has none. Returns the digest of the last manifest.
 pub(crate) async fn push_one(
     session: &Session,
     named: &Reference,
     is_quiet: bool,
 ) -> Result<Option<String>> {
     let auth = session.config.registry_auth(named.registry())?;
-    let request = Request::post(&["images", named.name(), "push"])
-        .query("tag", named.tag().unwrap_or(""))
-        .registry_auth(Some(&auth));
-    let mut lines = session.api.lines(request).await?;
-    let told = progress::stream_to(&mut lines, Board::new(is_quiet), is_quiet).await?;
-    Ok(told["Digest"].as_str().map(str::to_owned))
+    let call = session.api.push_image(named.name(), Some(&auth));
+    let call = call.query("tag", named.tag().unwrap_or(""));
+    let aux = progress::stream(call, Board::new(is_quiet)).await?;
+    Ok(aux["Digest"].as_str().map(str::to_owned))
 }

@@ -3,10 +3,8 @@
 use clap::Args;
 
 use crate::{
-    api::Request,
     error::Result,
-    json::text,
-    opts::{Filter, Filters, TableFormat},
+    opts::{self, Filter, TableFormat},
     output::{Columns, Row, human, table},
     session::Session,
 };
@@ -45,37 +43,28 @@ const COLUMNS: Columns = Columns {
     table: "{{.Name}}\t{{.Description}}\t{{.StarCount}}\t{{.IsOfficial}}",
 };
 
-/// Characters of a description in a table.
+/// The maximum width of a description in the table.
 const DESCRIPTION: usize = 45;
 
 pub(crate) async fn search(session: &Session, args: &SearchArgs) -> Result {
-    let request = Request::get(&["images", "search"])
-        .query("term", args.term.as_str())
-        .query("limit", args.limit.to_string())
-        .filters(&Filters::new(&args.filter));
-    let found = session.api.list(request).await?;
-    let rows: Vec<Row> = found
-        .iter()
-        .map(|found| {
-            let mark = |key: &str| {
-                let is_so = found[key].as_bool().unwrap_or(false);
-                if is_so { "[OK]" } else { "" }
-            };
-            let description = text(found, "/description").replace(['\n', '\r'], " ");
-            let description = if args.no_trunc {
-                description
-            } else {
-                human::ellipsis(&description, DESCRIPTION)
-            };
-            let stars = found["star_count"].as_i64().unwrap_or(0);
-            Row::new([
-                ("Name", text(found, "/name").into()),
-                ("Description", description.into()),
-                ("StarCount", stars.to_string().into()),
-                ("IsOfficial", mark("is_official").into()),
-                ("IsAutomated", mark("is_automated").into()),
-            ])
-        })
-        .collect();
+    let call = session
+        .api
+        .search_images(&args.term)
+        .query("limit", args.limit.to_string());
+    let results = call.filters(&opts::filters(&args.filter)).await?;
+    let mark = |is_set| if is_set { "[OK]" } else { "" };
+    let rows = results.iter().map(|result| {
+        let description = result.description.replace(['\n', '\r'], " ");
+        Row::default()
+            .with("Name", &result.name)
+            .with(
+                "Description",
+                human::truncated(&description, DESCRIPTION, !args.no_trunc),
+            )
+            .with("StarCount", result.star_count)
+            .with("IsOfficial", mark(result.is_official))
+            .with("IsAutomated", mark(result.is_automated))
+    });
+    let rows: Vec<Row> = rows.collect();
     table::print_whole(&args.format, false, args.no_trunc, &COLUMNS, &rows)
 }

@@ -3,14 +3,14 @@
 use std::str::FromStr;
 
 use serde_json::{Value, json};
+use shoal_api_types::wire::{DeviceMapping, ThrottleDevice, WeightDevice};
 
 use super::{BadValue, Bytes, csv, list};
 
-/// What `--device` asks for.
+/// One `--device` flag.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Device {
-    /// A device file, as the API's JSON.
-    File(Value),
+    File(DeviceMapping),
     /// `vendor.com/class=name`, which the daemon looks up.
     Named(String),
 }
@@ -38,11 +38,11 @@ impl FromStr for Device {
             let message = format!("{inside} is not an absolute path");
             return Err(BadValue::new(message));
         }
-        Ok(Self::File(json!({
-            "PathOnHost": host,
-            "PathInContainer": path_clean::clean(inside),
-            "CgroupPermissions": mode,
-        })))
+        Ok(Self::File(DeviceMapping {
+            path_on_host: host.to_owned(),
+            path_in_container: path_clean::clean(inside).to_string_lossy().into_owned(),
+            cgroup_permissions: mode.to_owned(),
+        }))
     }
 }
 
@@ -97,32 +97,41 @@ fn rated(text: &str) -> Result<(&str, &str), BadValue> {
     }
 }
 
-/// `PATH:WEIGHT`, as the API's JSON.
-pub(crate) fn weight(text: &str) -> Result<Value, BadValue> {
+/// Parses `PATH:WEIGHT`.
+pub(crate) fn weight(text: &str) -> Result<WeightDevice, BadValue> {
     let (path, weight) = rated(text)?;
     let weight = weight.parse::<u16>().ok();
     match weight.filter(|weight| *weight == 0 || (10..=1000).contains(weight)) {
-        Some(weight) => Ok(json!({"Path": path, "Weight": weight})),
+        Some(weight) => Ok(WeightDevice {
+            path: path.into(),
+            weight,
+        }),
         None => Err(BadValue::new(format!("invalid weight for device: {text}"))),
     }
 }
 
-/// `PATH:BYTES` a second, as the API's JSON.
-pub(crate) fn bytes_rate(text: &str) -> Result<Value, BadValue> {
+/// Parses `PATH:BYTES_PER_SECOND`.
+pub(crate) fn bytes_rate(text: &str) -> Result<ThrottleDevice, BadValue> {
     let (path, rate) = rated(text)?;
     match rate.parse() {
-        Ok(Bytes(rate)) if rate >= 0 => Ok(json!({"Path": path, "Rate": rate})),
+        Ok(Bytes(rate)) if rate >= 0 => Ok(ThrottleDevice {
+            path: path.into(),
+            rate: rate.unsigned_abs(),
+        }),
         _ => Err(BadValue::new(format!(
             "invalid rate for device: {text}. The correct format is <device-path>:<number>[<unit>]. Number must be a positive integer. Unit is optional and can be kb, mb, or gb"
         ))),
     }
 }
 
-/// `PATH:OPERATIONS` a second, as the API's JSON.
-pub(crate) fn operations_rate(text: &str) -> Result<Value, BadValue> {
+/// Parses `PATH:OPERATIONS_PER_SECOND`.
+pub(crate) fn operations_rate(text: &str) -> Result<ThrottleDevice, BadValue> {
     let (path, rate) = rated(text)?;
     match rate.parse::<u64>() {
-        Ok(rate) => Ok(json!({"Path": path, "Rate": rate})),
+        Ok(rate) => Ok(ThrottleDevice {
+            path: path.into(),
+            rate,
+        }),
         Err(_) => Err(BadValue::new(format!(
             "invalid rate for device: {text}. The correct format is <device-path>:<number>. Number must be a positive integer"
         ))),
@@ -181,9 +190,11 @@ mod tests {
     #[test]
     fn devices_have_a_place_and_a_mode() {
         let file = |host: &str, inside: &str, mode: &str| {
-            Ok(Device::File(json!({
-                "PathOnHost": host, "PathInContainer": inside, "CgroupPermissions": mode,
-            })))
+            Ok(Device::File(DeviceMapping {
+                path_on_host: host.into(),
+                path_in_container: inside.into(),
+                cgroup_permissions: mode.into(),
+            }))
         };
         assert_eq!("/dev/a".parse(), file("/dev/a", "/dev/a", "rwm"));
         assert_eq!("/dev/a:r".parse(), file("/dev/a", "/dev/a", "r"));
@@ -207,7 +218,10 @@ mod tests {
         for wrong in ["c 1 r", "x 1:2 r", "c 1:2 rwmr", "c 1:2"] {
             assert!(cgroup_rule(wrong).is_err(), "{wrong}");
         }
-        let rate = json!({"Path": "/dev/a", "Rate": 1_048_576});
+        let rate = ThrottleDevice {
+            path: "/dev/a".into(),
+            rate: 1_048_576,
+        };
         assert_eq!(bytes_rate("/dev/a:1mb"), Ok(rate));
         assert!(bytes_rate("/dev/a:-1").is_err() && operations_rate("/dev/a:1k").is_err());
         assert!(weight("/dev/a:5").is_err() && weight("a:10").is_err());

@@ -1,10 +1,10 @@
 //! `--secret` and `--config`: `NAME`, or `source=,target=,uid=,gid=,mode=`.
 
-use std::str::FromStr;
+use shoal_api_types::{client::DataKind, wire};
 
 use super::{BadValue, csv, uint};
 
-/// A secret or config that a service sees as a file.
+/// A secret or config that is mounted as a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileReference {
     pub(crate) source: String,
@@ -76,13 +76,30 @@ impl FileReference {
     pub(crate) fn secret(text: &str) -> Result<Self, BadValue> {
         Self::parse(text, "secret")
     }
-}
 
-impl FromStr for FileReference {
-    type Err = BadValue;
-
-    fn from_str(text: &str) -> Result<Self, BadValue> {
-        Self::secret(text)
+    /// `id` is the ID of the secret or config.
+    pub(crate) fn to_wire(&self, kind: DataKind, id: &str) -> wire::FileReference {
+        let Self {
+            source,
+            target,
+            uid,
+            gid,
+            mode,
+        } = self.clone();
+        let mut file = wire::FileReference {
+            file: Some(wire::File {
+                name: target,
+                uid,
+                gid,
+                mode,
+            }),
+            ..wire::FileReference::default()
+        };
+        match kind {
+            DataKind::Secret => (file.secret_id, file.secret_name) = (id.to_owned(), source),
+            DataKind::Config => (file.config_id, file.config_name) = (id.to_owned(), source),
+        }
+        file
     }
 }
 

@@ -1,11 +1,8 @@
-//! `--filter NAME=VALUE`, which the daemon gets as `{"name":{"value":true}}`.
+//! `--filter NAME=VALUE`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    str::FromStr,
-};
+use std::str::FromStr;
 
-use serde_json::{Map, Value};
+use shoal_api_types::client::Filters;
 
 use super::BadValue;
 
@@ -30,59 +27,12 @@ impl FromStr for Filter {
     }
 }
 
-/// All filters of a request.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Filters(BTreeMap<String, BTreeSet<String>>);
-
-impl Filters {
-    pub(crate) fn new(filters: &[Filter]) -> Self {
-        let mut all = Self::default();
-        for Filter(filter) in filters {
-            if let Some((name, value)) = filter {
-                all.add(name, value);
-            }
-        }
-        all
-    }
-
-    pub(crate) fn add(&mut self, name: &str, value: &str) {
-        self.0
-            .entry(name.to_owned())
-            .or_default()
-            .insert(value.to_owned());
-    }
-
-    pub(crate) fn with(mut self, name: &str, value: &str) -> Self {
-        self.add(name, value);
-        self
-    }
-
-    /// Takes out every value of `name`.
-    pub(crate) fn take(&mut self, name: &str) -> Vec<String> {
-        self.0
-            .remove(name)
-            .map(|values| values.into_iter().collect())
-            .unwrap_or_default()
-    }
-
-    /// The query parameter, `None` when there is no filter.
-    pub(crate) fn query(&self) -> Option<String> {
-        if self.0.is_empty() {
-            return None;
-        }
-        let map: Map<String, Value> = self
-            .0
-            .iter()
-            .map(|(name, values)| {
-                let values: Map<String, Value> = values
-                    .iter()
-                    .map(|value| (value.clone(), Value::Bool(true)))
-                    .collect();
-                (name.clone(), Value::Object(values))
-            })
-            .collect();
-        Some(Value::Object(map).to_string())
-    }
+/// Combines all `--filter` flags of a command.
+pub(crate) fn filters(flags: &[Filter]) -> Filters {
+    let pairs = flags.iter().filter_map(|flag| flag.0.as_ref());
+    pairs.fold(Filters::default(), |all, (name, value)| {
+        all.with(name, value)
+    })
 }
 
 #[cfg(test)]
@@ -91,17 +41,17 @@ mod tests {
 
     #[test]
     fn filters_become_one_query_parameter() {
-        let filters = Filters::new(&[
+        let filters = filters(&[
             "Name=web".parse().unwrap(),
             "label=a=b".parse().unwrap(),
             "name= api ".parse().unwrap(),
             "".parse().unwrap(),
         ]);
         assert_eq!(
-            filters.query().unwrap(),
+            filters.to_query(),
             r#"{"label":{"a=b":true},"name":{"api":true,"web":true}}"#
         );
-        assert_eq!(Filters::default().query(), None);
+        assert_eq!(Filters::default().to_query(), "");
         assert!("name".parse::<Filter>().is_err());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use shoal_api_types::wire;
 use shoal_types::spec::GenericResource;
 
 use super::BadValue;
@@ -18,11 +18,11 @@ pub(crate) fn entry(text: &str) -> Result<String, BadValue> {
     }
 }
 
-/// The API's form of all flags; a service can only ask for numbers of things, not for named ones.
-pub(crate) fn resources(entries: &[String]) -> Result<Vec<(String, Value)>, BadValue> {
+/// Parses the resources that a service requests. It can request a count, but not a named resource.
+pub(crate) fn resources(entries: &[String]) -> Result<Vec<wire::GenericResource>, BadValue> {
     let invalid =
         |why: String| BadValue::new(format!("invalid generic resource specification: {why}"));
-    let mut resources: Vec<(String, Value)> = Vec::new();
+    let mut resources: Vec<(&str, i64)> = Vec::new();
     for entry in entries {
         let (kind, value) = entry.split_once('=').unwrap_or((entry, ""));
         if kind.is_empty() || value.is_empty() {
@@ -38,21 +38,28 @@ pub(crate) fn resources(entries: &[String]) -> Result<Vec<(String, Value)>, BadV
         if count < 0 {
             return Err(invalid(format!("cannot ask for negative resource {kind}")));
         }
-        if resources.iter().any(|(other, _)| other == kind) {
+        if resources.iter().any(|(other, _)| *other == kind) {
             return Err(invalid(format!(
                 "inconsistent: {kind} appears more than once"
             )));
         }
-        let mut spec = json!({"Kind": kind});
-        if count != 0 {
-            spec["Value"] = count.into();
-        }
-        resources.push((kind.to_owned(), json!({ "DiscreteResourceSpec": spec })));
+        resources.push((kind, count));
     }
-    Ok(resources)
+    Ok(resources
+        .into_iter()
+        .map(|(kind, count)| discrete(kind, count))
+        .collect())
 }
 
-/// What a node has, as `--node-generic-resource` says it: `KIND=COUNT` once, or `KIND=NAME` for each of a kind.
+pub(crate) fn discrete(kind: &str, value: i64) -> wire::GenericResource {
+    let kind = kind.to_owned();
+    wire::GenericResource {
+        named: None,
+        discrete: Some(wire::DiscreteResource { kind, value }),
+    }
+}
+
+/// Parses `--node-generic-resource`: either `KIND=COUNT` once, or `KIND=NAME` for each resource of a kind.
 pub fn of_node(entries: &[String]) -> Result<Vec<GenericResource>, BadValue> {
     let invalid =
         |why: String| BadValue::new(format!("invalid generic resource specification: {why}"));
@@ -98,12 +105,14 @@ pub fn of_node(entries: &[String]) -> Result<Vec<GenericResource>, BadValue> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn resources_are_counted() {
         assert_eq!(
-            resources(&["GPU=2".into()]).unwrap()[0].1,
+            json!(resources(&["GPU=2".into()]).unwrap()[0]),
             json!({"DiscreteResourceSpec": {"Kind": "GPU", "Value": 2}})
         );
         assert_eq!(

@@ -259,6 +259,22 @@ pub fn merge_env(variables: impl IntoIterator<Item = String>) -> Vec<String> {
     merged
 }
 
+/// Returns `None` for an empty list, which Docker's client sends as `null`.
+pub(crate) fn non_empty<T: Clone>(items: &[T]) -> Option<Vec<T>> {
+    (!items.is_empty()).then(|| items.to_vec())
+}
+
+/// Returns the key of `KEY=VALUE` or `KEY`.
+pub(crate) fn key(entry: &str) -> &str {
+    entry.split_once('=').map_or(entry, |(key, _)| key)
+}
+
+/// Reads `--env-file` flags, in order.
+pub(crate) fn env_files(paths: &[std::path::PathBuf]) -> Result<Vec<String>, BadValue> {
+    let files: Result<Vec<_>, _> = paths.iter().map(|path| env_file(path)).collect();
+    Ok(files?.concat())
+}
+
 /// `ALL` or `CAP_NAME`, however it was written.
 pub fn capability(text: &str) -> String {
     let upper = text.trim().to_uppercase();

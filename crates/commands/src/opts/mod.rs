@@ -1,5 +1,4 @@
-//! Parsers of flag values: each takes the words of one flag and gives the checked value, or Docker's message for it.
-//! They know nothing of commands and touch nothing outside the text (but for env files and a relative mount source).
+//! Parsers for flag values. Each one returns the validated value, or Docker's error message.
 
 pub(crate) mod csv;
 pub(crate) mod device;
@@ -24,7 +23,7 @@ pub(crate) use device::Device;
 pub use duration::GoDuration;
 pub(crate) use duration::PositiveDuration;
 pub(crate) use file_reference::FileReference;
-pub(crate) use filter::{Filter, Filters};
+pub(crate) use filter::{Filter, filters};
 pub(crate) use format::{ListArgs, ObjectFormat, TableFormat};
 pub(crate) use mount::Mount;
 pub(crate) use network::NetworkAttachment;
@@ -45,6 +44,25 @@ impl BadValue {
         Self(message.into())
     }
 }
+
+/// Overwrites `field` if its flag was given.
+pub(crate) fn assign<T>(field: &mut T, flag: Option<impl Into<T>>) {
+    if let Some(value) = flag {
+        *field = value.into();
+    }
+}
+
+/// Converts a number with a unit to the plain number that the API uses.
+macro_rules! into_i64 {
+    ($($name:ident)*) => {$(
+        impl From<$name> for i64 {
+            fn from($name(value): $name) -> Self {
+                Self::from(value)
+            }
+        }
+    )*};
+}
+into_i64!(Bytes GoDuration NanoCpus PositiveDuration);
 
 const NO_UINT: &str = "must be a whole number, not below zero";
 const NO_INT: &str = "must be a whole number";

@@ -2,48 +2,24 @@
 
 use std::str::FromStr;
 
-use serde_json::{Map, Value, json};
+use shoal_api_types::wire::{self, DriverConfig, Map, VolumeOptions};
 
 use super::{BadValue, Bytes, boolean, csv};
 
-/// One mount, as the API's JSON, checked as far as Docker's client checks it.
+/// One `--mount` flag, validated as in Docker's client.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Mount(pub(crate) Value);
+pub(crate) struct Mount(pub(crate) wire::Mount);
 
 const TYPES: [&str; 6] = ["bind", "volume", "tmpfs", "image", "cluster", "npipe"];
-
-/// The groups of options, of which a mount may use the one of its type.
-#[derive(Debug, Default)]
-struct Draft {
-    read_only: bool,
-    bind: Option<Map<String, Value>>,
-    volume: Option<Map<String, Value>>,
-    image: Option<Map<String, Value>>,
-    tmpfs: Option<Map<String, Value>>,
-}
-
-impl Draft {
-    fn bind(&mut self) -> &mut Map<String, Value> {
-        self.bind.get_or_insert_default()
-    }
-
-    fn volume(&mut self) -> &mut Map<String, Value> {
-        self.volume.get_or_insert_with(|| {
-            // Docker's client names a driver as soon as any volume option is given.
-            Map::from_iter([("DriverConfig".to_owned(), json!({}))])
-        })
-    }
-}
 
 impl FromStr for Mount {
     type Err = BadValue;
 
     fn from_str(text: &str) -> Result<Self, BadValue> {
-        let mut draft = Draft::default();
-        let mut kind = "volume".to_owned();
-        let (mut source, mut target, mut consistency) =
-            (String::new(), String::new(), String::new());
-
+        let mut mount = wire::Mount {
+            kind: "volume".to_owned(),
+            ..wire::Mount::default()
+        };
         for field in csv::fields(text)? {
             let (key, value) = match field.split_once('=') {
                 Some((key, value)) => (key.to_lowercase(), value),
@@ -59,50 +35,48 @@ impl FromStr for Mount {
                 },
             };
             let invalid = || BadValue::new(format!("invalid value for {key}: {value}"));
+            let flag = || boolean(value).map_err(|_| invalid());
+            let (bind, tmpfs) = (&mut mount.bind_options, &mut mount.tmpfs_options);
+            let volume = &mut mount.volume_options;
             match key.as_str() {
-                "type" => kind = value.to_lowercase(),
-                "source" | "src" => source = absolute_source(value),
-                "target" | "dst" | "destination" => value.clone_into(&mut target),
-                "readonly" | "ro" => draft.read_only = boolean(value).map_err(|_| invalid())?,
-                "consistency" => consistency = value.to_lowercase(),
+                "type" => mount.kind = value.to_lowercase(),
+                "source" | "src" => mount.source = absolute_source(value),
+                "target" | "dst" | "destination" => mount.target = value.into(),
+                "readonly" | "ro" => mount.read_only = flag()?,
+                "consistency" => mount.consistency = value.to_lowercase(),
                 "bind-propagation" => {
-                    set(draft.bind(), "Propagation", value.to_lowercase());
+                    bind.get_or_insert_default().propagation = value.to_lowercase()
                 }
-                "bind-nonrecursive" => {
-                    let flag = boolean(value).map_err(|_| invalid())?;
-                    set(draft.bind(), "NonRecursive", flag);
-                }
-                "bind-create-src" => {
-                    let flag = boolean(value).map_err(|_| invalid())?;
-                    set(draft.bind(), "CreateMountpoint", flag);
-                }
+                "bind-nonrecursive" => bind.get_or_insert_default().non_recursive = flag()?,
+                "bind-create-src" => bind.get_or_insert_default().create_mountpoint = flag()?,
                 "bind-recursive" => match value {
                     "enabled" => {}
-                    "disabled" => set(draft.bind(), "NonRecursive", true),
-                    "writable" => set(draft.bind(), "ReadOnlyNonRecursive", true),
-                    "readonly" => set(draft.bind(), "ReadOnlyForceRecursive", true),
+                    "disabled" => bind.get_or_insert_default().non_recursive = true,
+                    "writable" => bind.get_or_insert_default().read_only_non_recursive = true,
+                    "readonly" => bind.get_or_insert_default().read_only_force_recursive = true,
                     _ => {
                         return Err(BadValue::new(format!(
                             "invalid value for {key}: {value} (must be \"enabled\", \"disabled\", \"writable\", or \"readonly\")"
                         )));
                     }
                 },
-                "volume-subpath" => set(draft.volume(), "Subpath", value),
-                "volume-nocopy" => {
-                    let flag = boolean(value).map_err(|_| invalid())?;
-                    set(draft.volume(), "NoCopy", flag);
+                "volume-subpath" => volume.get_or_insert_default().subpath = value.into(),
+                "volume-nocopy" => volume.get_or_insert_default().no_copy = flag()?,
+                "volume-label" => insert_pair(&mut volume.get_or_insert_default().labels, value),
+                "volume-driver" => driver(volume.get_or_insert_default()).name = value.into(),
+                "volume-opt" => {
+                    insert_pair(&mut driver(volume.get_or_insert_default()).options, value)
                 }
-                "volume-label" => set_pair(draft.volume(), "Labels", value),
-                "volume-driver" => set(driver(draft.volume()), "Name", value),
-                "volume-opt" => set_pair(driver(draft.volume()), "Options", value),
-                "image-subpath" => set(draft.image.get_or_insert_default(), "Subpath", value),
+                "image-subpath" => {
+                    mount.image_options.get_or_insert_default().subpath = value.into()
+                }
                 "tmpfs-size" => {
                     let Bytes(size) = value.parse().map_err(|_| invalid())?;
-                    set(draft.tmpfs.get_or_insert_default(), "SizeBytes", size);
+                    tmpfs.get_or_insert_default().size_bytes = size;
                 }
                 "tmpfs-mode" => {
                     let mode = u32::from_str_radix(value, 8).map_err(|_| invalid())?;
-                    set(draft.tmpfs.get_or_insert_default(), "Mode", mode);
+                    tmpfs.get_or_insert_default().mode = mode;
                 }
                 _ => {
                     let keys = ["type", "source", "target", "destination", "readonly"];
@@ -116,46 +90,28 @@ impl FromStr for Mount {
             }
         }
 
-        if kind.is_empty() {
-            return Err(BadValue::new("type is required"));
+        // Docker's client sends a driver as soon as any volume option is given.
+        if let Some(volume) = &mut mount.volume_options {
+            driver(volume);
         }
-        if target.is_empty() {
-            return Err(BadValue::new("target is required"));
-        }
-        check(&draft, &kind)?;
-        if !TYPES.contains(&kind.as_str()) {
-            return Err(BadValue::new(format!(
-                "invalid mount type '{kind}': must be one of {}",
-                TYPES.join(", ")
-            )));
-        }
-
-        let mut mount = Map::new();
-        set(&mut mount, "Type", kind);
-        set(&mut mount, "Source", source);
-        set(&mut mount, "Target", target);
-        set(&mut mount, "ReadOnly", draft.read_only);
-        set(&mut mount, "Consistency", consistency);
-        for (key, options) in [
-            ("BindOptions", draft.bind),
-            ("VolumeOptions", draft.volume),
-            ("ImageOptions", draft.image),
-            ("TmpfsOptions", draft.tmpfs),
-        ] {
-            if let Some(options) = options {
-                mount.insert(key.into(), Value::Object(options));
-            }
-        }
-        Ok(Self(Value::Object(mount)))
+        check(&mount)?;
+        Ok(Self(mount))
     }
 }
 
-fn check(draft: &Draft, kind: &str) -> Result<(), BadValue> {
+fn check(mount: &wire::Mount) -> Result<(), BadValue> {
+    let kind = mount.kind.as_str();
+    if kind.is_empty() {
+        return Err(BadValue::new("type is required"));
+    }
+    if mount.target.is_empty() {
+        return Err(BadValue::new("target is required"));
+    }
     let groups = [
-        (draft.volume.is_some(), "volume"),
-        (draft.image.is_some(), "image"),
-        (draft.bind.is_some(), "bind"),
-        (draft.tmpfs.is_some(), "tmpfs"),
+        (mount.volume_options.is_some(), "volume"),
+        (mount.image_options.is_some(), "image"),
+        (mount.bind_options.is_some(), "bind"),
+        (mount.tmpfs_options.is_some(), "tmpfs"),
     ];
     for (used, group) in groups {
         if used && kind != group {
@@ -164,22 +120,26 @@ fn check(draft: &Draft, kind: &str) -> Result<(), BadValue> {
             )));
         }
     }
-    let Some(bind) = &draft.bind else {
+    if !TYPES.contains(&kind) {
+        return Err(BadValue::new(format!(
+            "invalid mount type '{kind}': must be one of {}",
+            TYPES.join(", ")
+        )));
+    }
+    let Some(bind) = &mount.bind_options else {
         return Ok(());
     };
-    for (option, word) in [
-        ("ReadOnlyNonRecursive", "writable"),
-        ("ReadOnlyForceRecursive", "readonly"),
+    for (is_set, word) in [
+        (bind.read_only_non_recursive, "writable"),
+        (bind.read_only_force_recursive, "readonly"),
     ] {
-        if bind.contains_key(option) && !draft.read_only {
+        if is_set && !mount.read_only {
             return Err(BadValue::new(format!(
                 "option 'bind-recursive={word}' requires 'readonly' to be specified in conjunction"
             )));
         }
     }
-    if bind.contains_key("ReadOnlyForceRecursive")
-        && bind.get("Propagation") != Some(&Value::from("rprivate"))
-    {
+    if bind.read_only_force_recursive && bind.propagation != "rprivate" {
         return Err(BadValue::new(
             "option 'bind-recursive=readonly' requires 'bind-propagation=rprivate' to be specified in conjunction",
         ));
@@ -187,7 +147,7 @@ fn check(draft: &Draft, kind: &str) -> Result<(), BadValue> {
     Ok(())
 }
 
-/// A source such as `./data` is meant from where the command runs, and the daemon runs elsewhere.
+/// Resolves a source such as `./data` against the client's working directory, which the daemon does not know.
 pub(super) fn absolute_source(source: &str) -> String {
     if source.starts_with('.')
         && let Ok(here) = std::env::current_dir()
@@ -198,42 +158,26 @@ pub(super) fn absolute_source(source: &str) -> String {
     source.to_owned()
 }
 
-fn driver(volume: &mut Map<String, Value>) -> &mut Map<String, Value> {
-    object(volume, "DriverConfig")
+fn driver(volume: &mut VolumeOptions) -> &mut DriverConfig {
+    volume.driver_config.get_or_insert_default()
 }
 
-fn object<'a>(map: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, Value> {
-    map.entry(key)
-        .or_insert_with(|| json!({}))
-        .as_object_mut()
-        .expect("this key only ever holds an object")
-}
-
-/// Sets `key`, or leaves it out when the value is Go's zero value.
-fn set(map: &mut Map<String, Value>, key: &str, value: impl Into<Value>) {
-    let value = value.into();
-    let zero = matches!(&value, Value::Bool(false)) || value == 0 || value == "";
-    if zero {
-        map.remove(key);
-    } else {
-        map.insert(key.into(), value);
-    }
-}
-
-fn set_pair(map: &mut Map<String, Value>, key: &str, pair: &str) {
+fn insert_pair(map: &mut Map, pair: &str) {
     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
     if !name.is_empty() {
-        object(map, key).insert(name.into(), value.into());
+        map.insert(name.into(), value.into());
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn mount(text: &str) -> Value {
-        let Mount(value) = text.parse().unwrap();
-        value
+        let Mount(mount) = text.parse().unwrap();
+        json!(mount)
     }
 
     #[test]

@@ -3,13 +3,12 @@
 
 use std::{collections::BTreeMap, str::FromStr};
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
+use shoal_api_types::wire::{EndpointSettings, NetworkAttachmentConfig};
 
 use super::{BadValue, csv, port};
-use crate::json::put;
 
-/// A network that a service or a container joins, by name or id. Only a container can have what comes after the options of
-/// the driver.
+/// A network that a service or container joins. The fields after `driver_options` only apply to containers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct NetworkAttachment {
     pub(crate) target: String,
@@ -24,51 +23,36 @@ pub(crate) struct NetworkAttachment {
 }
 
 impl NetworkAttachment {
-    /// The API's form, with the network's id in place of its name.
-    pub(crate) fn to_json(&self, id: &str) -> Value {
-        let mut map = Map::new();
-        map.insert("Target".into(), id.into());
-        if !self.aliases.is_empty() {
-            map.insert("Aliases".into(), json!(self.aliases));
+    /// Returns the attachment of a service to the network with this `id`.
+    pub(crate) fn to_wire(&self, id: String) -> NetworkAttachmentConfig {
+        NetworkAttachmentConfig {
+            target: id,
+            aliases: self.aliases.clone(),
+            driver_opts: self.driver_options.clone(),
         }
-        if !self.driver_options.is_empty() {
-            map.insert("DriverOpts".into(), json!(self.driver_options));
-        }
-        Value::Object(map)
     }
 
-    /// The API's form for a single container.
-    pub(crate) fn endpoint(&self) -> Value {
-        let list = |items: &[String]| match items {
-            [] => Value::Null,
-            items => json!(items),
-        };
-        let mut addresses = Map::new();
-        put(&mut addresses, "IPv4Address", self.ipv4.as_str());
-        put(&mut addresses, "IPv6Address", self.ipv6.as_str());
-        put(&mut addresses, "LinkLocalIPs", self.link_local.clone());
-        let options = Some(&self.driver_options).filter(|options| !options.is_empty());
-        json!({
-            "IPAMConfig": Some(addresses).filter(|addresses| !addresses.is_empty()),
-            "Links": list(&self.links),
-            "Aliases": list(&self.aliases),
-            "MacAddress": self.mac,
-            "DriverOpts": options,
-            "GwPriority": self.gateway_priority,
-            "NetworkID": "",
-            "EndpointID": "",
-            "Gateway": "",
-            "IPAddress": "",
-            "IPPrefixLen": 0,
-            "IPv6Gateway": "",
-            "GlobalIPv6Address": "",
-            "GlobalIPv6PrefixLen": 0,
-            "DNSNames": null,
-        })
+    /// Returns the endpoint settings of a container.
+    pub(crate) fn endpoint(&self) -> EndpointSettings {
+        let addresses = [
+            (!self.ipv4.is_empty()).then(|| ("IPv4Address", json!(self.ipv4))),
+            (!self.ipv6.is_empty()).then(|| ("IPv6Address", json!(self.ipv6))),
+            (!self.link_local.is_empty()).then(|| ("LinkLocalIPs", json!(self.link_local))),
+        ];
+        let addresses: Value = addresses.into_iter().flatten().collect();
+        EndpointSettings {
+            ipam_config: (addresses != json!({})).then_some(addresses),
+            links: super::list::non_empty(&self.links),
+            aliases: super::list::non_empty(&self.aliases),
+            mac_address: self.mac.clone(),
+            driver_opts: Some(self.driver_options.clone()).filter(|options| !options.is_empty()),
+            gw_priority: self.gateway_priority,
+            ..EndpointSettings::default()
+        }
     }
 }
 
-/// Checks `KEY=VALUE` of an option for a network's driver.
+/// Parses a `KEY=VALUE` option for a network driver.
 pub(crate) fn driver_option(text: &str) -> Result<(String, String), BadValue> {
     text.split_once('=')
         .filter(|(key, _)| !key.is_empty())
@@ -129,7 +113,7 @@ mod tests {
             .parse()
             .unwrap();
         assert_eq!(
-            long.to_json("id"),
+            json!(long.to_wire("id".into())),
             json!({"Target": "id", "Aliases": ["web", "www"], "DriverOpts": {"a": "b"}})
         );
     }

@@ -2,37 +2,23 @@
 
 use std::str::FromStr;
 
-use serde_json::{Map, Value};
+use shoal_api_types::wire::PortConfig;
 
 use super::{BadValue, csv};
 use crate::error_hints::PROTOCOL;
 
-/// The ports that one `--publish` asks for; a range gives several.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ports(pub(crate) Vec<Port>);
+/// The ports of one `--publish` flag of a service. A range results in several.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Ports(pub(crate) Vec<PortConfig>);
 
-/// One published port of a service, in the API's words.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Port {
-    pub(crate) protocol: String,
-    pub(crate) target: u16,
-    /// 0: chosen by the cluster.
-    pub(crate) published: u16,
-    pub(crate) mode: &'static str,
-}
-
-impl Port {
-    pub(crate) fn to_json(&self) -> Value {
-        let mut map = Map::new();
-        map.insert("Protocol".into(), self.protocol.clone().into());
-        if self.target != 0 {
-            map.insert("TargetPort".into(), self.target.into());
-        }
-        if self.published != 0 {
-            map.insert("PublishedPort".into(), self.published.into());
-        }
-        map.insert("PublishMode".into(), self.mode.into());
-        Value::Object(map)
+/// If `published` is 0, the cluster chooses the port.
+fn ingress(protocol: &str, target: u16, published: u16) -> PortConfig {
+    PortConfig {
+        name: String::new(),
+        protocol: protocol.to_owned(),
+        target_port: target.into(),
+        published_port: published.into(),
+        publish_mode: "ingress".to_owned(),
     }
 }
 
@@ -59,13 +45,8 @@ pub(crate) fn is_long(text: &str) -> bool {
         .any(|(at, _)| text[..at].ends_with(word) && text[at + 1..].starts_with(word))
 }
 
-fn long(text: &str) -> Result<Vec<Port>, BadValue> {
-    let mut port = Port {
-        protocol: "tcp".into(),
-        target: 0,
-        published: 0,
-        mode: "ingress",
-    };
+fn long(text: &str) -> Result<Vec<PortConfig>, BadValue> {
+    let mut port = ingress("tcp", 0, 0);
     for field in csv::fields(text)? {
         let lower = field.to_lowercase();
         let (key, value) = lower
@@ -93,19 +74,16 @@ fn long(text: &str) -> Result<Vec<Port>, BadValue> {
                     )));
                 }
             },
-            "mode" => {
-                port.mode = match value {
-                    "ingress" => "ingress",
-                    "host" => "host",
-                    _ => {
-                        return Err(BadValue::new(format!(
-                            "invalid publish mode value ({value}): must be either 'ingress' or 'host'"
-                        )));
-                    }
+            "mode" => match value {
+                "ingress" | "host" => value.clone_into(&mut port.publish_mode),
+                _ => {
+                    return Err(BadValue::new(format!(
+                        "invalid publish mode value ({value}): must be either 'ingress' or 'host'"
+                    )));
                 }
-            }
-            "target" => port.target = number("target")?,
-            "published" => port.published = number("published")?,
+            },
+            "target" => port.target_port = number("target")?.into(),
+            "published" => port.published_port = number("published")?.into(),
             _ => {
                 return Err(BadValue::new(format!(
                     "invalid field key: {key}. There are published, target, protocol and mode"
@@ -113,7 +91,7 @@ fn long(text: &str) -> Result<Vec<Port>, BadValue> {
             }
         }
     }
-    if port.target == 0 {
+    if port.target_port == 0 {
         return Err(BadValue::new("missing mandatory field 'target'"));
     }
     Ok(vec![port])
@@ -179,16 +157,11 @@ impl<'a> Short<'a> {
     }
 }
 
-/// The short form, which may begin with an address; it is given apart, since services listen on all.
-pub(crate) fn on_address(text: &str) -> Result<(&str, Vec<Port>), BadValue> {
+/// Parses the short form for a service. The host address is returned separately, because services listen on all addresses.
+pub(crate) fn on_address(text: &str) -> Result<(&str, Vec<PortConfig>), BadValue> {
     let short = Short::parse(text)?;
     let (first, last) = short.target;
-    let port = |target, published| Port {
-        protocol: short.protocol.clone(),
-        target,
-        published,
-        mode: "ingress",
-    };
+    let port = |target, published| ingress(&short.protocol, target, published);
     let ports = match short.published {
         // One target under several published ports.
         Some((begin, end)) if first == last => {
@@ -203,7 +176,7 @@ pub(crate) fn on_address(text: &str) -> Result<(&str, Vec<Port>), BadValue> {
     Ok((short.ip, ports))
 }
 
-/// A published port of a single container, in the API's words.
+/// A published port of a standalone container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Binding {
     /// The container's port: `80/tcp`.
@@ -213,7 +186,7 @@ pub(crate) struct Binding {
     pub(crate) host: String,
 }
 
-/// What `--publish` of a single container asks for, in the short form or as `published=,target=,protocol=`.
+/// Parses `--publish` for a container, in the short form or as `published=,target=,protocol=`.
 pub(crate) fn bindings(text: &str) -> Result<Vec<Binding>, BadValue> {
     let (mut published, mut target, mut protocol) = ("", "", "tcp");
     let long = text.contains('=');
@@ -256,7 +229,7 @@ pub(crate) fn bindings(text: &str) -> Result<Vec<Binding>, BadValue> {
     })
 }
 
-/// What `--expose` names, each as `80/tcp`.
+/// Parses `--expose` into entries like `80/tcp`.
 pub(crate) fn exposed(text: &str) -> Result<Vec<String>, BadValue> {
     if text.contains(':') {
         let message = format!("invalid port format for --expose: {text}");
@@ -298,12 +271,23 @@ fn range(text: &str) -> Option<(u16, u16)> {
 mod tests {
     use super::*;
 
-    fn ports(text: &str) -> Vec<(u16, u16, String, &'static str)> {
+    fn ports(text: &str) -> Vec<(u32, u32, String, &'static str)> {
         let Ports(ports) = text.parse().unwrap();
-        ports
-            .into_iter()
-            .map(|p| (p.published, p.target, p.protocol, p.mode))
-            .collect()
+        let mode = |mode: &str| {
+            ["ingress", "host"]
+                .into_iter()
+                .find(|known| *known == mode)
+                .unwrap()
+        };
+        let tuple = |p: PortConfig| {
+            (
+                p.published_port,
+                p.target_port,
+                p.protocol,
+                mode(&p.publish_mode),
+            )
+        };
+        ports.into_iter().map(tuple).collect()
     }
 
     #[test]

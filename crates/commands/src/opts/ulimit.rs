@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use serde_json::{Value, json};
+use shoal_api_types::wire;
 
 use super::BadValue;
 use crate::error_hints::ULIMIT;
@@ -35,8 +35,9 @@ const NAMES: [&str; 16] = [
 ];
 
 impl Ulimit {
-    pub(crate) fn to_json(&self) -> Value {
-        json!({"Name": self.name, "Hard": self.hard, "Soft": self.soft})
+    pub(crate) fn to_wire(&self) -> wire::Ulimit {
+        let Self { name, soft, hard } = self.clone();
+        wire::Ulimit { name, hard, soft }
     }
 }
 

@@ -1,11 +1,11 @@
-//! Times and sizes in people's words (go-units), and texts cut to fit.
+//! Formats times, sizes and IDs for display, as Docker's client does.
 
 use jiff::{Timestamp, tz::TimeZone};
-use serde_json::Value;
+use shoal_api_types::wire::Time;
 
 use super::tabs;
 
-/// `Less than a second`, `3 seconds`, `About a minute`, `2 weeks`…; negative counts as none.
+/// `Less than a second`, `3 seconds`, `About a minute`, `2 weeks`. A negative duration counts as zero.
 pub(crate) fn duration(seconds: i64) -> String {
     let minutes = seconds / 60;
     // Hours are rounded, as in go-units.
@@ -25,25 +25,26 @@ pub(crate) fn duration(seconds: i64) -> String {
     }
 }
 
-/// `3 seconds ago`, from an RFC 3339 time or seconds since the epoch.
-pub(crate) fn ago(then: &Value, now: Timestamp) -> String {
-    match timestamp(then) {
-        Some(then) => format!("{} ago", duration(now.as_second() - then.as_second())),
-        None => String::new(),
-    }
+/// `3 seconds ago`, or an empty string for an unknown time.
+pub(crate) fn ago(then: Option<Timestamp>, now: Timestamp) -> String {
+    then.map_or_else(String::new, |then| {
+        format!("{} ago", duration(now.as_second() - then.as_second()))
+    })
 }
 
-/// The point in time that a JSON value names.
-pub(crate) fn timestamp(value: &Value) -> Option<Timestamp> {
-    match value {
-        Value::String(text) => text.parse().ok(),
-        value => Timestamp::from_second(value.as_i64()?).ok(),
-    }
+/// Converts a Unix time.
+pub(crate) fn unix(seconds: i64) -> Option<Timestamp> {
+    Timestamp::from_second(seconds).ok()
 }
 
-/// Go's `Time.String`, in UTC: `2026-01-02 15:04:05.123 +0000 UTC`.
-pub(crate) fn go_time(value: &Value, zone: TimeZone) -> String {
-    let Some(time) = timestamp(value) else {
+/// Formats an API time with [`go_time`] in UTC. Go's zero time is shown as the year 1.
+pub(crate) fn utc(time: Time) -> String {
+    go_time(time.to_string().parse().ok(), TimeZone::UTC)
+}
+
+/// The format of Go's `Time.String`: `2026-01-02 15:04:05.123 +0000 UTC`.
+pub(crate) fn go_time(time: Option<Timestamp>, zone: TimeZone) -> String {
+    let Some(time) = time else {
         return String::new();
     };
     let zoned = time.to_zoned(zone);
@@ -58,27 +59,21 @@ pub(crate) fn go_time(value: &Value, zone: TimeZone) -> String {
     )
 }
 
-/// `1.24kB`: decimal, `digits` significant digits.
-pub(crate) fn size(bytes: f64, digits: usize) -> String {
-    scaled(
-        bytes,
-        1000.0,
-        &["B", "kB", "MB", "GB", "TB", "PB", "EB"],
-        digits,
-    )
+/// `1.24kB`: decimal units, with `digits` significant digits.
+pub(crate) fn size(bytes: impl Into<i128>, digits: usize) -> String {
+    let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    scaled(bytes.into(), 1000.0, &units, digits)
 }
 
-/// `1.5GiB`: binary, 4 significant digits.
-pub(crate) fn binary_size(bytes: f64) -> String {
-    scaled(
-        bytes,
-        1024.0,
-        &["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"],
-        4,
-    )
+/// `1.5GiB`: binary units, with 4 significant digits.
+pub(crate) fn binary_size(bytes: impl Into<i128>) -> String {
+    let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    scaled(bytes.into(), 1024.0, &units, 4)
 }
 
-fn scaled(mut size: f64, base: f64, units: &[&str], digits: usize) -> String {
+fn scaled(bytes: i128, base: f64, units: &[&str], digits: usize) -> String {
+    #[expect(clippy::cast_precision_loss, reason = "only a few digits are shown")]
+    let mut size = bytes as f64;
     let mut unit = 0;
     while size >= base && unit < units.len() - 1 {
         size /= base;
@@ -87,7 +82,7 @@ fn scaled(mut size: f64, base: f64, units: &[&str], digits: usize) -> String {
     format!("{}{}", significant(size, digits), units[unit])
 }
 
-/// C's `%.{digits}g` for what sizes need: no trailing zeros, an exponent when the number is too long.
+/// Formats like C's `%.{digits}g`: no trailing zeros, and an exponent if the number is too long.
 fn significant(value: f64, digits: usize) -> String {
     if value == 0.0 {
         return "0".into();
@@ -111,7 +106,7 @@ fn significant(value: f64, digits: usize) -> String {
     trim(&format!("{value:.places$}"))
 }
 
-/// The first `width` columns of `text`, the last of them `…` when something was cut.
+/// Shortens `text` to `width` columns, ending with `…` if anything was removed.
 pub(crate) fn ellipsis(text: &str, width: usize) -> String {
     if tabs::width(text) <= width {
         return text.to_owned();
@@ -128,7 +123,7 @@ pub(crate) fn ellipsis(text: &str, width: usize) -> String {
     cut
 }
 
-/// The error of a task in one line, without the word that is there for Docker's tools.
+/// Formats a task's error as one line, without the `dockerexec:` prefix.
 pub(crate) fn task_error(error: &str) -> String {
     error.replacen("dockerexec: ", "", 1).replace('\n', " ")
 }
@@ -139,7 +134,43 @@ pub(crate) fn short_id(id: &str) -> String {
     id.chars().take(12).collect()
 }
 
-/// `Running` of `running`.
+/// Returns the short form of an ID if `truncate` is set.
+pub(crate) fn id(id: &str, truncate: bool) -> String {
+    if truncate {
+        short_id(id)
+    } else {
+        id.to_owned()
+    }
+}
+
+/// Applies [`ellipsis`] if `truncate` is set.
+pub(crate) fn truncated(text: &str, width: usize, truncate: bool) -> String {
+    if truncate {
+        ellipsis(text, width)
+    } else {
+        text.to_owned()
+    }
+}
+
+/// Formats a count or size, for which the API uses a negative number to mean "not computed".
+pub(crate) fn if_known(number: i64, format: impl FnOnce(i64) -> String) -> String {
+    if number < 0 {
+        "N/A".to_owned()
+    } else {
+        format(number)
+    }
+}
+
+/// Joins an IP address and a port: `0.0.0.0:80`, `[::]:80`.
+pub(crate) fn host_port(ip: &str, port: impl std::fmt::Display) -> String {
+    if ip.contains(':') {
+        format!("[{ip}]:{port}")
+    } else {
+        format!("{ip}:{port}")
+    }
+}
+
+/// Turns `running` into `Running`.
 pub(crate) fn capitalized(text: &str) -> String {
     let mut chars = text.chars();
     match chars.next() {
@@ -148,18 +179,7 @@ pub(crate) fn capitalized(text: &str) -> String {
     }
 }
 
-/// `a=1,b=2`, sorted.
-pub(crate) fn labels(labels: &Value) -> String {
-    let pairs: Vec<String> = labels
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or("")))
-        .collect();
-    pairs.join(",")
-}
-
-/// Names in the order of people: `web.2` before `web.10` (fvbommel/sortorder `NaturalLess`).
+/// Natural sort order: `web.2` comes before `web.10`.
 pub(crate) fn natural(a: &str, b: &str) -> std::cmp::Ordering {
     let (mut a, mut b) = (a.as_bytes(), b.as_bytes());
     loop {
@@ -231,14 +251,14 @@ mod tests {
 
     #[test]
     fn sizes_read_as_in_docker() {
-        assert_eq!(size(0.0, 3), "0B");
-        assert_eq!(size(999.0, 3), "999B");
-        assert_eq!(size(7_833_600.0, 3), "7.83MB");
-        assert_eq!(size(1000.0, 3), "1kB");
-        assert_eq!(size(999_999.0, 3), "1e+03kB");
-        assert_eq!(binary_size(67_108_864.0), "64MiB");
-        assert_eq!(binary_size(1_610_612_736.0), "1.5GiB");
-        assert_eq!(binary_size(16_512_000_000.0), "15.38GiB");
+        assert_eq!(size(0, 3), "0B");
+        assert_eq!(size(999, 3), "999B");
+        assert_eq!(size(7_833_600, 3), "7.83MB");
+        assert_eq!(size(1000, 3), "1kB");
+        assert_eq!(size(999_999, 3), "1e+03kB");
+        assert_eq!(binary_size(67_108_864), "64MiB");
+        assert_eq!(binary_size(1_610_612_736), "1.5GiB");
+        assert_eq!(binary_size(16_512_000_000_u64), "15.38GiB");
     }
 
     #[test]
@@ -259,11 +279,11 @@ mod tests {
     #[test]
     fn go_times_keep_their_fraction() {
         assert_eq!(
-            go_time(&"2026-01-02T15:04:05.120Z".into(), TimeZone::UTC),
+            utc("2026-01-02T15:04:05.120Z".parse().unwrap()),
             "2026-01-02 15:04:05.12 +0000 UTC"
         );
         assert_eq!(
-            go_time(&0.into(), TimeZone::UTC),
+            go_time(unix(0), TimeZone::UTC),
             "1970-01-01 00:00:00 +0000 UTC"
         );
     }

@@ -1,4 +1,4 @@
-//! Lines that are drawn again while something goes on: on a terminal in place, elsewhere one line a change.
+//! Progress lines. A terminal redraws them in place; other outputs get one line per change.
 
 use std::{
     collections::HashMap,
@@ -6,8 +6,13 @@ use std::{
     time::Duration,
 };
 
+use futures_util::TryStreamExt;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
+use shoal_api_types::{
+    client::{Call, JsonStream},
+    wire::Progress,
+};
 
 use super::human;
 use crate::error::{CliError, Result, own_commands};
@@ -193,63 +198,41 @@ fn render(fraction: Fraction, width: u64) -> String {
     text
 }
 
-#[expect(clippy::cast_precision_loss, reason = "three digits are shown")]
 fn size(bytes: u64) -> String {
-    human::size(bytes as f64, 4)
+    human::size(bytes, 4)
 }
 
-/// Shows a stream of progress messages to its end; an error in it is the command's.
-pub(crate) async fn stream(lines: &mut crate::api::JsonLines, quiet: bool) -> Result {
-    stream_to(lines, Board::new(quiet), quiet).await.map(drop)
-}
-
-/// As [`stream`], on a board that is made already. Gives the last message that is for programs.
-pub(crate) async fn stream_to(
-    lines: &mut crate::api::JsonLines,
-    mut board: Board,
-    quiet: bool,
-) -> Result<Value> {
-    let mut told = Value::Null;
-    while let Some(message) = lines.next().await? {
-        if let Some(error) = error_of(&message) {
-            return Err(CliError::Message(error));
+/// Sends `call` and shows its progress messages until the stream ends or reports an error. Returns the last `aux` value.
+pub(crate) async fn stream(call: Call<JsonStream<Progress>>, mut board: Board) -> Result<Value> {
+    let mut messages = call.await?;
+    let mut aux = Value::Null;
+    while let Some(message) = messages.try_next().await? {
+        let error = message.error_detail.map(|detail| detail.message);
+        let error = error
+            .filter(|error| !error.is_empty())
+            .unwrap_or(message.error);
+        if !error.is_empty() {
+            return Err(CliError::Message(own_commands(&error)));
         }
-        if let Some(result) = message.get("aux") {
-            told = result.clone();
-        }
-        let text = |key: &str| message[key].as_str().unwrap_or("");
-        let (id, status) = (text("id"), text("status"));
-        if let Some(words) = message["stream"].as_str() {
-            if !quiet {
-                board.message(words.trim_end_matches('\n'))?;
-            }
-        } else if id.is_empty() {
-            // Some messages are for programs alone.
-            if !status.is_empty() {
-                board.message(status)?;
-            }
-        } else {
-            let detail = &message["progressDetail"];
-            let fraction = detail["current"].as_u64().map(|current| Fraction {
-                current,
-                total: detail["total"].as_u64().unwrap_or(0),
+        aux = message.aux.unwrap_or(aux);
+        if !message.stream.is_empty() {
+            board.message(message.stream.trim_end_matches('\n'))?;
+        } else if !message.id.is_empty() {
+            let detail = message.progress_detail.filter(|detail| detail.current > 0);
+            let fraction = detail.map(|detail| Fraction {
+                current: detail.current.unsigned_abs(),
+                total: detail.total.try_into().unwrap_or(0),
                 counts: true,
             });
-            board.show(id, status, fraction)?;
+            board.show(&message.id, &message.status, fraction)?;
+        } else if !message.status.is_empty() {
+            board.message(&message.status)?;
         }
     }
-    Ok(told)
+    Ok(aux)
 }
 
-/// The error that a message of a stream carries.
-pub(crate) fn error_of(message: &Value) -> Option<String> {
-    let detail = message["errorDetail"]["message"].as_str();
-    detail
-        .or_else(|| message["error"].as_str())
-        .map(own_commands)
-}
-
-/// How often a command asks whether something has changed.
+/// The interval at which commands poll the daemon while they wait.
 pub(crate) const POLL: Duration = Duration::from_millis(200);
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! Lists: `--format`, `-q`, tables and JSON lines.
+//! Prints lists as tables, as JSON lines, or through a `--format` template.
+
+use std::fmt::Display;
 
 use serde_json::{Map, Value};
 
@@ -8,18 +10,18 @@ use crate::{
     template::{Scope, Template, TemplateError},
 };
 
-/// What a kind of list shows.
+/// The columns of one kind of list.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Columns {
-    /// Docker's type of a row, named when a template asks for a column that there is not.
+    /// The Go type of a row in Docker's client.
     pub(crate) kind: &'static str,
-    /// Names of columns and their titles.
+    /// The name and title of each column.
     pub(crate) titles: &'static [(&'static str, &'static str)],
-    /// The template of the plain table, without `table`.
+    /// The template of the default table, without the `table` prefix.
     pub(crate) table: &'static str,
 }
 
-/// One line of a list.
+/// One row of a list.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Row {
     fields: Map<String, Value>,
@@ -27,30 +29,43 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    pub(crate) fn new<const N: usize>(fields: [(&str, Value); N]) -> Self {
-        Self {
-            fields: fields
-                .into_iter()
-                .map(|(name, value)| (name.to_owned(), value))
-                .collect(),
-            labels: None,
-        }
+    /// Adds a text column.
+    pub(crate) fn with(self, column: &str, text: impl Display) -> Self {
+        self.with_value(column, text.to_string())
     }
 
-    /// Lets a template ask for `.Label "name"`.
-    pub(crate) fn with_labels(mut self, labels: &Value) -> Self {
-        self.labels = Some(labels.as_object().cloned().unwrap_or_default());
+    /// Adds a column that keeps its JSON type in templates.
+    pub(crate) fn with_value(mut self, column: &str, value: impl Into<Value>) -> Self {
+        self.fields.insert(column.to_owned(), value.into());
         self
+    }
+
+    /// Adds the column `Labels`, and enables `.Label "name"` in templates.
+    pub(crate) fn with_labels<'a>(
+        mut self,
+        labels: impl IntoIterator<Item = (&'a String, &'a String)>,
+    ) -> Self {
+        let (pairs, labels): (Vec<_>, Map<_, _>) = labels
+            .into_iter()
+            .map(|(key, value)| {
+                (
+                    format!("{key}={value}"),
+                    (key.clone(), Value::from(value.as_str())),
+                )
+            })
+            .unzip();
+        self.labels = Some(labels);
+        self.with("Labels", pairs.join(","))
     }
 }
 
-/// The text of a list where no terminal limits it.
+/// Renders a list without a width limit.
 #[cfg(test)]
 pub(crate) fn render(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result<String> {
     fitted(format, quiet, columns, rows, None)
 }
 
-/// The format of a list that is not to be cut, not even to fit a terminal.
+/// Returns a format that is not shortened to fit the terminal, if `no_trunc` is set.
 pub(crate) fn uncut(format: String, no_trunc: bool) -> String {
     if no_trunc && format.is_empty() {
         return "table".to_owned();
@@ -58,8 +73,7 @@ pub(crate) fn uncut(format: String, no_trunc: bool) -> String {
     format
 }
 
-/// The text of a list. `format` is what the user wrote after `--format`, empty when nothing; a table without a format of the
-/// user's own fits a terminal of `most` columns.
+/// Renders a list. `format` is the value of `--format`, or empty. The default table is shortened to `most` columns.
 pub(crate) fn fitted(
     format: &str,
     quiet: bool,
@@ -75,7 +89,7 @@ pub(crate) fn fitted(
     })
 }
 
-/// Docker's blocks of `key: value`, one a row. Lists that it has no `raw` for make a line of each column.
+/// Returns the template of the `raw` format: one block of `key: value` lines per row.
 fn raw(columns: &Columns, quiet: bool) -> String {
     let line = |(name, _): &(&str, &str)| format!("{}: {{{{.{name}}}}}\n", name.to_lowercase());
     let mut text = match columns.kind {
@@ -96,7 +110,7 @@ fn raw(columns: &Columns, quiet: bool) -> String {
     text
 }
 
-/// Names the columns that there are, where a template asks for another.
+/// Adds the valid column names to the error for an unknown column.
 fn with_columns(error: TemplateError, columns: &Columns) -> TemplateError {
     match error {
         TemplateError::UnknownField { at, field, kind } if kind == columns.kind => {
@@ -112,7 +126,7 @@ fn with_columns(error: TemplateError, columns: &Columns) -> TemplateError {
     }
 }
 
-/// The same with tabs between cells, and whether it is a table.
+/// Renders a list with tabs between the cells, and returns whether it is a table.
 fn cells(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result<(String, bool)> {
     let quiet_table = quiet && (format.is_empty() || format == "table");
     let (template, table) = match format {
@@ -165,12 +179,12 @@ fn cells(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result<(
     Ok((text, table))
 }
 
-/// Prints a list; a table without a format of the user's own fits the terminal.
+/// Prints a list. The default table is shortened to fit the terminal.
 pub(crate) fn print(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result {
     write(&fitted(format, quiet, columns, rows, super::columns())?)
 }
 
-/// As [`print`]; with `no_trunc` nothing is cut to fit a terminal.
+/// Like [`print`], but does not shorten anything if `no_trunc` is set.
 pub(crate) fn print_whole(
     format: &str,
     quiet: bool,
@@ -194,8 +208,6 @@ fn write(text: &str) -> Result {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     const COLUMNS: Columns = Columns {
@@ -204,20 +216,17 @@ mod tests {
         table: "{{.ID}}\t{{.Name}}\t{{.Image}}",
     };
 
+    fn row(id: &str, name: &str, image: &str) -> Row {
+        Row::default()
+            .with("ID", id)
+            .with("Name", name)
+            .with("Image", image)
+    }
+
     fn rows() -> Vec<Row> {
         vec![
-            Row::new([
-                ("ID", "abcdefghijkl".into()),
-                ("Name", "web".into()),
-                ("Image", "a:1".into()),
-            ])
-            .with_labels(&json!({"tier": "front"})),
-            Row::new([
-                ("ID", "x".into()),
-                ("Name", "a-longer-name".into()),
-                ("Image", "".into()),
-            ])
-            .with_labels(&json!({})),
+            row("abcdefghijkl", "web", "a:1").with_labels([(&"tier".into(), &"front".into())]),
+            row("x", "a-longer-name", "").with_labels([]),
         ]
     }
 
@@ -236,7 +245,7 @@ mod tests {
         assert_eq!(text("", true), "abcdefghijkl\nx\n");
         assert_eq!(
             text("json", false).lines().next().unwrap(),
-            r#"{"ID":"abcdefghijkl","Image":"a:1","Name":"web"}"#
+            r#"{"ID":"abcdefghijkl","Image":"a:1","Labels":"tier=front","Name":"web"}"#
         );
         assert_eq!(
             text("{{.Name}}: {{upper .ID}}", false),
@@ -258,11 +267,7 @@ mod tests {
 
     #[test]
     fn a_table_has_a_line_a_row_whatever_users_wrote() {
-        let row = Row::new([
-            ("ID", "x".into()),
-            ("Name", "a\nFAKE\tROW\x1b[2J".into()),
-            ("Image", "".into()),
-        ]);
+        let row = row("x", "a\nFAKE\tROW\x1b[2J", "");
         let text = render("", false, &COLUMNS, std::slice::from_ref(&row)).unwrap();
         assert_eq!(text.lines().count(), 2, "{text}");
         assert!(text.contains("a\\nFAKE\\tROW\\x1b[2J"), "{text}");

@@ -1,4 +1,4 @@
-//! The flags of `service create` and `service update`, word for word Docker's.
+//! The flags of `service create` and `service update`, which are the same as Docker's.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use crate::opts::{
     ShellWords, Ulimit, float32, generic, int, list, uint,
 };
 
-/// What flags of `service create` stand for when they are not given. In an update, they leave things as they are.
+/// The defaults that the help of `service create` shows. In `service update`, an omitted flag changes nothing.
 pub(crate) const DEFAULTS: [(&str, &str); 16] = [
     ("endpoint-mode", "\"vip\""),
     ("restart-condition", "\"any\""),
@@ -422,7 +422,7 @@ pub(crate) struct UpdateArgs {
     pub(crate) service: String,
 }
 
-/// A label over whose values tasks are spread.
+/// The node label over whose values tasks are spread evenly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Spread(pub(crate) String);
 
@@ -460,18 +460,5 @@ impl std::str::FromStr for CredentialSpec {
                 "invalid credential spec: value must be prefixed with \"config://\", \"file://\", or \"registry://\"",
             )),
         }
-    }
-}
-
-impl CredentialSpec {
-    /// The API's form; `config` is the id of the config that it names.
-    pub(crate) fn to_json(&self, config: &str) -> serde_json::Value {
-        let (config, file, registry) = match self {
-            Self::None => ("", "", ""),
-            Self::Config(_) => (config, "", ""),
-            Self::File(name) => ("", name.as_str(), ""),
-            Self::Registry(name) => ("", "", name.as_str()),
-        };
-        serde_json::json!({"Config": config, "File": file, "Registry": registry})
     }
 }

@@ -1,17 +1,18 @@
-//! How far a service has come on the way to what was asked, from one look at it and its tasks.
+//! Computes a service's progress from one snapshot of the service and its tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use shoal_api_types::wire::{Service, Task};
 
-use crate::output::human::task_error;
 use crate::{
     error::{CliError, Result},
-    json::{number, text},
-    output::{human, progress::Fraction},
+    output::{
+        human::{self, task_error},
+        progress::Fraction,
+    },
 };
 
-/// States in the order that a task takes them; its place is how far a task has come.
+/// The task states, in lifecycle order.
 const STATES: [&str; 13] = [
     "new",
     "allocated",
@@ -32,28 +33,29 @@ const RUNNING: u64 = 9;
 const COMPLETE: u64 = 10;
 const FAILED: u64 = 12;
 const REJECTED: u64 = 13;
-/// With more tasks than this only their sum is shown.
+/// With more tasks than this, only the overall progress is shown.
 const MAX_LINES: u64 = 20;
-/// What one look at a service shows.
+
+/// The progress of a service at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct View {
     pub(super) lines: Vec<Line>,
     pub(super) wanted: u64,
     pub(super) running: u64,
-    /// Tasks that are complete and are not to run again.
+    /// The number of tasks that completed and will not be restarted.
     pub(super) finished: u64,
-    /// The errors of places whose restart policy wants no further task.
+    /// The errors of failed tasks that the restart policy will not replace.
     pub(super) given_up: Vec<String>,
-    /// Whether more may be wanted once all nodes have been looked at.
+    /// Whether `wanted` can still grow, because the orchestrator has not considered every node yet.
     pub(super) may_grow: bool,
     pub(super) is_job: bool,
-    /// What keeps the first of those from running that do not.
+    /// Why the first task that should be running is not.
     pub(super) obstacle: Option<Obstacle>,
-    /// The ids of all tasks that failed, or ended though they were to run on.
+    /// The IDs of all tasks that failed, or that exited although they should keep running.
     pub(super) failures: Vec<String>,
 }
 
-/// Why a task does not run, in the cluster's words.
+/// Why a task is not running, with the task's error message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Obstacle {
     Unplaced(String),
@@ -62,7 +64,7 @@ pub(super) enum Obstacle {
 }
 
 impl View {
-    /// How many have come as far as they are to.
+    /// The number of tasks that reached their desired state.
     pub(super) fn good(&self) -> u64 {
         self.running + self.finished
     }
@@ -71,9 +73,9 @@ impl View {
         self.given_up.len() as u64
     }
 
-    /// Counts the place of `task`, the current one of `others`.
-    fn count<'a>(&mut self, task: &Value, others: impl Iterator<Item = &'a Value>) {
-        let error = task_error(text(task, "/Status/Err"));
+    /// Counts one slot or node. `task` is its current task, and `others` are all of its tasks.
+    fn count<'a>(&mut self, task: &Task, others: impl Iterator<Item = &'a Task>) {
+        let error = task_error(&task.status.err);
         let last = if self.is_job { COMPLETE } else { RUNNING };
         match (desired(task) <= last, state(task)) {
             (true, RUNNING) if !self.is_job => self.running += 1,
@@ -83,7 +85,7 @@ impl View {
             (false, _) => return,
             (true, _) => {
                 let obstacle = self.obstacle.take();
-                let others: Vec<&Value> = others.collect();
+                let others: Vec<&Task> = others.collect();
                 let ends = !self.is_job && others.iter().any(|other| state(other) == COMPLETE);
                 self.obstacle = obstacle
                     .or_else(|| obstacle_of(task, others.into_iter()))
@@ -97,8 +99,8 @@ impl View {
 const ENDS: &str =
     "the program ends with status 0 and is started again; --mode replicated-job runs it once";
 
-fn obstacle_of<'a>(task: &Value, others: impl Iterator<Item = &'a Value>) -> Option<Obstacle> {
-    let error = |task: &Value| task_error(text(task, "/Status/Err"));
+fn obstacle_of<'a>(task: &Task, others: impl Iterator<Item = &'a Task>) -> Option<Obstacle> {
+    let error = |task: &Task| task_error(&task.status.err);
     if state(task) <= PENDING && !error(task).is_empty() {
         return Some(Obstacle::Unplaced(error(task)));
     }
@@ -127,7 +129,7 @@ impl Line {
     }
 }
 
-/// 1 to 13; 0 for a state that Docker's client does not know.
+/// The position of a state in [`STATES`], starting at 1. An unknown state is 0.
 fn rank(state: &str) -> u64 {
     STATES
         .iter()
@@ -135,20 +137,19 @@ fn rank(state: &str) -> u64 {
         .map_or(0, |place| place as u64 + 1)
 }
 
-/// `tasks` are those of the current spec, `active` the nodes that are not down.
+/// `tasks` are the tasks with the current spec, and `active` the nodes that are not down.
 pub(super) fn view(
-    service: &Value,
-    tasks: &[Value],
+    service: &Service,
+    tasks: &[Task],
     active: &BTreeSet<String>,
     rollback: bool,
 ) -> Result<View> {
-    let mode = &service["Spec"]["Mode"];
-    let mut view = if mode["Replicated"].is_object() {
-        let replicas = number(mode, "/Replicated/Replicas");
-        replicated(replicas, tasks, active, rollback)
-    } else if mode["Global"].is_object() {
+    let mode = &service.spec.mode;
+    let mut view = if mode.replicated.is_some() {
+        replicated(mode.replicas().unwrap_or(0), tasks, active, rollback)
+    } else if mode.global.is_some() {
         global(tasks, active, rollback)
-    } else if mode["ReplicatedJob"].is_object() || mode["GlobalJob"].is_object() {
+    } else if mode.is_job() {
         job(service, tasks)
     } else {
         return Err(CliError::message("unrecognized service mode"));
@@ -156,21 +157,21 @@ pub(super) fn view(
     let failed = tasks.iter().filter(|task| {
         matches!(state(task), FAILED | REJECTED) || (state(task) == COMPLETE && !view.is_job)
     });
-    view.failures = failed.map(|task| text(task, "/ID").to_owned()).collect();
+    view.failures = failed.map(|task| task.id.clone()).collect();
     Ok(view)
 }
 
-fn state(task: &Value) -> u64 {
-    rank(text(task, "/Status/State"))
+fn state(task: &Task) -> u64 {
+    rank(&task.status.state)
 }
 
-fn desired(task: &Value) -> u64 {
-    rank(text(task, "/DesiredState"))
+fn desired(task: &Task) -> u64 {
+    rank(&task.desired_state)
 }
 
-/// One task a key: the one that is to live longest, the furthest from done among equals (as with "start first").
-fn current<K: Ord>(tasks: &[Value], key: impl Fn(&Value) -> K) -> BTreeMap<K, &Value> {
-    let mut current: BTreeMap<K, &Value> = BTreeMap::new();
+/// Selects one task per key: the one with the lowest desired state, and among those the lowest current state.
+fn current<K: Ord>(tasks: &[Task], key: impl Fn(&Task) -> K) -> BTreeMap<K, &Task> {
+    let mut current: BTreeMap<K, &Task> = BTreeMap::new();
     for task in tasks {
         if desired(task) == 0 || state(task) == 0 {
             continue;
@@ -197,12 +198,12 @@ fn overall(running: u64, wanted: u64, rollback: bool) -> Line {
     )
 }
 
-/// A task's line: why it is stuck, else its state and a bar; `None` when it has ended. One that is not running yet and
-/// stands in for others that failed shows why they did: it is about to end as they did, and the reason stays to be read.
-fn task_line(name: String, task: &Value, total: u64, failed: Option<&Value>) -> Option<Line> {
-    let mut error = text(task, "/Status/Err");
+/// Returns a task's error, or its state and a progress bar, or `None` if it has ended. A replacement that is not running yet
+/// shows the error of the `failed` task before it, so that the reason for a crash loop stays visible.
+fn task_line(name: String, task: &Task, total: u64, failed: Option<&Task>) -> Option<Line> {
+    let mut error = task.status.err.as_str();
     if error.is_empty() && state(task) < RUNNING {
-        error = failed.map_or("", |failed| text(failed, "/Status/Err"));
+        error = failed.map_or("", |failed| &failed.status.err);
     }
     if !error.is_empty() {
         return Some(Line::new(name, task_error(error)));
@@ -210,7 +211,7 @@ fn task_line(name: String, task: &Value, total: u64, failed: Option<&Value>) -> 
     let rank = state(task);
     (desired(task) <= RUNNING && rank <= total).then(|| Line {
         name,
-        text: format!("{:<9}", text(task, "/Status/State")),
+        text: format!("{:<9}", task.status.state),
         fraction: Some(Fraction {
             current: rank,
             total,
@@ -219,25 +220,18 @@ fn task_line(name: String, task: &Value, total: u64, failed: Option<&Value>) -> 
     })
 }
 
-/// The last of `tasks` that ended with an error.
-pub(super) fn last_failed<'a>(tasks: impl Iterator<Item = &'a Value>) -> Option<&'a Value> {
+/// Returns the task that failed most recently.
+pub(super) fn last_failed<'a>(tasks: impl Iterator<Item = &'a Task>) -> Option<&'a Task> {
     tasks
-        .filter(|task| state(task) > COMPLETE && !text(task, "/Status/Err").is_empty())
-        .max_by_key(|task| text(task, "/Status/Timestamp"))
+        .filter(|task| state(task) > COMPLETE && !task.status.err.is_empty())
+        .max_by_key(|task| task.status.timestamp)
 }
 
-fn replicated(replicas: u64, tasks: &[Value], active: &BTreeSet<String>, rollback: bool) -> View {
-    let on_active = |task: &&Value| {
-        let node = text(task, "/NodeID");
-        node.is_empty() || active.contains(node)
-    };
-    let tasks: Vec<Value> = tasks.iter().filter(on_active).cloned().collect();
-    let slots = current(&tasks, |task| number(task, "/Slot"));
-    let of_slot = |slot: u64| {
-        tasks
-            .iter()
-            .filter(move |task| number(task, "/Slot") == slot)
-    };
+fn replicated(replicas: u64, tasks: &[Task], active: &BTreeSet<String>, rollback: bool) -> View {
+    let on_active = |task: &&Task| task.node_id.is_empty() || active.contains(&task.node_id);
+    let tasks: Vec<Task> = tasks.iter().filter(on_active).cloned().collect();
+    let slots = current(&tasks, |task| task.slot);
+    let of_slot = |slot: u64| tasks.iter().filter(move |task| task.slot == slot);
     let mut view = View::default();
     for (slot, task) in &slots {
         view.count(task, of_slot(*slot));
@@ -259,13 +253,11 @@ fn replicated(replicas: u64, tasks: &[Value], active: &BTreeSet<String>, rollbac
     view
 }
 
-fn global(tasks: &[Value], active: &BTreeSet<String>, rollback: bool) -> View {
-    let nodes = current(tasks, |task| text(task, "/NodeID").to_owned());
+fn global(tasks: &[Task], active: &BTreeSet<String>, rollback: bool) -> View {
+    let nodes = current(tasks, |task| task.node_id.clone());
     let of_node = |node: &str| {
         let node = node.to_owned();
-        tasks
-            .iter()
-            .filter(move |task| text(task, "/NodeID") == node)
+        tasks.iter().filter(move |task| task.node_id == node)
     };
     let mut view = View {
         may_grow: true,
@@ -298,17 +290,21 @@ fn global(tasks: &[Value], active: &BTreeSet<String>, rollback: bool) -> View {
     view
 }
 
-fn job(service: &Value, tasks: &[Value]) -> View {
-    let iteration = number(service, "/JobStatus/JobIteration/Index");
-    let mine = |task: &&Value| number(task, "/JobIteration/Index") == iteration;
-    let tasks: Vec<Value> = tasks.iter().filter(mine).cloned().collect();
-    let replicated = &service["Spec"]["Mode"]["ReplicatedJob"];
-    let by_slot = replicated.is_object();
-    let place_of = |task: &Value| {
+fn job(service: &Service, tasks: &[Task]) -> View {
+    let iteration = service
+        .job_status
+        .as_ref()
+        .map(|status| status.job_iteration);
+    let is_current =
+        |task: &&Task| task.job_iteration.unwrap_or_default() == iteration.unwrap_or_default();
+    let tasks: Vec<Task> = tasks.iter().filter(is_current).cloned().collect();
+    let by_slot = service.spec.mode.replicated_job.is_some();
+    let replicated = service.spec.mode.replicated_job.clone().unwrap_or_default();
+    let place_of = |task: &Task| {
         if by_slot {
-            format!("{:020}", number(task, "/Slot"))
+            format!("{:020}", task.slot)
         } else {
-            text(task, "/NodeID").to_owned()
+            task.node_id.clone()
         }
     };
     let current = current(&tasks, place_of);
@@ -318,11 +314,11 @@ fn job(service: &Value, tasks: &[Value]) -> View {
         ..View::default()
     };
     for (place, task) in &current {
-        let same = |other: &&Value| place_of(other) == *place;
+        let same = |other: &&Task| place_of(other) == *place;
         view.count(task, tasks.iter().filter(same));
     }
     if by_slot {
-        view.wanted = number(replicated, "/TotalCompletions");
+        view.wanted = replicated.total_completions.unwrap_or(0);
     } else if view.wanted == 0 {
         view.lines = vec![Line::new("job progress", "waiting for tasks")];
         return view;
@@ -339,16 +335,19 @@ fn job(service: &Value, tasks: &[Value]) -> View {
     }];
     if by_slot {
         let going = current.values().filter(|task| state(task) < COMPLETE);
-        let at_once = number(replicated, "/MaxConcurrent").min(total.saturating_sub(complete));
+        let at_once = replicated
+            .max_concurrent
+            .unwrap_or(0)
+            .min(total.saturating_sub(complete));
         let text = format!("{} out of {at_once} tasks", going.count());
         view.lines.push(Line::new("active tasks", text));
     }
     if total <= MAX_LINES {
         view.lines.extend(current.values().filter_map(|task| {
             let name = if by_slot {
-                format!("{}/{total}", number(task, "/Slot") + 1)
+                format!("{}/{total}", task.slot + 1)
             } else {
-                human::short_id(text(task, "/NodeID"))
+                human::short_id(&task.node_id)
             };
             let earlier = tasks
                 .iter()
@@ -364,14 +363,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::json::typed;
 
-    fn task(slot: u64, node: &str, desired: &str, state: &str, error: &str) -> Value {
-        json!({"Slot": slot, "NodeID": node, "DesiredState": desired,
-               "Status": {"State": state, "Err": error}})
+    fn task(slot: u64, node: &str, desired: &str, state: &str, error: &str) -> Task {
+        typed(
+            json!({"Slot": slot, "NodeID": node, "DesiredState": desired,
+               "Status": {"State": state, "Err": error}}),
+        )
     }
 
-    fn service(replicas: u64) -> Value {
-        json!({"Spec": {"Mode": {"Replicated": {"Replicas": replicas}}}})
+    fn service(replicas: u64) -> Service {
+        typed(json!({"Spec": {"Mode": {"Replicated": {"Replicas": replicas}}}}))
     }
 
     fn nodes() -> BTreeSet<String> {
@@ -444,15 +446,15 @@ mod tests {
     #[test]
     fn tasks_of_lost_nodes_do_not_count() {
         let tasks = [task(1, "gone", "running", "running", "")];
-        let done = |service: &Value, tasks: &[Value]| {
+        let done = |service: &Service, tasks: &[Task]| {
             is_done(&view(service, tasks, &nodes(), false).unwrap())
         };
         assert!(!done(&service(1), &tasks));
-        let global = json!({"Spec": {"Mode": {"Global": {}}}});
+        let global = typed(json!({"Spec": {"Mode": {"Global": {}}}}));
         assert!(!done(&global, &tasks) && !done(&global, &[]));
         let here = task(0, "n1", "running", "running", "");
         assert!(done(&global, std::slice::from_ref(&here)));
-        // One that was drained or lost for good is none of those that are waited for.
+        // A node that was drained or lost permanently is not waited for.
         assert!(done(
             &global,
             &[here, task(0, "gone", "shutdown", "running", "")]
@@ -461,13 +463,13 @@ mod tests {
 
     #[test]
     fn a_job_is_done_when_all_its_runs_are() {
-        let service = json!({
+        let service = typed(json!({
             "JobStatus": {"JobIteration": {"Index": 7}},
             "Spec": {"Mode": {"ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 2}}},
-        });
+        }));
         let run = |slot: u64, state: &str| {
             let mut task = task(slot, "n1", "complete", state, "");
-            task["JobIteration"] = json!({"Index": 7});
+            task.job_iteration = typed(json!({"Index": 7}));
             task
         };
         let one = view(

@@ -1,12 +1,14 @@
 //! `service ls`.
 
-use serde_json::Value;
+use shoal_api_types::{
+    client::Filters,
+    wire::{PortConfig, Service, ServiceMode},
+};
 
+use super::unplaced::explain_unplaced;
 use crate::{
-    api::Request,
     error::Result,
-    json::{number, text},
-    opts::{Filter, Filters, ListArgs, reference},
+    opts::{self, ListArgs, reference},
     output::{Columns, Row, human, table},
     session::Session,
 };
@@ -25,99 +27,95 @@ const COLUMNS: Columns = Columns {
 };
 
 pub(crate) async fn run(session: &Session, args: &ListArgs) -> Result {
-    let services = list(session, args, &[]).await?;
+    let services = list(session, args, &opts::filters(&args.filter)).await?;
     print(session, args, &services)
 }
 
-/// The services that `args` and `filters` select, in the order of their names.
+/// Returns the services that match `filters`, sorted by name.
 pub(crate) async fn list(
     session: &Session,
     args: &ListArgs,
-    filters: &[Filter],
-) -> Result<Vec<Value>> {
-    let filters = [args.filter.as_slice(), filters].concat();
-    let request = Request::get(&["services"])
-        .filters(&Filters::new(&filters))
-        .query("status", if args.quiet { "" } else { "true" });
-    let mut services = session.api.list(request).await?;
-    services.sort_by(|a, b| human::natural(text(a, "/Spec/Name"), text(b, "/Spec/Name")));
+    filters: &Filters,
+) -> Result<Vec<Service>> {
+    let mut services = session.api.services(filters, !args.quiet).await?;
+    services.sort_by(|a, b| human::natural(&a.spec.name, &b.spec.name));
     Ok(services)
 }
 
-pub(crate) fn print(session: &Session, args: &ListArgs, services: &[Value]) -> Result {
+pub(crate) fn print(session: &Session, args: &ListArgs, services: &[Service]) -> Result {
     let rows: Vec<Row> = services.iter().map(row).collect();
     let format = session
         .config
         .format(&args.format, args.quiet, "servicesFormat");
     table::print(&format, args.quiet, &COLUMNS, &rows)?;
     if args.format.is_empty() {
-        super::explain_unplaced(services);
+        explain_unplaced(services);
     }
     Ok(())
 }
 
-fn row(service: &Value) -> Row {
-    Row::new([
-        ("ID", human::short_id(text(service, "/ID")).into()),
-        ("Name", text(service, "/Spec/Name").into()),
-        ("Mode", mode(service).into()),
-        ("Replicas", replicas(service).into()),
-        (
-            "Image",
-            reference::shown(text(service, "/Spec/TaskTemplate/ContainerSpec/Image")).into(),
-        ),
-        ("Ports", ports(&service["Endpoint"]["Ports"]).into()),
-    ])
+fn row(service: &Service) -> Row {
+    Row::default()
+        .with("ID", human::short_id(&service.id))
+        .with("Name", &service.spec.name)
+        .with("Mode", mode(&service.spec.mode))
+        .with("Replicas", replicas(service))
+        .with("Image", reference::shown(service.spec.image()))
+        .with("Ports", ports(&service.endpoint.ports))
 }
 
-pub(super) fn mode(service: &Value) -> &'static str {
+pub(super) fn mode(mode: &ServiceMode) -> &'static str {
     let modes = [
-        ("Global", "global"),
-        ("Replicated", "replicated"),
-        ("ReplicatedJob", "replicated job"),
-        ("GlobalJob", "global job"),
+        (mode.global.is_some(), "global"),
+        (mode.replicated.is_some(), "replicated"),
+        (mode.replicated_job.is_some(), "replicated job"),
+        (mode.global_job.is_some(), "global job"),
     ];
-    let mode = &service["Spec"]["Mode"];
-    let known = modes.iter().find(|(key, _)| mode[*key].is_object());
-    known.map_or("", |(_, name)| name)
+    modes
+        .iter()
+        .find(|(is_set, _)| *is_set)
+        .map_or("", |(_, name)| name)
 }
 
-fn replicas(service: &Value) -> String {
-    let status = |key: &str| number(service, &format!("/ServiceStatus/{key}"));
-    let (running, desired) = (status("RunningTasks"), status("DesiredTasks"));
-    let completed = status("CompletedTasks");
-    let most = number(service, "/Spec/TaskTemplate/Placement/MaxReplicas");
-    match mode(service) {
-        "replicated job" => {
-            let total = number(service, "/Spec/Mode/ReplicatedJob/TotalCompletions");
-            format!("{running}/{desired} ({completed}/{total} completed)")
-        }
-        "global job" => {
-            let total = desired + completed;
-            format!("{running}/{desired} ({completed}/{total} completed)")
-        }
-        "replicated" if most > 0 => format!("{running}/{desired} (max {most} per node)"),
-        _ => format!("{running}/{desired}"),
+fn replicas(service: &Service) -> String {
+    let status = service.service_status.clone().unwrap_or_default();
+    let (running, desired, completed) = (
+        status.running_tasks,
+        status.desired_tasks,
+        status.completed_tasks,
+    );
+    let (mode, placement) = (&service.spec.mode, &service.spec.task_template.placement);
+    let max = placement
+        .as_ref()
+        .map_or(0, |placement| placement.max_replicas);
+    if mode.is_job() {
+        let job = mode.replicated_job.as_ref();
+        let total = job.map_or(desired + completed, |job| {
+            job.total_completions.unwrap_or(0)
+        });
+        format!("{running}/{desired} ({completed}/{total} completed)")
+    } else if mode.replicated.is_some() && max > 0 {
+        format!("{running}/{desired} (max {max} per node)")
+    } else {
+        format!("{running}/{desired}")
     }
 }
 
-/// Ports on every node, neighbours joined: `*:80-81->80-81/tcp`.
-fn ports(ports: &Value) -> String {
+/// Formats the ingress ports, with consecutive ports joined: `*:80-81->80-81/tcp`.
+fn ports(ports: &[PortConfig]) -> String {
     struct Run {
-        published: (u64, u64),
-        target: (u64, u64),
+        published: (u32, u32),
+        target: (u32, u32),
         protocol: String,
     }
-    let mut sorted: Vec<(&str, u64, u64)> = ports
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter(|port| text(port, "/PublishMode") == "ingress")
+    let mut sorted: Vec<(&str, u32, u32)> = ports
+        .iter()
+        .filter(|port| port.publish_mode == "ingress")
         .map(|port| {
             (
-                text(port, "/Protocol"),
-                number(port, "/PublishedPort"),
-                number(port, "/TargetPort"),
+                port.protocol.as_str(),
+                port.published_port,
+                port.target_port,
             )
         })
         .collect();
@@ -143,7 +141,7 @@ fn ports(ports: &Value) -> String {
             protocol: protocol.to_owned(),
         });
     }
-    let span = |(first, last): (u64, u64)| {
+    let span = |(first, last): (u32, u32)| {
         if last > first {
             format!("{first}-{last}")
         } else {
@@ -170,6 +168,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::json::typed;
 
     #[test]
     fn the_table_is_docker_s() {
@@ -182,7 +181,7 @@ mod tests {
                 {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"}]},
         });
         assert_eq!(
-            table::render("", false, &COLUMNS, &[row(&service)]).unwrap(),
+            table::render("", false, &COLUMNS, &[row(&typed(service))]).unwrap(),
             "ID             NAME      MODE         REPLICAS               IMAGE        PORTS\n\
              abcdefghijkl   web       replicated   2/3 (max 2 per node)   nginx:1.27   *:8080->80/tcp\n"
         );
@@ -214,9 +213,9 @@ mod tests {
             ),
         ];
         for (given, shown) in cases {
-            assert_eq!(ports(&Value::Array(given)), shown);
+            assert_eq!(ports(&typed::<Vec<_>>(given.into())), shown);
         }
         let host = json!([{"Protocol": "tcp", "PublishedPort": 1, "TargetPort": 1, "PublishMode": "host"}]);
-        assert_eq!(ports(&host), "");
+        assert_eq!(ports(&typed::<Vec<_>>(host)), "");
     }
 }

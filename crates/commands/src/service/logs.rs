@@ -1,17 +1,19 @@
-//! `service logs`: each line after the name of its task and node.
+//! `service logs`. Each line is prefixed with its task and node.
 
 use std::collections::HashMap;
 
 use clap::Args;
-use serde_json::Value;
+use futures_util::TryStreamExt;
+use jiff::Timestamp;
+use shoal_api_types::{
+    client::{Client, Filters, LogOptions},
+    wire::{LogStream, Task},
+};
 
 use crate::{
-    api::{Api, Request},
     error::{CliError, Result},
-    json::{number, text},
-    logs::{self, LogLine, Query},
-    opts::Filters,
-    output::human,
+    logs,
+    output::{self, human},
     session::Session,
 };
 
@@ -53,109 +55,119 @@ pub(crate) struct LogsArgs {
     target: String,
 }
 
-/// The task that `service ps` calls `name`.
-async fn named_task(api: &Api, name: &str) -> Result<Value> {
+/// Finds a task by the name that `service ps` shows.
+async fn named_task(api: &Client, name: &str) -> Result<Task> {
     let missing =
         || CliError::not_found("service", name, format!("no such task or service: {name}"));
-    let (service, place) = name.split_once('.').ok_or_else(missing)?;
-    let service = match api.json(Request::get(&["services", service])).await {
+    let (service, slot) = name.split_once('.').ok_or_else(missing)?;
+    let service = match api.service(service, false).await {
         Err(error) if error.is_not_found() => return Err(missing()),
         service => service?,
     };
-    let filters = Filters::default().with("service", text(&service, "/ID"));
-    let tasks = api.list(Request::get(&["tasks"]).filters(&filters)).await?;
-    at_place(tasks, place).ok_or_else(missing)
+    let tasks = api
+        .tasks(&Filters::default().with("service", service.id))
+        .await?;
+    in_slot(tasks, slot).ok_or_else(missing)
 }
 
-/// The task in a slot or on a node: the one that runs, or else the latest. The id of the task may follow.
-fn at_place(mut tasks: Vec<Value>, place: &str) -> Option<Value> {
-    let (place, id) = place.split_once('.').unwrap_or((place, ""));
+/// Selects the running or else the newest task for `SLOT[.TASK_ID]` or `NODE_ID[.TASK_ID]`.
+fn in_slot(mut tasks: Vec<Task>, name: &str) -> Option<Task> {
+    let (slot, id) = name.split_once('.').unwrap_or((name, ""));
     tasks.retain(|task| {
-        let slot = number(task, "/Slot");
-        let is_there = match slot {
-            0 => text(task, "/NodeID") == place,
-            slot => slot.to_string() == place,
+        let matches = match task.slot {
+            0 => task.node_id == slot,
+            number => number.to_string() == slot,
         };
-        is_there && text(task, "/ID").starts_with(id)
+        matches && task.id.starts_with(id)
     });
-    let is_running = |task: &Value| text(task, "/Status/State") == "running";
-    let created = |task: &Value| text(task, "/CreatedAt").to_owned();
     tasks
         .into_iter()
-        .max_by_key(|task| (is_running(task), created(task)))
+        .max_by_key(|task| (task.status.state == "running", task.created_at))
 }
 
 pub(super) async fn run(session: &Session, args: &LogsArgs) -> Result {
     let api = &session.api;
-    let mut target = args.target.clone();
-    let (kind, tty, most) = match api.json(Request::get(&["services", &args.target])).await {
+    let (task_id, spec, highest_slot) = match api.service(&args.target, false).await {
         Ok(service) => (
-            "services",
-            service["Spec"]["TaskTemplate"]["ContainerSpec"]["TTY"] == true,
-            number(&service, "/Spec/Mode/Replicated/Replicas"),
+            None,
+            service.spec.task_template,
+            service.spec.mode.replicas().unwrap_or(0),
         ),
         Err(error) if error.is_not_found() => {
-            let task = match api.json(Request::get(&["tasks", &args.target])).await {
+            let task = match api.task(&args.target).await {
                 Err(error) if error.is_not_found() => named_task(api, &args.target).await?,
                 task => task?,
             };
-            text(&task, "/ID").clone_into(&mut target);
-            let tty = task["Spec"]["ContainerSpec"]["TTY"] == true;
-            ("tasks", tty, number(&task, "/Slot"))
+            (Some(task.id), task.spec, task.slot)
         }
-        Err(error) => return Err(error),
+        Err(error) => return Err(error.into()),
     };
-    if tty && !args.raw {
+    if spec.container_spec.is_some_and(|container| container.tty) && !args.raw {
         return Err(CliError::message(
             "tty service logs only supported with --raw",
         ));
     }
-    let query = Query {
+    let options = LogOptions {
+        stdout: true,
+        stderr: true,
         follow: args.follow,
         timestamps: args.timestamps,
         details: args.details || !args.raw,
-        since: &args.since,
-        until: "",
-        tail: &args.tail,
+        since: logs::point_in_time(&args.since, Timestamp::now(), "since")?,
+        until: String::new(),
+        tail: args.tail.clone(),
     };
-    let request = query.request(&[kind, &target, "logs"])?;
+    let mut frames = match task_id {
+        Some(task) => api.task_logs(&task, &options).await?,
+        None => api.service_logs(&args.target, &options).await?,
+    };
     let mut names = TaskNames {
         api,
         args,
-        digits: most.max(1).to_string().len(),
+        digits: highest_slot.to_string().len(),
         known: HashMap::new(),
         objects: HashMap::new(),
     };
-    let mut frames = logs::Frames::open(api, request).await?;
-    while let Some(line) = frames.next().await? {
-        if tty || args.raw || line.is_error() {
-            line.print()?;
+    while let Some(frame) = frames.try_next().await? {
+        let text = String::from_utf8_lossy(&frame.payload);
+        if frame.stream == LogStream::System {
+            return Err(CliError::message(format!(
+                "error from daemon in stream: {}",
+                text.trim_end()
+            )));
+        }
+        let line = if args.raw {
+            frame.payload.clone()
         } else {
-            let text = names.format(&line).await?;
-            line.print_as(&text)?;
+            names.format(&text).await?.into()
+        };
+        match frame.stream {
+            LogStream::Stderr => output::write_error(line),
+            _ => output::write(line)?,
         }
     }
     Ok(())
 }
 
-/// Writes the task's name before a line, from the details that the daemon puts there.
+/// Replaces the IDs in a line's details with the task's name.
 struct TaskNames<'a> {
-    api: &'a Api,
+    api: &'a Client,
     args: &'a LogsArgs,
-    /// Digits of the highest slot.
+    /// The number of digits of the highest slot.
     digits: usize,
+    /// The prefix for each task ID.
     known: HashMap<String, String>,
-    objects: HashMap<(&'static str, String), String>,
+    /// The names of services and nodes by ID.
+    objects: HashMap<String, String>,
 }
 
 impl TaskNames<'_> {
-    async fn format(&mut self, line: &LogLine) -> Result<String> {
-        let whole = line.text();
+    async fn format(&mut self, whole: &str) -> Result<String> {
         let invalid = || CliError::message(format!("invalid context in log message: {whole}"));
         let (time, rest) = if self.args.timestamps {
             whole.split_once(' ').ok_or_else(invalid)?
         } else {
-            ("", whole.as_ref())
+            ("", whole)
         };
         let (details, message) = rest.split_once(' ').ok_or_else(invalid)?;
         let mut details: Vec<(String, String)> = details
@@ -195,42 +207,33 @@ impl TaskNames<'_> {
     }
 
     async fn name(&mut self, node: &str, service: &str, task: &str) -> Result<String> {
-        let service = self.resolve("services", service).await;
-        let node = self.resolve("nodes", node).await;
-        let found = self.api.json(Request::get(&["tasks", task])).await?;
-        let slot = number(&found, "/Slot");
+        let api = self.api;
+        let service = self
+            .resolve(service, async {
+                Ok(api.service(service, false).await?.spec.name)
+            })
+            .await;
+        let node = self
+            .resolve(node, async { Ok(api.node(node).await?.name().to_owned()) })
+            .await;
+        let slot = api.task(task).await?.slot;
         let mut name = format!("{service}.{slot}");
         if !self.args.no_task_ids {
             name.push('.');
-            name.push_str(&if self.args.no_trunc {
-                task.to_owned()
-            } else {
-                human::short_id(task)
-            });
+            name.push_str(&human::id(task, !self.args.no_trunc));
         }
         let padding = self.digits.saturating_sub(slot.to_string().len());
         Ok(format!("{name}@{node}{}", " ".repeat(padding)))
     }
 
-    async fn resolve(&mut self, kind: &'static str, id: &str) -> String {
-        if self.args.no_resolve {
-            return id.to_owned();
+    /// Returns the cached name of an object, or its ID if `lookup` fails.
+    async fn resolve(&mut self, id: &str, lookup: impl Future<Output = Result<String>>) -> String {
+        if !self.args.no_resolve && !self.objects.contains_key(id) {
+            self.objects
+                .insert(id.to_owned(), lookup.await.unwrap_or_default());
         }
-        let key = (kind, id.to_owned());
-        if let Some(name) = self.objects.get(&key) {
-            return name.clone();
-        }
-        let object = self.api.json(Request::get(&[kind, id])).await;
-        let object = object.unwrap_or(Value::Null);
-        let names = [
-            text(&object, "/Spec/Name"),
-            text(&object, "/Description/Hostname"),
-            id,
-        ];
-        let name = names.into_iter().find(|name| !name.is_empty());
-        let name = name.unwrap_or(id).to_owned();
-        self.objects.insert(key, name.clone());
-        name
+        let name = self.objects.get(id).filter(|name| !name.is_empty());
+        name.map_or(id, String::as_str).to_owned()
     }
 }
 
@@ -249,8 +252,8 @@ mod tests {
             task("two", 2, "n1", "failed", "2026-01-01T00:00:00Z"),
             task("everywhere", 0, "n2", "running", "2026-01-01T00:00:00Z"),
         ];
-        let find =
-            |place: &str| at_place(tasks.clone(), place).map(|task| text(&task, "/ID").to_owned());
+        let tasks: Vec<Task> = crate::json::typed(tasks.into());
+        let find = |slot: &str| in_slot(tasks.clone(), slot).map(|task| task.id);
         assert_eq!(find("1").as_deref(), Some("old"));
         assert_eq!(find("1.new").as_deref(), Some("new"));
         assert_eq!(find("2").as_deref(), Some("two"));

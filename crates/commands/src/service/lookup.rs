@@ -1,184 +1,193 @@
-//! Names into ids: what a service spec carries are the ids of networks, secrets and configs, and digests of images.
+//! Resolves names to the IDs and digests that a service spec contains.
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
-use shoal_api_types::wire::ErrorCode;
-
-use crate::{
-    api::{Api, Request},
-    error::{CliError, Result},
-    json::{put, text},
-    opts::{FileReference, Filters, reference::Reference},
+use shoal_api_types::{
+    client::{Client, DataKind, Filters},
+    wire::{self, ContainerSpec, ErrorCode, Platform, ServiceSpec},
 };
 
-/// The id of a cluster network.
-pub(super) async fn network(api: &Api, name: &str) -> Result<String> {
-    let request = Request::get(&["networks", name]).query("scope", "swarm");
-    let network = api.json(request).await?;
-    Ok(text(&network, "/Id").to_owned())
+use super::args::CredentialSpec;
+use crate::{
+    error::{CliError, Result},
+    error_hints::REFERENCE,
+    opts::{FileReference, reference::Reference},
+    session::Session,
+};
+
+/// Returns the ID of a swarm-scoped network.
+pub(super) async fn network(api: &Client, name: &str) -> Result<String> {
+    Ok(api.network(name).query("scope", "swarm").await?.id)
 }
 
-/// Secrets and configs are referred to in the same way, under other names.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum References {
-    Secrets,
-    Configs,
+/// Resolves `self` to the ID of the daemon's node. Other names are returned unchanged.
+pub(crate) async fn node_id(api: &Client, node: &str) -> Result<String> {
+    if node != "self" {
+        return Ok(node.to_owned());
+    }
+    let id = api.info().await?.swarm.node_id;
+    if id.is_empty() {
+        // The node is not in a swarm. The daemon's error explains what to do.
+        api.nodes(&Filters::default()).await?;
+    }
+    Ok(id)
 }
 
-impl References {
-    pub(crate) fn path(self) -> &'static str {
-        match self {
-            Self::Secrets => "secrets",
-            Self::Configs => "configs",
-        }
-    }
-
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Self::Secrets => "secret",
-            Self::Configs => "config",
-        }
-    }
-
-    fn keys(self) -> (&'static str, &'static str) {
-        match self {
-            Self::Secrets => ("SecretID", "SecretName"),
-            Self::Configs => ("ConfigID", "ConfigName"),
-        }
-    }
-}
-
-/// The API's references to secrets or configs as files.
+/// Resolves the secrets or configs that a service mounts.
 pub(crate) async fn references(
-    api: &Api,
-    kind: References,
+    api: &Client,
+    kind: DataKind,
     files: &[FileReference],
-) -> Result<Vec<Value>> {
+) -> Result<Vec<wire::FileReference>> {
     if files.is_empty() {
         return Ok(Vec::new());
     }
     let mut targets = BTreeSet::new();
-    for file in files {
-        if !targets.insert(&file.target) {
-            return Err(CliError::message(format!(
-                "duplicate {} target for {} not allowed",
-                kind.word(),
-                file.source
-            )));
-        }
+    if let Some(file) = files.iter().find(|file| !targets.insert(&file.target)) {
+        let (kind, name) = (kind.singular(), &file.source);
+        return Err(CliError::message(format!(
+            "duplicate {kind} target for {name} not allowed"
+        )));
     }
-    let found = named(api, kind, files.iter().map(|file| file.source.as_str())).await?;
+    let names = files.iter().fold(Filters::default(), |names, file| {
+        names.with("name", &file.source)
+    });
+    let found = api.data_objects(kind, &names).await?;
     files
         .iter()
-        .map(|file| {
-            let (id_key, name_key) = kind.keys();
-            let mut reference = json!({
-                "File": {"Name": file.target, "UID": file.uid, "GID": file.gid, "Mode": file.mode},
-            });
-            reference[id_key] = id_of(&found, kind, &file.source)?.into();
-            reference[name_key] = file.source.as_str().into();
-            Ok(reference)
-        })
+        .map(|file| Ok(file.to_wire(kind, id_of(&found, kind, &file.source)?)))
         .collect()
 }
 
-/// A config that is no file: the one that a credential spec names.
-pub(crate) async fn runtime_config(api: &Api, name: &str) -> Result<Value> {
-    let found = named(api, References::Configs, [name]).await?;
-    let id = id_of(&found, References::Configs, name)?;
-    Ok(json!({"Runtime": {}, "ConfigID": id, "ConfigName": name}))
-}
-
-async fn named<'a>(
-    api: &Api,
-    kind: References,
-    names: impl IntoIterator<Item = &'a str>,
-) -> Result<Vec<Value>> {
-    let filters = names.into_iter().fold(Filters::default(), |filters, name| {
-        filters.with("name", name)
-    });
-    api.list(Request::get(&[kind.path()]).filters(&filters))
-        .await
-}
-
-fn id_of(found: &[Value], kind: References, name: &str) -> Result<String> {
-    found
-        .iter()
-        .find(|item| text(item, "/Spec/Name") == name)
-        .map(|item| text(item, "/ID").to_owned())
-        .ok_or_else(|| {
-            CliError::not_found(
-                kind.word(),
+fn id_of<'a>(found: &'a [wire::Secret], kind: DataKind, name: &str) -> Result<&'a str> {
+    match found.iter().find(|object| object.spec.name == name) {
+        Some(object) => Ok(&object.id),
+        None => {
+            let kind = kind.singular();
+            Err(CliError::not_found(
+                kind,
                 name,
-                format!("{} not found: {name}", kind.word()),
-            )
-        })
+                format!("{kind} not found: {name}"),
+            ))
+        }
+    }
 }
 
-/// Gives the spec's image its tag and, with `ask_registry`, its digest and platforms. Answers with a warning when
-/// the registry could not be asked.
+/// Applies `--credential-spec`.
+pub(super) async fn set_credential_spec(
+    api: &Client,
+    container: &mut ContainerSpec,
+    flag: Option<&CredentialSpec>,
+) -> Result {
+    let mut spec = wire::CredentialSpec::default();
+    match flag {
+        None => return Ok(()),
+        Some(CredentialSpec::None) => {
+            if let Some(privileges) = &mut container.privileges {
+                privileges.credential_spec = None;
+            }
+            return Ok(());
+        }
+        Some(CredentialSpec::Config(name)) => {
+            spec.config = runtime_config(api, container, name).await?
+        }
+        Some(CredentialSpec::File(name)) => spec.file.clone_from(name),
+        Some(CredentialSpec::Registry(name)) => spec.registry.clone_from(name),
+    }
+    container.privileges.get_or_insert_default().credential_spec = Some(spec);
+    Ok(())
+}
+
+/// Adds a config that is not mounted as a file, unless the container has it already. Returns its ID.
+async fn runtime_config(api: &Client, container: &mut ContainerSpec, name: &str) -> Result<String> {
+    let mut configs = container.configs.iter();
+    if let Some(known) =
+        configs.find(|config| config.runtime.is_some() && config.config_name == name)
+    {
+        return Ok(known.config_id.clone());
+    }
+    let found = api
+        .data_objects(DataKind::Config, &Filters::default().with("name", name))
+        .await?;
+    let id = id_of(&found, DataKind::Config, name)?;
+    container.configs.push(wire::FileReference {
+        runtime: Some(serde_json::json!({})),
+        config_id: id.to_owned(),
+        config_name: name.to_owned(),
+        ..wire::FileReference::default()
+    });
+    Ok(id.to_owned())
+}
+
+/// Returns the encoded credentials for the spec's image, if `--with-registry-auth` is set.
+pub(crate) fn registry_auth(
+    session: &Session,
+    spec: &ServiceSpec,
+    with_auth: bool,
+) -> Result<Option<String>> {
+    if !with_auth {
+        return Ok(None);
+    }
+    let image = spec.image();
+    let reference = Reference::parse(image).ok_or_else(|| {
+        let limit = Reference::too_long(image);
+        CliError::message(
+            limit.unwrap_or_else(|| format!("invalid reference format: {image}{REFERENCE}")),
+        )
+    })?;
+    session.config.registry_auth(reference.registry()).map(Some)
+}
+
+/// Adds the default tag to the spec's image. With `ask_registry`, also pins its digest and platforms. Returns a warning if the
+/// registry lookup fails.
 pub(crate) async fn pin_image(
-    api: &Api,
-    spec: &mut Value,
+    api: &Client,
+    spec: &mut ServiceSpec,
     ask_registry: bool,
     auth: Option<&str>,
 ) -> Option<String> {
-    let image = text(spec, "/TaskTemplate/ContainerSpec/Image").to_owned();
-    let tagged = Reference::parse(&image).map(Reference::with_default_tag);
-    let image = tagged.as_ref().map_or(image, Reference::to_string);
-    spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.as_str().into();
+    let image = &mut spec.container_mut().image;
+    let tagged = Reference::parse(image).map(Reference::with_default_tag);
+    if let Some(tagged) = &tagged {
+        *image = tagged.to_string();
+    }
     if !ask_registry {
         return None;
     }
-    let request = Request::get(&["distribution", &image, "json"]).registry_auth(auth);
-    let answer = api.json(request).await;
-    let Ok(distribution) = answer else {
-        // Other answers are usual for an image that is in no registry.
-        let matters = |error: &CliError| {
-            matches!(
-                error.code(),
-                Some(ErrorCode::RateLimited | ErrorCode::ManifestUnknown)
-            )
-        };
-        let reason = answer
-            .err()
-            .filter(matters)
-            .map(|error| format!("{error}\n"))
-            .unwrap_or_default();
-        return Some(format!(
-            "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n{reason}"
-        ));
+    let distribution = match api.distribution(image, auth).await.map_err(CliError::from) {
+        Ok(distribution) => distribution,
+        Err(error) => {
+            // Other errors are normal for an image that is not in any registry.
+            let reason = match error.code() {
+                Some(ErrorCode::RateLimited | ErrorCode::ManifestUnknown) => format!("{error}\n"),
+                _ => String::new(),
+            };
+            return Some(format!(
+                "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n{reason}"
+            ));
+        }
     };
-    let digest = text(&distribution, "/Descriptor/digest");
-    if let Some(reference) = tagged
-        && !digest.is_empty()
-    {
-        let pinned = reference.with_digest(digest).to_string();
-        spec["TaskTemplate"]["ContainerSpec"]["Image"] = pinned.into();
+    let digest = &distribution.descriptor.digest;
+    if let Some(reference) = tagged.filter(|_| !digest.is_empty()) {
+        *image = reference.with_digest(digest).to_string();
     }
-    let platforms: Vec<Value> = distribution["Platforms"]
-        .as_array()
+    let platforms = distribution
+        .platforms
         .into_iter()
         .flatten()
-        .map(|platform| {
-            let architecture = text(platform, "/architecture");
-            // Manifests say "arm" where nodes say "armv7l", so that part is left open (moby/swarmkit#2294).
-            let architecture = if architecture.eq_ignore_ascii_case("arm") {
-                ""
-            } else {
-                architecture
-            };
-            let mut wanted = serde_json::Map::new();
-            put(&mut wanted, "Architecture", architecture);
-            put(&mut wanted, "OS", text(platform, "/os"));
-            Value::Object(wanted)
-        })
-        .collect();
-    if !platforms.is_empty()
-        && let Some(task) = spec["TaskTemplate"].as_object_mut()
-    {
-        crate::json::object(task, "Placement").insert("Platforms".into(), platforms.into());
+        .map(|platform| Platform {
+            // Manifests say "arm" where nodes say "armv7l", so any architecture is accepted (moby/swarmkit#2294).
+            architecture: Some(platform.architecture)
+                .filter(|name| !name.eq_ignore_ascii_case("arm"))
+                .unwrap_or_default(),
+            os: platform.os,
+        });
+    let platforms: Vec<Platform> = platforms.collect();
+    if !platforms.is_empty() {
+        spec.task_template
+            .placement
+            .get_or_insert_default()
+            .platforms = platforms;
     }
     None
 }

@@ -14,17 +14,14 @@ mod update;
 mod wait;
 
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use shoal_api_types::client::Client;
 
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    error_hints::REFERENCE,
     inspect,
-    json::{number, text},
-    opts::{ListArgs, ObjectFormat, reference::Reference},
+    opts::{ListArgs, ObjectFormat},
     output,
-    session::Session,
+    session::{Session, for_each_name},
 };
 
 #[derive(Debug, Subcommand)]
@@ -107,10 +104,10 @@ pub(crate) struct ScaleArgs {
 
 pub(crate) use args::DEFAULTS;
 pub(crate) use list::{list, print as print_list};
-pub(crate) use lookup::{References, pin_image, references};
+pub(crate) use lookup::{node_id, pin_image, references, registry_auth};
 pub(crate) use ps::{TaskListArgs, print_tasks};
 pub(crate) use rollout::Asked;
-pub(crate) use spec::privileges;
+pub(crate) use spec::{no_healthcheck, preference};
 pub(crate) use unplaced::explain_unplaced;
 pub(crate) use wait::wait;
 
@@ -122,9 +119,10 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> Result {
         ServiceCommand::Ls(args) => list::run(session, &args).await,
         ServiceCommand::Ps(args) => ps::run(session, &args.services, &args.tasks).await,
         ServiceCommand::Rm { services } => {
-            session
-                .each(&services, |service| Request::delete(&["services", service]))
-                .await
+            for_each_name(&services, false, |service| {
+                session.api.remove_service(service)
+            })
+            .await
         }
         ServiceCommand::Rollback(args) => rollback(session, &args).await,
         ServiceCommand::Scale(args) => scale(session, &args).await,
@@ -137,66 +135,38 @@ async fn create(session: &Session, args: &args::CreateArgs) -> Result {
     let mut spec = spec::create(&session.api, args).await?;
     let auth = registry_auth(session, &spec, common.with_registry_auth)?;
     let ask = !common.no_resolve_image;
-    let warning = lookup::pin_image(&session.api, &mut spec, ask, auth.as_deref()).await;
-    let request = Request::post(&["services", "create"])
-        .json(&spec)
-        .registry_auth(auth.as_deref());
-    let created = session.api.json(request).await?;
-    output::warnings(&created);
+    let warning = pin_image(&session.api, &mut spec, ask, auth.as_deref()).await;
+    let created = session.api.create_service(&spec, auth.as_deref()).await?;
+    output::warnings(created.warnings);
     warning.into_iter().for_each(output::note);
-    let id = text(&created, "/ID");
-    output::line(id)?;
+    output::line(&created.id)?;
     if common.detach {
         return Ok(());
     }
-    wait(&session.api, id, common.quiet, Asked::Rollout).await
-}
-
-/// The credentials for the spec's image, when they are to be sent along.
-pub(crate) fn registry_auth(
-    session: &Session,
-    spec: &Value,
-    wanted: bool,
-) -> Result<Option<String>> {
-    if !wanted {
-        return Ok(None);
-    }
-    let image = text(spec, "/TaskTemplate/ContainerSpec/Image");
-    let reference = Reference::parse(image).ok_or_else(|| {
-        let limit = Reference::too_long(image);
-        CliError::message(
-            limit.unwrap_or_else(|| format!("invalid reference format: {image}{REFERENCE}")),
-        )
-    })?;
-    session.config.registry_auth(reference.registry()).map(Some)
+    wait(&session.api, &created.id, common.quiet, Asked::Rollout).await
 }
 
 async fn update(session: &Session, args: &args::UpdateArgs) -> Result {
     let api = &session.api;
     let common = &args.common;
-    let service = api.json(Request::get(&["services", &args.service])).await?;
+    let mut service = api.edit_service(&args.service).await?;
     if args.rollback && sets_more_than_rollback(args) {
         return Err(CliError::message(
             "other flags may not be combined with --rollback",
         ));
     }
-    let mut spec = service["Spec"].clone();
-    update::absent(args, &spec).iter().for_each(output::note);
-    update::apply(api, args, &mut spec).await?;
-    let auth = registry_auth(session, &spec, common.with_registry_auth)?;
+    let spec = &mut service.spec;
+    update::absent(args, spec).iter().for_each(output::note);
+    update::apply(api, args, spec).await?;
+    let auth = registry_auth(session, spec, common.with_registry_auth)?;
     let ask = args.image.is_some() && !common.no_resolve_image;
-    let warning = lookup::pin_image(api, &mut spec, ask, auth.as_deref()).await;
-    let mut request = update_request(&service)
-        .json(&spec)
-        .registry_auth(auth.as_deref());
-    if auth.is_none() {
-        request = request.query("registryAuthFrom", "spec");
-    }
-    if args.rollback {
-        request = request.query("rollback", "previous");
-    }
-    let updated = api.json(request).await?;
-    output::warnings(&updated);
+    let warning = pin_image(api, spec, ask, auth.as_deref()).await;
+    let call = api
+        .update_service(&service)
+        .registry_auth(auth.as_deref())
+        .query("registryAuthFrom", if auth.is_none() { "spec" } else { "" })
+        .query("rollback", if args.rollback { "previous" } else { "" });
+    output::warnings(call.await?.warnings);
     warning.into_iter().for_each(output::note);
     output::line(&args.service)?;
     if common.detach {
@@ -210,7 +180,7 @@ async fn update(session: &Session, args: &args::UpdateArgs) -> Result {
     wait(api, &args.service, common.quiet, asked).await
 }
 
-/// Whether the words of this process name a flag that a rollback would ignore.
+/// Whether any flag is set that a rollback would ignore.
 fn sets_more_than_rollback(args: &args::UpdateArgs) -> bool {
     let alone = args::UpdateArgs {
         common: args::Common {
@@ -225,19 +195,11 @@ fn sets_more_than_rollback(args: &args::UpdateArgs) -> bool {
     format!("{alone:?}") != format!("{args:?}")
 }
 
-pub(crate) fn update_request(service: &Value) -> Request {
-    Request::post(&["services", text(service, "/ID"), "update"])
-        .query("version", number(service, "/Version/Index").to_string())
-}
-
 async fn rollback(session: &Session, args: &RollbackArgs) -> Result {
     let api = &session.api;
-    let service = api.json(Request::get(&["services", &args.service])).await?;
-    let request = update_request(&service)
-        .query("rollback", "previous")
-        .json(&service["Spec"]);
-    let updated = api.json(request).await?;
-    output::warnings(&updated);
+    let service = api.edit_service(&args.service).await?;
+    let call = api.update_service(&service).query("rollback", "previous");
+    output::warnings(call.await?.warnings);
     output::line(&args.service)?;
     if args.detach {
         return Ok(());
@@ -268,7 +230,7 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
             errors.push(failed(service, CliError::Message(why)));
             continue;
         };
-        match scale_one(session, service, count).await {
+        match scale_one(&session.api, service, count).await {
             Ok(()) => {
                 output::line(format!("{service} scaled to {count}"))?;
                 scaled.push(service);
@@ -288,41 +250,29 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
     CliError::all(errors)
 }
 
-async fn scale_one(session: &Session, service: &str, count: u64) -> Result {
-    let service = session
-        .api
-        .json(Request::get(&["services", service]))
-        .await?;
-    let mut spec = service["Spec"].clone();
-    let mode = &mut spec["Mode"];
-    if let Some(Value::Object(replicated)) = mode.get_mut("Replicated") {
-        replicated.insert("Replicas".into(), count.into());
-    } else if let Some(Value::Object(job)) = mode.get_mut("ReplicatedJob") {
-        job.insert("TotalCompletions".into(), count.into());
+async fn scale_one(api: &Client, service: &str, count: u64) -> Result {
+    let mut service = api.edit_service(service).await?;
+    let mode = &mut service.spec.mode;
+    if let Some(replicated) = &mut mode.replicated {
+        replicated.replicas = Some(count);
+    } else if let Some(job) = &mut mode.replicated_job {
+        job.total_completions = Some(count);
     } else {
         return Err(CliError::message(
             "scale can only be used with replicated or replicated-job mode",
         ));
     }
-    let updated = session
-        .api
-        .json(update_request(&service).json(&spec))
-        .await?;
-    output::warnings(&updated);
+    output::warnings(api.update_service(&service).await?.warnings);
     Ok(())
 }
 
 async fn inspect_services(session: &Session, args: &InspectArgs) -> Result {
-    if args.pretty && !args.format.is_empty() {
-        return Err(CliError::message(
-            "--format is incompatible with human friendly format",
-        ));
+    let api = &session.api;
+    if inspect::is_pretty(args.pretty, &args.format)? {
+        return pretty::run(api, &args.services).await;
     }
-    if args.pretty || &*args.format == "pretty" {
-        return pretty::run(session, &args.services).await;
-    }
-    inspect::print(&session.api, &args.services, &args.format, |service| {
-        Request::get(&["services", service]).query("insertDefaults", "true")
+    inspect::print(&args.services, &args.format, |service| {
+        api.service(service, true)
     })
     .await
 }

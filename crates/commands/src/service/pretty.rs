@@ -1,304 +1,260 @@
 //! `service inspect --pretty`.
 
+use std::fmt::Display;
+
 use jiff::Timestamp;
-use serde_json::Value;
+use shoal_api_types::{
+    client::Client,
+    wire::{
+        ContainerSpec, HealthConfig, Map, Placement, ResourceRequirements, Service, UpdateConfig,
+        UpdateStatus,
+    },
+};
 
 use super::list;
 use crate::{
-    api::Request,
     error::Result,
-    json::{number, text},
     opts::GoDuration,
     output::{self, human},
-    session::Session,
 };
 
-pub(super) async fn run(session: &Session, services: &[String]) -> Result {
+pub(super) async fn run(api: &Client, services: &[String]) -> Result {
     for name in services {
-        let request = Request::get(&["services", name]).query("insertDefaults", "true");
-        let service = session.api.json(request).await?;
+        let service = api.service(name, true).await?;
         let mut networks = Vec::new();
-        for network in items(&service, "/Spec/TaskTemplate/Networks") {
-            let id = text(network, "/Target");
-            let found = session.api.json(Request::get(&["networks", id])).await;
-            let found = found.unwrap_or(Value::Null);
-            let name = text(&found, "/Name");
-            networks.push(if name.is_empty() {
-                id.to_owned()
-            } else {
-                name.to_owned()
-            });
+        for network in &service.spec.task_template.networks {
+            let found = api.network(&network.target).await;
+            networks.push(found.map_or_else(|_| network.target.clone(), |found| found.name));
         }
         output::line(show(&service, &networks, Timestamp::now()))?;
     }
     Ok(())
 }
 
-fn items<'a>(value: &'a Value, path: &str) -> impl Iterator<Item = &'a Value> {
-    value
-        .pointer(path)
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-}
-
-/// Lines of `title`, a tab or spaces, and a value; empty values have no line.
+/// The output, whose tabs and trailing spaces match Docker's template.
 struct Page(String);
 
 impl Page {
-    fn line(&mut self, text: impl AsRef<str>) {
-        self.0.push('\n');
-        self.0.push_str(text.as_ref());
+    fn line(&mut self, title: &str, value: impl Display) {
+        self.0.push_str(&format!("\n{title}{value}"));
     }
 
-    fn field(&mut self, title: &str, value: impl AsRef<str>) {
-        if !value.as_ref().is_empty() {
-            self.line(format!("{title}{}", value.as_ref()));
+    /// Adds a line unless the value is empty.
+    fn optional(&mut self, title: &str, value: &str) {
+        if !value.is_empty() {
+            self.line(title, value);
         }
     }
 
-    /// `title` and, below it, the pairs of a map.
-    fn map(&mut self, title: &str, map: &Value, separator: &str, indent: &str) {
-        let Some(map) = map.as_object().filter(|map| !map.is_empty()) else {
-            return;
-        };
-        self.line(title);
-        for (key, value) in map {
-            let value = value.as_str().unwrap_or("");
+    /// Adds a heading unless `items` is empty, and returns the items.
+    fn section<'a, T>(&mut self, heading: &str, items: &'a [T]) -> &'a [T] {
+        if !items.is_empty() {
+            self.line(heading, "");
+        }
+        items
+    }
+
+    fn map(&mut self, heading: &str, map: &Map, separator: &str, indent: &str) {
+        for (key, value) in self.section(heading, &Vec::from_iter(map)) {
             let separator = if value.is_empty() { "" } else { separator };
-            let entry = format!("{key}{separator}{value}");
-            self.line(format!("{indent}{}", output::printable::one_line(&entry)));
+            self.line(
+                indent,
+                output::printable::one_line(&format!("{key}{separator}{value}")),
+            );
         }
     }
 }
 
-fn show(service: &Value, networks: &[String], now: Timestamp) -> String {
+fn show(service: &Service, networks: &[String], now: Timestamp) -> String {
+    let (spec, task) = (&service.spec, &service.spec.task_template);
     let mut page = Page(String::new());
-    page.line(format!("ID:\t\t{}", text(service, "/ID")));
-    page.line(format!("Name:\t\t{}", text(service, "/Spec/Name")));
-    page.map("Labels:", &service["Spec"]["Labels"], "=", " ");
-    match list::mode(service) {
-        "global" => page.line("Service Mode:\tGlobal"),
-        "replicated" => {
-            page.line("Service Mode:\tReplicated");
-            let replicas = number(service, "/Spec/Mode/Replicated/Replicas");
-            page.line(format!(" Replicas:\t{replicas}"));
-        }
-        other => page.line(format!("Service Mode:\t{}", human::capitalized(other))),
-    }
-    update_status(&mut page, &service["UpdateStatus"], now);
-    let task = &service["Spec"]["TaskTemplate"];
-    placement(&mut page, &task["Placement"]);
-    update_config(&mut page, "Update", &service["Spec"]["UpdateConfig"]);
-    update_config(&mut page, "Rollback", &service["Spec"]["RollbackConfig"]);
-    container(&mut page, &task["ContainerSpec"]);
-    let driver = &task["LogDriver"];
-    if driver.is_object() {
-        page.line("Log Driver:");
-        page.field(" Name:\t\t", text(driver, "/Name"));
-        page.map(" LogOpts:", &driver["Options"], ":       ", "  ");
-    }
-    resources(&mut page, &task["Resources"]);
-    if !networks.is_empty() {
-        page.line(format!("Networks: {} ", networks.join(" ")));
-    }
-    page.line(format!(
-        "Endpoint Mode:\t{}",
-        text(service, "/Spec/EndpointSpec/Mode")
-    ));
-    let mut ports = items(service, "/Endpoint/Ports").peekable();
-    if ports.peek().is_some() {
-        page.line("Ports:");
-    }
-    while let Some(port) = ports.next() {
-        page.line(format!(
-            " PublishedPort = {}",
-            number(port, "/PublishedPort")
-        ));
-        page.line(format!("  Protocol = {}", text(port, "/Protocol")));
-        page.line(format!("  TargetPort = {}", number(port, "/TargetPort")));
-        // Docker's template has a space behind the last.
-        let space = if ports.peek().is_some() { "" } else { " " };
-        page.line(format!(
-            "  PublishMode = {}{space}",
-            text(port, "/PublishMode")
-        ));
-    }
-    health(&mut page, &task["ContainerSpec"]["Healthcheck"]);
-    page.line("");
-    page.0
-}
-
-fn update_status(page: &mut Page, status: &Value, now: Timestamp) {
-    let state = text(status, "/State");
-    if state.is_empty() {
-        return;
-    }
-    page.line("UpdateStatus:");
-    page.line(format!(" State:\t\t{state}"));
-    page.field(" Started:\t", human::ago(&status["StartedAt"], now));
-    if state == "completed" {
-        page.field(" Completed:\t", human::ago(&status["CompletedAt"], now));
-    }
-    page.line(format!(" Message:\t{}", text(status, "/Message")));
-}
-
-fn placement(page: &mut Page, placement: &Value) {
-    page.line("Placement:");
-    let words = |path: &str, item: fn(&Value) -> String| {
-        let all: Vec<String> = items(placement, path).map(item).collect();
-        if all.is_empty() {
-            String::new()
-        } else {
-            format!("[{}]", all.join(" "))
-        }
-    };
-    let constraint = |item: &Value| item.as_str().unwrap_or("").to_owned();
-    page.field(" Constraints:\t", words("/Constraints", constraint));
-    let spread = |item: &Value| format!("spread={}", text(item, "/Spread/SpreadDescriptor"));
-    page.field(" Preferences:   ", words("/Preferences", spread));
-    let most = number(placement, "/MaxReplicas");
-    if most > 0 {
-        page.line(format!(" Max Replicas Per Node:   {most}"));
-    }
-}
-
-fn update_config(page: &mut Page, what: &str, config: &Value) {
-    if !config.is_object() {
-        return;
-    }
-    let nanos = |path: &str| match config.pointer(path).and_then(Value::as_i64) {
-        Some(nanos) if nanos > 0 => GoDuration(nanos).to_string(),
-        _ => String::new(),
-    };
-    page.line(format!("{what}Config:"));
-    page.line(format!(" Parallelism:\t{}", number(config, "/Parallelism")));
-    page.field(" Delay:\t\t", nanos("/Delay"));
-    page.line(format!(" On failure:\t{}", text(config, "/FailureAction")));
-    page.field(" Monitoring Period: ", nanos("/Monitor"));
-    let most = config["MaxFailureRatio"].as_f64().unwrap_or(0.0);
-    page.line(format!(" Max failure ratio: {most}"));
-    let title = format!(" {what} order:");
-    page.line(format!("{title:<20}{}", text(config, "/Order")));
-}
-
-fn container(page: &mut Page, spec: &Value) {
-    let strings = |path: &str, separator: &str| {
-        let all: Vec<&str> = items(spec, path).filter_map(Value::as_str).collect();
-        all.join(separator)
-    };
-    page.line("ContainerSpec:");
-    page.line(format!(" Image:\t\t{}", text(spec, "/Image")));
-    for (title, path) in [(" Args:\t\t", "/Args"), (" Env:\t\t", "/Env")] {
-        let words = strings(path, " ");
-        if !words.is_empty() {
-            page.line(format!("{title}{words} "));
-        }
-    }
-    page.field(" Dir:\t\t", text(spec, "/Dir"));
-    if let Some(init) = spec["Init"].as_bool() {
-        page.line(format!(" Init:\t\t{init}"));
-    }
-    page.field(" User: ", text(spec, "/User"));
-    let (add, drop) = (
-        strings("/CapabilityAdd", ", "),
-        strings("/CapabilityDrop", ", "),
+    page.line("ID:\t\t", &service.id);
+    page.line("Name:\t\t", &spec.name);
+    page.map("Labels:", &spec.labels, "=", " ");
+    page.line(
+        "Service Mode:\t",
+        human::capitalized(list::mode(&spec.mode)),
     );
-    if !(add.is_empty() && drop.is_empty()) {
-        page.line("Capabilities:");
-        page.field(" Add: ", add);
-        page.field(" Drop: ", drop);
+    if spec.mode.replicated.is_some() {
+        page.line(" Replicas:\t", spec.mode.replicas().unwrap_or(0));
     }
-    page.map("SysCtls:", &spec["Sysctls"], ": ", " ");
-    let mut limits = items(spec, "/Ulimits").peekable();
-    if limits.peek().is_some() {
-        page.line("Ulimits:");
-    }
-    for limit in limits {
-        page.line(format!(
-            " {}: {}:{}",
-            text(limit, "/Name"),
-            limit["Soft"],
-            limit["Hard"]
-        ));
-    }
-    let mut mounts = items(spec, "/Mounts").peekable();
-    if mounts.peek().is_some() {
-        page.line("Mounts:");
-    }
-    for mount in mounts {
-        page.line(format!(" Target:\t{}", text(mount, "/Target")));
-        page.line(format!("  Source:\t{}", text(mount, "/Source")));
-        page.line(format!("  ReadOnly:\t{}", mount["ReadOnly"] == true));
-        page.line(format!("  Type:\t\t{}", text(mount, "/Type")));
-    }
-    for (title, path, name) in [
-        ("Configs:", "/Configs", "/ConfigName"),
-        ("Secrets:", "/Secrets", "/SecretName"),
+    update_status(
+        &mut page,
+        service.update_status.clone().unwrap_or_default(),
+        now,
+    );
+    placement(&mut page, task.placement.clone().unwrap_or_default());
+    for (name, config) in [
+        ("Update", &spec.update_config),
+        ("Rollback", &spec.rollback_config),
     ] {
-        let mut files = items(spec, path).peekable();
-        if files.peek().is_some() {
-            page.line(title);
+        if let Some(config) = config {
+            update_config(&mut page, name, config);
         }
-        for file in files {
-            page.line(format!(" Target:\t{}", text(file, "/File/Name")));
-            page.line(format!("  Source:\t{}", text(file, name)));
+    }
+    let container_spec = task.container_spec.clone().unwrap_or_default();
+    container(&mut page, &container_spec);
+    if let Some(driver) = &task.log_driver {
+        page.line("Log Driver:", "");
+        page.optional(" Name:\t\t", &driver.name);
+        page.map(" LogOpts:", &driver.options, ":       ", "  ");
+    }
+    resources(&mut page, task.resources.clone().unwrap_or_default());
+    if !networks.is_empty() {
+        page.line("Networks: ", networks.join(" ") + " ");
+    }
+    page.line(
+        "Endpoint Mode:\t",
+        spec.endpoint_spec
+            .as_ref()
+            .map_or("", |endpoint| &endpoint.mode),
+    );
+    for port in page.section("Ports:", &service.endpoint.ports) {
+        page.line(" PublishedPort = ", port.published_port);
+        page.line("  Protocol = ", &port.protocol);
+        page.line("  TargetPort = ", port.target_port);
+        page.line("  PublishMode = ", &port.publish_mode);
+    }
+    if !service.endpoint.ports.is_empty() {
+        page.0.push(' ');
+    }
+    if let Some(check) = &container_spec.healthcheck {
+        health(&mut page, check);
+    }
+    page.0 + "\n"
+}
+
+fn update_status(page: &mut Page, status: UpdateStatus, now: Timestamp) {
+    if status.state.is_empty() {
+        return;
+    }
+    let [started, completed] = [status.started_at, status.completed_at]
+        .map(|time| human::ago(time.unwrap_or_default().to_jiff(), now));
+    page.line("UpdateStatus:", "");
+    page.line(" State:\t\t", &status.state);
+    page.optional(" Started:\t", &started);
+    if status.state == "completed" {
+        page.optional(" Completed:\t", &completed);
+    }
+    page.line(" Message:\t", status.message);
+}
+
+fn placement(page: &mut Page, placement: Placement) {
+    page.line("Placement:", "");
+    let preferences = placement.preferences.into_iter();
+    let preferences = preferences.map(|preference| {
+        format!(
+            "spread={}",
+            preference.spread.unwrap_or_default().spread_descriptor
+        )
+    });
+    for (title, items) in [
+        (" Constraints:\t", placement.constraints),
+        (" Preferences:   ", preferences.collect()),
+    ] {
+        if !items.is_empty() {
+            page.line(title, format!("[{}]", items.join(" ")));
+        }
+    }
+    if placement.max_replicas > 0 {
+        page.line(" Max Replicas Per Node:   ", placement.max_replicas);
+    }
+}
+
+fn update_config(page: &mut Page, name: &str, config: &UpdateConfig) {
+    page.line(name, "Config:");
+    page.line(" Parallelism:\t", config.parallelism);
+    if config.delay > 0 {
+        page.line(" Delay:\t\t", GoDuration(config.delay));
+    }
+    page.line(" On failure:\t", &config.failure_action);
+    if config.monitor > 0 {
+        page.line(" Monitoring Period: ", GoDuration(config.monitor));
+    }
+    page.line(" Max failure ratio: ", config.max_failure_ratio);
+    page.line(&format!("{:<20}", format!(" {name} order:")), &config.order);
+}
+
+fn container(page: &mut Page, spec: &ContainerSpec) {
+    page.line("ContainerSpec:", "");
+    page.line(" Image:\t\t", &spec.image);
+    for (title, words) in [
+        (" Args:\t\t", spec.args.join(" ")),
+        (" Env:\t\t", spec.env.join(" ")),
+    ] {
+        if !words.is_empty() {
+            page.line(title, words + " ");
+        }
+    }
+    page.optional(" Dir:\t\t", &spec.dir);
+    if let Some(init) = spec.init {
+        page.line(" Init:\t\t", init);
+    }
+    page.optional(" User: ", &spec.user);
+    if !spec.capability_add.is_empty() || !spec.capability_drop.is_empty() {
+        page.line("Capabilities:", "");
+        page.optional(" Add: ", &spec.capability_add.join(", "));
+        page.optional(" Drop: ", &spec.capability_drop.join(", "));
+    }
+    page.map("SysCtls:", &spec.sysctls, ": ", " ");
+    for limit in page.section("Ulimits:", &spec.ulimits) {
+        page.line(
+            " ",
+            format!("{}: {}:{}", limit.name, limit.soft, limit.hard),
+        );
+    }
+    for mount in page.section("Mounts:", &spec.mounts) {
+        page.line(" Target:\t", &mount.target);
+        page.line("  Source:\t", &mount.source);
+        page.line("  ReadOnly:\t", mount.read_only);
+        page.line("  Type:\t\t", &mount.kind);
+    }
+    for (heading, files) in [("Configs:", &spec.configs), ("Secrets:", &spec.secrets)] {
+        for file in page.section(heading, files) {
+            page.line(" Target:\t", file.target());
+            page.line("  Source:\t", file.source());
         }
     }
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a processor count or a size of four digits is shown"
-)]
-fn resources(page: &mut Page, resources: &Value) {
-    let groups = [("Reservations", " Reservations:"), ("Limits", " Limits:")];
-    let used = |group: &str| {
-        ["NanoCPUs", "MemoryBytes", "Pids"]
-            .iter()
-            .any(|key| number(&resources[group], &format!("/{key}")) > 0)
-    };
-    if groups.iter().any(|(group, _)| used(group)) {
-        page.line("Resources:");
-    }
-    for (group, title) in groups {
-        if !used(group) {
-            continue;
-        }
-        page.line(title);
-        let values = &resources[group];
-        let (cpu, memory) = (number(values, "/NanoCPUs"), number(values, "/MemoryBytes"));
-        let pids = number(values, "/Pids");
+fn resources(page: &mut Page, resources: ResourceRequirements) {
+    let reserved = resources.reservations.unwrap_or_default();
+    let limit = resources.limits.unwrap_or_default();
+    let mut groups = vec![
+        (
+            " Reservations:",
+            [reserved.nano_cpus, reserved.memory_bytes, 0],
+        ),
+        (
+            " Limits:",
+            [limit.nano_cpus, limit.memory_bytes, limit.pids],
+        ),
+    ];
+    groups.retain(|(_, amounts)| amounts.iter().any(|amount| *amount > 0));
+    for &(heading, [cpu, memory, pids]) in page.section("Resources:", &groups) {
+        page.line(heading, "");
         if cpu > 0 {
-            page.line(format!("  CPU:\t\t{}", cpu as f64 / 1e9));
+            #[expect(clippy::cast_precision_loss, reason = "CPU counts are small")]
+            let cpus = cpu as f64 / 1e9;
+            page.line("  CPU:\t\t", cpus);
         }
         if memory > 0 {
-            page.line(format!("  Memory:\t{}", human::binary_size(memory as f64)));
+            page.line("  Memory:\t", human::binary_size(memory));
         }
         if pids > 0 {
-            page.line(format!("  PIDs:\t\t{pids}"));
+            page.line("  PIDs:\t\t", pids);
         }
     }
 }
 
-fn health(page: &mut Page, check: &Value) {
-    if !check.is_object() {
-        return;
-    }
-    let nanos = |path: &str| {
-        GoDuration(check.pointer(path).and_then(Value::as_i64).unwrap_or(0)).to_string()
-    };
-    page.line(" Healthcheck:");
-    page.line(format!("  Interval = {}", nanos("/Interval")));
-    page.line(format!("  Retries = {}", number(check, "/Retries")));
-    page.line(format!("  StartPeriod =\t{}", nanos("/StartPeriod")));
-    page.line(format!("  Timeout =\t{}", nanos("/Timeout")));
-    let mut tests = items(check, "/Test").peekable();
-    if tests.peek().is_some() {
-        page.line("  Tests:");
-    }
-    for test in tests {
-        page.line(format!("\t Test = {}", test.as_str().unwrap_or("")));
+fn health(page: &mut Page, check: &HealthConfig) {
+    page.line(" Healthcheck:", "");
+    page.line("  Interval = ", GoDuration(check.interval));
+    page.line("  Retries = ", check.retries);
+    page.line("  StartPeriod =\t", GoDuration(check.start_period));
+    page.line("  Timeout =\t", GoDuration(check.timeout));
+    for test in page.section("  Tests:", &check.test) {
+        page.line("\t Test = ", test);
     }
 }
 
@@ -320,7 +276,11 @@ mod tests {
                     "Resources": {"Limits": {"MemoryBytes": 67_108_864, "NanoCPUs": 500_000_000}},
                     "ContainerSpec": {"Image": "nginx:1", "Args": ["a", "b"], "Init": false}}}});
         assert_eq!(
-            show(&service, &["front".into()], Timestamp::UNIX_EPOCH),
+            show(
+                &crate::json::typed(service),
+                &["front".into()],
+                Timestamp::UNIX_EPOCH
+            ),
             "\nID:\t\ts1\nName:\t\tweb\nLabels:\n a=1\nService Mode:\tReplicated\n Replicas:\t2\nPlacement:\n Constraints:\t[node.role==worker]\nUpdateConfig:\n Parallelism:\t1\n On failure:\tpause\n Monitoring Period: 5s\n Max failure ratio: 0\n Update order:      stop-first\nContainerSpec:\n Image:\t\tnginx:1\n Args:\t\ta b \n Init:\t\tfalse\nResources:\n Limits:\n  CPU:\t\t0.5\n  Memory:\t64MiB\nNetworks: front \nEndpoint Mode:\tvip\nPorts:\n PublishedPort = 8080\n  Protocol = tcp\n  TargetPort = 80\n  PublishMode = ingress \n"
         );
     }

@@ -1,16 +1,18 @@
-//! `service ps` and `node ps`: tasks, the newest of a slot first and those before it indented.
+//! Lists tasks for `service ps`, `stack ps` and `node ps`. Earlier tasks of a slot are indented below the current one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use jiff::Timestamp;
-use serde_json::Value;
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{Service, Task},
+};
 
+use super::{lookup::node_id, unplaced::explain_unplaced};
 use crate::{
-    api::{Api, Request},
     error::{CliError, Result},
-    json::{number, text},
-    opts::{Filter, Filters, reference},
+    opts::{self, Filter, reference},
     output::{self, Columns, Row, human, table},
     session::Session,
 };
@@ -55,19 +57,18 @@ const COLUMNS: Columns = Columns {
     table: "{{.ID}}\t{{.Name}}\t{{.Image}}\t{{.Node}}\t{{.DesiredState}}\t{{.CurrentState}}\t{{.Error}}\t{{.Ports}}",
 };
 
-/// Longest error in a table.
+/// The maximum width of an error in the table.
 const MAX_ERROR: usize = 30;
 
 pub(super) async fn run(session: &Session, names: &[String], args: &TaskListArgs) -> Result {
     let api = &session.api;
-    let mut filters = Filters::new(&args.filter);
+    let mut filters = opts::filters(&args.filter);
     let filter = |key: &str| {
         let all = names.iter();
         all.fold(Filters::default(), |filters, name| filters.with(key, name))
     };
-    let services = |key| Request::get(&["services"]).filters(&filter(key));
-    let by_id = api.list(services("id")).await?;
-    let by_name = api.list(services("name")).await?;
+    let by_id = api.services(&filter("id"), false).await?;
+    let by_name = api.services(&filter("name"), false).await?;
     let mut missing = Vec::new();
     for name in names {
         match find(name, &by_id, &by_name)? {
@@ -83,32 +84,30 @@ pub(super) async fn run(session: &Session, names: &[String], args: &TaskListArgs
         return CliError::all(missing);
     }
     for node in filters.take("node") {
-        let node = crate::node::reference(api, &node).await?;
-        filters.add("node", &node);
+        filters.add("node", node_id(api, &node).await?);
     }
-    let tasks = api.list(Request::get(&["tasks"]).filters(&filters)).await?;
+    let tasks = api.tasks(&filters).await?;
     let is_empty = tasks.is_empty();
     print_tasks(session, tasks, args).await?;
     if is_empty {
-        super::explain_unplaced(&api.list(services("name").query("status", "true")).await?);
+        explain_unplaced(&api.services(&filter("name"), true).await?);
     }
     CliError::all(missing)
 }
 
-/// The id of the service: by its full id, its name, or the one id that begins so.
-fn find<'a>(name: &str, by_id: &'a [Value], by_name: &'a [Value]) -> Result<Option<&'a str>> {
-    let id = |service: &'a Value| text(service, "/ID");
-    if let Some(service) = by_id.iter().find(|service| id(service) == name) {
-        return Ok(Some(id(service)));
-    }
-    if let Some(service) = by_name
-        .iter()
-        .find(|service| text(service, "/Spec/Name") == name)
+/// Finds the ID of a service by its full ID, its name, or a unique ID prefix.
+fn find<'a>(name: &str, by_id: &'a [Service], by_name: &'a [Service]) -> Result<Option<&'a str>> {
+    let exact = by_id.iter().find(|service| service.id == name);
+    if let Some(service) =
+        exact.or_else(|| by_name.iter().find(|service| service.spec.name == name))
     {
-        return Ok(Some(id(service)));
+        return Ok(Some(&service.id));
     }
-    let mut begin = by_id.iter().map(id).filter(|id| id.starts_with(name));
-    match (begin.next(), begin.next()) {
+    let mut matches = by_id
+        .iter()
+        .map(|service| service.id.as_str())
+        .filter(|id| id.starts_with(name));
+    match (matches.next(), matches.next()) {
         (Some(_), Some(_)) => Err(CliError::message(format!(
             "multiple services found with provided prefix: {name}"
         ))),
@@ -116,41 +115,29 @@ fn find<'a>(name: &str, by_id: &'a [Value], by_name: &'a [Value]) -> Result<Opti
     }
 }
 
-/// Names of services and nodes by id, as far as they still exist.
+/// The names of services and nodes by ID.
+#[derive(Default)]
 struct Names {
     services: BTreeMap<String, String>,
     nodes: BTreeMap<String, String>,
 }
 
 impl Names {
-    async fn load(api: &Api, resolve: bool) -> Result<Self> {
-        let mut names = Self {
-            services: BTreeMap::new(),
-            nodes: BTreeMap::new(),
-        };
-        if !resolve {
-            return Ok(names);
-        }
-        for service in api.list(Request::get(&["services"])).await? {
-            let name = text(&service, "/Spec/Name").to_owned();
-            names
-                .services
-                .insert(text(&service, "/ID").to_owned(), name);
-        }
-        for node in api.list(Request::get(&["nodes"])).await? {
-            let name = match text(&node, "/Spec/Name") {
-                "" => text(&node, "/Description/Hostname"),
-                name => name,
-            };
-            names
-                .nodes
-                .insert(text(&node, "/ID").to_owned(), name.to_owned());
-        }
-        Ok(names)
+    async fn load(api: &Client) -> Result<Self> {
+        let services = api.services(&Filters::default(), false).await?.into_iter();
+        let nodes = api.nodes(&Filters::default()).await?.into_iter();
+        Ok(Self {
+            services: services
+                .map(|service| (service.id, service.spec.name))
+                .collect(),
+            nodes: nodes
+                .map(|node| (node.id.clone(), node.name().to_owned()))
+                .collect(),
+        })
     }
 }
 
-/// An object's name, or its id when it has none any more.
+/// Falls back to the ID for an object that was removed.
 fn name_of<'a>(names: &'a BTreeMap<String, String>, id: &'a str) -> &'a str {
     names.get(id).map_or(id, String::as_str)
 }
@@ -158,10 +145,14 @@ fn name_of<'a>(names: &'a BTreeMap<String, String>, id: &'a str) -> &'a str {
 /// Prints tasks of any services.
 pub(crate) async fn print_tasks(
     session: &Session,
-    tasks: Vec<Value>,
+    tasks: Vec<Task>,
     args: &TaskListArgs,
 ) -> Result {
-    let names = Names::load(&session.api, !args.no_resolve).await?;
+    let names = if args.no_resolve {
+        Names::default()
+    } else {
+        Names::load(&session.api).await?
+    };
     let format = session
         .config
         .format(&args.format, args.quiet, "tasksFormat");
@@ -174,26 +165,23 @@ pub(crate) async fn print_tasks(
     };
     let shown = table::fitted(&format, args.quiet, &COLUMNS, &rows, Some(most))?;
     let mut cut = errors.iter().filter(|(error, _)| !shown.contains(*error));
-    // Why a task failed is what its user came for.
-    cut.try_for_each(|(error, tasks)| output::line(format!("\n{}", told(error, tasks))))
+    // Errors that the table shortened are repeated in full.
+    cut.try_for_each(|(error, tasks)| output::line(format!("\n{}", error_line(error, tasks))))
 }
 
-/// What the tasks failed with, each text once, with the names of those that did.
-fn errors(tasks: &[Value], names: &Names) -> BTreeMap<String, BTreeSet<String>> {
+/// Groups the names of failed tasks by their error.
+fn errors(tasks: &[Task], names: &Names) -> BTreeMap<String, BTreeSet<String>> {
     let mut errors = BTreeMap::<_, BTreeSet<_>>::new();
-    for task in tasks {
-        let error = text(task, "/Status/Err");
-        if !error.is_empty() {
-            errors
-                .entry(error.to_owned())
-                .or_default()
-                .insert(task_name(task, names));
-        }
+    for task in tasks.iter().filter(|task| !task.status.err.is_empty()) {
+        errors
+            .entry(task.status.err.clone())
+            .or_default()
+            .insert(task_name(task, names));
     }
     errors
 }
 
-fn told(error: &str, tasks: &BTreeSet<String>) -> String {
+fn error_line(error: &str, tasks: &BTreeSet<String>) -> String {
     let first = tasks.first().map_or("", String::as_str);
     let others = match tasks.len() {
         0 | 1 => String::new(),
@@ -202,10 +190,10 @@ fn told(error: &str, tasks: &BTreeSet<String>) -> String {
     format!("ERROR of {first}{others}: {}", human::task_error(error))
 }
 
-fn task_name(task: &Value, names: &Names) -> String {
-    let service = name_of(&names.services, text(task, "/ServiceID"));
-    match number(task, "/Slot") {
-        0 => format!("{service}.{}", text(task, "/NodeID")),
+fn task_name(task: &Task, names: &Names) -> String {
+    let service = name_of(&names.services, &task.service_id);
+    match task.slot {
+        0 => format!("{service}.{}", task.node_id),
         slot => format!("{service}.{slot}"),
     }
 }
@@ -215,27 +203,27 @@ fn is_table(format: &str) -> bool {
 }
 
 fn rows(
-    tasks: Vec<Value>,
+    tasks: Vec<Task>,
     names: &Names,
     truncate: bool,
     indents: bool,
     now: Timestamp,
 ) -> Vec<Row> {
-    let mut named: Vec<(String, Value)> = tasks
+    let mut named: Vec<(String, Task)> = tasks
         .into_iter()
         .map(|task| (task_name(&task, names), task))
         .collect();
     named.sort_by(|(a, x), (b, y)| {
-        // After a rollback the task that serves may be older than one that has failed.
-        let is_over = |task: &Value| {
+        // After a rollback, the running task can be older than a failed one.
+        let is_over = |task: &Task| {
             !matches!(
-                text(task, "/DesiredState"),
+                task.desired_state.as_str(),
                 "running" | "ready" | "complete"
             )
         };
         human::natural(a, b)
             .then(is_over(x).cmp(&is_over(y)))
-            .then_with(|| text(y, "/CreatedAt").cmp(text(x, "/CreatedAt")))
+            .then(y.created_at.cmp(&x.created_at))
     });
     let mut last = String::new();
     named
@@ -253,58 +241,41 @@ fn rows(
         .collect()
 }
 
-fn row(task: &Value, name: String, names: &Names, truncate: bool, now: Timestamp) -> Row {
-    let id = text(task, "/ID");
-    let image = text(task, "/Spec/ContainerSpec/Image");
-    let error = text(task, "/Status/Err");
-    let error = if truncate {
-        human::ellipsis(error, MAX_ERROR)
-    } else {
-        error.to_owned()
-    };
-    let ports: Vec<String> = task["Status"]["PortStatus"]["Ports"]
-        .as_array()
-        .into_iter()
-        .flatten()
+fn row(task: &Task, name: String, names: &Names, truncate: bool, now: Timestamp) -> Row {
+    let (status, image) = (&task.status, task.spec.image());
+    let ports = status.port_status.ports.iter();
+    let ports: Vec<String> = ports
         .map(|port| {
             format!(
                 "*:{}->{}/{}",
-                number(port, "/PublishedPort"),
-                number(port, "/TargetPort"),
-                text(port, "/Protocol")
+                port.published_port, port.target_port, port.protocol
             )
         })
         .collect();
-    let state = human::capitalized(text(task, "/Status/State"));
-    let since = human::ago(&task["Status"]["Timestamp"], now).to_lowercase();
-    let id = if truncate {
-        human::short_id(id)
-    } else {
-        id.to_owned()
+    let since = human::ago(status.timestamp.to_jiff(), now).to_lowercase();
+    let error = match status.err.as_str() {
+        "" => String::new(),
+        error => format!("\"{}\"", human::truncated(error, MAX_ERROR, truncate)),
     };
-    let image = if truncate {
-        reference::shown(image)
-    } else {
-        image.to_owned()
-    };
-    let quoted = if error.is_empty() {
-        error
-    } else {
-        format!("\"{error}\"")
-    };
-    Row::new([
-        ("ID", id.into()),
-        ("Name", name.into()),
-        ("Image", image.into()),
-        ("Node", name_of(&names.nodes, text(task, "/NodeID")).into()),
-        (
-            "DesiredState",
-            human::capitalized(text(task, "/DesiredState")).into(),
-        ),
-        ("CurrentState", format!("{state} {since}").into()),
-        ("Error", quoted.into()),
-        ("Ports", ports.join(",").into()),
-    ])
+    Row::default()
+        .with("ID", human::id(&task.id, truncate))
+        .with("Name", name)
+        .with(
+            "Image",
+            if truncate {
+                reference::shown(image)
+            } else {
+                image.to_owned()
+            },
+        )
+        .with("Node", name_of(&names.nodes, &task.node_id))
+        .with("DesiredState", human::capitalized(&task.desired_state))
+        .with(
+            "CurrentState",
+            format!("{} {since}", human::capitalized(&status.state)),
+        )
+        .with("Error", error)
+        .with("Ports", ports.join(","))
 }
 
 #[cfg(test)]
@@ -312,6 +283,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::json::typed;
 
     #[test]
     fn earlier_tasks_of_a_slot_are_indented_below_it() {
@@ -320,10 +292,12 @@ mod tests {
             nodes: BTreeMap::from([("n".to_owned(), "host1".to_owned())]),
         };
         let task = |id: &str, slot: u64, created: &str, state: &str, error: &str| {
-            json!({"ID": id, "ServiceID": "s", "NodeID": "n", "Slot": slot, "CreatedAt": created,
+            typed(
+                json!({"ID": id, "ServiceID": "s", "NodeID": "n", "Slot": slot, "CreatedAt": created,
                    "DesiredState": if error.is_empty() { "running" } else { "shutdown" },
                    "Spec": {"ContainerSpec": {"Image": "nginx:1"}},
-                   "Status": {"State": state, "Timestamp": "2026-01-01T00:00:00Z", "Err": error}})
+                   "Status": {"State": state, "Timestamp": "2026-01-01T00:00:00Z", "Err": error}}),
+            )
         };
         let tasks = vec![
             task(
@@ -351,7 +325,7 @@ mod tests {
     fn an_error_below_the_table_says_whose_it_is() {
         let tasks = ["web.1", "web.2", "web.3"].map(str::to_owned).into();
         assert_eq!(
-            told(
+            error_line(
                 "task: non-zero exit (137): dockerexec: unhealthy container: no",
                 &tasks
             ),
@@ -361,8 +335,8 @@ mod tests {
 
     #[test]
     fn services_are_found_by_id_name_and_prefix() {
-        let by_id = [json!({"ID": "abc1"}), json!({"ID": "abc2"})];
-        let by_name = [json!({"ID": "xyz", "Spec": {"Name": "web"}})];
+        let by_id = [json!({"ID": "abc1"}), json!({"ID": "abc2"})].map(typed);
+        let by_name = [json!({"ID": "xyz", "Spec": {"Name": "web"}})].map(typed);
         assert_eq!(find("abc1", &by_id, &by_name).unwrap(), Some("abc1"));
         assert_eq!(find("web", &by_id, &by_name).unwrap(), Some("xyz"));
         assert_eq!(find("abc2", &by_id, &by_name).unwrap(), Some("abc2"));

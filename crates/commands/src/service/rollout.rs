@@ -1,66 +1,77 @@
-//! When a rollout is over: complete, rolled back, given up, stuck, or nothing was to run. Decided from one look at a service and
-//! what the looks before it showed; every command that waits ends by this.
+//! Decides when a rollout is over: converged, rolled back, given up, stuck, or with nothing to run. Every command that waits for
+//! a service uses this.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use serde_json::Value;
+use shoal_api_types::wire::Service;
 use tokio::time::Instant;
 
 use super::converge::{Obstacle, View};
-use crate::json::{number, text};
 
-/// Tasks must stay running this long when the service names no time of its own (SwarmKit's default monitor).
+/// How long tasks must keep running if the service sets no monitoring period. This is SwarmKit's default.
 const MONITOR: Duration = Duration::from_secs(5);
-/// A global service has its first tasks long before this, if any node fits.
+/// How long to wait for the first tasks of a global service before concluding that no node matches.
 const FIRST_TASKS: Duration = Duration::from_secs(3);
-/// No node can take a task, or none can prepare it: each try has the same result until the service or the nodes change.
+/// The timeout for tasks that no node accepts. Retries fail in the same way until the service or the nodes change.
 const UNPLACED: Duration = Duration::from_secs(30);
-/// Programs that end at once may be waiting for others of their stack, such as a database that is being set up.
+/// The timeout for tasks that keep crashing. They may be waiting for another service, such as a database that is starting.
 const CRASHING: Duration = Duration::from_mins(1);
-/// What failed less often than this may still have been bad luck.
+/// Fewer failures than this may be transient.
 const FAILURES: usize = 3;
 
-/// What was asked for.
+/// The operation that the user requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asked {
-    /// The spec that was sent.
     Rollout,
-    /// The one before it, whose return is no failure then.
+    /// A completed rollback counts as success.
     Rollback,
 }
 
-/// What one more look at a service says.
+/// The result of one poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Not over yet.
+    /// Still in progress.
     Going,
-    /// All runs; it has to stay so for this time.
+    /// All tasks are running, and must keep running for this long.
     Verifying(Duration),
-    /// It ran well until now, and is short of tasks again.
+    /// A task failed during verification.
     Relapsed,
-    /// As asked, with what is to be said of it.
+    /// Succeeded, with an optional message.
     Done(String),
-    /// Not as asked, and nothing more will come by itself.
+    /// Failed, and will not recover without intervention.
     Failed(String),
-    /// The orchestrator ended the update; the reason is that of the task that failed last.
+    /// The orchestrator paused or rolled back the update. The last failed task has the reason.
     Undone(String),
 }
 
-/// A rollout that is watched.
+/// The state of a rollout across polls.
 #[derive(Debug)]
 pub(super) struct Rollout {
     asked: Asked,
     began: Instant,
     converged_at: Option<Instant>,
-    /// Since when some tasks have been given up and all others have come as far as they will.
+    /// Since when every task has either reached its desired state or been given up, with at least one given up.
     settled_at: Option<Instant>,
-    /// When more tasks ran than ever before.
+    /// When `most` last increased.
     progress_at: Instant,
+    /// The highest number of tasks seen in their desired state.
     most: u64,
     relapses: usize,
     failures: BTreeSet<String>,
-    /// Why the orchestrator rolls back.
+    /// The orchestrator's reason for a rollback.
     rollback: String,
+}
+
+fn update_state(service: &Service) -> &str {
+    service
+        .update_status
+        .as_ref()
+        .map_or("", |status| &status.state)
+}
+
+/// A negative duration counts as zero.
+fn duration(nanos: Option<i64>) -> Duration {
+    Duration::from_nanos(nanos.unwrap_or(0).try_into().unwrap_or(0))
 }
 
 impl Rollout {
@@ -78,12 +89,12 @@ impl Rollout {
         }
     }
 
-    /// Whether all ran at the last look.
+    /// Whether all tasks were running at the last poll.
     pub(super) fn has_converged(&self) -> bool {
         self.converged_at.is_some()
     }
 
-    pub(super) fn look(&mut self, service: &Value, view: &View, now: Instant) -> Verdict {
+    pub(super) fn look(&mut self, service: &Service, view: &View, now: Instant) -> Verdict {
         if view.good() > self.most {
             self.most = view.good();
             self.progress_at = now;
@@ -93,19 +104,19 @@ impl Rollout {
             .of_update(service, view)
             .or_else(|| self.of_ended(service, view, now))
             .unwrap_or_else(|| self.of_tasks(service, view, now));
-        // All may run again before the orchestrator is content with it: it runs as it did, and not as asked.
-        let rolls_back = text(service, "/UpdateStatus/State") == "rollback_started";
+        // The old tasks can be running again before the rollback completes. That is not success.
+        let rolls_back = update_state(service) == "rollback_started";
         match verdict {
             Verdict::Done(_) if rolls_back && self.asked == Asked::Rollout => Verdict::Going,
             verdict => verdict,
         }
     }
 
-    /// What the orchestrator says of an update.
-    fn of_update(&mut self, service: &Value, view: &View) -> Option<Verdict> {
-        let status = &service["UpdateStatus"];
-        let message = text(status, "/Message");
-        match text(status, "/State") {
+    /// Decides by the update status.
+    fn of_update(&mut self, service: &Service, view: &View) -> Option<Verdict> {
+        let status = service.update_status.as_ref()?;
+        let message = &status.message;
+        match status.state.as_str() {
             "paused" => Some(Verdict::Undone(format!("service update paused: {message}"))),
             "rollback_paused" => Some(Verdict::Undone(format!(
                 "service rollback paused: {message}"
@@ -131,8 +142,8 @@ impl Rollout {
         }
     }
 
-    /// Tasks that have ended for good.
-    fn of_ended(&mut self, service: &Value, view: &View, now: Instant) -> Option<Verdict> {
+    /// Decides by the tasks that will not be restarted.
+    fn of_ended(&mut self, service: &Service, view: &View, now: Instant) -> Option<Verdict> {
         if view.wanted == 0 {
             let has_waited = now.duration_since(self.began) >= FIRST_TASKS;
             return match view.may_grow {
@@ -152,10 +163,10 @@ impl Rollout {
             self.settled_at = None;
             return None;
         }
-        // A task of a job that could not be prepared looks as if it were given up until its delay is over.
-        let delay = number(service, "/Spec/TaskTemplate/RestartPolicy/Delay");
+        // A job's rejected task looks given up until its restart delay has passed.
+        let policy = service.spec.task_template.restart_policy.as_ref();
         let delay = if view.is_job {
-            Duration::from_nanos(delay) + MONITOR
+            duration(policy.and_then(|policy| policy.delay)) + MONITOR
         } else {
             Duration::ZERO
         };
@@ -171,11 +182,12 @@ impl Rollout {
         )))
     }
 
-    fn of_tasks(&mut self, service: &Value, view: &View, now: Instant) -> Verdict {
+    fn of_tasks(&mut self, service: &Service, view: &View, now: Instant) -> Verdict {
+        let config = service.spec.update_config.as_ref();
         if view.good() == view.wanted {
-            let monitor = match number(service, "/Spec/UpdateConfig/Monitor") {
-                0 => MONITOR,
-                nanos => Duration::from_nanos(nanos),
+            let monitor = match duration(config.map(|config| config.monitor)) {
+                Duration::ZERO => MONITOR,
+                monitor => monitor,
             };
             let since = *self.converged_at.get_or_insert(now);
             return match monitor.checked_sub(now.duration_since(since)) {
@@ -200,19 +212,19 @@ impl Rollout {
             return Verdict::Failed(format!("tasks do not stay running: {why}"));
         }
         let waited = now.duration_since(self.progress_at);
-        let (patience, why) = match &view.obstacle {
+        let (timeout, why) = match &view.obstacle {
             Some(Obstacle::Unplaced(why)) => (UNPLACED, why),
             Some(Obstacle::Rejected(why)) if self.failures.len() >= FAILURES => (UNPLACED, why),
             Some(Obstacle::Failed(why)) if self.failures.len() >= FAILURES => (CRASHING, why),
             _ => return Verdict::Going,
         };
-        if waited < patience {
+        if waited < timeout {
             return Verdict::Going;
         }
-        let is_update = text(service, "/UpdateStatus/State") == "updating";
+        let is_update = update_state(service) == "updating";
         let which = if is_update { " the new version" } else { "" };
         let is_beside = is_update
-            && text(service, "/Spec/UpdateConfig/Order") == "start-first"
+            && config.is_some_and(|config| config.order == "start-first")
             && matches!(view.obstacle, Some(Obstacle::Unplaced(_)));
         let room = if is_beside {
             "\nstart-first needs room for a new task beside the old one; stop-first does not"
@@ -233,6 +245,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::json::typed;
 
     fn view(running: u64, wanted: u64) -> View {
         View {
@@ -242,10 +255,15 @@ mod tests {
         }
     }
 
-    /// What is said `seconds` after the beginning.
-    fn after(rollout: &mut Rollout, service: &Value, view: &View, seconds: u64) -> Verdict {
+    /// Returns the verdict `seconds` after the start.
+    fn after(
+        rollout: &mut Rollout,
+        service: &serde_json::Value,
+        view: &View,
+        seconds: u64,
+    ) -> Verdict {
         let now = rollout.began + Duration::from_secs(seconds);
-        rollout.look(service, view, now)
+        rollout.look(&typed(service.clone()), view, now)
     }
 
     fn failed(verdict: Verdict) -> String {

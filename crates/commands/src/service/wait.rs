@@ -1,11 +1,11 @@
-//! Waits for a service, and shows how it gets to what was asked.
+//! Waits for a service to converge, and shows its progress.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use serde_json::Value;
+use shoal_api_types::client::{Client, Filters};
 use tokio::time::Instant;
 
 use super::{
@@ -14,49 +14,52 @@ use super::{
     unplaced,
 };
 use crate::{
-    api::{Api, Request},
     error::{CliError, Result},
-    json::text,
-    opts::Filters,
-    output::progress::{Board, POLL},
+    output::{
+        human,
+        progress::{Board, POLL},
+    },
 };
 
-/// A task that starts for longer waits for its health check, which may be its image's.
+/// A task that is `starting` for longer than this is waiting for a health check, which may come from its image.
 const SLOW_START: Duration = Duration::from_secs(3);
 
-/// Ends when the rollout is over; with an error unless all is as it was asked.
-pub(crate) async fn wait(api: &Api, service: &str, quiet: bool, asked: Asked) -> Result {
+/// Returns when the rollout is over. Fails unless the service reached the requested state.
+pub(crate) async fn wait(api: &Client, service: &str, quiet: bool, asked: Asked) -> Result {
     let mut board = Board::new(quiet);
     let mut interrupt = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt())
         .map_err(CliError::file("SIGINT"))?;
-    let mut rollout = Rollout::new(asked, now());
-    // Since when each task is starting.
+    let mut rollout = Rollout::new(asked, Instant::now());
+    // When each starting task was first seen in that state.
     let mut starting: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
-        let inspected = api.json(Request::get(&["services", service])).await?;
-        let status = &inspected["UpdateStatus"];
-        let rolls_back = text(status, "/State").starts_with("rollback");
+        let inspected = api.service(service, false).await?;
+        let status = inspected.update_status.clone().unwrap_or_default();
+        let rolls_back = status.state.starts_with("rollback");
         let filters = Filters::default()
-            .with("service", text(&inspected, "/ID"))
+            .with("service", &inspected.id)
             .with("_up-to-date", "true");
-        let tasks = api.list(Request::get(&["tasks"]).filters(&filters)).await?;
+        let tasks = api.tasks(&filters).await?;
         let active = active_nodes(api).await?;
         let view = view(&inspected, &tasks, &active, rolls_back)?;
         if rolls_back {
-            board.show("rollback", text(status, "/Message"), None)?;
+            board.show("rollback", &status.message, None)?;
         }
         for line in &view.lines {
             board.show(&line.name, &line.text, line.fraction)?;
         }
-        let verdict = rollout.look(&inspected, &view, now());
-        let is_starting = |task: &&Value| text(task, "/Status/State") == "starting";
-        let ids = tasks
-            .iter()
-            .filter(is_starting)
-            .map(|task| text(task, "/ID"));
-        let since = |id: &str| (id.to_owned(), starting.get(id).copied().unwrap_or_else(now));
-        starting = ids.map(since).collect();
-        if starting.values().any(|since| now() - *since > SLOW_START) {
+        let now = Instant::now();
+        let verdict = rollout.look(&inspected, &view, now);
+        let tasks = tasks
+            .into_iter()
+            .filter(|task| task.status.state == "starting");
+        starting = tasks
+            .map(|task| {
+                let since = starting.get(&task.id).copied().unwrap_or(now);
+                (task.id, since)
+            })
+            .collect();
+        if starting.values().any(|since| now - *since > SLOW_START) {
             board.show(
                 "health",
                 "tasks are starting until a health check passes",
@@ -89,16 +92,16 @@ pub(crate) async fn wait(api: &Api, service: &str, quiet: bool, asked: Asked) ->
             }
             Verdict::Failed(why) => return Err(CliError::message(why)),
             Verdict::Undone(why) => {
-                let reason = last_failure(api, text(&inspected, "/ID")).await?;
-                let way_out = if text(status, "/State") == "paused" {
+                let reason = last_failure(api, &inspected.id).await?;
+                let hint = if status.state == "paused" {
                     format!("\nUpdate it again, or go back with: shoal service rollback {service}")
                 } else {
                     String::new()
                 };
-                return Err(CliError::message(format!("{why}{reason}{way_out}")));
+                return Err(CliError::message(format!("{why}{reason}{hint}")));
             }
         }
-        // Both arms may be dropped at any time: the next look starts from nothing.
+        // Both branches are cancel-safe.
         tokio::select! {
             () = tokio::time::sleep(POLL) => {}
             _ = interrupt.recv() => {
@@ -113,29 +116,22 @@ pub(crate) async fn wait(api: &Api, service: &str, quiet: bool, asked: Asked) ->
     }
 }
 
-fn now() -> Instant {
-    Instant::now()
-}
-
-/// What the task said that failed last, behind a colon; the orchestrator gives no more than its id.
-async fn last_failure(api: &Api, service: &str) -> Result<String> {
-    let filters = Filters::default().with("service", service);
-    let tasks = api.list(Request::get(&["tasks"]).filters(&filters)).await?;
+/// Returns `: ERROR` for the task that failed last, because the update status only has its ID.
+async fn last_failure(api: &Client, service: &str) -> Result<String> {
+    let tasks = api
+        .tasks(&Filters::default().with("service", service))
+        .await?;
     let failed = last_failed(tasks.iter());
     Ok(failed.map_or_else(String::new, |task| {
-        format!(
-            ": {}",
-            crate::output::human::task_error(text(task, "/Status/Err"))
-        )
+        format!(": {}", human::task_error(&task.status.err))
     }))
 }
 
-/// Nodes that are not down.
-async fn active_nodes(api: &Api) -> Result<BTreeSet<String>> {
-    let nodes = api.list(Request::get(&["nodes"])).await?;
+/// Returns the IDs of the nodes that are not down.
+async fn active_nodes(api: &Client) -> Result<BTreeSet<String>> {
+    let nodes = api.nodes(&Filters::default()).await?.into_iter();
     Ok(nodes
-        .iter()
-        .filter(|node| text(node, "/Status/State") != "down")
-        .map(|node| text(node, "/ID").to_owned())
+        .filter(|node| node.status.state != "down")
+        .map(|node| node.id)
         .collect())
 }

@@ -1,26 +1,24 @@
-//! `stack deploy`: the objects of a project, made or brought up to date, one kind after another.
-
-use std::collections::BTreeSet;
+//! `stack deploy`: creates or updates a project's networks, secrets, configs and services, in that order.
 
 use clap::Args;
-use serde_json::Value;
-use shoal_api_types::wire::ErrorCode;
+use shoal_api_types::{
+    client::{Client, DataKind, Filters},
+    wire::{ErrorCode, Service, ServiceSpec},
+};
 
 use super::{
     compose,
     convert::{self, IMAGE, Stack},
-    dry_run, fixed, order,
+    dry_run, fixed,
+    objects::{self, Kind},
+    order,
     plan::{self, Existing},
-    stack_filter,
     wanted::{Wanted, WantedService},
 };
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    json::{number, text},
-    opts::Filters,
     output,
-    service::{self, Asked, References},
+    service::{self, Asked},
     session::Session,
 };
 
@@ -46,7 +44,7 @@ pub(crate) struct DeployArgs {
     /// Send registry authentication details to Swarm agents
     #[arg(long)]
     with_registry_auth: bool,
-    /// The name that the Compose file gives, if there is none.
+    /// Defaults to the name in the Compose file.
     #[arg(hide = true, value_name = "STACK")]
     stack: Option<String>,
 }
@@ -54,7 +52,7 @@ pub(crate) struct DeployArgs {
 pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let given = args.stack.as_deref();
     if let Some(name) = given {
-        super::check_name(name)?;
+        Stack::checked(name)?;
         check_new_name(name)?;
     }
     if !matches!(args.resolve_image.as_str(), "always" | "changed" | "never") {
@@ -73,19 +71,19 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let stack = Stack(&name);
     let wanted = Wanted::of(&mut loaded, &stack)?;
     loaded.warn();
-    let info = session.api.json(Request::get(&["info"])).await?;
-    if info["Swarm"]["ControlAvailable"] != true {
+    if !session.api.info().await?.swarm.control_available {
         return Err(CliError::message(
             "this node is not a swarm manager. Use \"shoal swarm init\" or \"shoal swarm join\" to connect this node to swarm and try again",
         ));
     }
     let deployment = Deployment {
         session,
+        api: &session.api,
         args,
         stack,
         wanted,
     };
-    let existing = deployment.look().await?;
+    let existing = deployment.existing().await?;
     if args.plan {
         output::line(plan::show(&deployment.wanted, &existing, args.prune))?;
     }
@@ -100,13 +98,9 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
         deployment.prune().await?;
     }
     deployment.networks().await?;
-    let wanted = &deployment.wanted;
-    deployment
-        .files(References::Secrets, &wanted.secrets)
-        .await?;
-    deployment
-        .files(References::Configs, &wanted.configs)
-        .await?;
+    for kind in DataKind::ALL {
+        deployment.data_objects(kind).await?;
+    }
     let services = deployment.services().await?;
     if args.detach.is_none() {
         output::note(
@@ -121,7 +115,7 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
         match service::wait(&session.api, &name, args.quiet, Asked::Rollout).await {
             Ok(()) => {}
             Err(error) if error.is_silent() => return Err(error),
-            // At once: the next one may take minutes.
+            // Report it now, because the next service may take minutes.
             Err(error) => {
                 output::note(format!("{name}: {error}"));
                 result = Err(CliError::SAID);
@@ -131,82 +125,73 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     result
 }
 
-/// The names of services and networks begin with that of their stack, and the cluster takes no others.
+/// The stack's name is a prefix of service and network names, so it must follow their rules.
 fn check_new_name(stack: &str) -> Result {
     let is_inner = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if stack.chars().all(is_inner) && stack.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         return Ok(());
     }
     Err(CliError::message(format!(
-        "invalid stack name: {stack:?}. It must begin with a letter or digit, and have none but letters, digits, \"-\" and \"_\""
+        "invalid stack name: {stack:?}. It must begin with a letter or digit, and contain only letters, digits, \"-\" and \"_\""
     )))
 }
 
 struct Deployment<'a> {
     session: &'a Session,
+    api: &'a Client,
     args: &'a DeployArgs,
     stack: Stack<'a>,
     wanted: Wanted,
 }
 
 impl Deployment<'_> {
-    async fn existing(&self, kind: &str) -> Result<Vec<Value>> {
-        let filters = stack_filter(self.stack.0);
-        let api = &self.session.api;
-        api.list(Request::get(&[kind]).filters(&filters)).await
-    }
-
-    async fn look(&self) -> Result<Existing> {
+    async fn existing(&self) -> Result<Existing> {
+        let own = self.stack.filters();
         Ok(Existing {
-            networks: self.session.api.list(Request::get(&["networks"])).await?,
-            secrets: self.existing("secrets").await?,
-            configs: self.existing("configs").await?,
-            services: self.existing("services").await?,
+            networks: self.api.networks(&Filters::default()).await?,
+            secrets: self.api.data_objects(DataKind::Secret, &own).await?,
+            configs: self.api.data_objects(DataKind::Config, &own).await?,
+            services: self.api.services(&own, false).await?,
         })
     }
 
     /// Fails if the deployment would stop halfway.
     async fn check(&self, existing: &Existing) -> Result {
-        self.external_networks().await?;
-        for kind in [References::Secrets, References::Configs] {
-            self.external_files(kind).await?;
+        self.check_external_networks().await?;
+        for kind in DataKind::ALL {
+            self.check_external_data(kind).await?;
         }
         fixed::networks(&self.wanted.networks, &existing.networks)
             .iter()
             .for_each(output::note);
-        let all = self.session.api.list(Request::get(&["services"])).await?;
+        let all = self.api.services(&Filters::default(), false).await?;
         let obstacles = fixed::obstacles(&self.wanted, existing, &all);
         CliError::all(obstacles.into_iter().map(CliError::message).collect())
     }
 
-    /// Removes the services that the project has no more.
+    /// Removes the services that are no longer in the project.
     async fn prune(&self) -> Result {
-        let wanted = self.wanted.services.iter();
-        let wanted: BTreeSet<&str> = wanted.map(|service| text(&service.spec, "/Name")).collect();
-        let mut services = self.existing("services").await?;
-        services.retain(|service| !wanted.contains(text(service, "/Spec/Name")));
-        super::remove(self.session, super::Kind::Service, services).await?;
+        let mut services = Kind::Service.list(self.api, &self.stack.filters()).await?;
+        services.retain(|(name, _)| !self.wanted.has_service(name));
+        objects::remove(self.api, Kind::Service, services).await?;
         Ok(())
     }
 
-    /// Fails for the first network that must be there and is not.
-    async fn external_networks(&self) -> Result {
-        let api = &self.session.api;
+    async fn check_external_networks(&self) -> Result {
         for name in self
             .wanted
             .external
             .iter()
             .filter(|name| convert::is_user_defined(name))
         {
-            let network = match api.json(Request::get(&["networks", name])).await {
+            let scope = match self.api.network(name).await {
                 Err(error) if error.is_not_found() => {
                     return Err(CliError::message(format!(
                         "network {name:?} is declared as external, but could not be found. You need to create a swarm-scoped network before the stack is deployed: shoal network create --driver overlay {name}"
                     )));
                 }
-                network => network?,
+                network => network?.scope,
             };
-            let scope = text(&network, "/Scope");
             if scope != "swarm" {
                 return Err(CliError::message(format!(
                     "network {name:?} is declared as external, but it is not in the right scope: {scope:?} instead of \"swarm\"; remove it, and create it with --driver overlay"
@@ -216,57 +201,47 @@ impl Deployment<'_> {
         Ok(())
     }
 
-    /// The same for secrets or configs that the stack uses and does not make.
-    async fn external_files(&self, kind: References) -> Result {
-        let (word, path) = (kind.word(), kind.path());
-        let names = self.wanted.external_files(kind);
-        if names.is_empty() {
+    async fn check_external_data(&self, kind: DataKind) -> Result {
+        let mut missing = self.wanted.external_data(kind);
+        if missing.is_empty() {
             return Ok(());
         }
-        let objects = self.session.api.list(Request::get(&[path])).await?;
-        let is_there = |name: &str| {
-            let mut names = objects.iter().map(|object| text(object, "/Spec/Name"));
-            names.any(|known| known == name)
-        };
-        match names.iter().find(|name| !is_there(name)) {
+        for object in self.api.data_objects(kind, &Filters::default()).await? {
+            missing.remove(object.spec.name.as_str());
+        }
+        let kind = kind.singular();
+        match missing.first() {
             Some(name) => Err(CliError::message(format!(
-                "{word} {name:?} is declared as external, but could not be found. Create it before the stack is deployed: shoal {word} create {name} FILE"
+                "{kind} {name:?} is declared as external, but could not be found. Create it before the stack is deployed: shoal {kind} create {name} FILE"
             ))),
             None => Ok(()),
         }
     }
 
     async fn networks(&self) -> Result {
-        let api = &self.session.api;
-        let existing = self.existing("networks").await?;
+        let existing = self.api.networks(&self.stack.filters()).await?;
         for network in &self.wanted.networks {
-            let name = text(network, "/Name");
-            if existing.iter().any(|other| text(other, "/Name") == name) {
-                continue;
+            let name = &network.name;
+            if !existing.iter().any(|other| other.name == *name) {
+                output::line(format!("Creating network {name}"))?;
+                self.api
+                    .create_network(network)
+                    .await
+                    .map_err(failed("create", "network", name))?;
             }
-            output::line(format!("Creating network {name}"))?;
-            let request = Request::post(&["networks", "create"]).json(network);
-            api.json(request)
-                .await
-                .map_err(failed("create network", name))?;
         }
         Ok(())
     }
 
-    /// Makes secrets or configs; of one that is there, only labels can change.
-    async fn files(&self, kind: References, specs: &[Value]) -> Result {
-        let api = &self.session.api;
-        let (path, word) = (kind.path(), kind.word());
-        for spec in specs {
-            let name = text(spec, "/Name");
-            match api.json(Request::get(&[path, name])).await {
+    /// Creates secrets or configs. For existing ones, only the labels can change.
+    async fn data_objects(&self, kind: DataKind) -> Result {
+        let (api, noun) = (self.api, kind.singular());
+        for spec in self.wanted.data(kind) {
+            let name = &spec.name;
+            match api.data_object(kind, name).await {
                 Ok(found) => {
-                    let version = number(&found, "/Version/Index").to_string();
-                    let request = Request::post(&[path, text(&found, "/ID"), "update"])
-                        .query("version", version)
-                        .json(spec);
-                    let what = format!("update {word}");
-                    match api.done(request).await.map_err(failed(&what, name)) {
+                    let updated = api.replace_data_object(kind, &found, spec).await;
+                    match updated.map_err(failed("update", noun, name)) {
                         Err(error) if error.code() == Some(ErrorCode::ImmutableContent) => {
                             return Err(error.wrap("", format!(": {}", fixed::CONTENT)));
                         }
@@ -274,142 +249,125 @@ impl Deployment<'_> {
                     }
                 }
                 Err(error) if error.is_not_found() => {
-                    output::line(format!("Creating {word} {name}"))?;
-                    let request = Request::post(&[path, "create"]).json(spec);
-                    let what = format!("create {word}");
-                    api.json(request).await.map_err(failed(&what, name))?;
+                    output::line(format!("Creating {noun} {name}"))?;
+                    api.create_data_object(kind, spec)
+                        .await
+                        .map_err(failed("create", noun, name))?;
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(())
     }
 
-    /// Makes or updates the services, and gives their names.
+    /// Creates or updates the services, and returns their names.
     async fn services(&self) -> Result<Vec<String>> {
         let mut specs = Vec::new();
         for service in &self.wanted.services {
-            let name = text(&service.spec, "/Name");
-            let spec = self.spec(service).await;
+            let (name, spec) = (&service.spec.name, self.spec(service).await);
             specs.push(spec.map_err(|error| error.wrap(format!("service {name}: "), ""))?);
         }
-        let existing = self.existing("services").await?;
+        let existing = self.api.services(&self.stack.filters(), false).await?;
         let mut names = Vec::new();
-        for spec in specs {
-            let name = text(&spec, "/Name");
-            let found = existing
+        for mut spec in specs {
+            match existing
                 .iter()
-                .find(|service| text(service, "/Spec/Name") == name);
-            names.push(match found {
-                Some(service) => self.update(service, spec).await?,
-                None => self.create(spec).await?,
-            });
+                .find(|service| service.spec.name == spec.name)
+            {
+                Some(service) => self.update(service, &mut spec).await?,
+                None => self.create(&mut spec).await?,
+            }
+            names.push(spec.name);
         }
         Ok(names)
     }
 
-    /// The spec with the ids of what it uses.
-    async fn spec(&self, service: &WantedService) -> Result<Value> {
-        let api = &self.session.api;
-        let mut spec = service.spec.clone();
-        let mut secrets = service::references(api, References::Secrets, &service.secrets).await?;
-        let mut configs = service::references(api, References::Configs, &service.configs).await?;
-        // Another order of the same secrets is no reason to start tasks anew.
-        let place = |reference: &Value, name| {
-            let target = text(reference, "/File/Name").to_owned();
-            (text(reference, name).to_owned(), target)
-        };
-        secrets.sort_by_key(|secret| place(secret, "/SecretName"));
-        configs.sort_by_key(|config| place(config, "/ConfigName"));
-        let container = &mut spec["TaskTemplate"]["ContainerSpec"];
-        container["Secrets"] = secrets.into();
-        container["Configs"] = configs.into();
-        Ok(spec)
+    /// Returns the spec with its secrets and configs resolved to IDs.
+    async fn spec(&self, service: &WantedService) -> Result<ServiceSpec> {
+        let secrets = service::references(self.api, DataKind::Secret, &service.secrets).await?;
+        let configs = service::references(self.api, DataKind::Config, &service.configs).await?;
+        Ok(service.with_files(secrets, configs))
     }
 
-    async fn create(&self, mut spec: Value) -> Result<String> {
-        let session = self.session;
-        let name = text(&spec, "/Name").to_owned();
-        output::line(format!("Creating service {name}"))?;
-        let auth = self.registry_auth(&spec)?;
+    async fn create(&self, spec: &mut ServiceSpec) -> Result {
+        output::line(format!("Creating service {}", spec.name))?;
+        let auth = service::registry_auth(self.session, spec, self.args.with_registry_auth)?;
         let ask = self.args.resolve_image != "never";
-        service::pin_image(&session.api, &mut spec, ask, auth.as_deref()).await;
-        let request = Request::post(&["services", "create"])
-            .json(&spec)
-            .registry_auth(auth.as_deref());
-        let created = session.api.json(request).await;
-        let created = created.map_err(failed("create service", &name))?;
-        output::warnings(&created);
-        Ok(name)
+        service::pin_image(self.api, spec, ask, auth.as_deref()).await;
+        let created = self.api.create_service(spec, auth.as_deref()).await;
+        output::warnings(
+            created
+                .map_err(failed("create", "service", &spec.name))?
+                .warnings,
+        );
+        Ok(())
     }
 
-    async fn update(&self, service: &Value, mut spec: Value) -> Result<String> {
-        let session = self.session;
-        let name = text(&spec, "/Name").to_owned();
-        let id = text(service, "/ID").to_owned();
-        output::line(format!("Updating service {name} (id: {id})"))?;
-        let auth = self.registry_auth(&spec)?;
-        let old = &service["Spec"];
-        let image = text(&spec, "/TaskTemplate/ContainerSpec/Image");
-        let is_same = old["Labels"][IMAGE] == image;
+    async fn update(&self, service: &Service, spec: &mut ServiceSpec) -> Result {
+        let (old, name) = (&service.spec, &service.spec.name);
+        output::line(format!("Updating service {name} (id: {})", service.id))?;
+        let auth = service::registry_auth(self.session, spec, self.args.with_registry_auth)?;
+        let is_same = old
+            .labels
+            .get(IMAGE)
+            .is_some_and(|image| image == spec.image());
         let ask = match self.args.resolve_image.as_str() {
             "always" => true,
             "changed" => !is_same,
             _ => false,
         };
         if is_same && !ask {
-            // With the digest that it was given when it was deployed, so that nothing has changed.
-            spec["TaskTemplate"]["ContainerSpec"]["Image"] =
-                old["TaskTemplate"]["ContainerSpec"]["Image"].clone();
+            // Keep the digest from the last deployment, so that the tasks are not replaced.
+            old.image().clone_into(&mut spec.container_mut().image);
         }
-        spec["TaskTemplate"]["ForceUpdate"] = old["TaskTemplate"]["ForceUpdate"].clone();
-        order::keep(old, &mut spec);
-        let mut warning = service::pin_image(&session.api, &mut spec, ask, auth.as_deref()).await;
-        let image = text(&spec, "/TaskTemplate/ContainerSpec/Image");
-        if is_same && !image.contains('@') && self.is_built_again(&id, image).await {
+        spec.task_template.force_update = old.task_template.force_update;
+        order::keep(old, spec);
+        let mut warning = service::pin_image(self.api, spec, ask, auth.as_deref()).await;
+        let image = spec.image();
+        if is_same && !image.contains('@') && self.was_rebuilt(&service.id, image).await {
             warning = Some(format!(
                 "The image {image} was built again: the tasks of {name} are replaced"
             ));
-            let forced = number(old, "/TaskTemplate/ForceUpdate") + 1;
-            spec["TaskTemplate"]["ForceUpdate"] = forced.into();
+            spec.task_template.force_update += 1;
         }
-        let request = service::update_request(service)
-            .json(&spec)
-            .registry_auth(auth.as_deref());
-        let updated = session.api.json(request).await;
-        let updated = updated.map_err(failed("update service", &name))?;
-        output::warnings(&updated);
+        let updated = self
+            .api
+            .replace_service(service, spec)
+            .registry_auth(auth.as_deref())
+            .await;
+        output::warnings(updated.map_err(failed("update", "service", name))?.warnings);
         warning.into_iter().for_each(output::note);
-        Ok(name)
+        Ok(())
     }
 
-    /// Whether containers of the service here have another image than the one that has its name now. Of images that no registry
-    /// knows, nothing else tells.
-    async fn is_built_again(&self, service: &str, image: &str) -> bool {
-        let api = &self.session.api;
-        let label = format!("com.docker.swarm.service.id={service}");
-        let filters = Filters::default().with("label", &label);
-        let running = Request::get(&["containers", "json"]).filters(&filters);
-        let (named, running) = (
-            api.json(Request::get(&["images", image, "json"])).await,
-            api.list(running).await,
-        );
-        let (Ok(named), Ok(running)) = (named, running) else {
+    /// Whether a local container of the service uses an older image than `image` now refers to. An image that is in no registry
+    /// has no digest, so this is the only way to detect a change.
+    async fn was_rebuilt(&self, service: &str, image: &str) -> bool {
+        let filters =
+            Filters::default().with("label", format!("com.docker.swarm.service.id={service}"));
+        let (Ok(image), Ok(running)) = (
+            self.api.image(image).await,
+            self.api.containers(false).filters(&filters).await,
+        ) else {
             return false;
         };
         running
             .iter()
-            .any(|container| container["ImageID"] != named["Id"])
-    }
-
-    fn registry_auth(&self, spec: &Value) -> Result<Option<String>> {
-        service::registry_auth(self.session, spec, self.args.with_registry_auth)
+            .any(|container| container.image_id != image.id)
     }
 }
 
-/// Says of an error what was to be done to which object.
-fn failed<'a>(what: &'a str, name: &'a str) -> impl FnOnce(CliError) -> CliError + 'a {
-    move |error| error.wrap(format!("failed to {what} {name}: "), "")
+/// Prefixes an error with the operation and the object.
+fn failed<'a, E: Into<CliError>>(
+    verb: &'a str,
+    noun: &'a str,
+    name: &'a str,
+) -> impl FnOnce(E) -> CliError + 'a {
+    move |error| {
+        error
+            .into()
+            .wrap(format!("failed to {verb} {noun} {name}: "), "")
+    }
 }
 
 #[cfg(test)]

@@ -1,86 +1,88 @@
 //! Asks the daemon whether it would accept a deployment, before anything is created.
 
-use serde_json::{Value, json};
+use shoal_api_types::{
+    client::Client,
+    wire::{DeployedService, DeploymentCheck, NetworkCreate},
+};
 
 use super::{
     compose::{Loaded, Project},
     convert::{NAMESPACE, Stack},
-    plan::{Existing, references},
+    plan::Existing,
     wanted::{Wanted, key_of},
 };
-use crate::{
-    api::{Api, Request},
-    error::{CliError, Result},
-    json::text,
-};
+use crate::error::Result;
 
-/// Fails with everything that the daemon would refuse, each with its line.
+/// Fails with everything that the daemon would refuse, each with its line in the Compose file.
 pub(super) async fn check(
-    api: &Api,
+    api: &Client,
     loaded: &mut Loaded,
     stack: &Stack<'_>,
-    requests: Vec<Value>,
+    requests: Vec<DeploymentCheck>,
 ) -> Result {
-    for body in requests {
-        let problems = match api
-            .list(Request::post(&["swarm", "check"]).json(&body))
-            .await
-        {
+    for request in requests {
+        let problems = match api.check_deployment(&request).await {
             // Docker and older releases lack the route. The deployment itself then reports what they refuse.
-            Err(CliError::Refused {
-                status: 404 | 405 | 501,
-                ..
-            }) => return Ok(()),
+            Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => return Ok(()),
             // The services are too large for one request; the deployment sends them one by one.
-            Err(CliError::Refused { status: 413, .. }) if body.get("Services").is_some() => {
-                continue;
-            }
+            Err(error) if error.status() == Some(413) && !request.services.is_empty() => continue,
             problems => problems?,
         };
-        for problem in &problems {
-            let kind = text(problem, "/Kind").to_lowercase();
-            let key = key(&loaded.project, stack, &kind, text(problem, "/Name"));
-            let message = text(problem, "/Message");
+        for problem in problems {
+            let kind = problem.kind.to_lowercase();
+            let key = key(&loaded.project, stack, &kind, &problem.name);
             let mut path = vec![kind.as_str(), key.as_str()];
-            let field = text(problem, "/Field");
-            path.extend(key_of(field).split('.').filter(|part| !part.is_empty()));
-            loaded.report.problem(&path, message);
+            path.extend(
+                key_of(&problem.field)
+                    .split('.')
+                    .filter(|part| !part.is_empty()),
+            );
+            loaded.report.problem(&path, &problem.message);
         }
     }
     loaded.report.check()
 }
 
-/// Returns the request bodies that describe the deployment. Each secret and config has its own, because a body is limited in size.
+/// Describes the deployment. Each secret and config has its own request, because the size of a request is limited.
 pub(super) fn requests(
     wanted: &Wanted,
     existing: &Existing,
     stack: &Stack<'_>,
     prunes: bool,
-) -> Vec<Value> {
-    let is_new = |new: &&Value| {
-        let mut old = existing.networks.iter();
-        !old.any(|old| old["Name"] == new["Name"] && old["Labels"][NAMESPACE] == stack.0)
+) -> Vec<DeploymentCheck> {
+    let is_new = |new: &&NetworkCreate| {
+        let mut old = existing.networks.iter().filter(|old| old.name == new.name);
+        !old.any(|old| {
+            old.labels
+                .iter()
+                .flatten()
+                .any(|(key, value)| key == NAMESPACE && value == stack.0)
+        })
     };
-    let networks: Vec<&Value> = wanted.networks.iter().filter(is_new).collect();
-    let is_pruned = |old: &&Value| {
-        let mut new = wanted.services.iter();
-        prunes && !new.any(|new| new.spec["Name"] == old["Spec"]["Name"])
-    };
-    let removed = existing.services.iter().filter(is_pruned);
-    let removed: Vec<&Value> = removed.map(|old| &old["ID"]).collect();
-    let services = wanted.services.iter().map(|service| {
-        let mut spec = service.spec.clone();
-        let container = &mut spec["TaskTemplate"]["ContainerSpec"];
-        container["Secrets"] = references(&service.secrets, "SecretName");
-        container["Configs"] = references(&service.configs, "ConfigName");
-        let mut old = existing.services.iter();
-        let old = old.find(|old| old["Spec"]["Name"] == spec["Name"]);
-        json!({"ID": old.map(|old| &old["ID"]), "Spec": spec})
+    let pruned = existing
+        .services
+        .iter()
+        .filter(|old| prunes && !wanted.has_service(&old.spec.name));
+    let services = wanted.services.iter().map(|service| DeployedService {
+        id: existing
+            .service(&service.spec.name)
+            .map(|old| old.id.clone()),
+        spec: service.unresolved(),
     });
-    let services: Vec<Value> = services.collect();
-    let secrets = wanted.secrets.iter().map(|spec| json!({"Secrets": [spec]}));
-    let configs = wanted.configs.iter().map(|spec| json!({"Configs": [spec]}));
-    let rest = json!({"Remove": removed, "Networks": networks, "Services": services});
+    let secrets = wanted.secrets.iter().map(|spec| DeploymentCheck {
+        secrets: vec![spec.clone()],
+        ..DeploymentCheck::default()
+    });
+    let configs = wanted.configs.iter().map(|spec| DeploymentCheck {
+        configs: vec![spec.clone()],
+        ..DeploymentCheck::default()
+    });
+    let rest = DeploymentCheck {
+        remove: pruned.map(|old| old.id.clone()).collect(),
+        networks: wanted.networks.iter().filter(is_new).cloned().collect(),
+        services: services.collect(),
+        ..DeploymentCheck::default()
+    };
     secrets.chain(configs).chain([rest]).collect()
 }
 

@@ -1,40 +1,42 @@
-//! What a deployment cannot change, found before it changes anything.
+//! Detects changes that a deployment cannot make, before it changes anything.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use serde_json::Value;
+use shoal_api_types::wire::{Ipam, Map, NetworkCreate, NetworkInspect, Service, ServiceSpec};
 use shoal_types::spec::NetworkSpec;
 
 use super::{plan::Existing, wanted::Wanted};
-use crate::json::{number, text};
 
-/// Why the cluster would refuse a part of the stack. `all` are the services of the cluster.
-pub(super) fn obstacles(wanted: &Wanted, existing: &Existing, all: &[Value]) -> Vec<String> {
+/// Returns the reasons why the cluster would refuse parts of the stack. `all` are all services of the cluster.
+pub(super) fn obstacles(wanted: &Wanted, existing: &Existing, all: &[Service]) -> Vec<String> {
     let mut found = Vec::new();
     for config in &wanted.configs {
-        let name = text(config, "/Name");
-        if spec(&existing.configs, name).is_some_and(|old| old["Data"] != config["Data"]) {
-            found.push(format!("config {name}: {CONTENT}"));
+        let mut old = existing.configs.iter().map(|old| &old.spec);
+        if old.any(|old| old.name == config.name && old.data != config.data) {
+            found.push(format!("config {}: {CONTENT}", config.name));
         }
     }
-    let strangers = all
+    let others = all
         .iter()
-        .filter(|other| spec(&existing.services, text(other, "/Spec/Name")).is_none());
-    let strangers: Vec<_> = strangers
-        .map(|other| (text(other, "/Spec/Name"), ports(&other["Spec"])))
+        .filter(|other| existing.service(&other.spec.name).is_none());
+    let others: Vec<_> = others
+        .map(|other| (&other.spec.name, ingress_ports(&other.spec)))
         .collect();
-    for service in &wanted.services {
-        let name = text(&service.spec, "/Name");
-        if spec(&existing.services, name).is_some_and(|old| mode(old) != mode(&service.spec)) {
+    for spec in wanted.services.iter().map(|service| &service.spec) {
+        let name = &spec.name;
+        if existing
+            .service(name)
+            .is_some_and(|old| mode(&old.spec) != mode(spec))
+        {
             found.push(format!(
                 "service {name}: deploy.mode cannot change; remove the service first"
             ));
         }
-        let own = ports(&service.spec);
-        for (holder, held) in &strangers {
-            found.extend(own.intersection(held).map(|(port, protocol)| {
+        let own = ingress_ports(spec);
+        for (other, taken) in &others {
+            found.extend(own.intersection(taken).map(|(port, protocol)| {
                 format!(
-                    "service {name}: port {port}/{protocol} is already in use by service {holder}"
+                    "service {name}: port {port}/{protocol} is already in use by service {other}"
                 )
             }));
         }
@@ -42,26 +44,29 @@ pub(super) fn obstacles(wanted: &Wanted, existing: &Existing, all: &[Value]) -> 
     found
 }
 
-/// What is to be said of a secret or config with other content.
+/// The error for a secret or config whose content has changed.
 pub(super) const CONTENT: &str = "its content cannot change; give it another name";
 
-/// A warning for each network that is there, and not as the files have it.
-pub(super) fn networks(wanted: &[Value], existing: &[Value]) -> Vec<String> {
-    let differs = |new: &Value| {
-        let old = existing.iter().find(|old| old["Name"] == new["Name"])?;
-        let subnet = |network| text(network, "/IPAM/Config/0/Subnet");
-        let flag = |key: &str| (old[key] == true) != (new[key] == true);
+/// Returns a warning for each existing network that differs from its definition.
+pub(super) fn networks(wanted: &[NetworkCreate], existing: &[NetworkInspect]) -> Vec<String> {
+    let differs = |new: &NetworkCreate| {
+        let old = existing.iter().find(|old| old.name == new.name)?;
+        let subnet = new.ipam.as_ref().map_or("", first_subnet);
         let fields = [
-            ("internal", flag("Internal")),
-            ("attachable", flag("Attachable")),
-            ("driver_opts", options(old) != options(new)),
+            ("internal", old.internal != new.internal),
+            ("attachable", old.attachable != new.attachable),
+            (
+                "driver_opts",
+                user_options(old.options.clone().unwrap_or_default())
+                    != user_options(new.options.clone()),
+            ),
             (
                 "subnet",
-                !subnet(new).is_empty() && subnet(new) != subnet(old),
+                !subnet.is_empty() && subnet != first_subnet(&old.ipam),
             ),
         ];
         let (field, _) = fields.into_iter().find(|(_, differs)| *differs)?;
-        let name = text(new, "/Name");
+        let name = &new.name;
         Some(format!(
             "Network {name} stays as it is: {field} cannot change; give the network another name."
         ))
@@ -69,42 +74,38 @@ pub(super) fn networks(wanted: &[Value], existing: &[Value]) -> Vec<String> {
     wanted.iter().filter_map(differs).collect()
 }
 
-/// Those of a network, without the one that the cluster adds.
-fn options(network: &Value) -> BTreeMap<&String, &Value> {
-    let all = network["Options"].as_object().into_iter().flatten();
-    all.filter(|(key, _)| *key != NetworkSpec::VXLAN_IDS)
-        .collect()
-}
-
-fn spec<'a>(objects: &'a [Value], name: &str) -> Option<&'a Value> {
-    objects
+fn first_subnet(ipam: &Ipam) -> &str {
+    ipam.config
         .iter()
-        .map(|object| &object["Spec"])
-        .find(|spec| spec["Name"] == name)
+        .flatten()
+        .next()
+        .map_or("", |config| &config.subnet)
 }
 
-/// `None` for replicated services.
-fn mode(spec: &Value) -> Option<&'static str> {
-    ["Global", "ReplicatedJob", "GlobalJob"]
-        .into_iter()
-        .find(|mode| spec["Mode"][mode].is_object())
+/// Removes the driver option that the cluster adds.
+fn user_options(mut options: Map) -> Map {
+    options.remove(NetworkSpec::VXLAN_IDS);
+    options
 }
 
-/// The ports of the routing mesh that a service asks for.
-fn ports(spec: &Value) -> BTreeSet<(u64, &str)> {
-    let ports = spec["EndpointSpec"]["Ports"]
-        .as_array()
-        .into_iter()
-        .flatten();
+/// Identifies the mode. A spec without a mode is replicated.
+fn mode(spec: &ServiceSpec) -> [bool; 3] {
+    let mode = &spec.mode;
+    [
+        mode.global.is_some(),
+        mode.replicated_job.is_some(),
+        mode.global_job.is_some(),
+    ]
+}
+
+/// The routing mesh ports that a service requests, with their protocols.
+fn ingress_ports(spec: &ServiceSpec) -> BTreeSet<(u32, &str)> {
+    let ports = spec
+        .ports()
+        .iter()
+        .filter(|port| port.publish_mode != "host" && port.published_port != 0);
     ports
-        .filter(|port| port["PublishMode"] != "host")
-        .map(|port| {
-            (
-                number(port, "/PublishedPort"),
-                port["Protocol"].as_str().unwrap_or("tcp"),
-            )
-        })
-        .filter(|(number, _)| *number != 0)
+        .map(|port| (port.published_port, port.protocol_and_mode().0))
         .collect()
 }
 
@@ -113,35 +114,36 @@ mod tests {
     use serde_json::json;
 
     use super::{super::wanted::WantedService, *};
+    use crate::json::typed;
 
     #[test]
-    fn all_that_would_be_refused_is_named_and_a_port_of_the_stack_is_no_obstacle() {
+    fn every_obstacle_is_reported_but_the_stack_s_own_ports_are_not() {
         let service = |name: &str, mode: &str, port: u16| json!({"Name": name, "Mode": {mode: {}}, "EndpointSpec": {"Ports": [{"PublishedPort": port}]}});
         let all = [
             service("a", "Replicated", 80),
             service("other", "Global", 81),
         ]
-        .map(|spec| json!({"Spec": spec}));
+        .map(|spec| typed::<Service>(json!({"Spec": spec})));
         let existing = Existing {
             services: all[..1].to_vec(),
-            configs: vec![json!({"Spec": {"Name": "c", "Data": "old"}})],
+            configs: typed(json!([{"Spec": {"Name": "c", "Data": "b2xk"}}])),
             ..Existing::default()
         };
         let wanted = |mode, port, data: &str| Wanted {
             services: vec![WantedService {
-                spec: service("a", mode, port),
+                spec: typed(service("a", mode, port)),
                 secrets: Vec::new(),
                 configs: Vec::new(),
             }],
-            configs: vec![json!({"Name": "c", "Data": data})],
+            configs: typed(json!([{"Name": "c", "Data": data}])),
             ..Wanted::default()
         };
         assert_eq!(
-            obstacles(&wanted("Replicated", 80, "old"), &existing, &all),
+            obstacles(&wanted("Replicated", 80, "b2xk"), &existing, &all),
             [""; 0]
         );
         assert_eq!(
-            obstacles(&wanted("Global", 81, "new"), &existing, &all),
+            obstacles(&wanted("Global", 81, "bmV3"), &existing, &all),
             [
                 "config c: its content cannot change; give it another name",
                 "service a: deploy.mode cannot change; remove the service first",
@@ -151,16 +153,19 @@ mod tests {
     }
 
     #[test]
-    fn a_network_that_stays_open_is_named() {
+    fn a_network_that_cannot_change_is_reported() {
+        let networks = |new: &[serde_json::Value], old: &[serde_json::Value]| {
+            networks(&typed::<Vec<_>>(new.into()), &typed::<Vec<_>>(old.into()))
+        };
         let old = [
             json!({"Name": "n", "Internal": false, "IPAM": {"Config": [{"Subnet": "10.0.1.0/24"}]}}),
         ];
         assert_eq!(networks(&[json!({"Name": "n"})], &old), [""; 0]);
         assert!(networks(&[json!({"Name": "n", "Internal": true})], &old)[0].contains("internal"));
-        let sealed = [json!({"Name": "n", "Options": {"encrypted": ""}})];
-        assert!(networks(&sealed, &old)[0].contains("driver_opts"));
+        let encrypted = [json!({"Name": "n", "Options": {"encrypted": ""}})];
+        assert!(networks(&encrypted, &old)[0].contains("driver_opts"));
         let numbered =
             [json!({"Name": "n", "Options": {"encrypted": "", NetworkSpec::VXLAN_IDS: "4097"}})];
-        assert_eq!(networks(&sealed, &numbered), [""; 0]);
+        assert_eq!(networks(&encrypted, &numbered), [""; 0]);
     }
 }

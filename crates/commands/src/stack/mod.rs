@@ -1,6 +1,6 @@
-//! `shoal stack …`: services with their networks, secrets and configs, as Compose files describe them.
+//! `shoal stack …`: deploys the services, networks, secrets and configs of Compose files.
 //!
-//! A stack is nothing to the daemon: its objects have a label with its name, and their names begin with it.
+//! The daemon has no stack object. A stack's objects carry its name in a label and as a name prefix.
 
 mod compose;
 mod convert;
@@ -9,26 +9,24 @@ mod dry_run;
 #[cfg(test)]
 mod every_key;
 mod fixed;
+mod objects;
 mod order;
 mod plan;
 mod wanted;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    pin::pin,
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use shoal_api_types::client::{Client, DataKind, Filters};
 
-use convert::NAMESPACE;
-
+pub(crate) use self::convert::NAMESPACE;
+use self::{
+    convert::Stack,
+    objects::{Kind, remove},
+};
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    json::text,
-    opts::{Filter, Filters, ListArgs, TableFormat},
+    opts::{self, ListArgs, TableFormat},
     output::{self, Columns, Row, human, progress, table},
     service::{self, TaskListArgs},
     session::Session,
@@ -101,9 +99,9 @@ pub(crate) async fn run(session: &Session, command: StackCommand) -> Result {
             loaded.report.check()?;
             loaded.warn();
             let text = loaded.to_yaml();
-            // No error: a file may be meant to be laid over others, or for another machine.
+            // Only a warning, because the file may be an override or meant for another machine.
             if !skip_interpolation
-                && let Err(problems) = wanted::Wanted::of(&mut loaded, &convert::Stack("stack"))
+                && let Err(problems) = wanted::Wanted::of(&mut loaded, &Stack("stack"))
             {
                 output::note(format!(
                     "WARNING: stack deploy would refuse this:\n{problems}"
@@ -119,19 +117,6 @@ pub(crate) async fn run(session: &Session, command: StackCommand) -> Result {
     }
 }
 
-fn check_name(stack: &str) -> Result {
-    let blank = |c: char| c.is_whitespace() || c == '"' || c == '\'';
-    if stack.trim_matches(blank).is_empty() {
-        return Err(CliError::message(format!("invalid stack name: {stack:?}")));
-    }
-    Ok(())
-}
-
-/// What selects the objects of a stack.
-fn stack_filter(stack: &str) -> Filters {
-    Filters::default().with("label", &format!("{NAMESPACE}={stack}"))
-}
-
 const COLUMNS: Columns = Columns {
     kind: "*stack.stackContext",
     titles: &[("Name", "NAME"), ("Services", "SERVICES")],
@@ -140,35 +125,30 @@ const COLUMNS: Columns = Columns {
 
 async fn ls(session: &Session, format: &str) -> Result {
     let filters = Filters::default().with("label", NAMESPACE);
-    let services = session
-        .api
-        .list(Request::get(&["services"]).filters(&filters))
-        .await?;
+    let services = session.api.services(&filters, false).await?;
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for service in &services {
-        let stack = service["Spec"]["Labels"][NAMESPACE].as_str();
-        *counts.entry(stack.unwrap_or_default()).or_default() += 1;
+        let stack = service.spec.labels.get(NAMESPACE);
+        *counts.entry(stack.map_or("", String::as_str)).or_default() += 1;
     }
     let mut stacks: Vec<(&str, u64)> = counts.into_iter().collect();
     stacks.sort_by(|(a, _), (b, _)| human::natural(a, b));
     let row = |(stack, services): &(&str, u64)| {
-        Row::new([
-            ("Name", (*stack).into()),
-            ("Services", services.to_string().into()),
-        ])
+        Row::default()
+            .with("Name", stack)
+            .with("Services", services)
     };
     let rows: Vec<Row> = stacks.iter().map(row).collect();
     table::print(format, false, &COLUMNS, &rows)
 }
 
 async fn ps(session: &Session, stack: &str, args: &TaskListArgs) -> Result {
-    check_name(stack)?;
-    let mut filters = Filters::new(&args.filter);
-    filters.add("label", &format!("{NAMESPACE}={stack}"));
-    let request = Request::get(&["tasks"]).filters(&filters);
-    let tasks = session.api.list(request).await?;
-    let own = Request::get(&["services"]).filters(&stack_filter(stack));
-    let services = session.api.list(own.query("status", "true")).await?;
+    let own = Stack::checked(stack)?;
+    let tasks = session
+        .api
+        .tasks(&own.select(opts::filters(&args.filter)))
+        .await?;
+    let services = session.api.services(&own.filters(), true).await?;
     service::explain_unplaced(&services);
     if tasks.is_empty() {
         return Err(CliError::not_found(
@@ -181,10 +161,8 @@ async fn ps(session: &Session, stack: &str, args: &TaskListArgs) -> Result {
 }
 
 async fn services(session: &Session, stack: &str, args: &ListArgs) -> Result {
-    check_name(stack)?;
-    let label = format!("label={NAMESPACE}={stack}");
-    let label: Filter = label.parse().map_err(CliError::Value)?;
-    let services = service::list(session, args, &[label]).await?;
+    let filters = Stack::checked(stack)?.select(opts::filters(&args.filter));
+    let services = service::list(session, args, &filters).await?;
     if services.is_empty() {
         say_nothing_found(session, stack).await;
         return Ok(());
@@ -192,56 +170,38 @@ async fn services(session: &Session, stack: &str, args: &ListArgs) -> Result {
     service::print_list(session, args, &services)
 }
 
-/// The kinds of objects that a stack has, in the order in which they are removed.
-#[derive(Debug, Clone, Copy)]
-enum Kind {
-    Service,
-    Secret,
-    Config,
-    Network,
-}
-
-impl Kind {
-    const ALL: [Self; 4] = [Self::Service, Self::Secret, Self::Config, Self::Network];
-
-    fn words(self) -> (&'static str, &'static str) {
-        match self {
-            Self::Service => ("service", "services"),
-            Self::Secret => ("secret", "secrets"),
-            Self::Config => ("config", "configs"),
-            Self::Network => ("network", "networks"),
-        }
-    }
-}
-
 async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     for stack in &args.stacks {
-        check_name(stack)?;
+        Stack::checked(stack)?;
     }
     let mut found = Vec::new();
     let mut named = BTreeSet::new();
     for stack in args.stacks.iter().filter(|stack| named.insert(*stack)) {
         let mut own = Vec::new();
-        for kind in Kind::ALL {
-            let request = Request::get(&[kind.words().1]).filters(&stack_filter(stack));
-            own.push((kind, stack, session.api.list(request).await?));
+        let [secret, config] = DataKind::ALL.map(Kind::Data);
+        for kind in [Kind::Service, secret, config, Kind::Network] {
+            own.push((
+                kind,
+                stack,
+                kind.list(&session.api, &Stack(stack).filters()).await?,
+            ));
         }
         if own.iter().all(|(.., objects)| objects.is_empty()) {
             say_nothing_found(session, stack).await;
         }
         found.extend(own);
     }
-    // A network waits for its tasks, so those of all stacks are told to end before the first one is waited for.
+    // Removing a network waits for its tasks, so the services of all stacks are removed first.
     found.sort_by_key(|(kind, ..)| matches!(kind, Kind::Network));
     let mut failed = BTreeSet::new();
     for (kind, stack, objects) in found {
-        if !remove(session, kind, objects).await? {
+        if !remove(&session.api, kind, objects).await? {
             failed.insert(stack);
         }
     }
     if args.detach == Some(false) {
         for stack in args.stacks.iter().filter(|stack| !failed.contains(stack)) {
-            wait_until_ended(session, stack).await?;
+            wait_until_ended(&session.api, stack).await?;
         }
     }
     let error = |stack| format!("failed to remove some resources from stack: {stack}");
@@ -254,67 +214,23 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     )
 }
 
-/// No error, as in Docker.
+/// As in Docker, an empty stack is not an error.
 async fn say_nothing_found(session: &Session, stack: &str) {
     let said = CliError::not_found("stack", stack, format!("Nothing found in stack: {stack}"));
     output::note(suggest::with_names(&session.api, said).await.to_string());
 }
 
-/// A removal that takes longer says what it waits for.
-const SLOW: Duration = Duration::from_secs(2);
-
-/// Removes objects by name and says so; whether all could be removed.
-async fn remove(session: &Session, kind: Kind, mut objects: Vec<Value>) -> Result<bool> {
-    let (word, path) = kind.words();
-    let name = |object: &Value| match text(object, "/Spec/Name") {
-        "" => text(object, "/Name").to_owned(),
-        name => name.to_owned(),
-    };
-    let id = |object: &Value| match text(object, "/ID") {
-        "" => text(object, "/Id").to_owned(),
-        id => id.to_owned(),
-    };
-    objects.sort_by_key(name);
-    let mut all = true;
-    for object in &objects {
-        output::line(format!("Removing {word} {}", name(object)))?;
-        let id = id(object);
-        let mut removal = pin!(session.api.done(Request::delete(&[path, &id])));
-        let removed = if let Ok(removed) = tokio::time::timeout(SLOW, &mut removal).await {
-            removed
-        } else {
-            if matches!(kind, Kind::Network) {
-                output::note(
-                    "Waiting for the tasks in it to end, for their stop grace period at most",
-                );
-            }
-            removal.await
-        };
-        match removed {
-            Ok(()) => {}
-            Err(error @ CliError::Refused { .. }) => {
-                all = false;
-                output::note(format!("Failed to remove {word} {id}: {error}"));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(all)
-}
-
-/// Waits until no task of the stack runs any more.
-async fn wait_until_ended(session: &Session, stack: &str) -> Result {
+/// Waits until all tasks of the stack have ended.
+async fn wait_until_ended(api: &Client, stack: &str) -> Result {
+    const ENDED: [&str; 6] = [
+        "complete", "shutdown", "failed", "rejected", "remove", "orphaned",
+    ];
     loop {
-        let request = Request::get(&["tasks"]).filters(&stack_filter(stack));
-        let tasks = session.api.list(request).await?;
-        let ended = |task: &Value| {
-            let state = text(task, "/Status/State");
-            matches!(
-                state,
-                "complete" | "shutdown" | "failed" | "rejected" | "remove" | "orphaned"
-            )
-        };
-        if tasks.iter().all(ended) {
+        let tasks = api.tasks(&Stack(stack).filters()).await?;
+        if tasks
+            .iter()
+            .all(|task| ENDED.contains(&task.status.state.as_str()))
+        {
             return Ok(());
         }
         tokio::time::sleep(progress::POLL).await;

@@ -1,78 +1,74 @@
-//! What `stack deploy` would change: the objects that a stack is to have, beside those that it has.
+//! `stack deploy --plan`: compares a stack's desired objects with the existing ones.
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value, json};
-
-use super::{
-    convert::IMAGE,
-    wanted::{Wanted, WantedService},
-};
-use crate::{
-    json::{is_empty, number, text},
-    opts::FileReference,
-    output::printable,
+use serde_json::{Map, Value};
+use shoal_api_types::{
+    client::DataKind,
+    convert::kept_spec,
+    wire::{NetworkInspect, PortConfig, Secret, Service, ServiceSpec, json},
 };
 
-/// The objects of a stack in the cluster, and all networks.
+use super::{convert::IMAGE, order, wanted::Wanted};
+use crate::output::printable;
+
+/// The stack's objects in the cluster, and all networks.
 #[derive(Debug, Default)]
 pub(super) struct Existing {
-    pub(super) networks: Vec<Value>,
-    pub(super) secrets: Vec<Value>,
-    pub(super) configs: Vec<Value>,
-    pub(super) services: Vec<Value>,
+    pub(super) networks: Vec<NetworkInspect>,
+    pub(super) secrets: Vec<Secret>,
+    pub(super) configs: Vec<Secret>,
+    pub(super) services: Vec<Service>,
 }
 
-/// A line for each object that would change, with what of it.
+impl Existing {
+    pub(super) fn service(&self, name: &str) -> Option<&Service> {
+        self.services
+            .iter()
+            .find(|service| service.spec.name == name)
+    }
+}
+
+/// Describes each object that would change, and how.
 pub(super) fn show(wanted: &Wanted, existing: &Existing, prunes: bool) -> String {
     let mut lines = Vec::new();
-    let has = |objects: &[Value], name: &str, path: &str| {
-        objects.iter().any(|object| text(object, path) == name)
-    };
-    for (word, specs, objects, path) in [
-        ("network", &wanted.networks, &existing.networks, "/Name"),
-        ("secret", &wanted.secrets, &existing.secrets, "/Spec/Name"),
-        ("config", &wanted.configs, &existing.configs, "/Spec/Name"),
-    ] {
-        let names = specs.iter().map(|spec| text(spec, "/Name"));
-        let missing = names.filter(|name| !has(objects, name, path));
-        lines.extend(missing.map(|name| format!("Create {word} {name}")));
+    for network in &wanted.networks {
+        if !existing.networks.iter().any(|old| old.name == network.name) {
+            lines.push(format!("Create network {}", network.name));
+        }
+    }
+    for (kind, objects) in DataKind::ALL
+        .into_iter()
+        .zip([&existing.secrets, &existing.configs])
+    {
+        for spec in wanted.data(kind) {
+            if !objects.iter().any(|old| old.spec.name == spec.name) {
+                lines.push(format!("Create {} {}", kind.singular(), spec.name));
+            }
+        }
     }
     for service in &wanted.services {
-        let name = text(&service.spec, "/Name");
-        let mut others = existing.services.iter();
-        let Some(old) = others.find(|old| text(old, "/Spec/Name") == name) else {
+        let name = &service.spec.name;
+        let Some(old) = existing.service(name) else {
             lines.push(format!("Create service {name}"));
             continue;
         };
-        let changes = changes(
-            &meant(&named(&old["Spec"], &existing.networks)),
-            &kept(service),
-        );
+        let old = with_network_names(old.spec.clone(), &existing.networks);
+        let changes = changes(normalized(old), normalized(service.unresolved()));
         if !changes.is_empty() {
             lines.push(format!("Update service {name}"));
             lines.extend(changes.iter().map(|change| format!("  {change}")));
-        } else if ["ReplicatedJob", "GlobalJob"]
-            .iter()
-            .any(|job| service.spec["Mode"][job].is_object())
-        {
+        } else if service.spec.mode.is_job() {
             lines.push(format!("Run job {name} again"));
         }
     }
-    let kept: BTreeSet<&str> = wanted
-        .services
-        .iter()
-        .map(|s| text(&s.spec, "/Name"))
-        .collect();
-    for old in &existing.services {
-        let name = text(old, "/Spec/Name");
-        if !kept.contains(name) {
-            lines.push(if prunes {
-                format!("Remove service {name}")
-            } else {
-                format!("Keep service {name}, which no file names (--prune removes it)")
-            });
-        }
+    let names = existing.services.iter().map(|old| &old.spec.name);
+    for name in names.filter(|name| !wanted.has_service(name)) {
+        lines.push(if prunes {
+            format!("Remove service {name}")
+        } else {
+            format!("Keep service {name}, which no file names (--prune removes it)")
+        });
     }
     if lines.is_empty() {
         return "Nothing would change.".to_owned();
@@ -80,107 +76,66 @@ pub(super) fn show(wanted: &Wanted, existing: &Existing, prunes: bool) -> String
     lines.join("\n")
 }
 
-/// A service as the cluster would give it back.
-fn kept(service: &WantedService) -> Value {
-    // What this build cannot do, another daemon may.
-    let kept = shoal_api_types::convert::kept_spec(&service.spec);
-    let mut spec = kept.ok().flatten().unwrap_or_else(|| service.spec.clone());
-    spec["TaskTemplate"]["Networks"] = service.spec["TaskTemplate"]["Networks"].clone();
-    let container = &mut spec["TaskTemplate"]["ContainerSpec"];
-    container["Secrets"] = references(&service.secrets, "SecretName");
-    container["Configs"] = references(&service.configs, "ConfigName");
-    spec
+/// Returns the spec as the cluster would store it. A spec that this build cannot handle is unchanged; another daemon may accept it.
+fn normalized(spec: ServiceSpec) -> ServiceSpec {
+    kept_spec(&spec).ok().flatten().unwrap_or(spec)
 }
 
-/// The spec of a service in the same words as one that is [`kept`], whichever client has sent it.
-fn meant(spec: &Value) -> Value {
-    let kept = shoal_api_types::convert::kept_spec(spec).ok().flatten();
-    let Some(mut kept) = kept else {
-        return spec.clone();
-    };
-    let task = &spec["TaskTemplate"];
-    kept["TaskTemplate"]["Networks"] = task["Networks"].clone();
-    for files in ["Secrets", "Configs"] {
-        kept["TaskTemplate"]["ContainerSpec"][files] = task["ContainerSpec"][files].clone();
-    }
-    kept
-}
-
-/// The spec of a service with the names of its networks.
-fn named(spec: &Value, networks: &[Value]) -> Value {
-    let mut spec = spec.clone();
-    if let Some(used) = spec["TaskTemplate"]["Networks"].as_array_mut() {
-        for network in used.iter_mut() {
-            let found = networks
-                .iter()
-                .find(|known| known["Id"] == network["Target"]);
-            if let Some(found) = found {
-                network["Target"] = found["Name"].clone();
-            }
+fn with_network_names(mut spec: ServiceSpec, networks: &[NetworkInspect]) -> ServiceSpec {
+    let used = &mut spec.task_template.networks;
+    for network in used.iter_mut() {
+        if let Some(found) = networks.iter().find(|known| known.id == network.target) {
+            network.target.clone_from(&found.name);
         }
-        used.sort_by_key(|network| text(network, "/Target").to_owned());
     }
+    used.sort_by(|a, b| a.target.cmp(&b.target));
     spec
 }
 
-pub(super) fn references(files: &[FileReference], name: &str) -> Value {
-    let mut all: Vec<Value> = files
-        .iter()
-        .map(|file| {
-            let place = json!({
-                "Name": file.target, "UID": file.uid, "GID": file.gid, "Mode": file.mode,
-            });
-            json!({ name: file.source, "File": place })
-        })
-        .collect();
-    all.sort_by_key(|reference| {
-        let target = text(reference, "/File/Name").to_owned();
-        (reference[name].to_string(), target)
+/// Lists the differences between two specs, ignoring the fields that a deployment or the cluster fills in.
+fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
+    order::keep(&old, &mut new);
+    if old.labels.get(IMAGE) == new.labels.get(IMAGE) {
+        // The deployed image has a digest.
+        old.image().clone_into(&mut new.container_mut().image);
+    }
+    let [old, new] = [old, new].map(|mut spec| {
+        spec.labels.remove(IMAGE);
+        let task = &mut spec.task_template;
+        task.force_update = 0;
+        task.runtime.clear();
+        task.placement.get_or_insert_default().platforms.clear();
+        let container = spec.container_mut();
+        for file in container.secrets.iter_mut().chain(&mut container.configs) {
+            file.secret_id.clear();
+            file.config_id.clear();
+        }
+        without_empty(json::to_value(&spec))
     });
-    all.into()
-}
-
-/// What differs between two specs of a service, without what the cluster adds by itself.
-fn changes(old: &Value, new: &Value) -> Vec<String> {
-    let (mut old, mut new) = (old.clone(), new.clone());
-    super::order::keep(&old, &mut new);
-    if old["Labels"][IMAGE] == new["Labels"][IMAGE] {
-        // With the digest that it had when it was deployed.
-        new["TaskTemplate"]["ContainerSpec"]["Image"] =
-            old["TaskTemplate"]["ContainerSpec"]["Image"].clone();
-    }
-    for spec in [&mut old, &mut new] {
-        if let Some(labels) = spec["Labels"].as_object_mut() {
-            labels.remove(IMAGE);
-        }
-        let task = &mut spec["TaskTemplate"];
-        for key in ["ForceUpdate", "Runtime"] {
-            task.as_object_mut().map(|task| task.remove(key));
-        }
-        if let Some(placement) = task["Placement"].as_object_mut() {
-            placement.remove("Platforms");
-        }
-        for (kind, id) in [("Secrets", "SecretID"), ("Configs", "ConfigID")] {
-            let references = task["ContainerSpec"][kind].as_array_mut();
-            for reference in references.into_iter().flatten() {
-                reference.as_object_mut().map(|fields| fields.remove(id));
-            }
-        }
-    }
     let mut out = Vec::new();
-    differ(&bare(&old), &bare(&new), "", &mut out);
+    differ(&old, &new, "", &mut out);
     out
 }
 
-/// Without what is empty: the API leaves some of it out.
-fn bare(value: &Value) -> Value {
+/// Removes zero values, which mean the same as absent fields.
+fn without_empty(value: Value) -> Value {
+    let is_empty = |value: &Value| match value {
+        Value::Null => true,
+        Value::Bool(flag) => !flag,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+    };
     match value {
         Value::Object(fields) => {
-            let fields = fields.iter().map(|(key, value)| (key.clone(), bare(value)));
-            Value::Object(fields.filter(|(_, value)| !is_empty(value)).collect())
+            let fields = fields
+                .into_iter()
+                .map(|(key, value)| (key, without_empty(value)));
+            fields.filter(|(_, value)| !is_empty(value)).collect()
         }
-        Value::Array(items) => items.iter().map(bare).collect(),
-        other => other.clone(),
+        Value::Array(items) => items.into_iter().map(without_empty).collect(),
+        other => other,
     }
 }
 
@@ -236,7 +191,7 @@ fn differ(old: &Value, new: &Value, path: &str, out: &mut Vec<String>) {
                         .map(|item| format!("{path}: {word} {}", shown(item))),
                 );
             }
-            // The same in another order.
+
             if missing(before, after).is_empty() && missing(after, before).is_empty() {
                 out.push(format!("{path}: in another order"));
             }
@@ -244,7 +199,7 @@ fn differ(old: &Value, new: &Value, path: &str, out: &mut Vec<String>) {
         }
     }
     out.push(if path.ends_with(".Env") {
-        // Values may be passwords, and the output of a pipeline is read by many.
+        // The values may be passwords, and CI logs are widely readable.
         format!("{path}: {}", variables(old, new).join(", "))
     } else {
         format!("{path}: {} -> {}", shown(old), shown(new))
@@ -271,12 +226,11 @@ fn shown(value: &Value) -> String {
         Value::Null => "(none)".to_owned(),
         Value::String(text) => text.clone(),
         port if port.get("PublishMode").is_some() => {
-            let [published, target] =
-                ["/PublishedPort", "/TargetPort"].map(|key| number(port, key));
+            let port: PortConfig = json::from_value(port.clone()).unwrap_or_default();
+            let (published, target) = (port.published_port, port.target_port);
             format!(
                 "{published}:{target}/{} ({})",
-                text(port, "/Protocol"),
-                text(port, "/PublishMode")
+                port.protocol, port.publish_mode
             )
         }
         other => other.to_string(),
@@ -290,19 +244,22 @@ fn shown(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use serde_json::json;
 
-    fn service(env: &str, replicas: u64) -> Value {
-        json!({
+    use super::{super::wanted::WantedService, *};
+    use crate::json::typed;
+
+    fn service(env: &str, replicas: u64) -> ServiceSpec {
+        typed(json!({
             "Name": "s_web",
             "Labels": {IMAGE: "web:1"},
             "Mode": {"Replicated": {"Replicas": replicas}},
             "TaskTemplate": {"ContainerSpec": {"Image": "web:1", "Env": [env, "B=1"], "Args": []}},
-        })
+        }))
     }
 
     #[test]
-    fn of_lists_the_part_is_named_that_differs() {
+    fn a_list_difference_names_the_changed_items() {
         let port = |published: u16| json!({"TargetPort": 80, "PublishedPort": published});
         let differences = |old: Value, new: Value| {
             let mut out = Vec::new();
@@ -336,14 +293,14 @@ mod tests {
     #[test]
     fn a_job_runs_with_each_deployment() {
         let mut spec = service("A=1", 1);
-        spec["Mode"] = json!({"GlobalJob": {}});
+        spec.mode = typed(json!({"GlobalJob": {}}));
         let job = WantedService {
             spec,
             secrets: Vec::new(),
             configs: Vec::new(),
         };
         let existing = Existing {
-            services: vec![json!({"Spec": kept(&job)})],
+            services: vec![typed(json!({"Spec": normalized(job.unresolved())}))],
             ..Existing::default()
         };
         let wanted = Wanted {
@@ -355,16 +312,15 @@ mod tests {
 
     #[test]
     fn a_plan_names_what_would_change() {
-        let old = shoal_api_types::convert::kept_spec(&service("A=secret", 2));
-        let mut old = old.unwrap().unwrap();
-        old["TaskTemplate"]["ContainerSpec"]["Image"] = "web:1@sha256:0".into();
-        old["TaskTemplate"]["ForceUpdate"] = 3.into();
+        let mut old = kept_spec(&service("A=secret", 2)).unwrap().unwrap();
+        old.container_mut().image = "web:1@sha256:0".into();
+        old.task_template.force_update = 3;
         let existing = Existing {
-            services: vec![json!({"Spec": old}), json!({"Spec": {"Name": "s_old"}})],
+            services: typed(json!([{"Spec": old}, {"Spec": {"Name": "s_old"}}])),
             ..Existing::default()
         };
         let wanted = |env: &str, replicas| Wanted {
-            networks: vec![json!({"Name": "s_default"})],
+            networks: typed(json!([{"Name": "s_default"}])),
             services: vec![WantedService {
                 spec: service(env, replicas),
                 secrets: Vec::new(),

@@ -1,8 +1,12 @@
-//! Everything that a project's files make of a stack, before anything is asked of the cluster.
+//! The desired objects of a stack, computed from its Compose files without contacting the daemon.
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use shoal_api_types::{
+    client::DataKind,
+    convert::kept_spec,
+    wire::{self, NetworkCreate, SecretSpec, ServiceSpec},
+};
 use shoal_types::spec::Constraint;
 
 use super::{
@@ -12,37 +16,62 @@ use super::{
 use crate::{
     error::Result,
     error_hints,
-    json::text,
     opts::{FileReference, reference::Reference},
-    service::References,
 };
 
-/// What a stack is to have, in the API's words.
 #[derive(Debug, Default)]
 pub(super) struct Wanted {
-    pub(super) networks: Vec<Value>,
-    /// Names of networks that must be there.
+    pub(super) networks: Vec<NetworkCreate>,
+    /// The names of the networks that must already exist.
     pub(super) external: Vec<String>,
-    pub(super) secrets: Vec<Value>,
-    pub(super) configs: Vec<Value>,
+    pub(super) secrets: Vec<SecretSpec>,
+    pub(super) configs: Vec<SecretSpec>,
     pub(super) services: Vec<WantedService>,
 }
 
-/// A service. The cluster wants ids beside the names of what it uses.
+/// A service whose secrets and configs have not been resolved to IDs yet.
 #[derive(Debug)]
 pub(super) struct WantedService {
-    pub(super) spec: Value,
+    pub(super) spec: ServiceSpec,
     pub(super) secrets: Vec<FileReference>,
     pub(super) configs: Vec<FileReference>,
 }
 
+impl WantedService {
+    /// Returns the spec with its secrets and configs. They are sorted, so that reordering them does not replace tasks.
+    pub(super) fn with_files(
+        &self,
+        secrets: Vec<wire::FileReference>,
+        configs: Vec<wire::FileReference>,
+    ) -> ServiceSpec {
+        let mut spec = self.spec.clone();
+        let container = spec.container_mut();
+        [container.secrets, container.configs] = [secrets, configs].map(|mut files| {
+            files.sort_by(|a, b| (a.source(), a.target()).cmp(&(b.source(), b.target())));
+            files
+        });
+        spec
+    }
+
+    /// Returns the spec with its secrets and configs referenced by name only.
+    pub(super) fn unresolved(&self) -> ServiceSpec {
+        let by_name = |kind, files: &[FileReference]| {
+            files.iter().map(|file| file.to_wire(kind, "")).collect()
+        };
+        self.with_files(
+            by_name(DataKind::Secret, &self.secrets),
+            by_name(DataKind::Config, &self.configs),
+        )
+    }
+}
+
 impl Wanted {
-    /// Fails with all that is wrong with any of it.
+    /// Fails with all errors of all objects.
     pub(super) fn of(loaded: &mut Loaded, stack: &Stack<'_>) -> Result<Self> {
         let mut wanted = Self::default();
         (wanted.networks, wanted.external) = stack.networks(&loaded.project);
-        wanted.secrets = objects(loaded, stack, "secrets");
-        wanted.configs = objects(loaded, stack, "configs");
+        wanted.secrets = objects(loaded, stack, DataKind::Secret);
+        wanted.configs = objects(loaded, stack, DataKind::Config);
         let project = loaded.project.clone();
         for (name, service) in &project.services.0 {
             let mut wrong = Wrong::default();
@@ -59,14 +88,12 @@ impl Wanted {
             );
             match stack.service(name, service, &project) {
                 Ok(spec) => {
-                    // The cluster would say the same, but of the first service only, and after it has made others.
+                    // The cluster would refuse it too, but only after it has created the earlier services.
                     if wrong.0.is_empty()
-                        && let Err(why) = shoal_api_types::convert::kept_spec(&spec)
+                        && let Err(error) = kept_spec(&spec)
                     {
-                        let hint = error_hints::for_code(why.code());
-                        wrong
-                            .0
-                            .push((key_of(why.field()).to_owned(), format!("{why}{hint}")));
+                        let message = format!("{error}{}", error_hints::for_code(error.code()));
+                        wrong.0.push((key_of(error.field()).to_owned(), message));
                     }
                     wanted.services.push(WantedService {
                         spec,
@@ -85,27 +112,34 @@ impl Wanted {
         loaded.report.check()?;
         Ok(wanted)
     }
-}
 
-impl Wanted {
-    /// Names of the secrets or configs that services use and that are not made with the stack.
-    pub(super) fn external_files(&self, kind: References) -> BTreeSet<&str> {
-        let made = match kind {
-            References::Secrets => &self.secrets,
-            References::Configs => &self.configs,
-        };
+    pub(super) fn has_service(&self, name: &str) -> bool {
+        self.services
+            .iter()
+            .any(|service| service.spec.name == name)
+    }
+
+    /// The secrets or configs that the stack creates.
+    pub(super) fn data(&self, kind: DataKind) -> &[SecretSpec] {
+        match kind {
+            DataKind::Secret => &self.secrets,
+            DataKind::Config => &self.configs,
+        }
+    }
+
+    /// The names of the secrets or configs that services use but the stack does not create.
+    pub(super) fn external_data(&self, kind: DataKind) -> BTreeSet<&str> {
         let used = self.services.iter().flat_map(|service| match kind {
-            References::Secrets => &service.secrets,
-            References::Configs => &service.configs,
+            DataKind::Secret => &service.secrets,
+            DataKind::Config => &service.configs,
         });
-        let is_made = |name: &str| made.iter().any(|spec| text(spec, "/Name") == name);
         used.map(|file| file.source.as_str())
-            .filter(|name| !is_made(name))
+            .filter(|name| !self.data(kind).iter().any(|spec| spec.name == *name))
             .collect()
     }
 }
 
-/// Returns the Compose key, below the service, that sets the API field `field`.
+/// Maps the API field that an error names to the key of a service in the Compose file.
 pub(super) fn key_of(field: &str) -> &'static str {
     const KEYS: [(&str, &str); 14] = [
         ("TaskTemplate.ContainerSpec.CapabilityAdd", "cap_add"),
@@ -139,11 +173,11 @@ fn image_fault(service: &Service) -> Option<String> {
     }
 }
 
-/// The secrets or configs that the stack makes.
-fn objects(loaded: &mut Loaded, stack: &Stack<'_>, kind: &str) -> Vec<Value> {
+/// Builds the secrets or configs that the stack creates.
+fn objects(loaded: &mut Loaded, stack: &Stack<'_>, kind: DataKind) -> Vec<SecretSpec> {
     let objects = match kind {
-        "secrets" => loaded.project.secrets.0.clone(),
-        _ => loaded.project.configs.0.clone(),
+        DataKind::Secret => loaded.project.secrets.0.clone(),
+        DataKind::Config => loaded.project.configs.0.clone(),
     };
     let mut made = Vec::new();
     for (name, object) in objects
@@ -158,13 +192,13 @@ fn objects(loaded: &mut Loaded, stack: &Stack<'_>, kind: &str) -> Vec<Value> {
         };
         match spec {
             Ok(spec) => made.push(spec),
-            Err(why) => loaded.report.problem(&[kind, name], why),
+            Err(why) => loaded.report.problem(&[kind.plural(), name], why),
         }
     }
     made
 }
 
-/// Where the content comes from must be said once.
+/// A secret or config needs exactly one source of content.
 fn source_fault(object: &FileObject) -> Option<String> {
     let sources = [
         ("file", !object.file.is_empty()),

@@ -1,14 +1,14 @@
-//! `shoal swarm ca`, and what `init` and `update` say of the certificate authority.
+//! `shoal swarm ca`, and the certificate flags of `swarm init` and `swarm update`.
 
 use clap::Args;
-use serde_json::{Map, Value};
+use shoal_api_types::{
+    client::Filters,
+    wire::{CaConfig, ExternalCa, Map, Swarm},
+};
 
-use super::update_request;
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    json::{object, put, text},
-    opts::{BadValue, GoDuration, csv, list},
+    opts::{BadValue, GoDuration, assign, csv, list},
     output::{
         self,
         progress::{Board, Fraction, POLL},
@@ -47,10 +47,6 @@ pub(crate) struct CaArgs {
     #[arg(long)]
     rotate: bool,
 }
-
-/// A signing service outside of the cluster.
-#[derive(Debug, Clone)]
-pub(crate) struct ExternalCa(Value);
 
 fn pem(text: &[u8]) -> bool {
     let text = String::from_utf8_lossy(text);
@@ -94,43 +90,32 @@ fn external_ca(spec: &str) -> Result<ExternalCa, BadValue> {
         ));
     }
     let url = url.ok_or_else(|| BadValue::new("the external-ca option needs a url= parameter"))?;
-    let mut ca = Map::from_iter([
-        ("Protocol".to_owned(), "cfssl".into()),
-        ("URL".to_owned(), url.into()),
-        ("CACert".to_owned(), cert.into()),
-    ]);
-    put(&mut ca, "Options", options);
-    Ok(ExternalCa(Value::Object(ca)))
+    Ok(ExternalCa {
+        protocol: "cfssl".to_owned(),
+        url,
+        options,
+        ca_cert: cert,
+    })
 }
 
-pub(super) fn apply_ca(
-    spec: &mut Map<String, Value>,
-    settings: &CaSettings,
-    trust_root: Option<&str>,
-) {
-    if let Some(GoDuration(expiry)) = settings.cert_expiry {
-        put(object(spec, "CAConfig"), "NodeCertExpiry", expiry);
+/// An external CA without a certificate gets `trust_root`.
+pub(super) fn apply_ca(config: &mut CaConfig, settings: &CaSettings, trust_root: Option<&str>) {
+    assign(&mut config.node_cert_expiry, settings.cert_expiry);
+    if settings.external_ca.is_empty() {
+        return;
     }
-    if !settings.external_ca.is_empty() {
-        let cas: Vec<Value> = settings
-            .external_ca
-            .iter()
-            .map(|ca| {
-                let mut ca = ca.0.clone();
-                if text(&ca, "/CACert").is_empty()
-                    && let Some(root) = trust_root
-                {
-                    ca["CACert"] = root.into();
-                }
-                ca
-            })
-            .collect();
-        put(object(spec, "CAConfig"), "ExternalCAs", cas);
+    config.external_cas.clone_from(&settings.external_ca);
+    for ca in config
+        .external_cas
+        .iter_mut()
+        .filter(|ca| ca.ca_cert.is_empty())
+    {
+        assign(&mut ca.ca_cert, trust_root);
     }
 }
 
 pub(super) async fn ca(session: &Session, args: &CaArgs) -> Result {
-    let swarm = session.api.json(Request::get(&["swarm"])).await?;
+    let mut swarm = session.api.edit_swarm().await?;
     let external = !args.settings.external_ca.is_empty();
     if !args.rotate {
         let flags = [
@@ -156,30 +141,19 @@ pub(super) async fn ca(session: &Session, args: &CaArgs) -> Result {
             "the --ca-cert flag requires that a --ca-key flag and/or --external-ca flag be provided as well",
         ));
     }
-    let mut spec = swarm["Spec"].clone();
-    if let Some(spec) = spec.as_object_mut() {
-        apply_ca(spec, &args.settings, args.ca_cert.as_deref());
-        let config = object(spec, "CAConfig");
-        put(
-            config,
-            "SigningCACert",
-            args.ca_cert.as_deref().unwrap_or(""),
-        );
-        put(config, "SigningCAKey", args.ca_key.as_deref().unwrap_or(""));
-        if args.ca_cert.is_none() && args.ca_key.is_none() {
-            let rotations = config
-                .get("ForceRotate")
-                .and_then(Value::as_u64)
-                .unwrap_or(0);
-            put(config, "ForceRotate", rotations + 1);
-        }
+    let config = &mut swarm.spec.ca_config;
+    apply_ca(config, &args.settings, args.ca_cert.as_deref());
+    config.signing_ca_cert = args.ca_cert.clone().unwrap_or_default();
+    config.signing_ca_key = args.ca_key.clone().unwrap_or_default();
+    if args.ca_cert.is_none() && args.ca_key.is_none() {
+        config.force_rotate += 1;
     }
-    session.api.done(update_request(&swarm, &spec)).await?;
+    session.api.update_swarm(&swarm).await?;
     if args.detach {
         return Ok(());
     }
     await_rotation(session, args.quiet).await?;
-    let swarm = session.api.json(Request::get(&["swarm"])).await?;
+    let swarm = session.api.swarm().await?;
     print_trust_root(&swarm)
 }
 
@@ -187,25 +161,27 @@ pub(super) async fn ca(session: &Session, args: &CaArgs) -> Result {
 async fn await_rotation(session: &Session, quiet: bool) -> Result {
     let mut board = Board::new(quiet);
     loop {
-        let swarm = session.api.json(Request::get(&["swarm"])).await?;
-        let nodes = session.api.list(Request::get(&["nodes"])).await?;
-        let ready = |node: &&Value| node["Description"]["TLSInfo"] == swarm["TLSInfo"];
+        let swarm = session.api.swarm().await?;
+        let nodes = session.api.nodes(&Filters::default()).await?;
+        let ready = nodes
+            .iter()
+            .filter(|node| node.description.tls_info == swarm.tls_info);
         let fraction = Fraction {
-            current: nodes.iter().filter(ready).count() as u64,
+            current: ready.count() as u64,
             total: nodes.len() as u64,
             counts: false,
         };
         let words = format!("{}/{} nodes", fraction.current, fraction.total);
         board.show("rotated TLS certificates", &words, Some(fraction))?;
-        if swarm["RootRotationInProgress"] != true {
+        if !swarm.root_rotation_in_progress {
             return Ok(());
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
-fn print_trust_root(swarm: &Value) -> Result {
-    match text(swarm, "/TLSInfo/TrustRoot").trim() {
+fn print_trust_root(swarm: &Swarm) -> Result {
+    match swarm.tls_info.trust_root.trim() {
         "" => Err(CliError::message(
             "No CA information available: a swarm of one node that was started with --local has no certificates",
         )),
@@ -231,9 +207,9 @@ mod tests {
             "the external-ca option needs a url= parameter"
         );
         assert_eq!(error("protocol=x"), "unrecognized external CA protocol x");
-        let ExternalCa(ca) = external_ca("protocol=cfssl,url=https://x,a=b").unwrap();
+        let ca = external_ca("protocol=cfssl,url=https://x,a=b").unwrap();
         assert_eq!(
-            ca,
+            json!(ca),
             json!({"Protocol": "cfssl", "URL": "https://x", "CACert": "", "Options": {"a": "b"}})
         );
     }

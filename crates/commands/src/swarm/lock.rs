@@ -1,13 +1,10 @@
 //! `shoal swarm unlock` and `unlock-key`.
 
 use clap::Args;
-use serde_json::json;
+use shoal_api_types::wire::UnlockKey;
 
-use super::update_request;
 use crate::{
-    api::Request,
     error::{CliError, Result},
-    json::text,
     output,
     session::Session,
 };
@@ -23,30 +20,27 @@ pub(crate) struct UnlockKeyArgs {
 }
 
 pub(super) async fn unlock(session: &Session) -> Result {
-    let info = session.api.json(Request::get(&["info"])).await?;
-    match text(&info, "/Swarm/LocalNodeState") {
+    match session.api.info().await?.swarm.local_node_state.as_str() {
         "inactive" => return Err(CliError::message("Error: This node is not part of a swarm")),
         "pending" | "active" | "error" => {
             return Err(CliError::message("Error: swarm is not locked"));
         }
         _ => {}
     }
-    let key = output::secret::ask("Enter unlock key: ")?;
-    let request = Request::post(&["swarm", "unlock"]).json(&json!({ "UnlockKey": key.trim() }));
-    session.api.done(request).await
+    let unlock_key = output::secret::ask("Enter unlock key: ")?.trim().to_owned();
+    Ok(session.api.unlock_swarm(&UnlockKey { unlock_key }).await?)
 }
 
 pub(super) async fn unlock_key(session: &Session, args: &UnlockKeyArgs) -> Result {
     if args.rotate {
-        let swarm = session.api.json(Request::get(&["swarm"])).await?;
-        if swarm["Spec"]["EncryptionConfig"]["AutoLockManagers"] != true {
+        let swarm = session.api.edit_swarm().await?;
+        if !swarm.spec.encryption_config.auto_lock_managers {
             return Err(CliError::message(
                 "cannot rotate because autolock is not turned on",
             ));
         }
-        let request =
-            update_request(&swarm, &swarm["Spec"]).query("rotateManagerUnlockKey", "true");
-        session.api.done(request).await?;
+        let update = session.api.update_swarm(&swarm);
+        update.query("rotateManagerUnlockKey", "true").await?;
         if !args.quiet {
             output::line("Successfully rotated manager unlock key.")?;
         }
@@ -58,13 +52,10 @@ pub(super) async fn unlock_key(session: &Session, args: &UnlockKeyArgs) -> Resul
 }
 
 async fn current_unlock_key(session: &Session) -> Result<String> {
-    let answer = session
-        .api
-        .json(Request::get(&["swarm", "unlockkey"]))
-        .await;
-    let answer = answer
-        .map_err(|error| CliError::message(format!("could not fetch unlock key: {error}")))?;
-    match text(&answer, "/UnlockKey") {
+    let key = session.api.unlock_key().await.map_err(CliError::from);
+    let key =
+        key.map_err(|error| CliError::message(format!("could not fetch unlock key: {error}")))?;
+    match key.unlock_key.as_str() {
         "" => Err(CliError::message("no unlock key is set")),
         key => Ok(key.to_owned()),
     }

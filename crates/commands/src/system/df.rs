@@ -1,15 +1,13 @@
-//! `shoal system df`: what images, containers and volumes take on the disk.
+//! `shoal system df`: the disk usage of images, containers, volumes and the build cache.
 
 use clap::Args;
 use jiff::Timestamp;
-use serde_json::Value;
+use shoal_api_types::wire::DiskUsage;
 
 use crate::{
-    api::Request,
     container,
     error::{CliError, Result},
     image,
-    json::text,
     opts::TableFormat,
     output::{self, Columns, Row, human, table},
     session::Session,
@@ -68,17 +66,17 @@ const BUILD_CACHE: Columns = Columns {
 
 pub(super) async fn run(session: &Session, args: &DfArgs) -> Result {
     if args.verbose && !args.format.is_empty() {
-        let message = "--verbose has a form of its own: leave --format out";
+        let message = "--verbose cannot be combined with --format";
         return Err(CliError::message(message));
     }
-    let usage = session.api.json(Request::get(&["system", "df"])).await?;
+    let usage = session.api.disk_usage().await?;
     if args.verbose {
-        return output::write(details(&usage, Timestamp::now())?);
+        return output::write(details(usage, Timestamp::now())?);
     }
     table::print(&args.format, false, &COLUMNS, &summary(&usage))
 }
 
-/// Of a kind of thing: how many there are and are in use, and the bytes of both.
+/// The number and size of all objects of one kind, and of those in use.
 #[derive(Default)]
 struct Sum {
     total: usize,
@@ -88,11 +86,11 @@ struct Sum {
 }
 
 impl Sum {
-    /// `measure` gives the bytes of a thing, and whether it is in use.
-    fn of(things: &Value, measure: impl Fn(&Value) -> (i64, bool)) -> Self {
+    /// `measure` returns an object's size, and whether it is in use.
+    fn of<T>(objects: &Option<Vec<T>>, measure: impl Fn(&T) -> (i64, bool)) -> Self {
         let mut sum = Self::default();
-        for (bytes, active) in things.as_array().into_iter().flatten().map(measure) {
-            // -1 stands for what is not known.
+        for (bytes, active) in objects.iter().flatten().map(measure) {
+            // -1 means unknown.
             let bytes = bytes.max(0);
             sum.total += 1;
             sum.bytes += bytes;
@@ -110,58 +108,47 @@ impl Sum {
         if self.bytes > 0 {
             reclaimable.push_str(&format!(" ({}%)", free * 100 / self.bytes));
         }
-        Row::new([
-            ("Type", kind.into()),
-            ("TotalCount", self.total.to_string().into()),
-            ("Active", self.active.to_string().into()),
-            ("Size", size(self.bytes).into()),
-            ("Reclaimable", reclaimable.into()),
-        ])
+        Row::default()
+            .with("Type", kind)
+            .with("TotalCount", self.total)
+            .with("Active", self.active)
+            .with("Size", size(self.bytes))
+            .with("Reclaimable", reclaimable)
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "four digits are shown")]
 fn size(bytes: i64) -> String {
-    human::size(bytes as f64, 4)
+    human::size(bytes, 4)
 }
 
-fn count(value: &Value) -> i64 {
-    value.as_i64().unwrap_or(-1)
-}
-
-fn summary(usage: &Value) -> Vec<Row> {
-    let images = Sum::of(&usage["Images"], |image| {
-        let own = count(&image["Size"]) - count(&image["SharedSize"]).max(0);
-        (own, count(&image["Containers"]) > 0)
+fn summary(usage: &DiskUsage) -> Vec<Row> {
+    let images = Sum::of(&usage.images, |image| {
+        (image.size - image.shared_size.max(0), image.containers > 0)
     });
-    // Layers that several images have are there once. Who shares which is not told: the largest share in use stays for sure.
-    let all = usage["Images"].as_array().into_iter().flatten();
-    let used = all.filter(|image| count(&image["Containers"]) > 0);
-    let shared = used
-        .map(|image| count(&image["SharedSize"]))
-        .fold(0, i64::max);
-    let bytes = count(&usage["LayersSize"]).max(0);
+    // Shared layers are stored once. The API does not say which images share them, so the largest share in use is a lower bound.
+    let used = usage
+        .images
+        .iter()
+        .flatten()
+        .filter(|image| image.containers > 0);
+    let shared = used.map(|image| image.shared_size).fold(0, i64::max);
+    let bytes = usage.layers_size.max(0);
     let images = Sum {
         bytes,
         active_bytes: bytes.min(images.active_bytes + shared),
         ..images
     };
-    let containers = Sum::of(&usage["Containers"], |container| {
-        let active = ["running", "paused", "restarting"].contains(&text(container, "/State"));
-        (count(&container["SizeRw"]), active)
+    let containers = Sum::of(&usage.containers, |container| {
+        let active = ["running", "paused", "restarting"].contains(&container.state.as_str());
+        (container.size_rw, active)
     });
-    let volumes = Sum::of(&usage["Volumes"], |volume| {
-        let usage = &volume["UsageData"];
-        (count(&usage["Size"]), count(&usage["RefCount"]) > 0)
+    let volumes = Sum::of(&usage.volumes, |volume| {
+        let usage = volume.usage.clone().unwrap_or_default();
+        (usage.size, usage.ref_count > 0)
     });
-    let cache = Sum::of(&usage["BuildCache"], |cache| {
-        // What an image has too is counted there.
-        let own = if cache["Shared"] == true {
-            0
-        } else {
-            count(&cache["Size"])
-        };
-        (own, cache["InUse"] == true)
+    // A cache entry that is shared with an image is counted under images.
+    let cache = Sum::of(&usage.build_cache, |entry| {
+        (if entry.shared { 0 } else { entry.size }, entry.in_use)
     });
     vec![
         images.row("Images"),
@@ -171,32 +158,36 @@ fn summary(usage: &Value) -> Vec<Row> {
     ]
 }
 
-fn details(usage: &Value, now: Timestamp) -> Result<String> {
-    let all = |key: &str| usage[key].as_array().into_iter().flatten();
-    let images = all("Images").flat_map(|image| image::rows(image, false, true, now));
-    let containers = all("Containers").map(|container| {
-        // Only what it takes beside its image.
-        let mut container = container.clone();
-        container["SizeRootFs"] = Value::Null;
+fn details(usage: DiskUsage, now: Timestamp) -> Result<String> {
+    let images = usage
+        .images
+        .iter()
+        .flatten()
+        .flat_map(|image| image::rows(image, false, true, now));
+    let containers = usage.containers.into_iter().flatten().map(|mut container| {
+        // Show only the size of the writable layer.
+        container.size_root_fs = 0;
         container::row(&container, true, now)
     });
-    let volumes = all("Volumes").map(volume::row);
-    let cache = all("BuildCache").map(|kept| {
-        Row::new([
-            ("ID", text(kept, "/ID").into()),
-            ("CacheType", text(kept, "/Type").into()),
-            ("Size", size(count(&kept["Size"])).into()),
-            ("CreatedSince", human::ago(&kept["CreatedAt"], now).into()),
-            ("LastUsedSince", human::ago(&kept["LastUsedAt"], now).into()),
-            ("UsageCount", count(&kept["UsageCount"]).max(0).into()),
-            ("Shared", (kept["Shared"] == true).into()),
-        ])
+    let volumes = usage.volumes.iter().flatten().map(volume::row);
+    let entries = usage.build_cache.unwrap_or_default();
+    let cache = entries.iter().map(|entry| {
+        Row::default()
+            .with("ID", &entry.id)
+            .with("CacheType", &entry.kind)
+            .with("Size", size(entry.size))
+            .with(
+                "CreatedSince",
+                human::ago(entry.created_at.parse().ok(), now),
+            )
+            .with(
+                "LastUsedSince",
+                human::ago(entry.last_used_at.parse().ok(), now),
+            )
+            .with("UsageCount", entry.usage_count)
+            .with("Shared", entry.shared)
     });
-    let cached = size(
-        all("BuildCache")
-            .map(|kept| count(&kept["Size"]).max(0))
-            .sum(),
-    );
+    let cached = size(entries.iter().map(|entry| entry.size.max(0)).sum());
     let table =
         |columns, rows: Vec<Row>| table::fitted("", false, columns, &rows, output::columns());
     Ok(format!(
@@ -216,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shared_layers_count_once_and_what_is_in_use_cannot_be_had_back() {
+    fn shared_layers_count_once_and_used_space_is_not_reclaimable() {
         let image = |size, shared, containers| json!({"Size": size, "SharedSize": shared, "Containers": containers});
         let usage = json!({
             "LayersSize": 5000,
@@ -226,7 +217,7 @@ mod tests {
             "BuildCache": [{"Size": 9, "Shared": true}],
         });
         assert_eq!(
-            table::render("", false, &COLUMNS, &summary(&usage)).unwrap(),
+            table::render("", false, &COLUMNS, &summary(&crate::json::typed(usage))).unwrap(),
             "TYPE            TOTAL     ACTIVE    SIZE      RECLAIMABLE\n\
              Images          2         1         5kB       2kB (40%)\n\
              Containers      2         1         40B       30B (75%)\n\

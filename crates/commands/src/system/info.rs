@@ -1,41 +1,33 @@
 //! `shoal info`.
 
-use serde_json::{Value, json};
+use std::fmt::Display;
 
-use super::{FormatArgs, no_json};
+use serde_json::{Value, json};
+use shoal_api_types::wire::{ClusterInfo, Info, SwarmInfo};
+
 use crate::{
-    api::Request,
     error::Result,
     inspect,
-    json::{number, text},
     output::{self, human},
     session::Session,
 };
 
-pub(crate) async fn info(session: &Session, args: &FormatArgs) -> Result {
-    let server = session.api.bytes(Request::get(&["info"])).await;
-    if !args.format.is_empty() {
-        let server = String::from_utf8_lossy(&server?).into_owned();
-        return match &*args.format {
-            "json" => output::line(server.trim()),
-            format => {
-                let info = serde_json::from_str(&server).map_err(no_json)?;
-                let template = inspect::parse(format)?;
-                output::line(inspect::fill_with(&template, &info, info_fields())?)
-            }
-        };
+pub(crate) async fn info(session: &Session, format: &str) -> Result {
+    if !format.is_empty() {
+        return inspect::print_formatted(&session.api.info().raw().await?, format, info_fields());
     }
+    // The client's section is shown even if the daemon is unreachable.
     output::line(format!(
         "Client: Shoal\n Version:    {}\n Context:    default\n Debug Mode: false\n\nServer:",
         env!("CARGO_PKG_VERSION")
     ))?;
-    let info: Value = serde_json::from_slice(&server?).map_err(no_json)?;
+    let info = session.api.info().await?;
     output::write(info_page(&info))?;
-    output::warnings(&info);
+    output::warnings(info.warnings);
     Ok(())
 }
 
-/// Fields of `info` that may be left out, and what Docker's client adds to it.
+/// The fields that the daemon may omit, and those that Docker's client adds.
 pub(super) fn info_fields() -> Value {
     json!({
         "CgroupVersion": "", "DefaultAddressPools": [], "ProductLicense": "", "SystemStatus": [], "Warnings": [],
@@ -47,202 +39,144 @@ pub(super) fn info_fields() -> Value {
     })
 }
 
-/// Those that need no certificate, and those that are asked first.
-fn registries(config: &Value) -> [(&'static str, Vec<&str>); 2] {
-    let list = |key: &str| {
-        config[key]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-    };
-    let known = config["IndexConfigs"].as_object().into_iter().flatten();
-    let hosts = known
-        .filter(|(_, index)| index["Secure"] == false)
-        .map(|(name, _)| name.as_str());
-    [
-        (
-            " Insecure Registries:",
-            hosts.chain(list("InsecureRegistryCIDRs")).collect(),
-        ),
-        (" Registry Mirrors:", list("Mirrors").collect()),
-    ]
+#[derive(Default)]
+struct Page(String);
+
+impl Page {
+    fn line(&mut self, title: &str, value: impl Display) {
+        self.0
+            .push_str(format!("{title} {value}").trim_end_matches(' '));
+        self.0.push('\n');
+    }
+
+    fn optional(&mut self, title: &str, value: &str) {
+        if !value.is_empty() {
+            self.line(title, value);
+        }
+    }
+
+    /// Adds a title and one indented line per item, unless there are no items.
+    fn list<'a>(&mut self, title: &str, indent: &str, items: impl IntoIterator<Item = &'a String>) {
+        for (index, item) in items.into_iter().enumerate() {
+            if index == 0 {
+                self.line(title, "");
+            }
+            self.line(indent, item);
+        }
+    }
 }
 
-fn info_page(info: &Value) -> String {
-    let mut page = String::new();
-    let mut line = |title: &str, value: String| {
-        page.push_str(&format!("{title} {value}"));
-        page.truncate(page.trim_end_matches(' ').len());
-        page.push('\n');
-    };
-    let count = |key: &str| info[key].as_i64().unwrap_or(0).to_string();
-    let words = |value: &Value| {
-        let all: Vec<&str> = value
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        all.join(" ")
-    };
-    line(" Containers:", count("Containers"));
-    line("  Running:", count("ContainersRunning"));
-    line("  Paused:", count("ContainersPaused"));
-    line("  Stopped:", count("ContainersStopped"));
-    line(" Images:", count("Images"));
-    let optional = [
-        (" Server Version:", "ServerVersion"),
-        (" Storage Driver:", "Driver"),
-    ];
-    for (title, key) in optional {
-        if !text(info, &format!("/{key}")).is_empty() {
-            line(title, info[key].as_str().unwrap_or("").to_owned());
-        }
+fn info_page(info: &Info) -> String {
+    let mut page = Page::default();
+    page.line(" Containers:", info.containers);
+    page.line("  Running:", info.containers_running);
+    page.line("  Paused:", info.containers_paused);
+    page.line("  Stopped:", info.containers_stopped);
+    page.line(" Images:", info.images);
+    page.optional(" Server Version:", &info.server_version);
+    page.optional(" Storage Driver:", &info.driver);
+    for [name, value] in &info.driver_status {
+        page.line(&format!("  {name}:"), value);
     }
-    for pair in info["DriverStatus"].as_array().into_iter().flatten() {
-        line(
-            &format!("  {}:", text(pair, "/0")),
-            text(pair, "/1").to_owned(),
+    page.optional(" Logging Driver:", &info.logging_driver);
+    page.optional(" Cgroup Driver:", &info.cgroup_driver);
+    page.optional(" Cgroup Version:", &info.cgroup_version);
+    page.line(" Plugins:", "");
+    page.line("  Volume:", info.plugins.volume.join(" "));
+    page.line("  Network:", info.plugins.network.join(" "));
+    page.line("  Log:", info.plugins.log.join(" "));
+    swarm(&mut page, &info.swarm);
+    if !info.runtimes.is_empty() {
+        let names: Vec<&str> = info.runtimes.keys().map(String::as_str).collect();
+        page.line(" Runtimes:", names.join(" "));
+        page.line(" Default Runtime:", &info.default_runtime);
+    }
+    page.optional(" Kernel Version:", &info.kernel_version);
+    page.optional(" Operating System:", &info.operating_system);
+    page.optional(" OSType:", &info.os_type);
+    page.optional(" Architecture:", &info.architecture);
+    page.line(" CPUs:", info.n_cpu);
+    page.line(" Total Memory:", human::binary_size(info.mem_total));
+    page.line(" Name:", &info.name);
+    page.line(" ID:", &info.id);
+    page.line(" Docker Root Dir:", &info.docker_root_dir);
+    page.line(" Debug Mode:", info.debug);
+    page.list(" Labels:", "  ", &info.labels);
+    page.line(" Experimental:", info.experimental_build);
+    let registries = &info.registry_config;
+    let insecure = registries
+        .index_configs
+        .iter()
+        .filter(|(_, index)| !index.secure)
+        .map(|(name, _)| name);
+    page.list(
+        " Insecure Registries:",
+        " ",
+        insecure.chain(&registries.insecure_registry_cidrs),
+    );
+    page.list(
+        " Registry Mirrors:",
+        " ",
+        registries.mirrors.iter().flatten(),
+    );
+    page.line(" Live Restore Enabled:", info.live_restore_enabled);
+    page.0 + "\n"
+}
+
+fn swarm(page: &mut Page, swarm: &SwarmInfo) {
+    page.line(" Swarm:", &swarm.local_node_state);
+    if matches!(swarm.local_node_state.as_str(), "inactive" | "locked" | "") {
+        return;
+    }
+    page.line("  NodeID:", &swarm.node_id);
+    page.optional("  Error:", &swarm.error);
+    page.line("  Is Manager:", swarm.control_available);
+    if let Some(info) = swarm.cluster.as_ref().filter(|_| swarm.control_available) {
+        page.line("  ClusterID:", &info.id);
+        page.line("  Managers:", swarm.managers);
+        page.line("  Nodes:", swarm.nodes);
+        cluster(page, info);
+    }
+    page.line("  Node Address:", &swarm.node_addr);
+    let managers = swarm.remote_managers.iter().flatten();
+    page.list(
+        "  Manager Addresses:",
+        "  ",
+        managers.map(|peer| &peer.addr),
+    );
+}
+
+fn cluster(page: &mut Page, cluster: &ClusterInfo) {
+    let (spec, duration) = (&cluster.spec, |nanos: i64| {
+        human::duration(nanos / 1_000_000_000)
+    });
+    if !cluster.default_addr_pool.is_empty() {
+        page.line(
+            "  Default Address Pool:",
+            cluster.default_addr_pool.join(" "),
+        );
+        page.line("  SubnetSize:", cluster.subnet_size);
+    }
+    page.line("  Data Path Port:", cluster.data_path_port);
+    page.line("  Orchestration:", "");
+    let history = spec.orchestration.task_history_retention_limit;
+    page.line("   Task History Retention Limit:", history.unwrap_or(0));
+    if spec.dispatcher.heartbeat_period > 0 {
+        page.line("  Dispatcher:", "");
+        page.line(
+            "   Heartbeat Period:",
+            duration(spec.dispatcher.heartbeat_period),
         );
     }
-    let optional = [
-        (" Logging Driver:", "LoggingDriver"),
-        (" Cgroup Driver:", "CgroupDriver"),
-        (" Cgroup Version:", "CgroupVersion"),
-    ];
-    for (title, key) in optional {
-        if !text(info, &format!("/{key}")).is_empty() {
-            line(title, info[key].as_str().unwrap_or("").to_owned());
-        }
-    }
-    line(" Plugins:", String::new());
-    for kind in ["Volume", "Network", "Log"] {
-        line(&format!("  {kind}:"), words(&info["Plugins"][kind]));
-    }
-    let swarm = &info["Swarm"];
-    line(" Swarm:", text(swarm, "/LocalNodeState").to_owned());
-    if !matches!(text(swarm, "/LocalNodeState"), "inactive" | "locked" | "") {
-        line("  NodeID:", text(swarm, "/NodeID").to_owned());
-        if !text(swarm, "/Error").is_empty() {
-            line("  Error:", text(swarm, "/Error").to_owned());
-        }
-        let manager = swarm["ControlAvailable"] == true;
-        line("  Is Manager:", manager.to_string());
-        let cluster = &swarm["Cluster"];
-        if manager && cluster.is_object() {
-            line("  ClusterID:", text(cluster, "/ID").to_owned());
-            line("  Managers:", number(swarm, "/Managers").to_string());
-            line("  Nodes:", number(swarm, "/Nodes").to_string());
-            let pools = words(&cluster["DefaultAddrPool"]);
-            if !pools.is_empty() {
-                line("  Default Address Pool:", pools);
-                line("  SubnetSize:", number(cluster, "/SubnetSize").to_string());
-            }
-            line(
-                "  Data Path Port:",
-                number(cluster, "/DataPathPort").to_string(),
-            );
-        }
-        if manager && cluster.is_object() {
-            let kept = number(cluster, "/Spec/Orchestration/TaskHistoryRetentionLimit");
-            line("  Orchestration:", String::new());
-            line("   Task History Retention Limit:", kept.to_string());
-        }
-        let heartbeat = number(cluster, "/Spec/Dispatcher/HeartbeatPeriod");
-        if manager && heartbeat > 0 {
-            line("  Dispatcher:", String::new());
-            let seconds = i64::try_from(heartbeat / 1_000_000_000).unwrap_or(i64::MAX);
-            line("   Heartbeat Period:", human::duration(seconds));
-        }
-        if manager && cluster.is_object() {
-            let life = number(cluster, "/Spec/CAConfig/NodeCertExpiry") / 1_000_000_000;
-            line("  CA Configuration:", String::new());
-            line(
-                "   Expiry Duration:",
-                human::duration(i64::try_from(life).unwrap_or(i64::MAX)),
-            );
-            let is_locked = cluster["Spec"]["EncryptionConfig"]["AutoLockManagers"] == true;
-            line("  Autolock Managers:", is_locked.to_string());
-        }
-        line("  Node Address:", text(swarm, "/NodeAddr").to_owned());
-        let managers: Vec<String> = swarm["RemoteManagers"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|peer| text(peer, "/Addr").to_owned())
-            .collect();
-        if !managers.is_empty() {
-            line("  Manager Addresses:", String::new());
-        }
-        for address in managers {
-            line("  ", address);
-        }
-    }
-    let runtimes = info["Runtimes"].as_object();
-    let runtimes: Vec<&str> = runtimes
-        .into_iter()
-        .flatten()
-        .map(|(name, _)| name.as_str())
-        .collect();
-    if !runtimes.is_empty() {
-        line(" Runtimes:", runtimes.join(" "));
-        line(
-            " Default Runtime:",
-            text(info, "/DefaultRuntime").to_owned(),
-        );
-    }
-    let optional = [
-        (" Kernel Version:", "KernelVersion"),
-        (" Operating System:", "OperatingSystem"),
-        (" OSType:", "OSType"),
-        (" Architecture:", "Architecture"),
-    ];
-    for (title, key) in optional {
-        if !text(info, &format!("/{key}")).is_empty() {
-            line(title, info[key].as_str().unwrap_or("").to_owned());
-        }
-    }
-    line(" CPUs:", count("NCPU"));
-    line(
-        " Total Memory:",
-        human::binary_size(info["MemTotal"].as_f64().unwrap_or(0.0)),
+    page.line("  CA Configuration:", "");
+    page.line(
+        "   Expiry Duration:",
+        duration(spec.ca_config.node_cert_expiry),
     );
-    for (title, key) in [
-        (" Name:", "Name"),
-        (" ID:", "ID"),
-        (" Docker Root Dir:", "DockerRootDir"),
-    ] {
-        line(title, info[key].as_str().unwrap_or("").to_owned());
-    }
-    line(" Debug Mode:", (info["Debug"] == true).to_string());
-    let labels = info["Labels"]
-        .as_array()
-        .filter(|labels| !labels.is_empty());
-    if let Some(labels) = labels {
-        line(" Labels:", String::new());
-        for label in labels {
-            line(" ", format!(" {}", label.as_str().unwrap_or("")));
-        }
-    }
-    line(
-        " Experimental:",
-        (info["ExperimentalBuild"] == true).to_string(),
+    page.line(
+        "  Autolock Managers:",
+        spec.encryption_config.auto_lock_managers,
     );
-    for (title, names) in registries(&info["RegistryConfig"]) {
-        if !names.is_empty() {
-            line(title, String::new());
-        }
-        for name in names {
-            line(" ", name.to_owned());
-        }
-    }
-    line(
-        " Live Restore Enabled:",
-        (info["LiveRestoreEnabled"] == true).to_string(),
-    );
-    page.push('\n');
-    page
 }
 
 #[cfg(test)]
@@ -251,12 +185,12 @@ mod tests {
 
     #[test]
     fn settings_can_be_checked() {
-        let page = info_page(&json!({
+        let page = info_page(&crate::json::typed(json!({
             "RegistryConfig": {"IndexConfigs": {"docker.io": {"Secure": true}, "reg:5000": {"Secure": false}},
                 "InsecureRegistryCIDRs": ["127.0.0.0/8"], "Mirrors": null},
             "Swarm": {"LocalNodeState": "active", "ControlAvailable": true, "Cluster": {"Spec": {
                 "Orchestration": {"TaskHistoryRetentionLimit": 7}, "EncryptionConfig": {"AutoLockManagers": true}}}},
-        }));
+        })));
         for lines in [
             " Insecure Registries:\n  reg:5000\n  127.0.0.0/8\n Live",
             "Retention Limit: 7\n",

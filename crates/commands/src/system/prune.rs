@@ -1,14 +1,13 @@
-//! `shoal system prune`: all that no container uses, of every kind.
+//! `shoal system prune`: removes unused containers, networks, volumes, images and build cache.
 
 use clap::Args;
-use serde_json::{Value, json};
+use shoal_api_types::client::Filters;
 
 use crate::{
-    api::Request,
     container,
     error::{CliError, Result},
     image, network,
-    opts::{Filter, Filters},
+    opts::{self, Filter},
     output,
     session::{Session, agree},
     volume,
@@ -31,7 +30,7 @@ pub(crate) struct PruneArgs {
 }
 
 pub(super) async fn run(session: &Session, args: &PruneArgs) -> Result {
-    let mut others = Filters::new(&args.filter);
+    let mut others = opts::filters(&args.filter);
     let until = others.take("until");
     if args.volumes && !until.is_empty() {
         return Err(CliError::message(
@@ -42,43 +41,33 @@ pub(super) async fn run(session: &Session, args: &PruneArgs) -> Result {
         agree(&question(args))?;
     }
     let filter = &args.filter;
-    let mut reports = vec![container::remove_stopped(session, filter, true).await?];
+    let mut reclaimed = container::prune(session, filter, true).await?;
     network::prune(session, filter, true).await?;
     if args.volumes {
-        reports.push(volume::remove_unused(session, false, filter, true).await?);
+        reclaimed += volume::prune(session, false, filter, true).await?;
     }
-    reports.push(image::remove_unused(session, args.all, filter, true).await?);
-    // What a build keeps has an age and no labels.
-    if others.query().is_none() {
+    reclaimed += image::prune(session, args.all, filter, true).await?;
+    // The build cache has no labels, so it can only be filtered by age.
+    if others.is_empty() {
         let until = until.iter().fold(Filters::default(), |filters, time| {
             filters.with("until", time)
         });
-        reports.push(builds(session, args.all, &until).await?);
+        reclaimed += build_cache(session, args.all, &until).await?;
     }
-    output::reclaimed(&sum(&reports))
+    output::reclaimed(reclaimed)
 }
 
-/// Removes what builds keep.
-async fn builds(session: &Session, all: bool, filters: &Filters) -> Result<Value> {
-    let request = Request::post(&["build", "prune"]).flag("all", all);
-    let report = match session.api.json(request.filters(filters)).await {
-        // A daemon that does not build has nothing of the kind.
-        Err(CliError::Refused {
-            status: 404 | 501, ..
-        }) => return Ok(Value::Null),
+async fn build_cache(session: &Session, all: bool, filters: &Filters) -> Result<u64> {
+    let report = match session.api.prune_builds(all, filters).await {
+        // The daemon has no builder.
+        Err(error) if matches!(error.status(), Some(404 | 501)) => return Ok(0),
         report => report?,
     };
-    output::deleted("build cache objects", &report["CachesDeleted"])?;
-    Ok(report)
+    output::deleted("build cache objects", report.deleted)?;
+    Ok(report.reclaimed)
 }
 
-fn sum(reports: &[Value]) -> Value {
-    let bytes = reports.iter().map(|report| &report["SpaceReclaimed"]);
-    let bytes: u64 = bytes.filter_map(Value::as_u64).sum();
-    json!({ "SpaceReclaimed": bytes })
-}
-
-/// Docker's warning: what will be gone.
+/// Docker's confirmation prompt, which lists everything that will be removed.
 fn question(args: &PruneArgs) -> String {
     let mut lines = vec![
         "all stopped containers",
@@ -99,7 +88,8 @@ fn question(args: &PruneArgs) -> String {
     for line in lines {
         text.push_str(&format!("  - {line}\n"));
     }
-    if let Some(filters) = Filters::new(&args.filter).query() {
+    let filters = opts::filters(&args.filter).to_query();
+    if !filters.is_empty() {
         text.push_str(&format!(
             "\n  Items to be pruned will be filtered with:\n  - {filters}\n"
         ));
@@ -125,15 +115,5 @@ mod tests {
         for words in ["anonymous volumes", "all images without", "label"] {
             assert!(all.contains(words), "{all}");
         }
-    }
-
-    #[test]
-    fn the_total_is_of_all_kinds() {
-        let reports = [
-            json!({"SpaceReclaimed": 2}),
-            Value::Null,
-            json!({"SpaceReclaimed": 3}),
-        ];
-        assert_eq!(sum(&reports)["SpaceReclaimed"], 5);
     }
 }

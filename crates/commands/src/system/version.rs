@@ -1,10 +1,13 @@
 //! `shoal version`.
 
 use serde_json::{Value, json};
-use shoal_api_types::{DOCKER_VERSION, client::API_VERSION};
+use shoal_api_types::{
+    DOCKER_VERSION,
+    client::API_VERSION,
+    wire::{Component, VersionInfo},
+};
 
-use super::FormatArgs;
-use crate::{api::Request, error::Result, inspect, json::text, output, session::Session};
+use crate::{error::Result, inspect, output, session::Session};
 
 /// Whether the program was started through a link named `docker`. Scripts then compare its version with Docker's releases.
 fn is_docker() -> bool {
@@ -23,10 +26,18 @@ pub(crate) fn docker_version_line(words: &[std::ffi::OsString]) -> Option<String
     (is_asked && is_docker()).then(|| format!("Docker version {DOCKER_VERSION}, build {build}"))
 }
 
+fn own_version() -> &'static str {
+    if is_docker() {
+        DOCKER_VERSION
+    } else {
+        env!("CARGO_PKG_VERSION")
+    }
+}
+
 pub(super) fn client_version() -> Value {
     json!({
         "Platform": {"Name": "Shoal"},
-        "Version": if is_docker() { DOCKER_VERSION } else { env!("CARGO_PKG_VERSION") },
+        "Version": own_version(),
         "ApiVersion": API_VERSION,
         "DefaultAPIVersion": API_VERSION,
         "GitCommit": crate::COMMIT,
@@ -36,7 +47,7 @@ pub(super) fn client_version() -> Value {
     })
 }
 
-/// Go's name of this processor.
+/// The Go name of this CPU architecture.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -45,42 +56,39 @@ fn architecture() -> &'static str {
     }
 }
 
-/// Shows what is known of the client even when no daemon answers, and fails all the same.
-pub(crate) async fn version(session: &Session, args: &FormatArgs) -> Result {
-    let server = session.api.json(Request::get(&["version"])).await;
-    let (server, error) = match server {
-        Ok(server) => (server, None),
+/// If the daemon is unreachable, still shows the client's version before it fails.
+pub(crate) async fn version(session: &Session, format: &str) -> Result {
+    if format.is_empty() {
+        output::write(client_page())?;
+        return output::write(server_page(session.api.version().await?));
+    }
+    let (server, error) = match session.api.version().raw().await {
+        Ok(server) => (inspect::untyped(&server)?, None),
         Err(error) => (Value::Null, Some(error)),
     };
     let both = json!({"Client": client_version(), "Server": server});
-    match &*args.format {
-        "" => output::write(version_page(&both))?,
-        "json" => output::line(both.to_string())?,
-        format => {
-            let fields = with_docker_names(both);
-            let template = inspect::parse(format)?;
-            match (
-                inspect::fill_with(&template, &fields, version_fields()),
-                &error,
-            ) {
-                (Ok(text), _) => output::line(text)?,
-                // A part that is missing is missing because there is no server.
-                (Err(_), Some(_)) => {}
-                (Err(wrong), None) => return Err(wrong),
-            }
+    if format == "json" {
+        output::line(both.to_string())?;
+    } else {
+        let template = inspect::parse(format)?;
+        match inspect::fill_with(&template, &with_docker_names(both), version_fields()) {
+            Ok(text) => output::line(text)?,
+            // The template failed because the server's fields are missing.
+            Err(_) if error.is_some() => {}
+            Err(error) => return Err(error),
         }
     }
-    error.map_or(Ok(()), Err)
+    error.map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// Fields of versions that may be left out.
+/// The fields that may be omitted.
 pub(super) fn version_fields() -> Value {
     let fields = json!({"BuildTime": "", "Experimental": false, "GoVersion": "", "KernelVersion": "", "MinAPIVersion": "",
         "Platform": {"Name": ""}, "Components": []});
     json!({"Client": fields, "Server": fields})
 }
 
-/// Docker's templates go by the names of Go's fields, where its JSON has others.
+/// Adds the Go field names that differ from the JSON keys, because templates use them.
 pub(super) fn with_docker_names(mut both: Value) -> Value {
     for side in ["Client", "Server"] {
         let version = both[side]["ApiVersion"].clone();
@@ -91,58 +99,67 @@ pub(super) fn with_docker_names(mut both: Value) -> Value {
     both
 }
 
-fn version_page(both: &Value) -> String {
-    let client = &both["Client"];
-    let mut page = format!("Client: {}\n", text(client, "/Platform/Name"));
-    let mut line = |title: &str, value: &str| {
-        if !value.is_empty() {
-            page.push_str(&format!(" {title:<18}{value}\n"));
-        }
-    };
-    line("Version:", text(client, "/Version"));
-    line("API version:", text(client, "/ApiVersion"));
-    line("Git commit:", text(client, "/GitCommit"));
-    let platform = format!("{}/{}", text(client, "/Os"), text(client, "/Arch"));
-    line("OS/Arch:", &platform);
-    line("Context:", text(client, "/Context"));
-    let server = &both["Server"];
-    if server.is_null() {
-        return page;
+/// Formats the fields that have a value.
+fn lines(indent: &str, fields: &[(&str, &str)]) -> String {
+    let fields = fields.iter().filter(|(_, value)| !value.is_empty());
+    let lines: Vec<String> = fields
+        .map(|(title, value)| format!("{:<19}{value}\n", format!("{indent}{title}")))
+        .collect();
+    lines.concat()
+}
+
+fn client_page() -> String {
+    let platform = format!("{}/{}", std::env::consts::OS, architecture());
+    let fields = [
+        ("Version:", own_version()),
+        ("API version:", API_VERSION),
+        ("Git commit:", crate::COMMIT),
+        ("OS/Arch:", &platform),
+        ("Context:", "default"),
+    ];
+    format!("Client: Shoal\n{}", lines(" ", &fields))
+}
+
+fn server_page(mut server: VersionInfo) -> String {
+    let mut page = format!("\nServer: {}", server.platform.name)
+        .trim_end()
+        .to_owned()
+        + "\n";
+    if server.components.is_empty() {
+        let details = [
+            ("ApiVersion", server.api_version),
+            ("MinAPIVersion", server.min_api_version),
+            ("Os", server.os),
+            ("Arch", server.arch),
+            ("GitCommit", server.git_commit),
+            ("BuildTime", server.build_time),
+            ("KernelVersion", server.kernel_version),
+        ];
+        server.components.push(Component {
+            name: "Engine".to_owned(),
+            version: server.version,
+            details: details.map(|(key, value)| (key.to_owned(), value)).into(),
+        });
     }
-    let name = text(server, "/Platform/Name");
-    page.push_str(&format!(
-        "\nServer:{}{name}\n",
-        if name.is_empty() { "" } else { " " }
-    ));
-    let engine = json!([{"Name": "Engine", "Version": server["Version"], "Details": {
-        "ApiVersion": server["ApiVersion"], "MinAPIVersion": server["MinAPIVersion"],
-        "Os": server["Os"], "Arch": server["Arch"], "GitCommit": server["GitCommit"],
-        "BuildTime": server["BuildTime"], "KernelVersion": server["KernelVersion"]}}]);
-    let components = match server["Components"].as_array() {
-        Some(components) if !components.is_empty() => &server["Components"],
-        _ => &engine,
-    };
-    for component in components.as_array().into_iter().flatten() {
-        let details = &component["Details"];
-        page.push_str(&format!(" {}:\n", text(component, "/Name")));
-        let mut line = |title: &str, value: String| {
-            if !value.is_empty() {
-                page.push_str(&format!("  {title:<17}{value}\n"));
-            }
+    for component in server.components {
+        let detail = |key: &str| component.details.get(key).map_or("", String::as_str);
+        let api = match detail("ApiVersion") {
+            "" => String::new(),
+            api => format!("{api} (minimum version {})", detail("MinAPIVersion")),
         };
-        let detail = |key: &str| details[key].as_str().unwrap_or("").to_owned();
-        line("Version:", text(component, "/Version").to_owned());
-        let minimum = detail("MinAPIVersion");
-        let api = detail("ApiVersion");
-        if !api.is_empty() {
-            line("API version:", format!("{api} (minimum version {minimum})"));
-        }
-        line("Git commit:", detail("GitCommit"));
-        line("Built:", detail("BuildTime"));
-        if !detail("Os").is_empty() {
-            line("OS/Arch:", format!("{}/{}", detail("Os"), detail("Arch")));
-        }
-        line("Kernel:", detail("KernelVersion"));
+        let platform = match detail("Os") {
+            "" => String::new(),
+            os => format!("{os}/{}", detail("Arch")),
+        };
+        let fields = [
+            ("Version:", component.version.as_str()),
+            ("API version:", &api),
+            ("Git commit:", detail("GitCommit")),
+            ("Built:", detail("BuildTime")),
+            ("OS/Arch:", &platform),
+            ("Kernel:", detail("KernelVersion")),
+        ];
+        page.push_str(&format!(" {}:\n{}", component.name, lines("  ", &fields)));
     }
     page
 }

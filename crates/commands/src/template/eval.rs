@@ -222,7 +222,8 @@ impl Run<'_> {
                 empty.to_owned()
             }
             None if is_typed && is_one_of(fields.last(), self.scope.times) => {
-                human::go_time(value, jiff::tz::TimeZone::UTC)
+                let time = value.as_str().and_then(|text| text.parse().ok());
+                human::go_time(time, jiff::tz::TimeZone::UTC)
             }
             _ => print::display(value),
         }

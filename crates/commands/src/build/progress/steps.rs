@@ -145,7 +145,7 @@ impl Step {
 
     #[expect(clippy::cast_precision_loss, reason = "three digits are shown")]
     fn advance(&mut self, status: &VertexStatus) -> Option<Change> {
-        let size = |bytes: i64| human::size(bytes as f64, 3);
+        let size = |bytes: i64| human::size(bytes, 3);
         let mut text = printable::one_line(status.id.trim()).into_owned();
         if status.total > 0 {
             text.push_str(&format!(

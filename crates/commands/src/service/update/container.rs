@@ -1,161 +1,141 @@
-//! What of an update is about the container itself.
+//! Applies the flags of `service update` that change the container spec.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value, json};
+use shoal_api_types::{
+    client::{Client, DataKind},
+    wire::{ContainerSpec, Map, Mount, Ulimit},
+};
 
-use super::{edit_sorted, labels, pairs};
 use crate::{
-    api::Api,
     error::{CliError, Result},
-    json::{object, put, take_array, take_strings, text},
-    opts::{GoDuration, list},
+    opts::{
+        assign,
+        list::{self, key},
+    },
     service::{
         args::{CredentialSpec, UpdateArgs},
-        lookup::{self, References},
-        spec,
+        lookup, spec,
     },
 };
 
-pub(super) fn container_settings(container: &mut Map<String, Value>, args: &UpdateArgs) -> Result {
+pub(super) async fn apply(
+    api: &Client,
+    container: &mut ContainerSpec,
+    args: &UpdateArgs,
+) -> Result {
     let common = &args.common;
-    labels(
-        container,
+    assign(&mut container.image, args.image.as_ref());
+    assign(&mut container.args, args.args.clone().map(|words| words.0));
+    edit_map(
+        &mut container.labels,
         &args.container_label_rm,
         &args.container_label_add,
     );
-    let texts = [
-        ("Image", &args.image),
-        ("Dir", &common.workdir),
-        ("User", &common.user),
-        ("Hostname", &common.hostname),
-        ("Isolation", &common.isolation),
-        ("StopSignal", &common.stop_signal),
-    ];
-    for (key, value) in texts {
-        if let Some(value) = value {
-            put(container, key, value.as_str());
-        }
+    edit_map(&mut container.sysctls, &args.sysctl_rm, &args.sysctl_add);
+    if !args.group_rm.is_empty() || !args.group_add.is_empty() {
+        edit_sorted(&mut container.groups, &args.group_rm, &args.group_add);
     }
-    for (key, words) in [("Args", &args.args), ("Command", &common.entrypoint)] {
-        if let Some(words) = words {
-            put(container, key, words.0.clone());
-        }
-    }
-    if let Some(init) = common.init {
-        container.insert("Init".into(), init.into());
-    }
-    for (key, flag) in [("TTY", common.tty), ("ReadOnly", common.read_only)] {
-        if let Some(flag) = flag {
-            put(container, key, flag);
-        }
-    }
-    if let Some(GoDuration(grace)) = common.stop_grace_period {
-        container.insert("StopGracePeriod".into(), grace.into());
-    }
-    if let Some(score) = common.oom_score_adj {
-        put(container, "OomScoreAdj", score);
-    }
-    environment(container, args);
-    mounts(container, args)?;
-    pairs(container, "Sysctls", &args.sysctl_rm, &args.sysctl_add);
-    ulimits(container, args);
-    edit_sorted(container, "Groups", &args.group_rm, &args.group_add, false);
+    environment(&mut container.env, args);
+    mounts(&mut container.mounts, args)?;
+    ulimits(&mut container.ulimits, args);
     dns(container, args);
     hosts(container, args);
-    health(container, args)?;
+    let has_health = common.health_cmd.is_some() || common.health_retries.is_some();
+    spec::apply_health(container, common, has_health)?;
     capabilities(container, &common.cap_add, &common.cap_drop);
-    Ok(())
+    files(api, container, args).await
 }
 
-fn environment(container: &mut Map<String, Value>, args: &UpdateArgs) {
-    if args.env_add.is_empty() && args.env_rm.is_empty() {
-        return;
+/// Removes keys, then adds `KEY=VALUE` entries.
+pub(super) fn edit_map(map: &mut Map, remove: &[String], add: &[String]) {
+    for entry in remove {
+        map.remove(key(entry));
     }
-    let key = |variable: &str| variable.split('=').next().unwrap_or("").to_owned();
-    let mut env = take_strings(container, "Env");
-    env.retain(|variable| !args.env_rm.contains(&key(variable)));
+    map.extend(list::pairs(add));
+}
+
+/// Adds items, then removes items, then sorts.
+pub(super) fn edit_sorted(items: &mut Vec<String>, remove: &[String], add: &[String]) {
+    items.extend_from_slice(add);
+    items.retain(|item| !remove.contains(item));
+    items.sort();
+}
+
+fn environment(env: &mut Vec<String>, args: &UpdateArgs) {
+    env.retain(|variable| !args.env_rm.iter().any(|name| name == key(variable)));
     for variable in &args.env_add {
-        let place = env.iter().position(|other| key(other) == key(variable));
-        match place {
-            Some(place) => env[place].clone_from(variable),
+        match env.iter_mut().find(|other| key(other) == key(variable)) {
+            Some(other) => other.clone_from(variable),
             None => env.push(variable.clone()),
         }
     }
-    put(container, "Env", env);
 }
 
-fn mounts(container: &mut Map<String, Value>, args: &UpdateArgs) -> Result {
-    let target = |mount: &Value| text(mount, "/Target").to_owned();
+fn mounts(mounts: &mut Vec<Mount>, args: &UpdateArgs) -> Result {
     let mut by_target = BTreeMap::new();
     for mount in &args.mount_add {
         if by_target
-            .insert(target(&mount.0), mount.0.clone())
+            .insert(mount.0.target.clone(), mount.0.clone())
             .is_some()
         {
             return Err(CliError::message("duplicate mount target"));
         }
     }
-    for mount in take_array(container, "Mounts") {
-        by_target.entry(target(&mount)).or_insert(mount);
+    for mount in mounts.drain(..) {
+        by_target.entry(mount.target.clone()).or_insert(mount);
     }
-    let mut mounts: Vec<Value> = by_target.into_values().collect();
-    mounts.retain(|mount| !args.mount_rm.contains(&target(mount)));
-    // By source; those of the same source stay in the order of their targets.
-    mounts.sort_by(|a, b| text(a, "/Source").cmp(text(b, "/Source")));
-    put(container, "Mounts", mounts);
+    mounts.extend(
+        by_target
+            .into_values()
+            .filter(|mount| !args.mount_rm.contains(&mount.target)),
+    );
+    // Sorted by source, then by target.
+    mounts.sort_by(|a, b| a.source.cmp(&b.source));
     Ok(())
 }
 
-fn ulimits(container: &mut Map<String, Value>, args: &UpdateArgs) {
-    let mut limits: BTreeMap<String, Value> = take_array(container, "Ulimits")
-        .into_iter()
-        .map(|limit| (text(&limit, "/Name").to_owned(), limit))
-        .collect();
-    for name in list::pairs(&args.ulimit_rm).keys() {
-        limits.remove(name);
-    }
-    for limit in &args.ulimit_add {
-        limits.insert(limit.name.clone(), limit.to_json());
-    }
-    put(
-        container,
-        "Ulimits",
-        limits.into_values().collect::<Vec<_>>(),
-    );
+fn ulimits(limits: &mut Vec<Ulimit>, args: &UpdateArgs) {
+    limits.retain(|limit| !args.ulimit_rm.iter().any(|entry| key(entry) == limit.name));
+    let all = limits
+        .drain(..)
+        .chain(args.ulimit_add.iter().map(crate::opts::Ulimit::to_wire));
+    let by_name: BTreeMap<_, _> = all.map(|limit| (limit.name.clone(), limit)).collect();
+    limits.extend(by_name.into_values());
 }
 
-fn dns(container: &mut Map<String, Value>, args: &UpdateArgs) {
-    let lists = [
-        ("Nameservers", &args.dns_rm, &args.dns_add),
-        ("Search", &args.dns_search_rm, &args.dns_search_add),
-        ("Options", &args.dns_option_rm, &args.dns_option_add),
+fn dns(container: &mut ContainerSpec, args: &UpdateArgs) {
+    let edits = [
+        (&args.dns_rm, &args.dns_add),
+        (&args.dns_search_rm, &args.dns_search_add),
+        (&args.dns_option_rm, &args.dns_option_add),
     ];
-    if lists
+    if edits
         .iter()
-        .all(|(_, remove, add)| remove.is_empty() && add.is_empty())
+        .all(|(remove, add)| remove.is_empty() && add.is_empty())
     {
         return;
     }
-    let config = object(container, "DNSConfig");
-    for (key, remove, add) in lists {
-        // Docker sorts all three as soon as one of them changes.
-        let mut items = take_strings(config, key);
-        items.extend(add.iter().cloned());
-        items.retain(|item| !remove.contains(item));
-        items.sort();
+    // Docker sorts all three lists as soon as one of them changes.
+    let config = container.dns_config.get_or_insert_default();
+    let lists = [
+        &mut config.nameservers,
+        &mut config.search,
+        &mut config.options,
+    ];
+    for (items, (remove, add)) in lists.into_iter().zip(edits) {
+        edit_sorted(items, remove, add);
         items.dedup();
-        put(config, key, items);
     }
 }
 
-/// Lines of `/etc/hosts` may carry several names; a removed name leaves the others.
-fn hosts(container: &mut Map<String, Value>, args: &UpdateArgs) {
+/// A line of `/etc/hosts` can have several names. Removing one name keeps the others.
+fn hosts(container: &mut ContainerSpec, args: &UpdateArgs) {
     if args.host_add.is_empty() && args.host_rm.is_empty() {
         return;
     }
     let mut hosts: Vec<String> = Vec::new();
-    for line in take_strings(container, "Hosts") {
+    for line in &container.hosts {
         let mut words = line.split_whitespace();
         let Some(ip) = words.next() else {
             continue;
@@ -178,65 +158,19 @@ fn hosts(container: &mut Map<String, Value>, args: &UpdateArgs) {
     );
     let mut seen = BTreeSet::new();
     hosts.retain(|line| seen.insert(line.clone()));
-    put(container, "Hosts", hosts);
+    container.hosts = hosts;
 }
 
-fn health(container: &mut Map<String, Value>, args: &UpdateArgs) -> Result {
-    let common = &args.common;
-    let durations = [
-        ("Interval", common.health_interval),
-        ("Timeout", common.health_timeout),
-        ("StartPeriod", common.health_start_period),
-        ("StartInterval", common.health_start_interval),
-    ];
-    let any = common.health_cmd.is_some()
-        || common.health_retries.is_some()
-        || durations.iter().any(|(_, duration)| duration.is_some());
-    if common.no_healthcheck {
-        if any {
-            return Err(spec::no_healthcheck_conflict());
-        }
-        container.insert("Healthcheck".into(), json!({"Test": ["NONE"]}));
-        return Ok(());
-    }
-    if !any {
-        return Ok(());
-    }
-    let health = object(container, "Healthcheck");
-    if health.get("Test").is_some_and(|test| test[0] == "NONE") {
-        health.remove("Test");
-    }
-    for (key, duration) in durations {
-        if let Some(duration) = duration {
-            put(health, key, duration.0.0);
-        }
-    }
-    if let Some(retries) = common.health_retries {
-        put(health, "Retries", retries);
-    }
-    match common.health_cmd.as_deref() {
-        Some("") => {
-            health.remove("Test");
-        }
-        Some(command) => {
-            health.insert("Test".into(), json!(["CMD-SHELL", command]));
-        }
-        None => {}
-    }
-    Ok(())
-}
-
-/// Adding what was dropped only takes back the drop, and the other way round; adding wins over dropping. `RESET`
-/// empties a list first.
-fn capabilities(container: &mut Map<String, Value>, add: &[String], drop: &[String]) {
+/// Adding a dropped capability only cancels the drop, and vice versa. If both are given, adding wins. `RESET` clears a list.
+fn capabilities(container: &mut ContainerSpec, add: &[String], drop: &[String]) {
     if add.is_empty() && drop.is_empty() {
         return;
     }
     let set = |texts: &[String]| -> BTreeSet<String> {
         texts.iter().map(|text| list::capability(text)).collect()
     };
-    let mut added = set(&take_strings(container, "CapabilityAdd"));
-    let mut dropped = set(&take_strings(container, "CapabilityDrop"));
+    let mut added = set(&container.capability_add);
+    let mut dropped = set(&container.capability_drop);
     let (mut add, mut drop) = (set(add), set(drop));
     if add.remove("RESET") {
         added.clear();
@@ -254,89 +188,37 @@ fn capabilities(container: &mut Map<String, Value>, add: &[String], drop: &[Stri
             added.insert(capability);
         }
     }
-    for (key, set) in [("CapabilityAdd", added), ("CapabilityDrop", dropped)] {
-        let list: Vec<String> = if set.contains("ALL") {
+    [container.capability_add, container.capability_drop] = [added, dropped].map(|set| {
+        if set.contains("ALL") {
             vec!["ALL".into()]
         } else {
             set.into_iter().collect()
-        };
-        put(container, key, list);
-    }
+        }
+    });
 }
 
-/// Secrets and configs, and the config that a credential spec needs.
-pub(super) async fn files(
-    api: &Api,
-    container: &mut Map<String, Value>,
-    args: &UpdateArgs,
-) -> Result {
-    let mut secrets = take_array(container, "Secrets");
-    secrets.retain(|secret| {
-        !args
-            .secret_rm
-            .iter()
-            .any(|name| name == text(secret, "/SecretName"))
-    });
-    secrets.extend(lookup::references(api, References::Secrets, &args.secret_add).await?);
-    put(container, "Secrets", secrets);
+/// Updates the secrets, the configs and the credential spec.
+async fn files(api: &Client, container: &mut ContainerSpec, args: &UpdateArgs) -> Result {
+    container
+        .secrets
+        .retain(|secret| !args.secret_rm.contains(&secret.secret_name));
+    container
+        .secrets
+        .extend(lookup::references(api, DataKind::Secret, &args.secret_add).await?);
 
-    let credential = args.common.credential_spec.as_ref();
-    let wanted = match credential {
-        Some(CredentialSpec::Config(name)) => Some(name.as_str()),
-        _ => None,
-    };
+    let flag = args.common.credential_spec.as_ref();
     let current = container
-        .get("Privileges")
-        .map(|privileges| text(privileges, "/CredentialSpec/Config"))
-        .filter(|id| !id.is_empty() && credential.is_none())
-        .map(str::to_owned);
-    let mut configs = take_array(container, "Configs");
-    configs.retain(|config| {
-        if config["Runtime"].is_object() {
-            // Kept only while a credential spec still names it.
-            current.as_deref() == Some(text(config, "/ConfigID"))
-                || wanted == Some(text(config, "/ConfigName"))
-        } else {
-            !args
-                .config_rm
-                .iter()
-                .any(|name| name == text(config, "/ConfigName"))
-        }
+        .privileges
+        .as_ref()
+        .and_then(|privileges| privileges.credential_spec.as_ref());
+    container.configs.retain(|config| match flag {
+        _ if config.runtime.is_none() => !args.config_rm.contains(&config.config_name),
+        // A runtime config is only kept while the credential spec uses it.
+        None => current.is_some_and(|current| current.config == config.config_id),
+        Some(flag) => matches!(flag, CredentialSpec::Config(name) if *name == config.config_name),
     });
-    configs.extend(lookup::references(api, References::Configs, &args.config_add).await?);
-    let mut config_id = String::new();
-    if let Some(name) = wanted {
-        let known = configs
-            .iter()
-            .find(|config| config["Runtime"].is_object() && text(config, "/ConfigName") == name);
-        let reference = if let Some(known) = known {
-            known.clone()
-        } else {
-            let reference = lookup::runtime_config(api, name).await?;
-            configs.push(reference.clone());
-            reference
-        };
-        text(&reference, "/ConfigID").clone_into(&mut config_id);
-    }
-    put(container, "Configs", configs);
-    match credential {
-        None => {}
-        Some(CredentialSpec::None) => {
-            if let Some(Value::Object(privileges)) = container.get_mut("Privileges") {
-                privileges.insert("CredentialSpec".into(), Value::Null);
-            }
-        }
-        Some(credential) => {
-            let credential = credential.to_json(&config_id);
-            match container.get_mut("Privileges") {
-                Some(Value::Object(privileges)) => {
-                    privileges.insert("CredentialSpec".into(), credential);
-                }
-                _ => {
-                    container.insert("Privileges".into(), spec::privileges(&credential));
-                }
-            }
-        }
-    }
-    Ok(())
+    container
+        .configs
+        .extend(lookup::references(api, DataKind::Config, &args.config_add).await?);
+    lookup::set_credential_spec(api, container, flag).await
 }

@@ -34,10 +34,9 @@ pub(crate) use node::Node;
 use report::Report;
 use surroundings::Surroundings;
 
-pub(crate) use field::{Count, Idle};
+pub(crate) use field::Idle;
 pub(crate) use model::{
-    Deploy, FileObject, HealthCheck, Limits, LogDriver, Network, Project, Reservations,
-    RestartPolicy, Service, UpdateConfig, Volume,
+    Deploy, FileObject, HealthCheck, Network, Project, RestartPolicy, Service, UpdateConfig, Volume,
 };
 pub(crate) use partly::SecurityOption;
 pub(crate) use uses::{FileUse, Mount, Port};

@@ -345,7 +345,7 @@ volumes: {data: {}}
 "]);
     let stack = crate::stack::convert::Stack("s");
     let wanted = crate::stack::wanted::Wanted::of(&mut loaded, &stack).unwrap();
-    let pools = &wanted.networks[0]["IPAM"]["Config"];
+    let pools = &serde_json::json!(wanted.networks[0])["IPAM"]["Config"];
     assert_eq!(*pools, serde_json::json!([{"Subnet": "10.1.0.0/24"}]));
     let said = loaded.report.remarks().join("\n");
     for part in [

@@ -132,11 +132,11 @@ impl Element for Port {
         let text = text.ok_or_else(|| node.fault("must be a number, string or mapping"))?;
         let (_, mut ports) = port::on_address(text)
             .map_err(|error| node.fault(format!("Does not match format 'ports': {error}")))?;
-        ports.sort_by_key(|port| port.target.to_string());
-        let port = |port: port::Port| Self {
-            mode: port.mode.to_owned(),
-            target: port.target.into(),
-            published: port.published.into(),
+        ports.sort_by_key(|port| port.target_port.to_string());
+        let port = |port: shoal_api_types::wire::PortConfig| Self {
+            mode: port.publish_mode,
+            target: port.target_port,
+            published: port.published_port,
             protocol: port.protocol,
             ..Self::default()
         };

@@ -1,4 +1,4 @@
-//! A project's objects in the API's words, under the names that they have in the cluster (docker/cli `cli/compose/convert`).
+//! Converts a Compose project to API objects, by the same rules as `docker stack deploy`.
 
 mod container;
 mod mounts;
@@ -6,28 +6,33 @@ mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base64::Engine;
-use serde_json::{Map, Value, json};
+use shoal_api_types::{
+    client::Filters,
+    wire::{
+        DriverConfig, Ipam, IpamConfig, Map, NetworkAttachmentConfig, NetworkCreate, SecretSpec,
+        ServiceSpec, TaskSpec,
+    },
+};
 
 use super::compose::{FileObject, FileUse, Network, Project, Service};
-use crate::{json::put, opts::FileReference};
+use crate::{error::CliError, opts::FileReference};
 
-/// On everything that a stack has.
-pub(super) const NAMESPACE: &str = "com.docker.stack.namespace";
-/// On services: their image as the file names it.
+/// The label with the stack's name, on all of its objects.
+pub(crate) const NAMESPACE: &str = "com.docker.stack.namespace";
+/// The label with a service's image as written in the Compose file.
 pub(super) const IMAGE: &str = "com.docker.stack.image";
-/// The network of services that name none.
+/// The network of services that list no networks.
 const DEFAULT_NETWORK: &str = "default";
 
-/// Why an object cannot be made, without its name.
+/// The error is a message that does not include the object's name.
 pub(super) type Result<T, E = String> = std::result::Result<T, E>;
 
-/// What is wrong with a service: each the field below it, and why.
+/// The errors of a service, each as its Compose key and a message.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Wrong(pub(super) Vec<(String, String)>);
 
 impl Wrong {
-    /// What was made; nothing, once the reason is noted.
+    /// Returns the value, or records the error and returns a default.
     pub(super) fn take<T: Default>(&mut self, field: &str, made: Result<T>) -> T {
         made.unwrap_or_else(|why| {
             self.0.push((field.to_owned(), why));
@@ -36,15 +41,33 @@ impl Wrong {
     }
 }
 
-/// A stack, which lends its objects its name.
+/// The name of a stack.
 pub(super) struct Stack<'a>(pub(super) &'a str);
 
-impl Stack<'_> {
+impl<'a> Stack<'a> {
+    pub(super) fn checked(name: &'a str) -> Result<Self, CliError> {
+        let blank = |c: char| c.is_whitespace() || c == '"' || c == '\'';
+        if name.trim_matches(blank).is_empty() {
+            return Err(CliError::message(format!("invalid stack name: {name:?}")));
+        }
+        Ok(Self(name))
+    }
+
+    /// Narrows `filters` to the objects of this stack.
+    pub(super) fn select(&self, filters: Filters) -> Filters {
+        filters.with("label", format!("{NAMESPACE}={}", self.0))
+    }
+
+    pub(super) fn filters(&self) -> Filters {
+        self.select(Filters::default())
+    }
+
+    /// Prefixes a name with the stack's name.
     pub(super) fn scope(&self, name: &str) -> String {
         format!("{}_{name}", self.0)
     }
 
-    /// The name that an object was given, else its own in the stack.
+    /// Returns the explicit name if there is one, or else the prefixed key.
     fn name(&self, given: &str, own: &str) -> String {
         if given.is_empty() {
             self.scope(own)
@@ -53,14 +76,14 @@ impl Stack<'_> {
         }
     }
 
-    fn labels(&self, labels: &BTreeMap<String, String>) -> Value {
+    fn labels(&self, labels: &Map) -> Map {
         let mut labels = labels.clone();
         labels.insert(NAMESPACE.to_owned(), self.0.to_owned());
-        json!(labels)
+        labels
     }
 
-    /// The networks that services use: those to make, and the names of those that must be there.
-    pub(super) fn networks(&self, project: &Project) -> (Vec<Value>, Vec<String>) {
+    /// Returns the networks to create, and the names of the external ones. Unused networks are skipped.
+    pub(super) fn networks(&self, project: &Project) -> (Vec<NetworkCreate>, Vec<String>) {
         let (mut made, mut external) = (Vec::new(), Vec::new());
         for name in used_networks(project) {
             let network = project.networks.0.get(name);
@@ -75,69 +98,61 @@ impl Stack<'_> {
         (made, external)
     }
 
-    fn network(&self, name: &str, network: &Network) -> Value {
-        // What Compose makes for the containers of one node would be of no use to services.
+    fn network(&self, name: &str, network: &Network) -> NetworkCreate {
+        // Services cannot use a bridge network, which is local to one node.
         let driver = match network.driver.as_str() {
             "" | "bridge" => "overlay",
             driver => driver,
         };
-        let mut body = json!({
-            "Name": self.name(&network.name, name),
-            "Driver": driver,
-            "Options": network.driver_opts.0,
-            "Internal": network.internal,
-            "Attachable": network.attachable,
-            "Labels": self.labels(&network.labels.0),
-        });
         let ipam = &network.ipam;
-        if !ipam.driver.is_empty() || !ipam.config.is_empty() {
-            let pools = ipam
-                .config
-                .iter()
-                .filter(|pool| !pool.is_ipv6())
-                .map(|pool| {
-                    let mut out = json!({"Subnet": pool.subnet});
-                    if !pool.aux_addresses.0.is_empty() {
-                        out["AuxiliaryAddresses"] = json!(pool.aux_addresses.0);
-                    }
-                    for (key, value) in [("IPRange", &pool.ip_range), ("Gateway", &pool.gateway)] {
-                        if !value.is_empty() {
-                            out[key] = value.as_str().into();
-                        }
-                    }
-                    out
-                });
-            body["IPAM"] = json!({"Driver": ipam.driver, "Config": pools.collect::<Vec<_>>()});
+        let pools = ipam.config.iter().filter(|pool| !pool.is_ipv6());
+        let pools = pools.map(|pool| IpamConfig {
+            subnet: pool.subnet.clone(),
+            ip_range: pool.ip_range.clone(),
+            gateway: pool.gateway.clone(),
+            aux_address: pool.aux_addresses.0.clone(),
+        });
+        NetworkCreate {
+            name: self.name(&network.name, name),
+            driver: driver.to_owned(),
+            options: network.driver_opts.0.clone(),
+            internal: network.internal,
+            attachable: network.attachable,
+            labels: self.labels(&network.labels.0),
+            ipam: (!ipam.driver.is_empty() || !ipam.config.is_empty()).then(|| Ipam {
+                driver: ipam.driver.clone(),
+                options: None,
+                config: Some(pools.collect()),
+            }),
+            ..NetworkCreate::default()
         }
-        body
     }
 
-    /// A secret or config that the stack makes; `content` is asked for when it has any.
+    /// Builds a secret or config. `content` is only called if it has no driver.
     pub(super) fn file_object(
         &self,
         name: &str,
         object: &FileObject,
-        content: impl FnOnce() -> crate::error::Result<Vec<u8>>,
-    ) -> crate::error::Result<Value> {
-        let mut spec = json!({
-            "Name": self.name(&object.name, name),
-            "Labels": self.labels(&object.labels.0),
+        content: impl FnOnce() -> Result<Vec<u8>, CliError>,
+    ) -> Result<SecretSpec, CliError> {
+        let driver = (!object.driver.is_empty()).then(|| DriverConfig {
+            name: object.driver.clone(),
+            options: object.driver_opts.0.clone(),
         });
-        if object.driver.is_empty() {
-            let content = content()?;
-            spec["Data"] = base64::engine::general_purpose::STANDARD
-                .encode(content)
-                .into();
-        } else {
-            spec["Driver"] = json!({"Name": object.driver, "Options": object.driver_opts.0});
-        }
-        if !object.template_driver.is_empty() {
-            spec["Templating"] = json!({ "Name": object.template_driver });
-        }
-        Ok(spec)
+        Ok(SecretSpec {
+            name: self.name(&object.name, name),
+            labels: self.labels(&object.labels.0),
+            data: if driver.is_none() {
+                content()?
+            } else {
+                Vec::new()
+            },
+            driver,
+            templating: crate::object::driver(&object.template_driver),
+        })
     }
 
-    /// What a service uses of `objects`, as files.
+    /// Converts a service's `secrets` or `configs`, which refer to the top-level `objects`.
     pub(super) fn file_references(
         &self,
         kind: &str,
@@ -162,7 +177,7 @@ impl Stack<'_> {
             .collect()
     }
 
-    /// The name in the cluster of a secret or config of the file.
+    /// Returns the name that a secret or config has in the cluster.
     pub(super) fn object_name(
         &self,
         kind: &str,
@@ -175,48 +190,40 @@ impl Stack<'_> {
         Ok(self.name(&object.name, name))
     }
 
-    /// The spec of a service, but for its secrets and configs; or all that is wrong with it.
+    /// Builds a service spec without its secrets and configs, or returns all of its errors.
     pub(super) fn service(
         &self,
         name: &str,
         service: &Service,
         project: &Project,
-    ) -> Result<Value, Wrong> {
+    ) -> Result<ServiceSpec, Wrong> {
         let deploy = &service.deploy;
         let mut wrong = Wrong::default();
         let mut labels = self.labels(&deploy.labels.0);
-        labels[IMAGE] = service.image.as_str().into();
-        let mut task = Map::new();
-        let container = self.container(service, project, &mut wrong);
-        task.insert("ContainerSpec".into(), container);
-        if let Some(driver) = &service.logging.0 {
-            task.insert("LogDriver".into(), policy::log_driver(driver));
-        }
-        let resources = wrong.take("deploy.resources", policy::resources(service));
-        task.insert("Resources".into(), resources);
+        labels.insert(IMAGE.to_owned(), service.image.clone());
         let restart = policy::restart(&service.restart, deploy.restart_policy.as_ref());
-        if let Some(policy) = wrong.take("restart", restart) {
-            task.insert("RestartPolicy".into(), policy);
-        }
-        task.insert("Placement".into(), policy::placement(deploy));
-        let networks = self.attachments(name, service, project, &mut wrong);
-        task.insert("Networks".into(), networks);
-        task.insert("ForceUpdate".into(), 0.into());
-        let mut spec = json!({
-            "Name": self.scope(name),
-            "Labels": labels,
-            "TaskTemplate": task,
-            "Mode": wrong.take("deploy.mode", policy::mode(service)),
-            "EndpointSpec": policy::endpoint(&deploy.endpoint_mode, &service.ports.0),
-        });
-        for (key, config) in [
-            ("UpdateConfig", &deploy.update_config),
-            ("RollbackConfig", &deploy.rollback_config),
-        ] {
-            if let Some(config) = config {
-                spec[key] = policy::update(config);
-            }
-        }
+        let task_template = TaskSpec {
+            container_spec: Some(self.container(service, project, &mut wrong)),
+            log_driver: service.logging.0.as_ref().map(|logging| DriverConfig {
+                name: logging.driver.clone(),
+                options: logging.options.0.clone(),
+            }),
+            resources: Some(wrong.take("deploy.resources", policy::resources(service))),
+            restart_policy: wrong.take("restart", restart),
+            placement: Some(policy::placement(deploy)),
+            networks: self.attachments(name, service, project, &mut wrong),
+            ..TaskSpec::default()
+        };
+        let spec = ServiceSpec {
+            name: self.scope(name),
+            labels,
+            task_template,
+            mode: wrong.take("deploy.mode", policy::mode(service)),
+            update_config: deploy.update_config.as_ref().map(policy::update),
+            rollback_config: deploy.rollback_config.as_ref().map(policy::update),
+            networks: Vec::new(),
+            endpoint_spec: Some(policy::endpoint(&deploy.endpoint_mode, &service.ports.0)),
+        };
         if wrong.0.is_empty() {
             Ok(spec)
         } else {
@@ -224,14 +231,14 @@ impl Stack<'_> {
         }
     }
 
-    /// The networks of a service, each with the service's own name as its last alias.
+    /// Returns a service's networks. The service's short name `own` is the last alias on each.
     fn attachments(
         &self,
         own: &str,
         service: &Service,
         project: &Project,
         wrong: &mut Wrong,
-    ) -> Value {
+    ) -> Vec<NetworkAttachmentConfig> {
         let mut attachments = Vec::new();
         for name in networks_of(service) {
             let network = project.networks.0.get(name);
@@ -241,23 +248,25 @@ impl Stack<'_> {
                 continue;
             }
             let target = self.name(network.map_or("", |network| &network.name), name);
-            let used = service.networks.0.get(name).and_then(Option::as_ref);
-            let mut aliases = used.map(|used| used.aliases.clone()).unwrap_or_default();
+            let used = service
+                .networks
+                .0
+                .get(name)
+                .cloned()
+                .flatten()
+                .unwrap_or_default();
+            let (mut aliases, driver_opts) = (used.aliases, used.driver_opts.0);
             if is_user_defined(&target) {
                 aliases.push(own.to_owned());
             }
-            let mut attachment = Map::new();
-            put(&mut attachment, "Target", target.as_str());
-            put(&mut attachment, "Aliases", aliases);
-            let options = used.map(|used| &used.driver_opts.0);
-            put(&mut attachment, "DriverOpts", json!(options));
-            attachments.push((target, Value::Object(attachment)));
+            attachments.push(NetworkAttachmentConfig {
+                target,
+                aliases,
+                driver_opts,
+            });
         }
-        attachments.sort_by(|(a, _), (b, _)| a.cmp(b));
+        attachments.sort_by(|a, b| a.target.cmp(&b.target));
         attachments
-            .into_iter()
-            .map(|(_, network)| network)
-            .collect()
     }
 }
 
@@ -282,7 +291,7 @@ fn used_networks(project: &Project) -> BTreeSet<&str> {
     services.flat_map(networks_of).collect()
 }
 
-/// Whether the network is none that every node has by itself.
+/// Whether the network is not one of the predefined networks of a node.
 pub(super) fn is_user_defined(network: &str) -> bool {
     !matches!(network, "bridge" | "host" | "none" | "default" | "nat")
         && !network.starts_with("container:")

@@ -1,26 +1,28 @@
-//! Mounts of a service in the API's words.
+//! Converts the mounts of a Compose service.
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value, json};
+use shoal_api_types::wire::{
+    self, BindOptions, DriverConfig, ImageOptions, TmpfsOptions, VolumeOptions,
+};
 
 use super::{
     super::compose::{Mount, Project, Service, Volume},
     Result, Stack, Wrong,
 };
-use crate::{json::put, opts::Bytes};
+use crate::opts::Bytes;
 
-/// What programs share memory through; a container has 64 MiB of it by itself.
+/// The shared memory directory, which has 64 MiB by default.
 const SHARED_MEMORY: &str = "/dev/shm";
 
 impl Stack<'_> {
-    /// Those of `volumes`, then what `tmpfs` and `shm_size` say where no volume is mounted.
+    /// Converts `volumes`, then `tmpfs` and `shm_size`. A volume takes precedence over a tmpfs with the same target.
     pub(super) fn mounts(
         &self,
         service: &Service,
         project: &Project,
         wrong: &mut Wrong,
-    ) -> Vec<Value> {
+    ) -> Vec<wire::Mount> {
         let mut mounts = Vec::new();
         for (index, mount) in service.volumes.0.iter().enumerate() {
             let made = self.mount(mount, &project.volumes.0);
@@ -45,7 +47,7 @@ impl Stack<'_> {
         mounts
     }
 
-    fn mount(&self, mount: &Mount, volumes: &BTreeMap<String, Volume>) -> Result<Value> {
+    fn mount(&self, mount: &Mount, volumes: &BTreeMap<String, Volume>) -> Result<wire::Mount> {
         let kind = mount.kind.as_str();
         let options = [
             ("bind", mount.bind.is_some()),
@@ -65,12 +67,14 @@ impl Stack<'_> {
         {
             return Err(format!("{other} options are incompatible with type {kind}"));
         }
-        let mut out = Map::new();
-        out.insert("Type".into(), kind.into());
-        put(&mut out, "Source", mount.source.as_str());
-        put(&mut out, "Target", mount.target.as_str());
-        put(&mut out, "ReadOnly", mount.read_only);
-        put(&mut out, "Consistency", mount.consistency.as_str());
+        let mut out = wire::Mount {
+            kind: kind.to_owned(),
+            source: mount.source.clone(),
+            target: mount.target.clone(),
+            read_only: mount.read_only,
+            consistency: mount.consistency.clone(),
+            ..wire::Mount::default()
+        };
         match kind {
             "tmpfs" if !mount.source.is_empty() => {
                 return Err("invalid tmpfs source, source must be empty".to_owned());
@@ -79,103 +83,92 @@ impl Stack<'_> {
                 return Err(format!("invalid {kind} source, source cannot be empty"));
             }
             "volume" if mount.source.is_empty() => {}
-            "volume" => self.volume(&mut out, mount, volumes)?,
+            "volume" => {
+                let volume = defined(volumes, &mount.source)?;
+                out.source = self.name(&volume.name, &mount.source);
+                out.volume_options = Some(self.volume_options(mount, volume));
+            }
             "bind" | "npipe" => {
-                if let Some(bind) = &mount.bind {
-                    let mut options = Map::new();
-                    put(&mut options, "Propagation", bind.propagation.as_str());
-                    put(&mut options, "CreateMountpoint", bind.create_host_path);
-                    put(&mut options, "NonRecursive", bind.recursive == "disabled");
-                    out.insert("BindOptions".into(), Value::Object(options));
-                }
+                out.bind_options = mount.bind.as_ref().map(|bind| BindOptions {
+                    propagation: bind.propagation.clone(),
+                    create_mountpoint: bind.create_host_path,
+                    non_recursive: bind.recursive == "disabled",
+                    ..BindOptions::default()
+                });
             }
             "tmpfs" => {
-                if let Some(tmpfs) = &mount.tmpfs {
-                    let mut options = Map::new();
-                    put(&mut options, "SizeBytes", tmpfs.size.0);
-                    put(&mut options, "Mode", tmpfs.mode);
-                    out.insert("TmpfsOptions".into(), Value::Object(options));
-                }
+                out.tmpfs_options = mount.tmpfs.as_ref().map(|tmpfs| TmpfsOptions {
+                    size_bytes: tmpfs.size.0,
+                    mode: tmpfs.mode,
+                    options: Vec::new(),
+                });
             }
             "image" => {
-                if let Some(image) = &mount.image {
-                    let mut options = Map::new();
-                    put(&mut options, "Subpath", image.subpath.as_str());
-                    out.insert("ImageOptions".into(), Value::Object(options));
-                }
+                let subpath = mount.image.as_ref().map(|image| image.subpath.clone());
+                out.image_options = subpath.map(|subpath| ImageOptions { subpath });
             }
             "cluster" => {
-                out.insert("ClusterOptions".into(), json!({}));
+                out.cluster_options.get_or_insert_default();
                 if !mount.source.starts_with("group:") {
                     let volume = defined(volumes, &mount.source)?;
-                    out["Source"] = self.name(&volume.name, &mount.source).into();
+                    out.source = self.name(&volume.name, &mount.source);
                 }
             }
             _ => {
                 return Err("volume type must be volume, bind, tmpfs, npipe, or cluster".to_owned());
             }
         }
-        Ok(Value::Object(out))
+        Ok(out)
     }
 
-    fn volume(
-        &self,
-        out: &mut Map<String, Value>,
-        mount: &Mount,
-        volumes: &BTreeMap<String, Volume>,
-    ) -> Result<()> {
-        let volume = defined(volumes, &mount.source)?;
-        out["Source"] = self.name(&volume.name, &mount.source).into();
-        let mut options = Map::new();
-        let mut labels = volume.labels.0.clone();
-        if let Some(given) = &mount.volume {
-            put(&mut options, "NoCopy", given.no_copy);
-            put(&mut options, "Subpath", given.subpath.as_str());
-            labels.extend(given.labels.0.clone());
-        }
+    fn volume_options(&self, mount: &Mount, volume: &Volume) -> VolumeOptions {
+        let given = mount.volume.clone().unwrap_or_default();
+        let mut options = VolumeOptions {
+            no_copy: given.no_copy,
+            subpath: given.subpath,
+            ..VolumeOptions::default()
+        };
         if !volume.external.external {
-            options.insert("Labels".into(), self.labels(&labels));
-            if !volume.driver.is_empty() || !volume.driver_opts.0.is_empty() {
-                let mut driver = Map::new();
-                put(&mut driver, "Name", volume.driver.as_str());
-                put(&mut driver, "Options", json!(volume.driver_opts.0));
-                options.insert("DriverConfig".into(), Value::Object(driver));
-            }
+            let mut labels = volume.labels.0.clone();
+            labels.extend(given.labels.0);
+            options.labels = self.labels(&labels);
+            let driver = DriverConfig {
+                name: volume.driver.clone(),
+                options: volume.driver_opts.0.clone(),
+            };
+            options.driver_config = (driver != DriverConfig::default()).then_some(driver);
         }
-        out.insert("VolumeOptions".into(), Value::Object(options));
-        Ok(())
+        options
     }
 }
 
-/// A file system in memory. Options that the API has no field for are passed on as they are.
-fn tmpfs(target: &str, options: &str) -> Result<Value> {
-    let mut mount = json!({"Type": "tmpfs", "Target": target});
-    let mut own = Map::new();
-    let mut others = Vec::new();
+/// Parses the options of a tmpfs. Options without an API field are passed through.
+fn tmpfs(target: &str, options: &str) -> Result<wire::Mount> {
+    let (mut parsed, mut read_only) = (TmpfsOptions::default(), false);
     for option in options.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
             ("size", size) if !size.ends_with('%') => {
                 let size: Bytes = size.parse().map_err(|error| format!("{option}: {error}"))?;
-                put(&mut own, "SizeBytes", size.0);
+                parsed.size_bytes = size.0;
             }
             ("mode", mode) => {
                 let bits = u32::from_str_radix(mode, 8);
-                put(
-                    &mut own,
-                    "Mode",
-                    bits.map_err(|_| format!("{option}: no octal number"))?,
-                );
+                parsed.mode = bits.map_err(|_| format!("{option}: not an octal number"))?;
             }
-            ("ro", _) => mount["ReadOnly"] = true.into(),
+            ("ro", _) => read_only = true,
             ("" | "rw", _) => {}
-            _ => others.push(option.splitn(2, '=').collect::<Value>()),
+            _ => parsed
+                .options
+                .push(option.splitn(2, '=').map(str::to_owned).collect()),
         }
     }
-    put(&mut own, "Options", Value::Array(others));
-    if !own.is_empty() {
-        mount["TmpfsOptions"] = Value::Object(own);
-    }
-    Ok(mount)
+    Ok(wire::Mount {
+        kind: "tmpfs".to_owned(),
+        target: target.to_owned(),
+        read_only,
+        tmpfs_options: (parsed != TmpfsOptions::default()).then_some(parsed),
+        ..wire::Mount::default()
+    })
 }
 
 fn defined<'a>(volumes: &'a BTreeMap<String, Volume>, name: &str) -> Result<&'a Volume> {
@@ -186,6 +179,8 @@ fn defined<'a>(volumes: &'a BTreeMap<String, Volume>, name: &str) -> Result<&'a 
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -193,7 +188,7 @@ mod tests {
         let mount = tmpfs("/t", "rw,exec,size=50%,mode=700,uid=7").unwrap();
         let others = json!([["exec"], ["size", "50%"], ["uid", "7"]]);
         assert_eq!(
-            mount["TmpfsOptions"],
+            json!(mount.tmpfs_options),
             json!({"Mode": 0o700, "Options": others})
         );
     }

@@ -1,104 +1,86 @@
-//! Where, how many and with what tasks run: `deploy` and its neighbours in the API's words.
+//! Converts the `deploy` section of a Compose service, and the older keys with the same meaning.
 
-use serde_json::{Map, Value, json};
+use shoal_api_types::wire::{
+    self, EndpointSpec, Global, Limit, Placement, PortConfig, Replicated, ReplicatedJob,
+    ResourceRequirements, Resources, ServiceMode,
+};
 
 use super::{
-    super::compose::{
-        Count, Deploy, Limits, LogDriver, Port, Reservations, RestartPolicy, Service, UpdateConfig,
-    },
+    super::compose::{Deploy, Port, RestartPolicy, Service, UpdateConfig},
     Result,
 };
 use crate::{
-    json::{put, ratio},
-    opts::{GoDuration, NanoCpus},
+    opts::{NanoCpus, generic},
+    service::preference,
 };
-
-pub(super) fn log_driver(driver: &LogDriver) -> Value {
-    let mut out = Map::new();
-    put(&mut out, "Name", driver.driver.as_str());
-    put(&mut out, "Options", json!(driver.options.0));
-    Value::Object(out)
-}
 
 fn cpus(text: &str) -> Result<i64> {
     if text.is_empty() {
         return Ok(0);
     }
-    let NanoCpus(cpus) = text
-        .parse()
-        .map_err(|error: crate::opts::BadValue| error.to_string())?;
-    Ok(cpus)
+    text.parse::<NanoCpus>()
+        .map(i64::from)
+        .map_err(|error| error.to_string())
 }
 
-/// What `deploy.resources` says, else the older keys of the service itself.
-pub(super) fn resources(service: &Service) -> Result<Value> {
-    let mut out = Map::new();
-    let amounts = |cpu: &str, memory: i64| {
-        let mut amounts = Map::new();
-        put(&mut amounts, "NanoCPUs", cpus(cpu)?);
-        put(&mut amounts, "MemoryBytes", memory);
-        Ok::<_, String>(amounts)
-    };
+/// `deploy.resources` takes precedence over the older keys of the service.
+pub(super) fn resources(service: &Service) -> Result<ResourceRequirements> {
     let or = |given: i64, older: i64| if given == 0 { older } else { given };
     let resources = &service.deploy.resources;
-    let none = Limits::default();
-    let given = resources.limits.as_ref().unwrap_or(&none);
-    let cpu = if given.cpus.0.is_empty() {
-        &service.cpus.0
-    } else {
-        &given.cpus.0
+    let given = resources.limits.clone().unwrap_or_default();
+    let limit = Limit {
+        nano_cpus: cpus(if given.cpus.0.is_empty() {
+            &service.cpus.0
+        } else {
+            &given.cpus.0
+        })?,
+        memory_bytes: or(given.memory.0, service.mem_limit.0),
+        pids: or(given.pids, service.pids_limit),
     };
-    let memory = or(given.memory.0, service.mem_limit.0);
-    let mut limits = amounts(cpu, memory)?;
-    put(&mut limits, "Pids", or(given.pids, service.pids_limit));
-    if resources.limits.is_some() || !limits.is_empty() {
-        out.insert("Limits".into(), Value::Object(limits));
-    }
-    // Compose counts memory and swap together, the API swap alone.
-    match service.memswap_limit.0 {
-        0 => {}
-        both if both > 0 && both < memory => {
-            return Err("memswap_limit is smaller than the limit of memory".to_owned());
+    // Compose counts memory and swap together, but the API counts only swap.
+    let swap_bytes = match service.memswap_limit.0 {
+        0 => None,
+        ..0 => Some(-1),
+        total if total < limit.memory_bytes => {
+            return Err("memswap_limit is smaller than the memory limit".to_owned());
         }
-        both => {
-            let swap = if both < 0 { -1 } else { both - memory };
-            out.insert("SwapBytes".into(), swap.into());
-        }
-    }
-    if let Some(Count(swappiness)) = service.mem_swappiness {
-        out.insert("MemorySwappiness".into(), swappiness.into());
-    }
-    let none = Reservations::default();
-    let given = resources.reservations.as_ref().unwrap_or(&none);
-    let mut reservations = amounts(&given.cpus.0, or(given.memory.0, service.mem_reservation.0))?;
-    let generic = given.generic_resources.iter();
-    let generic: Vec<Value> = generic
-        .filter_map(|resource| resource.discrete.as_ref())
-        .map(|discrete| {
-            json!({"DiscreteResourceSpec": {"Kind": discrete.kind, "Value": discrete.value}})
-        })
-        .collect();
-    put(&mut reservations, "GenericResources", generic);
-    if resources.reservations.is_some() || !reservations.is_empty() {
-        out.insert("Reservations".into(), Value::Object(reservations));
-    }
-    Ok(Value::Object(out))
+        total => Some(total - limit.memory_bytes),
+    };
+    let given = resources.reservations.clone().unwrap_or_default();
+    let discrete = given
+        .generic_resources
+        .iter()
+        .filter_map(|resource| resource.discrete.as_ref());
+    let reserved = Resources {
+        nano_cpus: cpus(&given.cpus.0)?,
+        memory_bytes: or(given.memory.0, service.mem_reservation.0),
+        generic_resources: discrete
+            .map(|discrete| generic::discrete(&discrete.kind, discrete.value))
+            .collect(),
+    };
+    Ok(ResourceRequirements {
+        limits: (resources.limits.is_some() || limit != Limit::default()).then_some(limit),
+        reservations: (resources.reservations.is_some() || reserved != Resources::default())
+            .then_some(reserved),
+        swap_bytes,
+        memory_swappiness: service
+            .mem_swappiness
+            .map(|count| count.0.try_into().unwrap_or(i64::MAX)),
+    })
 }
 
-/// The policy of `deploy`, else what `restart` of a single container means here.
-pub(super) fn restart(restart: &str, policy: Option<&RestartPolicy>) -> Result<Option<Value>> {
-    let mut out = Map::new();
+/// `deploy.restart_policy` takes precedence over `restart`.
+pub(super) fn restart(
+    restart: &str,
+    policy: Option<&RestartPolicy>,
+) -> Result<Option<wire::RestartPolicy>> {
     if let Some(policy) = policy {
-        put(&mut out, "Condition", policy.condition.as_str());
-        for (key, duration) in [("Delay", policy.delay), ("Window", policy.window)] {
-            if let Some(GoDuration(nanos)) = duration {
-                out.insert(key.into(), nanos.into());
-            }
-        }
-        if let Some(Count(attempts)) = policy.max_attempts {
-            out.insert("MaxAttempts".into(), attempts.into());
-        }
-        return Ok(Some(Value::Object(out)));
+        return Ok(Some(wire::RestartPolicy {
+            condition: policy.condition.clone(),
+            delay: policy.delay.map(i64::from),
+            max_attempts: policy.max_attempts.map(|count| count.0),
+            window: policy.window.map(i64::from),
+        }));
     }
     let (name, attempts) = restart.split_once(':').unwrap_or((restart, ""));
     let condition = match name {
@@ -112,90 +94,100 @@ pub(super) fn restart(restart: &str, policy: Option<&RestartPolicy>) -> Result<O
             ));
         }
     };
-    out.insert("Condition".into(), condition.into());
-    if !attempts.is_empty() {
-        let most: u64 = attempts.parse().map_err(|_| {
-            "invalid restart policy format: maximum retry count must be an integer".to_owned()
-        })?;
-        put(&mut out, "MaxAttempts", most);
-    }
-    Ok(Some(Value::Object(out)))
+    let attempts = if attempts.is_empty() {
+        Ok(0)
+    } else {
+        attempts.parse()
+    };
+    let attempts: u64 = attempts
+        .map_err(|_| "invalid restart policy format: maximum retry count must be an integer")?;
+    Ok(Some(wire::RestartPolicy {
+        condition: condition.to_owned(),
+        max_attempts: (attempts > 0).then_some(attempts),
+        ..wire::RestartPolicy::default()
+    }))
 }
 
-pub(super) fn placement(deploy: &Deploy) -> Value {
-    let mut out = Map::new();
+pub(super) fn placement(deploy: &Deploy) -> Placement {
     let placement = &deploy.placement;
-    put(&mut out, "Constraints", placement.constraints.clone());
-    let preferences = placement.preferences.iter();
-    let preferences: Vec<Value> = preferences
-        .map(|preference| json!({"Spread": {"SpreadDescriptor": preference.spread}}))
-        .collect();
-    put(&mut out, "Preferences", preferences);
-    put(&mut out, "MaxReplicas", placement.max_replicas_per_node);
-    Value::Object(out)
-}
-
-pub(super) fn mode(service: &Service) -> Result<Value> {
-    let deploy = &service.deploy;
-    let replicas = deploy.replicas.or(service.scale).map(|count| count.0);
-    let refused = || Err("replicas can only be used with replicated or replicated-job mode".into());
-    match deploy.mode.as_str() {
-        "global" | "global-job" if replicas.is_some() => refused(),
-        "global" => Ok(json!({"Global": {}})),
-        "global-job" => Ok(json!({"GlobalJob": {}})),
-        "replicated" | "" => Ok(match replicas {
-            Some(replicas) => json!({"Replicated": {"Replicas": replicas}}),
-            None => json!({"Replicated": {}}),
-        }),
-        "replicated-job" => Ok(match replicas {
-            Some(n) => json!({"ReplicatedJob": {"MaxConcurrent": n, "TotalCompletions": n}}),
-            None => json!({"ReplicatedJob": {}}),
-        }),
-        other => Err(format!(
-            "unknown mode: {other}; there are replicated, global, replicated-job and global-job"
-        )),
+    Placement {
+        constraints: placement.constraints.clone(),
+        preferences: placement
+            .preferences
+            .iter()
+            .map(|given| preference(&given.spread))
+            .collect(),
+        max_replicas: placement.max_replicas_per_node,
+        platforms: Vec::new(),
     }
 }
 
-pub(super) fn endpoint(mode: &str, ports: &[Port]) -> Value {
-    let mut ports: Vec<&Port> = ports.iter().collect();
-    ports.sort_by_key(|port| port.published);
-    let ports: Vec<Value> = ports
-        .into_iter()
-        .map(|port| {
-            let mut out = Map::new();
-            put(&mut out, "Protocol", port.protocol.as_str());
-            put(&mut out, "TargetPort", port.target);
-            put(&mut out, "PublishedPort", port.published);
-            put(&mut out, "PublishMode", port.mode.as_str());
-            Value::Object(out)
-        })
-        .collect();
-    let mut out = Map::new();
-    put(&mut out, "Mode", mode.to_lowercase());
-    put(&mut out, "Ports", ports);
-    Value::Object(out)
+pub(super) fn mode(service: &Service) -> Result<ServiceMode> {
+    let replicas = service
+        .deploy
+        .replicas
+        .or(service.scale)
+        .map(|count| count.0);
+    let mut mode = ServiceMode::default();
+    match service.deploy.mode.as_str() {
+        "global" | "global-job" if replicas.is_some() => {
+            return Err("replicas can only be used with replicated or replicated-job mode".into());
+        }
+        "global" => mode.global = Some(Global {}),
+        "global-job" => mode.global_job = Some(Global {}),
+        "replicated" | "" => mode.replicated = Some(Replicated { replicas }),
+        "replicated-job" => {
+            mode.replicated_job = Some(ReplicatedJob {
+                max_concurrent: replicas,
+                total_completions: replicas,
+            });
+        }
+        other => {
+            return Err(format!(
+                "unknown mode: {other}; use replicated, global, replicated-job or global-job"
+            ));
+        }
+    }
+    Ok(mode)
 }
 
-pub(super) fn update(config: &UpdateConfig) -> Value {
-    let mut out = Map::new();
-    let parallelism = config.parallelism.map_or(1, |count| count.0);
-    out.insert("Parallelism".into(), parallelism.into());
-    put(&mut out, "Delay", config.delay.0);
-    put(&mut out, "FailureAction", config.failure_action.as_str());
-    put(&mut out, "Monitor", config.monitor.0);
-    out.insert("MaxFailureRatio".into(), ratio(config.max_failure_ratio));
-    put(&mut out, "Order", config.order.0.as_str());
-    Value::Object(out)
+pub(super) fn endpoint(mode: &str, ports: &[Port]) -> EndpointSpec {
+    let ports = ports.iter().map(|port| PortConfig {
+        name: String::new(),
+        protocol: port.protocol.clone(),
+        target_port: port.target,
+        published_port: port.published,
+        publish_mode: port.mode.clone(),
+    });
+    let mut ports: Vec<PortConfig> = ports.collect();
+    ports.sort_by_key(|port| port.published_port);
+    let mode = mode.to_lowercase();
+    EndpointSpec { mode, ports }
+}
+
+pub(super) fn update(config: &UpdateConfig) -> wire::UpdateConfig {
+    wire::UpdateConfig {
+        parallelism: config.parallelism.map_or(1, |count| count.0),
+        delay: config.delay.0,
+        failure_action: config.failure_action.clone(),
+        monitor: config.monitor.0,
+        max_failure_ratio: config.max_failure_ratio,
+        order: config.order.0.clone(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
-    fn what_is_not_to_restart_runs_once() {
-        assert_eq!(restart("no", None), Ok(Some(json!({"Condition": "none"}))));
+    fn restart_no_becomes_the_condition_none() {
+        assert_eq!(
+            json!(restart("no", None).unwrap()),
+            json!({"Condition": "none"})
+        );
         assert_eq!(restart("", None), Ok(None));
     }
 }

@@ -239,7 +239,7 @@ pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
         "TaskDefaults.LogDriver",
     )?;
     Ok(ClusterSettings {
-        labels: spec.labels.clone(),
+        labels: spec.labels.clone().unwrap_or_default(),
         task_history_limit: spec
             .orchestration
             .task_history_retention_limit

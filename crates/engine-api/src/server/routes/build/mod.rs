@@ -65,6 +65,7 @@ pub(super) async fn usage(engine: &Engine) -> Vec<wire::BuildCacheUsage> {
         shared: entry.is_shared,
         created_at: entry.used.to_string(),
         last_used_at: entry.used.to_string(),
+        usage_count: 0,
         size: i64::try_from(entry.bytes).unwrap_or(i64::MAX),
     };
     let entries = shoal_build::cache_entries(&engine.engine).await;

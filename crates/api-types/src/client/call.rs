@@ -1,0 +1,388 @@
+//! Builds and sends API requests.
+
+use std::io;
+
+use bytes::Bytes;
+use futures_util::{FutureExt, TryStreamExt, future::BoxFuture};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http_body_util::{BodyExt, Collected, Full, Limited, StreamBody, combinators::UnsyncBoxBody};
+use hyper::body::{Frame, Incoming};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    connection::{Hijacked, exchange},
+    endpoint::{Endpoint, ParseEndpointError},
+    error::{ClientError, Result},
+    options::Filters,
+};
+use crate::wire::{ErrorBody, json};
+
+/// The API version that this client requests.
+pub const API_VERSION: &str = "1.51";
+
+/// The maximum size of an error response, as in Docker's client.
+const ERROR_LIMIT: usize = 1 << 20;
+
+/// A client for one daemon. It holds no connection.
+#[derive(Debug, Clone)]
+pub struct Client {
+    endpoint: Endpoint,
+    headers: HeaderMap,
+    on_warning: fn(&str),
+}
+
+impl Client {
+    pub fn new(endpoint: Endpoint) -> Self {
+        Self {
+            endpoint,
+            headers: HeaderMap::new(),
+            on_warning: |_| {},
+        }
+    }
+
+    /// Accepts the format of `DOCKER_HOST`: `unix:///run/shoal.sock` or `tcp://host:port`.
+    pub fn from_host(host: &str) -> std::result::Result<Self, ParseEndpointError> {
+        Ok(Self::new(host.parse()?))
+    }
+
+    /// Adds `headers` to every request.
+    #[must_use]
+    pub fn with_headers(self, headers: HeaderMap) -> Self {
+        Self { headers, ..self }
+    }
+
+    /// Calls `on_warning` with the text of the `Warning` header of each successful response that has one.
+    #[must_use]
+    pub fn on_warning(self, on_warning: fn(&str)) -> Self {
+        Self { on_warning, ..self }
+    }
+
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Starts a call whose response body is read and discarded. Each segment of the path is escaped.
+    pub(super) fn call(&self, method: Method, segments: &[&str]) -> Call<()> {
+        let resource = segments.first().copied().unwrap_or_default();
+        // For other resources, a slash would select another route instead of a missing object.
+        let has_slashes = matches!(resource, "containers" | "distribution" | "images");
+        let mut path = String::new();
+        for segment in segments {
+            // `inspect` shows container names with a leading slash.
+            let name = segment.strip_prefix('/');
+            let name = name.filter(|name| resource == "containers" && !name.is_empty());
+            path.push('/');
+            let keep: &[u8] = if has_slashes { b"/:@" } else { b":@" };
+            escape(name.unwrap_or(segment), keep, &mut path);
+        }
+        let request = Request {
+            client: self.clone(),
+            method,
+            path,
+            has_empty_segment: segments.iter().any(|segment| segment.is_empty()),
+            query: String::new(),
+            body: full(Bytes::new()),
+        };
+        Call {
+            request,
+            read: |response| async { collect(response).await.map(drop) }.boxed(),
+        }
+    }
+}
+
+pub(super) type Response = http::Response<Incoming>;
+type Body = UnsyncBoxBody<Bytes, io::Error>;
+
+/// An API call that returns a `T`. Add optional parameters, then await it.
+#[must_use = "a call is only sent when it is awaited"]
+pub struct Call<T> {
+    request: Request,
+    /// A function pointer, so that each decoder is compiled once, in this crate.
+    read: fn(Response) -> BoxFuture<'static, Result<T>>,
+}
+
+impl<T> Call<T> {
+    /// Adds a query parameter, unless the value is empty.
+    pub fn query(mut self, key: &str, value: impl AsRef<str>) -> Self {
+        self.request.add_query(key, value.as_ref());
+        self
+    }
+
+    /// Adds `key=1` if `set` is true.
+    pub fn flag(self, key: &str, set: bool) -> Self {
+        self.query(key, if set { "1" } else { "" })
+    }
+
+    pub fn filters(self, filters: &Filters) -> Self {
+        self.query("filters", filters.to_query())
+    }
+
+    /// Sends a tar archive as the body, while it is read.
+    pub fn tar(mut self, archive: impl tokio::io::AsyncRead + Send + 'static) -> Self {
+        let chunks = tokio_util::io::ReaderStream::with_capacity(archive, 128 << 10);
+        self.request.body = BodyExt::boxed_unsync(StreamBody::new(chunks.map_ok(Frame::data)));
+        self.header("content-type", "application/x-tar")
+    }
+
+    /// Sends encoded registry credentials.
+    pub fn registry_auth(self, auth: Option<&str>) -> Self {
+        match auth {
+            Some(auth) => self.header("x-registry-auth", auth),
+            None => self,
+        }
+    }
+
+    /// Returns the response body without decoding it.
+    pub fn raw(self) -> Call<Bytes> {
+        self.read_with(|response| collect(response).boxed())
+    }
+
+    /// The first segment of the path, such as `services`.
+    pub fn resource(&self) -> &str {
+        self.request.path.split('/').nth(1).unwrap_or_default()
+    }
+
+    pub(super) fn header(mut self, name: &'static str, value: &str) -> Self {
+        if let Ok(value) = HeaderValue::from_str(value) {
+            self.request.client.headers.insert(name, value);
+        }
+        self
+    }
+
+    pub(super) fn json(mut self, body: &impl Serialize) -> Self {
+        self.request.body = full(json::to_bytes(body));
+        self.header("content-type", "application/json")
+    }
+
+    pub(super) fn read_with<U>(
+        self,
+        read: fn(Response) -> BoxFuture<'static, Result<U>>,
+    ) -> Call<U> {
+        let request = self.request;
+        Call { request, read }
+    }
+
+    /// Decodes the response body as JSON.
+    pub(super) fn decode<U: DeserializeOwned + 'static>(self) -> Call<U> {
+        self.read_with(|response| {
+            async { Ok(json::from_slice(&collect(response).await?)?) }.boxed()
+        })
+    }
+
+    /// Upgrades the connection to `protocol` and takes it over.
+    pub(super) fn upgrade(self, protocol: &str) -> Call<Hijacked> {
+        let call = self
+            .header("connection", "Upgrade")
+            .header("upgrade", protocol);
+        call.read_with(|response| {
+            async {
+                let status = response.status();
+                let taken = Hijacked::take(response).await;
+                taken
+                    .ok_or(ClientError::NotUpgraded(status))?
+                    .map_err(ClientError::Lost)
+            }
+            .boxed()
+        })
+    }
+}
+
+impl<T: 'static> IntoFuture for Call<T> {
+    type Output = Result<T>;
+    type IntoFuture = BoxFuture<'static, Result<T>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let (response, read) = (self.request.start(), self.read);
+        Box::pin(async move { read(response.await?).await })
+    }
+}
+
+struct Request {
+    client: Client,
+    method: Method,
+    path: String,
+    /// With an empty name, the path of an object would address the whole collection.
+    has_empty_segment: bool,
+    query: String,
+    body: Body,
+}
+
+impl Request {
+    fn add_query(&mut self, key: &str, value: &str) {
+        if !value.is_empty() {
+            self.query
+                .push(if self.query.is_empty() { '?' } else { '&' });
+            self.query.push_str(key);
+            self.query.push('=');
+            escape(value, b"", &mut self.query);
+        }
+    }
+
+    fn uri(&self) -> String {
+        format!("/v{API_VERSION}{}{}", self.path, self.query)
+    }
+
+    /// Boxes [`Self::send`], which would otherwise be compiled into every caller.
+    fn start(self) -> BoxFuture<'static, Result<Response>> {
+        self.send().boxed()
+    }
+
+    async fn send(self) -> Result<Response> {
+        if self.has_empty_segment {
+            return Err(ClientError::EmptyName);
+        }
+        let uri = self.uri().parse().expect("the path and query are escaped");
+        let Client {
+            endpoint,
+            mut headers,
+            on_warning,
+        } = self.client;
+        let connection = match endpoint.connect().await {
+            Ok(connection) => connection,
+            Err(source) if source.kind() == io::ErrorKind::PermissionDenied => {
+                return Err(ClientError::Forbidden { endpoint });
+            }
+            Err(source) => return Err(ClientError::Unreachable { endpoint, source }),
+        };
+        headers.insert(
+            header::HOST,
+            HeaderValue::from_static("api.shoal.localhost"),
+        );
+        let agent = HeaderValue::from_static(concat!("shoal-cli/", env!("CARGO_PKG_VERSION")));
+        headers.entry(header::USER_AGENT).or_insert(agent);
+        let mut request = http::Request::new(self.body);
+        *request.method_mut() = self.method.clone();
+        *request.uri_mut() = uri;
+        *request.headers_mut() = headers;
+
+        let (method, path) = (self.method, self.path);
+        let response = exchange(connection, request).await;
+        let response = response.map_err(|source| ClientError::Transport {
+            method,
+            path,
+            source,
+        })?;
+        let status = response.status();
+        if status.is_success()
+            || matches!(
+                status,
+                StatusCode::NOT_MODIFIED | StatusCode::SWITCHING_PROTOCOLS
+            )
+        {
+            let warning = response.headers().get(header::WARNING);
+            if let Some(text) = warning.and_then(|warning| warning.to_str().ok()?.split('"').nth(1))
+            {
+                on_warning(text);
+            }
+            return Ok(response);
+        }
+        let body = Limited::new(response.into_body(), ERROR_LIMIT)
+            .collect()
+            .await;
+        let body = ErrorBody::parse(status, &body.map(Collected::to_bytes).unwrap_or_default());
+        Err(ClientError::Refused {
+            status,
+            body: Box::new(body),
+        })
+    }
+}
+
+fn full(bytes: Bytes) -> Body {
+    Full::new(bytes)
+        .map_err(|never| match never {})
+        .boxed_unsync()
+}
+
+/// Reads the whole body of a response.
+pub(super) async fn collect(response: Response) -> Result<Bytes> {
+    let body = response.into_body().collect().await;
+    Ok(body.map_err(ClientError::Lost)?.to_bytes())
+}
+
+/// Percent-encodes every byte except RFC 3986's unreserved characters and those in `keep`.
+fn escape(text: &str, keep: &[u8], out: &mut String) {
+    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+    for &byte in text.as_bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || keep.contains(&byte) {
+            out.push(char::from(byte));
+        } else {
+            out.push('%');
+            out.push(char::from(DIGITS[usize::from(byte >> 4)]));
+            out.push(char::from(DIGITS[usize::from(byte & 15)]));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::UnixListener,
+    };
+
+    use super::*;
+
+    fn get(segments: &[&str]) -> Call<()> {
+        Client::new(Endpoint::Unix("/nonexistent".into())).call(Method::GET, segments)
+    }
+
+    #[test]
+    fn only_image_and_container_names_keep_their_slashes() {
+        for (segments, path) in [
+            (["containers", "/web", "stop"], "/containers/web/stop"),
+            (
+                ["images", "host:5000/a/b@sha256:0a", "json"],
+                "/images/host:5000/a/b@sha256:0a/json",
+            ),
+            (["services", "a/b", "logs"], "/services/a%2Fb/logs"),
+        ] {
+            assert_eq!(get(&segments).request.path, path);
+        }
+    }
+
+    #[test]
+    fn names_and_values_are_escaped() {
+        let call = get(&["services", "a b?c#d", "logs"])
+            .query("x", "a&b=é")
+            .flag("no", false)
+            .filters(&Filters::default());
+        assert_eq!(
+            call.request.uri(),
+            "/v1.51/services/a%20b%3Fc%23d/logs?x=a%26b%3D%C3%A9"
+        );
+    }
+
+    #[tokio::test]
+    async fn an_empty_name_is_not_sent() {
+        assert!(matches!(
+            get(&["services", ""]).await,
+            Err(ClientError::EmptyName)
+        ));
+    }
+
+    #[tokio::test]
+    async fn an_error_response_during_an_upload_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("socket");
+        let listener = UnixListener::bind(&path).unwrap();
+        tokio::spawn(async move {
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.read_u8().await.unwrap();
+                let body = r#"{"message":"no room"}"#;
+                let response = format!(
+                    "HTTP/1.1 500 X\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
+                    body.len()
+                );
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let client = Client::new(Endpoint::Unix(path));
+        // The upload races with the response.
+        for _ in 0..100 {
+            let archive = tokio::io::repeat(0).take(2 << 20);
+            let error = client.load_images().tar(archive).await.unwrap_err();
+            assert_eq!(error.to_string(), "no room", "{error:?}");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The errors of API calls.
+
+use std::io;
+
+use http::{Method, StatusCode};
+
+use super::endpoint::Endpoint;
+use crate::wire::{ErrorBody, FrameError, json::ReadError};
+
+pub(super) type Result<T> = std::result::Result<T, ClientError>;
+
+/// Why an API call failed. The messages are written for users of the command line.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// The daemon responded with an error.
+    #[error("{}", body.message)]
+    Refused {
+        status: StatusCode,
+        body: Box<ErrorBody>,
+    },
+    #[error("a name or ID cannot be empty")]
+    EmptyName,
+    #[error(
+        "Cannot connect to the Shoal daemon at {endpoint}. Is the daemon running? Start it with: shoal daemon"
+    )]
+    Unreachable {
+        endpoint: Endpoint,
+        #[source]
+        source: io::Error,
+    },
+    #[error(
+        "permission denied while trying to connect to the Shoal daemon socket at {endpoint}. Run this as root or join the group that owns the socket (the daemon's --group)"
+    )]
+    Forbidden { endpoint: Endpoint },
+    #[error("error during connect: {method} {path}: {source}")]
+    Transport {
+        method: Method,
+        path: String,
+        #[source]
+        source: hyper::Error,
+    },
+    #[error("unable to upgrade to tcp, received {}", .0.as_u16())]
+    NotUpgraded(StatusCode),
+    #[error("connection to the daemon lost: {0}")]
+    Lost(#[source] hyper::Error),
+    #[error("failed to decode the daemon's response: {0}")]
+    Decode(#[from] ReadError),
+    #[error("failed to decode the daemon's response: a message is longer than {limit} bytes")]
+    TooLong { limit: usize },
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+}
+
+impl ClientError {
+    /// The HTTP status, if the daemon responded with an error.
+    pub fn status(&self) -> Option<u16> {
+        match self {
+            Self::Refused { status, .. } => Some(status.as_u16()),
+            _ => None,
+        }
+    }
+
+    pub fn is_not_found(&self) -> bool {
+        self.status() == Some(404)
+    }
+}

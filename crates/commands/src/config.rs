@@ -15,6 +15,7 @@ use crate::{
     credentials,
     error::{CliError, Result},
     json::text,
+    opts::reference::Reference,
     output,
 };
 
@@ -122,8 +123,9 @@ impl Config {
         set.flatten().collect()
     }
 
-    /// `X-Registry-Auth` for a registry; without credentials it is an empty login.
-    pub(crate) fn registry_auth(&self, registry: &str) -> Result<String> {
+    /// Returns the `X-Registry-Auth` header for an image's registry. Without stored credentials, it only names the registry.
+    pub(crate) fn registry_auth(&self, image: &Reference) -> Result<String> {
+        let registry = credentials::key(Some(image.domain()));
         let mut login = self.login(registry)?.unwrap_or_else(|| json!({}));
         login["serveraddress"] = registry.into();
         Ok(base64::engine::general_purpose::URL_SAFE.encode(login.to_string()))
@@ -263,7 +265,8 @@ mod tests {
         assert_eq!(config.format("x", false, "psFormat"), "x");
         assert_eq!(config.format("", true, "psFormat"), "");
         let decode = |registry: &str| {
-            let auth = config.registry_auth(registry).unwrap();
+            let image = Reference::parse(&format!("{registry}/app")).unwrap();
+            let auth = config.registry_auth(&image).unwrap();
             let bytes = base64::engine::general_purpose::URL_SAFE
                 .decode(auth)
                 .unwrap();

@@ -12,9 +12,11 @@ use shoal_go_json::{Document, Schema};
 use crate::{
     error::{CliError, Result},
     json::text,
-    opts::reference::HUB,
     output,
 };
+
+/// The key of Docker Hub in Docker's configuration file.
+const HUB: &str = "https://index.docker.io/v1/";
 
 /// What a helper calls a user whose secret is a token.
 const TOKEN_USER: &str = "<token>";

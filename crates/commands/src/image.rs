@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use futures_util::TryStreamExt;
 use shoal_api_types::{client::ByteStream, wire::DeleteItem};
+use shoal_image_name::digest::Digest;
 use tokio::io::AsyncWriteExt;
 
 pub(crate) use self::{
@@ -20,9 +21,11 @@ pub(crate) use self::{
 };
 use crate::{
     error::{CliError, Result},
-    error_hints::REFERENCE,
     inspect,
-    opts::{self, Filter, ObjectFormat, reference::Reference},
+    opts::{
+        self, Filter, ObjectFormat,
+        reference::{Reference, parse},
+    },
     output::{
         self,
         progress::{self, Board},
@@ -211,24 +214,10 @@ pub(crate) async fn run(session: &Session, command: ImageCommand) -> Result {
             let tag = target.tag().unwrap_or("latest");
             Ok(session
                 .api
-                .tag_image(&args.source, target.name(), tag)
+                .tag_image(&args.source, &target.familiar_name(), tag)
                 .await?)
         }
     }
-}
-
-pub(crate) fn parse(name: &str) -> Result<Reference> {
-    Reference::parse(name).ok_or_else(|| {
-        CliError::message(if let Some(limit) = Reference::too_long(name) {
-            limit
-        } else if name.chars().any(char::is_uppercase) {
-            format!(
-                "invalid reference format: repository name ({name}) must be lowercase{REFERENCE}"
-            )
-        } else {
-            format!("invalid reference format{REFERENCE}")
-        })
-    })
 }
 
 async fn pull(session: &Session, args: &PullArgs) -> Result {
@@ -243,7 +232,7 @@ async fn pull(session: &Session, args: &PullArgs) -> Result {
         reference = reference.with_default_tag();
     }
     pull_to(session, &reference, &args.platform, Board::new(args.quiet)).await?;
-    output::line(reference.full())
+    output::line(reference.to_string())
 }
 
 /// Pulls an image and shows the progress on `board`. A reference without a tag or digest pulls all tags.
@@ -253,10 +242,13 @@ pub(crate) async fn pull_to(
     platform: &str,
     board: Board,
 ) -> Result {
-    let auth = session.config.registry_auth(reference.registry())?;
+    let auth = session.config.registry_auth(reference)?;
     // The `tag` parameter also accepts a digest.
-    let tag = reference.digest().or_else(|| reference.tag()).unwrap_or("");
-    let call = session.api.pull_image(reference.name(), Some(&auth));
+    let digest = reference.digest().map(Digest::as_str);
+    let tag = digest.or_else(|| reference.tag()).unwrap_or("");
+    let call = session
+        .api
+        .pull_image(&reference.familiar_name(), Some(&auth));
     progress::stream(call.query("tag", tag).query("platform", platform), board)
         .await
         .map(drop)
@@ -305,7 +297,7 @@ async fn import(session: &Session, args: &ImportArgs) -> Result {
         .query("platform", &args.platform);
     if let Some(reference) = reference {
         call = call
-            .query("repo", reference.name())
+            .query("repo", reference.familiar_name())
             .query("tag", reference.tag().unwrap_or(""));
     }
     for change in &args.change {

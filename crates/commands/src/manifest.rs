@@ -9,8 +9,7 @@ use shoal_types::text::error_chain;
 
 use crate::{
     error::{CliError, Result},
-    image::parse,
-    opts::reference::Reference,
+    opts::reference::{Reference, parse},
     output,
     session::Session,
 };
@@ -37,10 +36,9 @@ pub(crate) struct InspectArgs {
 pub(crate) async fn run(session: &Session, command: ManifestCommand) -> Result {
     let ManifestCommand::Inspect(args) = command;
     let reference = parse(&args.manifest)?.with_default_tag();
-    let header = session.config.registry_auth(reference.registry())?;
+    let header = session.config.registry_auth(&reference)?;
     let auth = RegistryAuth::from_header(&header).ok().flatten();
-    let full = reference.full();
-    let domain = full.split('/').next().unwrap_or_default().to_owned();
+    let (full, domain) = (reference.to_string(), reference.domain().to_owned());
     let config = RegistryConfig {
         insecure: Vec::from_iter(args.insecure.then_some(domain)),
         ..RegistryConfig::default()
@@ -73,7 +71,7 @@ pub(crate) async fn run(session: &Session, command: ManifestCommand) -> Result {
 
 /// Returns the reference of an index entry.
 fn pinned(reference: &Reference, digest: &str) -> String {
-    format!("{}@{digest}", reference.full_name())
+    format!("{}@{digest}", reference.name())
 }
 
 async fn read(manifests: &Manifests, name: &str) -> Result<(Value, Vec<u8>)> {

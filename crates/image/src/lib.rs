@@ -36,7 +36,6 @@ mod catalog;
 mod changes;
 mod commit;
 mod cover;
-mod digest;
 mod disk_space;
 pub mod dockerfile;
 mod document;
@@ -56,7 +55,6 @@ mod progress;
 mod pull;
 mod push;
 mod record;
-mod reference;
 mod registry;
 mod remove;
 mod save;
@@ -64,6 +62,8 @@ mod store;
 pub mod tls;
 mod unpack;
 pub mod words;
+
+use shoal_image_name::{digest, reference};
 
 pub use build_cache::{AssembleError, Scratch, Workshop, host_platform};
 pub use catalog::{Descriptor, LookupError};

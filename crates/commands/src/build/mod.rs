@@ -52,7 +52,7 @@ const PIPED: &str = "stdin";
 
 pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     for name in &args.tag {
-        crate::image::parse(name)?;
+        crate::opts::reference::parse(name)?;
     }
     let output = args.output.as_deref().map(Output::parse);
     let output = output.transpose()?.unwrap_or(Output::Image);
@@ -103,7 +103,7 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     }
     let mut manifest = None;
     for name in args.tag.iter().filter(|_| args.push) {
-        let reference = crate::image::parse(name)?.with_default_tag();
+        let reference = crate::opts::reference::parse(name)?.with_default_tag();
         manifest = crate::image::push_one(session, &reference, shown == Progress::Quiet).await?;
     }
     if let Some(path) = &args.metadata_file {

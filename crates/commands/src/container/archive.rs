@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::find;
-use crate::{error::Result, image, output, session::Session};
+use crate::{error::Result, image, opts::reference, output, session::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
@@ -59,9 +59,9 @@ pub(super) async fn commit(session: &Session, args: &CommitArgs) -> Result {
         request = request.query("pause", "0");
     }
     if let Some(name) = &args.reference {
-        let reference = image::parse(name)?.with_default_tag();
+        let reference = reference::parse(name)?.with_default_tag();
         request = request
-            .query("repo", reference.full_name())
+            .query("repo", reference.name())
             .query("tag", reference.tag().unwrap_or_default());
     }
     output::line(request.await?.id)

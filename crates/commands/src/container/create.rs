@@ -15,7 +15,7 @@ use super::{
 use crate::{
     error::{CliError, Result, USAGE},
     image,
-    opts::reference::Reference,
+    opts::reference::{self, Reference},
     output::{self, progress::Board},
     session::Session,
 };
@@ -66,7 +66,7 @@ pub(super) async fn create_container(
     let reference = if is_id {
         None
     } else {
-        Some(image::parse(name)?.with_default_tag())
+        Some(reference::parse(name)?.with_default_tag())
     };
     let platform = flags.platform.as_deref().unwrap_or_default();
     let pull = async |reference: &Reference| {
@@ -91,7 +91,8 @@ pub(super) async fn create_container(
                 return Err(error);
             };
             if !flags.quiet {
-                output::note(format!("Unable to find image '{reference}' locally"));
+                let image = reference.familiar();
+                output::note(format!("Unable to find image '{image}' locally"));
             }
             if let Err(error) = pull(reference).await {
                 return Err(crate::suggest::with_images(&session.api, name, error).await);

@@ -6,7 +6,10 @@ use shoal_api_types::wire::{ContainerSummary, PortSummary};
 
 use crate::{
     error::Result,
-    opts::{self, Filter, TableFormat, reference::Reference},
+    opts::{
+        self, Filter, TableFormat,
+        reference::{self, Reference},
+    },
     output::{Columns, Row, human, table},
     session::Session,
 };
@@ -163,11 +166,8 @@ fn image(container: &ContainerSummary, truncate: bool) -> String {
         return short;
     }
     match Reference::parse(image) {
-        Some(reference) if reference.tag().is_some() => {
-            reference.without_digest_if_tagged().to_string()
-        }
-        Some(reference) => reference.name().to_owned(),
-        None => image.to_owned(),
+        Ok(parsed) => reference::name_and_tag(&parsed).unwrap_or_else(|| parsed.familiar_name()),
+        Err(_) => image.to_owned(),
     }
 }
 

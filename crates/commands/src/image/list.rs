@@ -96,53 +96,52 @@ pub(crate) fn rows(
     truncate: bool,
     now: Timestamp,
 ) -> Vec<Row> {
-    let [tagged, pinned]: [Vec<Reference>; 2] =
-        [&image.repo_tags, &image.repo_digests].map(|names| {
-            names
-                .iter()
-                .filter_map(|name| Reference::parse(name))
-                .collect()
-        });
-    let none = "<none>";
-    let mut lines: Vec<(String, String, String)> = Vec::new();
+    const NONE: &str = "<none>";
+    let [tagged, pinned] = [&image.repo_tags, &image.repo_digests].map(|names| {
+        let references = names.iter().filter_map(|name| Reference::parse(name).ok());
+        references.collect::<Vec<_>>()
+    });
+    let digest = |reference: &Reference| {
+        reference
+            .digest()
+            .filter(|_| digests)
+            .map(ToString::to_string)
+    };
+    let mut lines: Vec<[String; 3]> = Vec::new();
     for reference in &tagged {
-        let of_name = pinned
+        let same_name = pinned
             .iter()
             .filter(|other| other.name() == reference.name());
-        let mut shown: Vec<&str> = of_name.filter_map(Reference::digest).collect();
-        if !digests || shown.is_empty() {
-            shown = vec![none];
+        let mut shown: Vec<String> = same_name.filter_map(digest).collect();
+        if shown.is_empty() {
+            shown.push(NONE.into());
         }
-        let tag = reference.tag().unwrap_or(none);
-        let line = |digest: &str| {
-            (
-                reference.name().to_owned(),
-                tag.to_owned(),
-                digest.to_owned(),
-            )
-        };
-        lines.extend(shown.into_iter().map(line));
+        let tag = reference.tag().unwrap_or(NONE);
+        lines.extend(
+            shown
+                .into_iter()
+                .map(|digest| [reference.familiar_name(), tag.into(), digest]),
+        );
     }
     for reference in &pinned {
-        let known = lines.iter().any(|(name, tag, digest)| {
-            name == reference.name()
-                && (tag != none || !digests || Some(digest.as_str()) == reference.digest())
-        });
-        if !known {
-            let digest = reference.digest().filter(|_| digests).unwrap_or(none);
-            lines.push((
-                reference.name().to_owned(),
-                none.to_owned(),
-                digest.to_owned(),
-            ));
+        let line = [
+            reference.familiar_name(),
+            NONE.into(),
+            digest(reference).unwrap_or_else(|| NONE.into()),
+        ];
+        if !lines
+            .iter()
+            .any(|known| *known == line || (known[0] == line[0] && known[1] != NONE))
+        {
+            lines.push(line);
         }
     }
     if lines.is_empty() {
-        lines.push((none.into(), none.into(), none.into()));
+        lines.push([NONE; 3].map(str::to_owned));
     }
     lines
         .into_iter()
-        .map(|(name, tag, digest)| row(image, [name, tag, digest], truncate, now))
+        .map(|line| row(image, line, truncate, now))
         .collect()
 }
 

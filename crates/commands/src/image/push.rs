@@ -2,10 +2,9 @@
 
 use clap::Args;
 
-use super::parse;
 use crate::{
     error::{CliError, Result},
-    opts::reference::Reference,
+    opts::reference::{Reference, parse},
     output::{
         self,
         progress::{self, Board},
@@ -43,7 +42,7 @@ pub(super) async fn push(session: &Session, args: &PushArgs) -> Result {
     };
     push_one(session, &named, args.quiet).await?;
     if args.quiet {
-        output::line(named.full())?;
+        output::line(named.to_string())?;
     }
     Ok(())
 }
@@ -54,8 +53,8 @@ pub(crate) async fn push_one(
     named: &Reference,
     is_quiet: bool,
 ) -> Result<Option<String>> {
-    let auth = session.config.registry_auth(named.registry())?;
-    let call = session.api.push_image(named.name(), Some(&auth));
+    let auth = session.config.registry_auth(named)?;
+    let call = session.api.push_image(&named.familiar_name(), Some(&auth));
     let call = call.query("tag", named.tag().unwrap_or(""));
     let aux = progress::stream(call, Board::new(is_quiet)).await?;
     Ok(aux["Digest"].as_str().map(str::to_owned))

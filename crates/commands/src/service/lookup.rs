@@ -10,8 +10,10 @@ use shoal_api_types::{
 use super::args::CredentialSpec;
 use crate::{
     error::{CliError, Result},
-    error_hints::REFERENCE,
-    opts::{FileReference, reference::Reference},
+    opts::{
+        FileReference,
+        reference::{self, Reference},
+    },
     session::Session,
 };
 
@@ -129,13 +131,8 @@ pub(crate) fn registry_auth(
         return Ok(None);
     }
     let image = spec.image();
-    let reference = Reference::parse(image).ok_or_else(|| {
-        let limit = Reference::too_long(image);
-        CliError::message(
-            limit.unwrap_or_else(|| format!("invalid reference format: {image}{REFERENCE}")),
-        )
-    })?;
-    session.config.registry_auth(reference.registry()).map(Some)
+    let reference = reference::parse_or(image, &format!("invalid reference format: {image}"))?;
+    session.config.registry_auth(&reference).map(Some)
 }
 
 /// Adds the default tag to the spec's image. With `ask_registry`, also pins its digest and platforms. Returns a warning if the
@@ -147,9 +144,11 @@ pub(crate) async fn pin_image(
     auth: Option<&str>,
 ) -> Option<String> {
     let image = &mut spec.container_mut().image;
-    let tagged = Reference::parse(image).map(Reference::with_default_tag);
+    let tagged = Reference::parse(image)
+        .ok()
+        .map(Reference::with_default_tag);
     if let Some(tagged) = &tagged {
-        *image = tagged.to_string();
+        *image = tagged.familiar();
     }
     if !ask_registry {
         return None;
@@ -167,9 +166,8 @@ pub(crate) async fn pin_image(
             ));
         }
     };
-    let digest = &distribution.descriptor.digest;
-    if let Some(reference) = tagged.filter(|_| !digest.is_empty()) {
-        *image = reference.with_digest(digest).to_string();
+    if let (Some(reference), Ok(digest)) = (tagged, distribution.descriptor.digest.parse()) {
+        *image = reference.with_digest(digest).familiar();
     }
     let platforms = distribution
         .platforms

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     error::Result,
     error_hints,
-    opts::{FileReference, reference::Reference},
+    opts::{FileReference, reference},
 };
 
 #[derive(Debug, Default)]
@@ -168,8 +168,10 @@ fn image_fault(service: &Service) -> Option<String> {
                 .to_owned(),
         ),
         "" => Some("no image specified".to_owned()),
-        image if Reference::parse(image).is_none() => Reference::too_long(image).or_else(|| Some(format!("invalid reference format{}", error_hints::REFERENCE))),
-        _ => None,
+        image => {
+            let parsed = reference::parse_or(image, "invalid reference format");
+            parsed.err().map(|error| error.to_string())
+        }
     }
 }
 

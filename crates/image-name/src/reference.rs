@@ -8,9 +8,9 @@ use std::fmt;
 
 use crate::digest::Digest;
 
-/// Where names without a domain live.
-pub(crate) const HUB: &str = "docker.io";
-pub(crate) const HUB_LEGACY: &str = "index.docker.io";
+/// The domain of names that have none.
+pub const HUB: &str = "docker.io";
+pub const HUB_LEGACY: &str = "index.docker.io";
 const OFFICIAL: &str = "library/";
 const DEFAULT_TAG: &str = "latest";
 /// `NameTotalLengthMax` of distribution/reference.
@@ -128,10 +128,22 @@ impl Reference {
     /// `latest`, unless a tag or a digest is named.
     #[must_use]
     pub fn with_default_tag(mut self) -> Self {
-        if self.tag.is_none() && self.digest.is_none() {
+        if self.is_name_only() {
             self.tag = Some(DEFAULT_TAG.to_owned());
         }
         self
+    }
+
+    /// Adds `digest`, unless the reference has one.
+    #[must_use]
+    pub fn with_digest(mut self, digest: Digest) -> Self {
+        self.digest.get_or_insert(digest);
+        self
+    }
+
+    /// Whether the reference has neither a tag nor a digest.
+    pub fn is_name_only(&self) -> bool {
+        self.tag.is_none() && self.digest.is_none()
     }
 
     /// Domain and path, such as `docker.io/library/busybox`.
@@ -155,15 +167,15 @@ impl Reference {
         self.suffixed(self.familiar_name())
     }
 
-    /// The key of a tag in the index; `None` without a tag.
-    pub(crate) fn tag_key(&self) -> Option<String> {
+    /// Returns `NAME:TAG`, the key of a tag in the image store's index.
+    pub fn tag_key(&self) -> Option<String> {
         self.tag
             .as_ref()
             .map(|tag| format!("{}:{tag}", self.name()))
     }
 
-    /// The key of a digest in the index.
-    pub(crate) fn digest_key(&self, digest: &Digest) -> String {
+    /// Returns `NAME@DIGEST`, the key of a digest in the image store's index.
+    pub fn digest_key(&self, digest: &Digest) -> String {
         format!("{}@{digest}", self.name())
     }
 
@@ -186,8 +198,8 @@ impl fmt::Display for Reference {
     }
 }
 
-/// Turns a key of the index back into what people write.
-pub(crate) fn familiar_key(key: &str) -> String {
+/// Converts a key of the image store's index to the short form that users write.
+pub fn familiar_key(key: &str) -> String {
     Reference::parse(key).map_or_else(|_| key.to_owned(), |reference| reference.familiar())
 }
 

@@ -125,27 +125,27 @@ impl FromStr for ImageId {
 
 /// A running SHA-256.
 #[derive(Default, Clone)]
-pub(crate) struct Hasher(Sha256);
+pub struct Hasher(Sha256);
 
 impl Hasher {
-    pub(crate) fn update(&mut self, bytes: &[u8]) {
+    pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    pub(crate) fn finish(self) -> Digest {
+    pub fn finish(self) -> Digest {
         Digest(format!("sha256:{}", hex::encode(self.0.finalize())).into())
     }
 }
 
 /// Passes bytes on to `inner` and hashes what `inner` took.
-pub(crate) struct HashingWriter<W> {
+pub struct HashingWriter<W> {
     inner: W,
     hasher: Hasher,
     written: u64,
 }
 
 impl<W: io::Write> HashingWriter<W> {
-    pub(crate) fn new(inner: W) -> Self {
+    pub fn new(inner: W) -> Self {
         Self {
             inner,
             hasher: Hasher::default(),
@@ -154,7 +154,7 @@ impl<W: io::Write> HashingWriter<W> {
     }
 
     /// The writer, the digest of all bytes and their number.
-    pub(crate) fn finish(self) -> (W, Digest, u64) {
+    pub fn finish(self) -> (W, Digest, u64) {
         (self.inner, self.hasher.finish(), self.written)
     }
 }

@@ -18,10 +18,10 @@ const SUPERVISOR: &str = "supervisor";
 enum LocalCommand {
     /// Run the engine of a node
     Daemon(daemon::DaemonFlags),
-    /// Run containers for callers of an OCI runtime, without a daemon
+    /// Run containers as an OCI runtime, without a daemon
     #[command(version = oci::VERSION)]
     Oci(Box<oci::OciArgs>),
-    /// Remove all that a daemon made, without asking: containers, images, volumes, networks and state
+    /// Remove everything that a daemon created, without confirmation: containers, images, volumes, networks and state
     #[command(override_usage = "shoal purge [OPTIONS]")]
     Purge(daemon::PurgeArgs),
 }

@@ -111,7 +111,7 @@ pub(crate) enum TopCommand {
     /// Manage images
     #[command(subcommand)]
     Image(ImageCommand),
-    /// Read image manifests and manifest lists of registries
+    /// Inspect image manifests and manifest lists in a registry
     #[command(subcommand)]
     Manifest(ManifestCommand),
     /// Manage networks
@@ -147,7 +147,7 @@ pub(crate) enum TopCommand {
         #[arg(hide = true, value_name = "SHELL")]
         shell: Shell,
     },
-    /// Compare the node's kernel with what the cluster wants of it
+    /// Compare the node's kernel state with the cluster state
     #[command(override_usage = "shoal doctor [OPTIONS]")]
     Doctor(FormatArgs),
     /// Get real time events from the server
@@ -199,7 +199,7 @@ pub(crate) enum TopCommand {
     /// List containers
     #[command(override_usage = "shoal ps [OPTIONS]")]
     Ps(container::ListArgs),
-    /// Write the reference: pages for man(1), or one page in Markdown
+    /// Generate the command reference as man pages or as Markdown
     #[command(hide = true, override_usage = "shoal manual [OPTIONS]")]
     Manual(ManualArgs),
     /// Download an image from a registry

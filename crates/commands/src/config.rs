@@ -181,7 +181,7 @@ impl Config {
     /// Writes the file again with other logins, and everything else as it was.
     fn change_logins(&self, change: impl FnOnce(&mut Map<String, Value>)) -> Result<&Path> {
         let path = self.path.as_deref().ok_or_else(|| {
-            CliError::message("there is no place for credentials: $HOME is not set; give --config")
+            CliError::message("cannot store credentials because $HOME is not set; use --config")
         })?;
         // A file that cannot be read is not replaced.
         let mut file = read(path).map_err(CliError::message)?;

@@ -40,7 +40,7 @@ pub(crate) fn bounded(source: impl Read) -> io::Result<Vec<u8>> {
     if source.take(LIMIT + 1).read_to_end(&mut bytes)? as u64 > LIMIT {
         let size = LIMIT >> 20;
         return Err(io::Error::other(format!(
-            "larger than {size} MiB, so it is no text of this kind"
+            "larger than {size} MiB, which is too large for this kind of file"
         )));
     }
     Ok(bytes)
@@ -159,7 +159,7 @@ mod tests {
         let error = read("/dev/zero").unwrap_err().to_string();
         assert_eq!(
             error,
-            "open /dev/zero: larger than 16 MiB, so it is no text of this kind"
+            "open /dev/zero: larger than 16 MiB, which is too large for this kind of file"
         );
     }
 }

@@ -61,7 +61,7 @@ pub(crate) async fn login(session: &Session, args: LoginArgs) -> Result {
         }
     };
     if username.is_empty() || password.is_empty() {
-        return Err(CliError::message("username and password are needed"));
+        return Err(CliError::message("a username and a password are required"));
     }
     let auth = RegistryAuth {
         username,

@@ -121,7 +121,7 @@ pub(crate) struct CreateArgs {
         hide_default_value = true
     )]
     config_from: String,
-    /// Not supported: a network that is only a configuration
+    /// Not supported: create a configuration-only network
     #[arg(long)]
     config_only: bool,
     /// Driver to manage the Network
@@ -145,7 +145,7 @@ pub(crate) struct CreateArgs {
     /// Set IPAM driver specific options
     #[arg(long, value_name = "map")]
     ipam_opt: Vec<String>,
-    /// Accepted as "true": every network has IPv4
+    /// Only "true" is supported: every network has IPv4
     #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
     ipv4: Option<bool>,
     /// Enable or disable IPv6 address assignment
@@ -225,7 +225,7 @@ pub(crate) async fn run(session: &Session, command: NetworkCommand) -> Result {
                 let twin = api.network(name).await;
                 if twin.is_ok_and(|twin| twin.name == *name && twin.scope == "swarm") {
                     output::note(format!(
-                        "The swarm has a network {name} too, made for services: the same command removes that."
+                        "A swarm network named {name} also exists. Run the same command again to remove it."
                     ));
                 }
             }
@@ -236,7 +236,7 @@ pub(crate) async fn run(session: &Session, command: NetworkCommand) -> Result {
 
 /// Drops the ingress network from `networks` unless the user confirms its removal, which breaks all published ports.
 async fn confirm_ingress_removal(session: &Session, networks: Vec<String>) -> Result<Vec<String>> {
-    const QUESTION: &str = "WARNING! Without the routing-mesh network, services can publish ports only with\nmode=host, until it is made again (network create -d overlay --ingress).\nAre you sure you want to continue?";
+    const QUESTION: &str = "WARNING! Without the routing-mesh network, services can publish ports only with\nmode=host, until it is created again (network create -d overlay --ingress).\nAre you sure you want to continue?";
     let mut agreed = Vec::with_capacity(networks.len());
     for network in networks {
         // The removal reports any error.

@@ -174,7 +174,7 @@ pub(crate) fn read(file: &str) -> Result<Vec<u8>> {
         |source: &mut dyn Read, data: &mut Vec<u8>| source.take(READ_LIMIT).read_to_end(data);
     let result = if file == "-" {
         if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-            output::note("Reading the content from the terminal; end it with Ctrl-D.");
+            output::note("Reading the content from the terminal. Press Ctrl-D to finish.");
         }
         read(&mut std::io::stdin().lock(), &mut data)
     } else {

@@ -109,7 +109,9 @@ pub(crate) fn agree(question: &str) -> Result {
         return Ok(());
     }
     if !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-        output::note("\nNothing is done without a yes: --force does not ask.");
+        output::note(
+            "\nCancelled because there was no confirmation. Use --force to skip the prompt.",
+        );
     }
     Err(CliError::Ended {
         code: 0,

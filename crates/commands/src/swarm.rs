@@ -277,8 +277,8 @@ async fn init(session: &Session, args: &InitArgs) -> Result {
     print_join_command(session, &node, "worker").await?;
     if args.force_new_cluster {
         output::line(
-            "Workers of the old cluster that stay Down in 'shoal node ls' do not know this address: run the same command on \
-             each of them. Their containers go on. Its other managers leave first, with 'shoal swarm leave --force'.\n",
+            "If workers of the old cluster stay Down in 'shoal node ls', they do not know this address: run the command above on \
+             each of them. Their containers keep running. The other old managers must first run 'shoal swarm leave --force'.\n",
         )?;
     }
     output::line(
@@ -309,7 +309,7 @@ fn token<'a>(swarm: &'a Swarm, role: &str) -> Result<&'a str> {
     };
     if matches!(token, "" | NO_JOIN_TOKEN) {
         return Err(CliError::message(
-            "no node can join this swarm: it was made by a daemon with --local. For a swarm of several, \
+            "no node can join this swarm: it was created by a daemon with --local. To add nodes, \
              leave it (shoal swarm leave --force, which erases its services and secrets), start the daemon without --local, and run shoal swarm init",
         ));
     }

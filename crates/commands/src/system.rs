@@ -166,11 +166,10 @@ pub(crate) async fn doctor(session: &Session, format: &str) -> Result {
     let findings = &report.findings;
     if findings.is_empty() {
         if api.info().await?.swarm.local_node_state == "locked" {
-            let text =
-                "This manager is locked and takes no part in its cluster: shoal swarm unlock";
+            let text = "This manager is locked and is not participating in the cluster. Run: shoal swarm unlock";
             return Err(CliError::message(text));
         }
-        return output::line("The kernel is as the cluster wants it.");
+        return output::line("The kernel state matches the cluster state.");
     }
     for finding in findings {
         output::line(finding)?;

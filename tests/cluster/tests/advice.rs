@@ -163,7 +163,7 @@ fn who_has_a_port_or_a_volume_is_named() {
     shoal(&host, "service rm user");
     contains_all(
         &try_shoal(&host, "network rm both").stderr,
-        &["The swarm has a network both too"],
+        &["A swarm network named both also exists"],
     );
     assert_eq!(try_shoal(&host, "network rm both").stderr, "");
     let taken = said(&host, "run -d -p 8080:80 busybox:1 true");

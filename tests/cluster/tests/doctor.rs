@@ -40,7 +40,7 @@ fn doctor(host: &Host) -> Output {
 }
 
 fn is_healthy(output: &Output) -> bool {
-    output.status.success() && output.stdout == "The kernel is as the cluster wants it.\n"
+    output.status.success() && output.stdout == "The kernel state matches the cluster state.\n"
 }
 
 #[track_caller]

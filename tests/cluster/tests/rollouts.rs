@@ -189,7 +189,7 @@ fn a_wait_for_a_health_check_says_so_and_ctrl_c_is_no_success() {
     assert_eq!(ended.status.code(), Some(130), "{ended:?}");
     let told = [
         "1/1: the health check has not passed yet: no database",
-        "until a health check passes",
+        "waiting for their first successful health check",
         "continuing in background",
     ];
     contains_all(&ended.stdout, &told);

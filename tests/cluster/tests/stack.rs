@@ -553,7 +553,7 @@ fn an_image_that_was_built_again_is_deployed() {
     assert_eq!(host.wait_running("x_app", 1), first, "nothing has changed");
     make(2);
     let said = deploy().stderr;
-    assert!(said.contains("own:1 was built again"), "{said}");
+    assert!(said.contains("own:1 was rebuilt"), "{said}");
     wait_for(
         "a task of the new image",
         || host.task_pids("x_app").into_iter().find_map(version),

@@ -395,7 +395,7 @@ fn troubleshooting(host: &mut Host) {
         ),
         (
             "on a node: compare its kernel configuration",
-            &["The kernel is as the cluster wants it."],
+            &["The kernel state matches the cluster state."],
         ),
         ("on the node", &["Images", "Total reclaimed space: "]),
     ];

@@ -18,7 +18,7 @@ pub enum Endpoint {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an address of an engine: expected unix:///path or tcp://host:port")]
+#[error("{text:?} is not a daemon address: expected unix:///path or tcp://host:port")]
 pub struct ParseEndpointError {
     text: String,
 }

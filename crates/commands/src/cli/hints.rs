@@ -114,7 +114,7 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
                 .to_owned();
         }
         "secret update" | "secret edit" | "config update" | "config edit" => {
-            return "\nIt cannot be changed: create one with another name, and give that to the service".to_owned();
+            return "\nIt cannot be changed: create one with a new name, and update the service to use it".to_owned();
         }
         "docker" | "shoal" | "podman" => return format!("\nLeave {word} out"),
         "plugin" => return "\nThere are no plugins".to_owned(),
@@ -189,15 +189,15 @@ pub(super) fn arguments(path: &str, words: &[OsString]) -> String {
         return format!("\nDid you mean {flag}={value}?");
     }
     match path {
-        "shoal stack config" => "\nSuch as: shoal stack config --compose-file compose.yaml",
-        "shoal build" | "shoal image build" => "\nSuch as: shoal build --tag NAME .",
-        "shoal stack deploy" => "\nSuch as: shoal stack deploy --compose-file compose.yaml NAME",
-        "shoal load" | "shoal image load" => "\nSuch as: shoal load --input FILE",
+        "shoal stack config" => "\nExample: shoal stack config --compose-file compose.yaml",
+        "shoal build" | "shoal image build" => "\nExample: shoal build --tag NAME .",
+        "shoal stack deploy" => "\nExample: shoal stack deploy --compose-file compose.yaml NAME",
+        "shoal load" | "shoal image load" => "\nExample: shoal load --input FILE",
         "shoal daemon" => {
-            "\nIt runs until it is ended: systemctl stop shoal, or kill $(cat /run/shoal.pid)"
+            "\nTo stop the daemon, run: systemctl stop shoal, or kill $(cat /run/shoal.pid)"
         }
-        "shoal completion" => "\nSuch as: shoal completion bash",
-        "shoal service update" => "\nSuch as: shoal service update --image IMAGE SERVICE",
+        "shoal completion" => "\nExample: shoal completion bash",
+        "shoal service update" => "\nExample: shoal service update --image IMAGE SERVICE",
         _ => "",
     }
     .to_owned()
@@ -212,38 +212,40 @@ fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
             "That is a flag of shoal service create"
         }
         ("run" | "create" | "service create", "--image") => {
-            "The image stands behind the flags, without one of its own"
+            "Give the image as an argument after the flags"
         }
         ("service create" | "service update", "--privileged") => {
-            "Tasks get single privileges: --cap-add NAME, or --cap-add ALL"
+            "Services cannot be privileged: use --cap-add NAME, or --cap-add ALL"
         }
         ("service update", "--mode" | "--name") => {
-            "A service keeps its name and mode: remove it, and create it again"
+            "The name and mode of a service cannot change: remove it and create it again"
         }
         ("secret create" | "config create", "--from-file" | "--from-literal") => {
-            "Name a file behind the name, or - for standard input"
+            "Give a file after the name, or - for standard input"
         }
         ("kill", _)
             if flag[1..].starts_with(|c: char| c.is_ascii_digit() || c.is_ascii_uppercase()) =>
         {
-            "Such as: shoal kill --signal KILL CONTAINER"
+            "Example: shoal kill --signal KILL CONTAINER"
         }
-        ("stop" | "kill" | "rm", "-a" | "--all") => "Name them all with: $(shoal ps --all --quiet)",
+        ("stop" | "kill" | "rm", "-a" | "--all") => {
+            "To select all containers, use: $(shoal ps --all --quiet)"
+        }
         (command, "-y" | "--yes") if command.ends_with("prune") => "Did you mean --force?",
         ("service update", "--host") => return None,
         (_, "-H" | "--host") => "That goes before the command: shoal --host ADDRESS COMMAND",
         ("stack deploy" | "stack rm", "--wait") => "Did you mean --detach=false?",
-        ("stop", "-f" | "--force") => "shoal kill ends a container at once",
-        (_, "--sort") => "Lists have one order: give their --format to sort(1)",
+        ("stop", "-f" | "--force") => "Use shoal kill to stop a container immediately",
+        (_, "--sort") => "The order is fixed: use --format and pipe the output to sort(1)",
         ("service create", "--global") => "Did you mean --mode global?",
         ("service update", "--restart") => {
-            "--force restarts its tasks; --restart-condition says when they do by themselves"
+            "--force restarts its tasks; --restart-condition sets when they restart automatically"
         }
         ("service rm" | "stack rm", "-f" | "--force") | ("events", "--follow") => {
-            "Leave it out: the command does so anyway"
+            "Omit it: that is the default"
         }
-        ("cp", "-r" | "-R") => "Leave it out: directories are copied whole",
-        ("service scale", "--replicas") => "Such as: shoal service scale web=5",
+        ("cp", "-r" | "-R") => "Omit it: directories are always copied recursively",
+        ("service scale", "--replicas") => "Example: shoal service scale web=5",
         _ => return None,
     })
 }

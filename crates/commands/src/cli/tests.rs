@@ -88,7 +88,7 @@ fn wrong_words_are_refused_in_docker_s_way() {
     assert_eq!(first("tag a"), "shoal: 'shoal tag' requires 2 arguments");
     assert_eq!(
         first("service create --replicas -1 a"),
-        "invalid argument \"-1\" for \"--replicas\" flag: must be a whole number, not below zero"
+        "invalid argument \"-1\" for \"--replicas\" flag: must be a non-negative integer"
     );
     assert_eq!(
         first("service create --limit-cpu x a"),

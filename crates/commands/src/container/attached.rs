@@ -80,8 +80,8 @@ impl Streams {
 /// Waits for a container to exit, and returns its status.
 pub(super) async fn exit_code(exit: PendingExit) -> Result<u8> {
     let result = exit.result().await?;
-    let result =
-        result.ok_or_else(|| CliError::message("the daemon has ended before the container"))?;
+    let result = result
+        .ok_or_else(|| CliError::message("the daemon stopped before the container exited"))?;
     if let Some(error) = result.error.filter(|error| !error.message.is_empty()) {
         output::note(format!("Error waiting for container: {}", error.message));
         return Ok(crate::error::USAGE);

@@ -103,7 +103,7 @@ impl Place {
                 "cannot copy directory: the destination is a file"
             }
             (_, Kind::Other) if is_directory => {
-                "no such directory: make it first, or name the file that is to be written"
+                "no such directory: create it first, or give a file name as the destination"
             }
             _ => {
                 let (directory, name) = parent(destination);

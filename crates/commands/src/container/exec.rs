@@ -58,17 +58,17 @@ pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
         let container = &args.container;
         if flag == "-c" {
             let text = format!(
-                "-c is no program: name a shell, as in shoal exec {container} sh -c COMMAND"
+                "-c is not a program: name a shell, as in shoal exec {container} sh -c COMMAND"
             );
             return Err(CliError::Usage(text));
         }
         if flag == "--" {
             let text =
-                format!("-- is no program: leave it out, as in shoal exec {container} COMMAND");
+                format!("-- is not a program: remove it, as in shoal exec {container} COMMAND");
             return Err(CliError::Usage(text));
         }
         return Err(CliError::Usage(format!(
-            "{flag} is no program: flags go before the container, as in shoal exec {flag} {container} COMMAND"
+            "{flag} is not a program: flags go before the container, as in shoal exec {flag} {container} COMMAND"
         )));
     }
     let api = &session.api;

@@ -101,7 +101,7 @@ async fn start_failed(
     if matches!(error, CliError::Client(ClientError::Lost(_))) {
         let id = output::human::short_id(id);
         return CliError::Message(format!(
-            "{error}\nThe container goes on: shoal logs --follow {id}"
+            "{error}\nThe container is still running. Follow its output with: shoal logs --follow {id}"
         ));
     }
     if !matches!(error, CliError::Refused { .. }) {

@@ -130,7 +130,7 @@ impl Forwarding {
 fn left(container: &str) -> CliError {
     let id = human::short_id(container);
     CliError::message(format!(
-        "\ngot 3 SIGTERM/SIGINTs, forcefully exiting\nThe container goes on until its program ends. Stop it with: shoal stop {id}"
+        "\ngot 3 SIGTERM/SIGINTs, forcefully exiting\nThe container is still running. Stop it with: shoal stop {id}"
     ))
 }
 

@@ -135,7 +135,7 @@ mod tests {
             ("source=x,foo=y", "invalid field in secret request: foo"),
             (
                 "source=x,mode=9z",
-                "invalid mode specified: must be a whole number, not below zero",
+                "invalid mode specified: must be a non-negative integer",
             ),
         ];
         for (text, message) in cases {

@@ -64,7 +64,7 @@ macro_rules! into_i64 {
 }
 into_i64!(Bytes GoDuration NanoCpus PositiveDuration);
 
-const NO_UINT: &str = "must be a whole number, not below zero";
+const NO_UINT: &str = "must be a non-negative integer";
 const NO_INT: &str = "must be a whole number";
 const TOO_LARGE: &str = "is too large";
 
@@ -126,7 +126,7 @@ mod tests {
         assert_eq!(int("-5"), Ok(-5));
         assert_eq!(
             uint("-1").unwrap_err().to_string(),
-            "must be a whole number, not below zero"
+            "must be a non-negative integer"
         );
         assert_eq!(
             uint("99999999999999999999").unwrap_err().to_string(),

@@ -31,7 +31,7 @@ impl FromStr for Ports {
         } else {
             match on_address(text)? {
                 ("", ports) => Ok(ports),
-                _ => Err(BadValue::new("hostip is not supported: a service's port is published on all addresses; leave the address out")),
+                _ => Err(BadValue::new("hostip is not supported: a service's ports are published on all addresses; remove the address")),
             }
         }
         .map(Self)
@@ -86,7 +86,7 @@ fn long(text: &str) -> Result<Vec<PortConfig>, BadValue> {
             "published" => port.published_port = number("published")?.into(),
             _ => {
                 return Err(BadValue::new(format!(
-                    "invalid field key: {key}. There are published, target, protocol and mode"
+                    "invalid field key: {key}. The keys are published, target, protocol and mode"
                 )));
             }
         }
@@ -244,7 +244,7 @@ pub(crate) fn exposed(text: &str) -> Result<Vec<String>, BadValue> {
     let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
     let number = |text: &str| {
         text.parse::<u16>()
-            .map_err(|_| invalid(format!("{text:?} is no port")))
+            .map_err(|_| invalid(format!("{text:?} is not a port")))
     };
     let (first, last) = (number(first)?, number(last)?);
     if last < first {
@@ -345,7 +345,7 @@ mod tests {
             ("80/http", &*format!("invalid proto: http{PROTOCOL}")),
             (
                 "127.0.0.1:80:80",
-                "hostip is not supported: a service's port is published on all addresses; leave the address out",
+                "hostip is not supported: a service's ports are published on all addresses; remove the address",
             ),
             ("a:80:80", "invalid IP address: a"),
             (
@@ -371,7 +371,7 @@ mod tests {
             ),
             (
                 "foo=bar",
-                "invalid field key: foo. There are published, target, protocol and mode",
+                "invalid field key: foo. The keys are published, target, protocol and mode",
             ),
             ("target=80,foo", "invalid field: foo"),
             ("70000:80", "invalid hostPort: 70000"),

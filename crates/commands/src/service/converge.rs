@@ -97,7 +97,7 @@ impl View {
 }
 
 const ENDS: &str =
-    "the program ends with status 0 and is started again; --mode replicated-job runs it once";
+    "the program exits with status 0 and is restarted; use --mode replicated-job to run it once";
 
 fn obstacle_of<'a>(task: &Task, others: impl Iterator<Item = &'a Task>) -> Option<Obstacle> {
     let error = |task: &Task| task_error(&task.status.err);

@@ -224,9 +224,7 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
     for scale in &args.scales {
         let (service, replicas) = scale.split_once('=').unwrap_or((scale, ""));
         let Ok(count) = replicas.parse::<u64>() else {
-            let why = format!(
-                "invalid replicas value {replicas}: must be a whole number, not below zero"
-            );
+            let why = format!("invalid replicas value {replicas}: must be a non-negative integer");
             errors.push(failed(service, CliError::Message(why)));
             continue;
         };

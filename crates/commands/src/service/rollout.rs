@@ -207,7 +207,7 @@ impl Rollout {
                 Some(Obstacle::Unplaced(why) | Obstacle::Rejected(why) | Obstacle::Failed(why)) => {
                     why
                 }
-                None => "they are started again and again",
+                None => "they keep restarting",
             };
             return Verdict::Failed(format!("tasks do not stay running: {why}"));
         }
@@ -227,7 +227,7 @@ impl Rollout {
             && config.is_some_and(|config| config.order == "start-first")
             && matches!(view.obstacle, Some(Obstacle::Unplaced(_)));
         let room = if is_beside {
-            "\nstart-first needs room for a new task beside the old one; stop-first does not"
+            "\nstart-first needs resources for both the old and the new task; stop-first does not"
         } else {
             ""
         };

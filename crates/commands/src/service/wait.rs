@@ -62,7 +62,7 @@ pub(crate) async fn wait(api: &Client, service: &str, quiet: bool, asked: Asked)
         if starting.values().any(|since| now - *since > SLOW_START) {
             board.show(
                 "health",
-                "tasks are starting until a health check passes",
+                "tasks are waiting for their first successful health check",
                 None,
             )?;
         } else {
@@ -94,7 +94,9 @@ pub(crate) async fn wait(api: &Client, service: &str, quiet: bool, asked: Asked)
             Verdict::Undone(why) => {
                 let reason = last_failure(api, &inspected.id).await?;
                 let hint = if status.state == "paused" {
-                    format!("\nUpdate it again, or go back with: shoal service rollback {service}")
+                    format!(
+                        "\nUpdate it again, or roll it back with: shoal service rollback {service}"
+                    )
                 } else {
                     String::new()
                 };

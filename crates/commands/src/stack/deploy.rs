@@ -326,7 +326,7 @@ impl Deployment<'_> {
         let image = spec.image();
         if is_same && !image.contains('@') && self.was_rebuilt(&service.id, image).await {
             warning = Some(format!(
-                "The image {image} was built again: the tasks of {name} are replaced"
+                "The image {image} was rebuilt: replacing the tasks of {name}"
             ));
             spec.task_template.force_update += 1;
         }

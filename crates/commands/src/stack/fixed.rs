@@ -68,7 +68,7 @@ pub(super) fn networks(wanted: &[NetworkCreate], existing: &[NetworkInspect]) ->
         let (field, _) = fields.into_iter().find(|(_, differs)| *differs)?;
         let name = &new.name;
         Some(format!(
-            "Network {name} stays as it is: {field} cannot change; give the network another name."
+            "Network {name} is unchanged: {field} cannot change; give the network another name."
         ))
     };
     wanted.iter().filter_map(differs).collect()

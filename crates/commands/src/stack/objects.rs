@@ -59,7 +59,7 @@ pub(super) async fn remove(api: &Client, kind: Kind, mut objects: Vec<Object>) -
         } else {
             if matches!(kind, Kind::Network) {
                 output::note(
-                    "Waiting for the tasks in it to end, for their stop grace period at most",
+                    "Waiting for the network's tasks to stop, which takes at most their stop grace period",
                 );
             }
             removal.await

@@ -67,7 +67,7 @@ pub(super) fn show(wanted: &Wanted, existing: &Existing, prunes: bool) -> String
         lines.push(if prunes {
             format!("Remove service {name}")
         } else {
-            format!("Keep service {name}, which no file names (--prune removes it)")
+            format!("Keep service {name}, which is not in the Compose files (--prune removes it)")
         });
     }
     if lines.is_empty() {
@@ -193,7 +193,7 @@ fn differ(old: &Value, new: &Value, path: &str, out: &mut Vec<String>) {
             }
 
             if missing(before, after).is_empty() && missing(after, before).is_empty() {
-                out.push(format!("{path}: in another order"));
+                out.push(format!("{path}: reordered"));
             }
             return;
         }
@@ -286,7 +286,7 @@ mod tests {
         );
         assert_eq!(
             differences(json!([long, "a", "b"]), json!([long, "b", "a"])),
-            ["Ports: in another order"]
+            ["Ports: reordered"]
         );
     }
 
@@ -338,7 +338,7 @@ mod tests {
         );
         assert_eq!(
             show(&wanted("A=secret", 2), &existing, false),
-            "Create network s_default\nKeep service s_old, which no file names (--prune removes it)"
+            "Create network s_default\nKeep service s_old, which is not in the Compose files (--prune removes it)"
         );
     }
 }

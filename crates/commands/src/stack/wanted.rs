@@ -164,7 +164,7 @@ pub(super) fn key_of(field: &str) -> &'static str {
 fn image_fault(service: &Service) -> Option<String> {
     match service.image.as_str() {
         "" if service.build != Idle::default() => Some(
-            "no image specified: a stack does not build. Build the image first (shoal build), and name it here"
+            "no image specified: stacks do not build images. Build it with shoal build, then set image"
                 .to_owned(),
         ),
         "" => Some("no image specified".to_owned()),
@@ -213,6 +213,9 @@ fn source_fault(object: &FileObject) -> Option<String> {
     match given.as_slice() {
         [_] => None,
         [] => Some("needs a file, or external: true".to_owned()),
-        several => Some(format!("has {}: only one can be", several.join(" and "))),
+        several => Some(format!(
+            "has {}; only one is allowed",
+            several.join(" and ")
+        )),
     }
 }

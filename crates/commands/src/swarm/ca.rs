@@ -183,7 +183,7 @@ async fn await_rotation(session: &Session, quiet: bool) -> Result {
 fn print_trust_root(swarm: &Swarm) -> Result {
     match swarm.tls_info.trust_root.trim() {
         "" => Err(CliError::message(
-            "No CA information available: a swarm of one node that was started with --local has no certificates",
+            "No CA information available: a single-node swarm started with --local has no certificates",
         )),
         root => output::line(root),
     }

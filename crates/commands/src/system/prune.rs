@@ -34,7 +34,7 @@ pub(super) async fn run(session: &Session, args: &PruneArgs) -> Result {
     let until = others.take("until");
     if args.volumes && !until.is_empty() {
         return Err(CliError::message(
-            "the \"until\" filter is not supported with \"--volumes\": leave one of them out",
+            "the \"until\" filter is not supported with \"--volumes\": remove one of them",
         ));
     }
     if !args.force {

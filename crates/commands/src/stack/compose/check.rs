@@ -69,7 +69,7 @@ fn addresses(ports: &Node, remarks: &mut Remarks) {
         {
             remarks.add(
                 text,
-                "answers at all addresses of all nodes, not at that one",
+                "is published on all addresses of all nodes, not only on that one",
                 item.line,
             );
         }
@@ -98,7 +98,7 @@ fn file_mode(value: &mut Node, remarks: &mut Remarks) {
     if let Ok(mode) = i64::from_str_radix(digits, 8) {
         value.data = Data::Int(mode);
         if is_number {
-            let what = format!("is decimal to YAML, and taken as it is meant: write 0{printed}");
+            let what = format!("is decimal in YAML, but was read as octal: write 0{printed}");
             remarks.add(&format!("mode: {printed}"), &what, value.line);
         }
     }

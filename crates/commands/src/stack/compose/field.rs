@@ -94,7 +94,7 @@ impl Field for i64 {
 impl Field for u64 {
     fn read(node: &Node) -> Result<Self, Faults> {
         let value = i64::read(node)?;
-        Self::try_from(value).map_err(|_| node.fault("must not be below zero"))
+        Self::try_from(value).map_err(|_| node.fault("must not be negative"))
     }
 
     fn write(&self) -> Node {

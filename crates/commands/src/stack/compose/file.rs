@@ -94,7 +94,7 @@ impl File<'_> {
             }
         };
         if let (_, Some(line)) = first_document(text) {
-            let what = "belongs to another document; only the first one of a file counts";
+            let what = "is in another YAML document; only the first document of a file is read";
             report.remark(self.name, "this", what, line);
         }
         let mut remarks = Remarks::default();
@@ -151,7 +151,7 @@ impl File<'_> {
         let mut before = text.lines().take(place);
         let hint = match before.position(|line| line.contains(":\u{a0}")) {
             Some(n) if hint.is_empty() => format!(
-                "; line {} has a no-break space, which is no blank to YAML",
+                "; line {} has a no-break space, which YAML does not treat as whitespace",
                 n + 1
             ),
             _ => hint.to_owned(),
@@ -264,7 +264,12 @@ impl File<'_> {
         match dotenv::parse(&text, &|name| self.surroundings.get(name)) {
             Ok(variables) => {
                 for unset in variables.unset {
-                    report.remark(&file.path, &unset, "is not set, and taken for empty", 0);
+                    report.remark(
+                        &file.path,
+                        &unset,
+                        "is not set, and defaults to an empty string",
+                        0,
+                    );
                 }
                 variables.all
             }
@@ -308,7 +313,7 @@ impl File<'_> {
         let mut within = self.within.to_vec();
         within.push(absolute(self.directory, self.name));
         if within.contains(&PathBuf::from(path)) {
-            let problem = format!("{}: {path} leads back to this file", self.name);
+            let problem = format!("{}: {path} refers back to this file", self.name);
             report.problems.push(problem);
             return None;
         }
@@ -382,7 +387,7 @@ impl File<'_> {
         }
         let found = if base.file.is_empty() {
             if seen.contains(&base.service) {
-                report.problem(&path, "leads back to the service itself");
+                report.problem(&path, "refers back to the service itself");
                 return Some(service);
             }
             self.extended(part, &base.service, seen, report)
@@ -395,7 +400,7 @@ impl File<'_> {
         let Some(mut whole) = found else {
             report.problem(
                 &path,
-                format!("names {:?}, and there is no such service", base.service),
+                format!("names {:?}, but there is no such service", base.service),
             );
             return Some(service);
         };
@@ -414,7 +419,7 @@ fn lost<T: Field>(kind: &str, base: &Objects<T>, over: &Objects<T>, report: &mut
         );
         let keys = old.entries().iter().map(|entry| entry.key.as_str());
         for key in keys.filter(|key| new.get(key).is_none()) {
-            report.remark_at(&[kind, name, key], "is dropped, since a later file replaces the whole; repeat the key there to keep it");
+            report.remark_at(&[kind, name, key], "is dropped because a later file replaces its parent; repeat the key there to keep it");
         }
     }
 }
@@ -442,11 +447,11 @@ fn readable(root: &mut Node, faults: &mut Faults) -> Project {
 /// What editors and web pages leave in a line, and nobody sees there.
 fn hint(line: &str) -> &'static str {
     if line.contains('\u{a0}') {
-        "; the line has a no-break space, which is no blank to YAML"
+        "; the line has a no-break space, which YAML does not treat as whitespace"
     } else if line.contains(['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}']) {
-        "; the line has typographic quotes, which quote nothing"
+        "; the line has typographic quotes, which YAML does not treat as quotes"
     } else if line.starts_with("```") {
-        "; the line is a mark of Markdown, and does not belong to the file"
+        "; the line is a Markdown code fence; remove it"
     } else if line.starts_with('\t') {
         "; the line begins with a tab: indent with spaces"
     } else {
@@ -474,7 +479,7 @@ fn external(path: &[&str; 2], own: &mut String, external: &mut External, report:
     }
     let older = std::mem::take(&mut external.name);
     if !older.is_empty() && !own.is_empty() {
-        report.problem(path, "has a name in external, too: only one can be");
+        report.problem(path, "also has a name under external; only one is allowed");
     } else if !older.is_empty() {
         *own = older;
     } else if own.is_empty() {

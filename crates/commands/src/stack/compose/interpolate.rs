@@ -33,7 +33,7 @@ pub(super) fn interpolate(
                 Err(Bad::Missing(what) | Bad::Limit(what)) => faults.add(Faults::new(line, what)),
             }
             for name in expansion.unset.drain(..) {
-                remarks.add(&name, "is not set, and taken for empty", line);
+                remarks.add(&name, "is not set, and defaults to an empty string", line);
             }
         }
         Data::List(items) => {

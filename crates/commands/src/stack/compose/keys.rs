@@ -53,7 +53,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ),
     (
         "networks.*.enable_ipv6",
-        Ignored("has no effect: networks of a stack have IPv4 only"),
+        Ignored("has no effect: stack networks only support IPv4"),
     ),
     ("networks.*.external", Works),
     ("networks.*.external.name", Works),

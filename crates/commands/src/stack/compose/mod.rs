@@ -230,7 +230,7 @@ fn leave_out(project: &mut Project, active: &[String], report: &mut Report) {
             report.remark(
                 "profiles",
                 &format!("service {name}"),
-                &format!("is left out: it belongs to --profile {profiles}"),
+                &format!("is skipped: it needs --profile {profiles}"),
                 0,
             );
         }

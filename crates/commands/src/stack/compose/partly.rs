@@ -44,7 +44,7 @@ pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) 
         if words.0.iter().any(|word| word.contains('\u{a0}')) {
             report.remark_at(
                 &at(key),
-                "has a no-break space, which does not part words: type a blank if one is meant",
+                "has a no-break space, which does not separate words: use a normal space",
             );
         }
     }
@@ -82,11 +82,14 @@ pub(super) fn network(path: &[&str; 2], network: &Network, report: &mut Report) 
     for (index, pool) in network.ipam.config.iter().enumerate() {
         if pool.is_ipv6() {
             let path = [path[0], path[1], "ipam", "config", &index.to_string()];
-            report.remark_at(&path, "has no effect: networks of a stack have IPv4 only");
+            report.remark_at(&path, "has no effect: stack networks only support IPv4");
         }
     }
     if network.driver == "bridge" && !network.external.external {
         let path = [path[0], path[1], "driver"];
-        report.remark_at(&path, "is overlay in a stack: a bridge ends at its node");
+        report.remark_at(
+            &path,
+            "is changed to overlay, because a bridge network is local to one node",
+        );
     }
 }

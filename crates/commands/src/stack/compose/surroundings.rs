@@ -32,7 +32,12 @@ impl Surroundings {
         match dotenv::parse(&text, &|name| self.get(name)) {
             Ok(variables) => {
                 for unset in variables.unset {
-                    report.remark(name, &unset, "is not set, and taken for empty", 0);
+                    report.remark(
+                        name,
+                        &unset,
+                        "is not set, and defaults to an empty string",
+                        0,
+                    );
                 }
                 let given = variables.all.into_iter();
                 self.0

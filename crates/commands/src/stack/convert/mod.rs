@@ -273,7 +273,7 @@ impl<'a> Stack<'a> {
 fn undefined<T>(kind: &str, name: &str, defined: &BTreeMap<String, T>) -> String {
     let meant = crate::cli::nearest(name, defined.keys().map(String::as_str));
     let hint = meant.map_or_else(
-        || format!("; name it under {kind}s: at the top of the file"),
+        || format!("; define it in the top-level {kind}s section"),
         |meant| format!("; did you mean {meant}?"),
     );
     format!("undefined {kind} {name:?}{hint}")

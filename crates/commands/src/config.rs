@@ -1,4 +1,4 @@
-//! Docker's client configuration, `~/.docker/config.json`: formats of lists, and credentials of registries.
+//! Docker's client configuration, `~/.docker/config.json`: default formats and registry credentials.
 
 use std::{
     io::Write,
@@ -34,18 +34,18 @@ const LOGIN_KEYS: &[&str] = &[
 ];
 const PROXY_KEYS: &[&str] = &["allProxy", "ftpProxy", "httpProxy", "httpsProxy", "noProxy"];
 
-/// What the file says; nothing when there is none.
+/// The client configuration. It is empty if there is no file.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Config {
     file: Value,
-    /// Logins of `DOCKER_AUTH_CONFIG`, in the same form.
+    /// The credentials from `DOCKER_AUTH_CONFIG`, in the format of the file.
     environment: Value,
     /// `None` without a home directory.
     path: Option<PathBuf>,
 }
 
 impl Config {
-    /// Reads `config.json` of `dir`, of `$DOCKER_CONFIG`, or of `~/.docker`.
+    /// Reads `config.json` from `dir`, `$DOCKER_CONFIG` or `~/.docker`.
     pub(crate) fn load(dir: Option<PathBuf>) -> Self {
         let dir = dir
             .or_else(|| std::env::var_os("DOCKER_CONFIG").map(PathBuf::from))
@@ -75,12 +75,12 @@ impl Config {
         }
     }
 
-    /// Where the file lies, or would lie.
+    /// The directory of the file, even if the file does not exist.
     pub(crate) fn directory(&self) -> Option<&Path> {
         self.path.as_deref()?.parent()
     }
 
-    /// The format of a list: what the command line says, else what the file says under `key`.
+    /// Returns the `--format` value if it was given, or else the configured format for `key`.
     pub(crate) fn format(&self, given: &str, quiet: bool, key: &str) -> String {
         if !given.is_empty() || quiet {
             return given.to_owned();
@@ -88,8 +88,7 @@ impl Config {
         self.file[key].as_str().unwrap_or("").to_owned()
     }
 
-    /// The keys that detach from a container, in Docker's form: those of the command line, else those of the file. Empty:
-    /// the usual.
+    /// Returns the `--detach-keys` value, or else the configured one. An empty string selects the default keys.
     pub(crate) fn detach_keys(&self, given: &Option<String>) -> String {
         let own = || text(&self.file, "/detachKeys").to_owned();
         given.clone().unwrap_or_else(own)
@@ -105,7 +104,7 @@ impl Config {
         parsed.collect()
     }
 
-    /// Variables of proxies for the containers of a daemon, in capital and in small letters.
+    /// Returns the proxy environment variables for containers of `daemon`, in upper and lower case.
     pub(crate) fn proxies(&self, daemon: &str) -> Vec<String> {
         const NAMES: [(&str, &str); 5] = [
             ("httpProxy", "HTTP_PROXY"),
@@ -131,7 +130,7 @@ impl Config {
         Ok(base64::engine::general_purpose::URL_SAFE.encode(login.to_string()))
     }
 
-    /// Of the environment first, then of the helper that the file names, then of the file.
+    /// Looks up credentials in the environment, then in the credential helper, then in the file.
     pub(crate) fn login(&self, registry: &str) -> Result<Option<Value>> {
         let of = |file: &Value| credentials::login(credentials::find(&file["auths"], registry)?);
         if let Some(given) = of(&self.environment) {
@@ -144,7 +143,7 @@ impl Config {
         Ok(kept.or_else(|| of(&self.file)))
     }
 
-    /// Keeps what a registry takes; gives the file if that is where it can be read.
+    /// Stores credentials. Returns the file's path if they were stored there unencrypted.
     pub(crate) fn keep_login(
         &self,
         registry: &str,
@@ -165,7 +164,7 @@ impl Config {
         .map(Some)
     }
 
-    /// Whether there was a login to forget.
+    /// Removes credentials, and returns whether there were any.
     pub(crate) fn forget_login(&self, registry: &str) -> Result<bool> {
         let helper = credentials::helper(&self.file, registry);
         let was_kept = !helper.is_empty() && credentials::erase(helper, registry);
@@ -178,7 +177,7 @@ impl Config {
         Ok(true)
     }
 
-    /// Writes the file again with other logins, and everything else as it was.
+    /// Rewrites the credentials in the file, and preserves everything else.
     fn change_logins(&self, change: impl FnOnce(&mut Map<String, Value>)) -> Result<&Path> {
         let path = self.path.as_deref().ok_or_else(|| {
             CliError::message("cannot store credentials because $HOME is not set; use --config")
@@ -196,7 +195,7 @@ impl Config {
         }
         let text = format!("{file:#}\n");
         let write = || {
-            // Where the file is a link, what it points to is replaced.
+            // If the file is a symbolic link, its target is replaced.
             let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
             let dir = path.parent().unwrap_or_else(|| Path::new("."));
             std::fs::DirBuilder::new()
@@ -224,7 +223,7 @@ impl Config {
     }
 }
 
-/// What a configuration file holds; nothing when there is none.
+/// Reads a configuration file. A missing file is empty.
 fn read(path: &Path) -> Result<Value, String> {
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,

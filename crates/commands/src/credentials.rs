@@ -1,4 +1,4 @@
-//! Credentials of registries, in every form in which Docker's `config.json` and its helpers have them.
+//! Registry credentials, in the formats of Docker's `config.json` and of credential helpers.
 
 use std::{
     io::{self, Write},
@@ -18,15 +18,14 @@ use crate::{
 /// The key of Docker Hub in Docker's configuration file.
 const HUB: &str = "https://index.docker.io/v1/";
 
-/// What a helper calls a user whose secret is a token.
+/// The username that a credential helper uses for an identity token.
 const TOKEN_USER: &str = "<token>";
 const HELPER_ANSWER: Schema = Schema {
     fields: &["Username", "Secret"],
     nested: &[],
 };
 
-/// The entry of a registry: under its own key, else under one that names the same host. Old clients wrote addresses such as
-/// `https://r.io/v1/`.
+/// Finds a registry's entry by its exact key, or else by its host. Old clients wrote keys such as `https://r.io/v1/`.
 pub(crate) fn find<'a>(entries: &'a Value, registry: &str) -> Option<&'a Value> {
     let entries = entries.as_object()?;
     let same = |(key, _): &(&String, &'a Value)| host(key) == host(registry);
@@ -34,14 +33,14 @@ pub(crate) fn find<'a>(entries: &'a Value, registry: &str) -> Option<&'a Value> 
     entry.or_else(|| entries.iter().find(same).map(|(_, entry)| entry))
 }
 
-/// Takes out every entry of a registry; false when there is none.
+/// Removes all entries of a registry, and returns whether there were any.
 pub(crate) fn remove(entries: &mut Map<String, Value>, registry: &str) -> bool {
     let before = entries.len();
     entries.retain(|key, _| host(key) != host(registry));
     entries.len() < before
 }
 
-/// The host, with its port, of what stands for a registry. Docker Hub has many names.
+/// Returns the host and port of a registry address. All names of Docker Hub map to one host.
 fn host(address: &str) -> &str {
     let bare = address.split_once("://").map_or(address, |(_, rest)| rest);
     match bare.split('/').next().unwrap_or_default() {
@@ -50,7 +49,7 @@ fn host(address: &str) -> &str {
     }
 }
 
-/// An entry as a login; nothing when it is empty, as where a helper keeps the secret.
+/// Parses an entry. Returns `None` if it is empty, as it is when a helper stores the secret.
 pub(crate) fn login(entry: &Value) -> Option<Value> {
     let mut login = json!({});
     for key in ["username", "password", "identitytoken", "registrytoken"] {
@@ -68,7 +67,7 @@ pub(crate) fn login(entry: &Value) -> Option<Value> {
     (!is_empty).then_some(login)
 }
 
-/// How a login is written into the file.
+/// Formats an entry for the file.
 pub(crate) fn entry(user: &str, password: &str, token: &str) -> Value {
     let shown = if token.is_empty() { password } else { "" };
     let mut entry = json!({ "auth": STANDARD.encode(format!("{user}:{shown}")) });
@@ -78,14 +77,13 @@ pub(crate) fn entry(user: &str, password: &str, token: &str) -> Value {
     entry
 }
 
-/// The program that keeps the credentials of a registry; empty when the file does. A registry may have none of its own
-/// although the others have one.
+/// Returns the credential helper for a registry, or an empty string if its credentials are in the file.
 pub(crate) fn helper<'a>(file: &'a Value, registry: &str) -> &'a str {
     let own = find(&file["credHelpers"], registry).and_then(Value::as_str);
     own.unwrap_or_else(|| text(file, "/credsStore"))
 }
 
-/// Asks a helper for a login. One that is not installed, or does not know the registry, has none.
+/// Gets credentials from a helper. Returns `None` if it is not installed or does not know the registry.
 pub(crate) fn ask(helper: &str, registry: &str) -> Result<Option<Value>> {
     let program = program(helper);
     let answer = match run(&program, "get", registry) {
@@ -109,7 +107,7 @@ pub(crate) fn ask(helper: &str, registry: &str) -> Result<Option<Value>> {
     }))
 }
 
-/// Has a helper keep a login.
+/// Stores credentials in a helper.
 pub(crate) fn store(
     helper: &str,
     registry: &str,
@@ -132,7 +130,7 @@ pub(crate) fn store(
     Err(CliError::message(format!("{program} store: {said}")))
 }
 
-/// Has a helper forget a login; false when it had none.
+/// Erases credentials from a helper, and returns whether it had any.
 pub(crate) fn erase(helper: &str, registry: &str) -> bool {
     let known = matches!(ask(helper, registry), Ok(Some(_)));
     known && run(&program(helper), "erase", registry).is_ok_and(|answer| answer.status.success())
@@ -150,13 +148,13 @@ fn run(program: &str, action: &str, input: &str) -> io::Result<Output> {
         .stderr(Stdio::null())
         .spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A helper that ends without reading says so by its status.
+        // If the helper exits without reading, its status reports the failure.
         let _ = stdin.write_all(input.as_bytes());
     }
     child.wait_with_output()
 }
 
-/// The name of a registry as Docker's files have it.
+/// Returns the key of a registry in Docker's configuration.
 pub(crate) fn key(server: Option<&str>) -> &str {
     match server.map(host) {
         None | Some("docker.io") => HUB,
@@ -210,7 +208,7 @@ mod tests {
         assert_eq!(helper(&file, "x.io"), "x");
         assert_eq!(helper(&file, "y.io"), "desktop");
         assert_eq!(helper(&json!({}), "y.io"), "");
-        // One that is not installed knows nothing, which is no error.
+        // A missing helper is not an error.
         assert_eq!(ask("not-installed-anywhere", "r.io").unwrap(), None);
         assert!(!erase("not-installed-anywhere", "r.io"));
     }

@@ -189,7 +189,7 @@ pub(crate) struct TagArgs {
     target: String,
 }
 
-/// Standard input as a file, so that it is read as one.
+/// Standard input, opened as a file.
 const STDIN: &str = "/dev/stdin";
 
 pub(crate) async fn run(session: &Session, command: ImageCommand) -> Result {

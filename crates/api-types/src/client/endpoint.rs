@@ -1,4 +1,4 @@
-//! Where an engine listens.
+//! The address of a daemon.
 
 use std::{fmt, io, path::PathBuf, str::FromStr};
 
@@ -6,7 +6,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use super::{Connection, TlsFiles};
 
-/// In the form of `DOCKER_HOST`.
+/// A daemon address, in the format of `DOCKER_HOST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Endpoint {
     /// `unix:///path`.
@@ -70,7 +70,7 @@ impl Endpoint {
             Self::Unix(path) => UnixStream::connect(path).await.map(Connection::Unix),
             Self::Tcp(address) => {
                 let stream = TcpStream::connect(address.as_str()).await?;
-                // Requests are small and each waits for its answer.
+                // Requests are small, and each one waits for its response.
                 stream.set_nodelay(true)?;
                 Ok(Connection::Tcp(stream))
             }

@@ -1,4 +1,4 @@
-//! TLS to an engine, with certificates kept as Docker's clients keep them.
+//! TLS connections to a daemon, with certificate files in Docker's layout.
 
 use std::{
     io,
@@ -14,10 +14,10 @@ use rustls::{
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// Files in PEM. Without a certificate of its own the client does not say who it is.
+/// PEM files. Without a client certificate, the client does not authenticate itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Whoever signed the engine's certificate.
+    /// The CA that signed the daemon's certificate.
     pub ca: PathBuf,
     pub cert: PathBuf,
     pub key: PathBuf,

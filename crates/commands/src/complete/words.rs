@@ -1,27 +1,27 @@
-//! What may stand at a place of the command line. Pure: names are looked up by the caller.
+//! Determines the completions for a position on the command line. The caller looks up object names.
 
 use clap::{Arg, ArgAction, Command};
 
 use super::names::Kind;
 use crate::cli::{ends_flags, takes_a_word};
 
-/// A place of the command line, and what fits there.
+/// The completions for one position on the command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
-    /// Words with what they mean.
+    /// Literal words, each with a description.
     pub(super) candidates: Vec<(String, String)>,
-    /// Names of this kind fit as well.
+    /// The kind of object whose names are also completions.
     pub(super) names: Option<Kind>,
     pub(super) takes_files: bool,
-    /// What stands in the unfinished word before each candidate: `--flag=`.
+    /// The part of the current word that precedes each candidate, such as `--flag=`.
     pub(super) prefix: String,
-    /// What stands after each name: `=` in `service scale NAME=`.
+    /// The text to append to each name, such as `=` in `service scale NAME=`.
     pub(super) suffix: &'static str,
-    /// The daemon that the words before name.
+    /// The value of `--host`, if it was given.
     pub(super) host: Option<String>,
 }
 
-/// The place of `current`, the unfinished word, after the words `before`.
+/// Returns the completions for the unfinished word `current`, which follows the words `before`.
 pub(super) fn place(root: &Command, before: &[String], current: &str) -> Place {
     let mut command = root;
     let mut path = "shoal".to_owned();
@@ -80,7 +80,7 @@ pub(super) fn place(root: &Command, before: &[String], current: &str) -> Place {
     place
 }
 
-/// The flag that `word` is: `--name`, or the last letter of `-abc`.
+/// Finds the flag for `--name`, or for the last letter of `-abc`.
 fn flag<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let letter = word.chars().last();
     let long = word.strip_prefix("--");
@@ -95,13 +95,13 @@ fn about(text: Option<&clap::builder::StyledStr>) -> String {
     text.lines().next().unwrap_or_default().to_owned()
 }
 
-/// Candidates that need no explanation.
+/// Returns candidates without descriptions.
 fn words(words: &[&str]) -> Vec<(String, String)> {
     let plain = |word: &&str| ((*word).to_owned(), String::new());
     words.iter().map(plain).collect()
 }
 
-/// Fills in what may be the value of `flag`.
+/// Adds the completions for the value of `flag`.
 fn value_of(flag: &Arg, command: &Command, path: &str, place: &mut Place) {
     let values = flag.get_possible_values();
     if !values.is_empty() {
@@ -148,7 +148,7 @@ fn value_of(flag: &Arg, command: &Command, path: &str, place: &mut Place) {
     }
 }
 
-/// What the lists of a command can be filtered by.
+/// The filter keys of a list command.
 fn filters(path: &str) -> &'static [&'static str] {
     match path {
         "shoal ps" | "shoal container ls" => &[
@@ -183,7 +183,7 @@ fn filters(path: &str) -> &'static [&'static str] {
     }
 }
 
-/// Fills in what may be the positional word number `at` of `command`.
+/// Adds the completions for the positional argument number `at`.
 fn positional(command: &Command, path: &str, at: usize, place: &mut Place) {
     let mut positionals = command.get_positionals();
     let last = command.get_positionals().last();
@@ -211,7 +211,7 @@ fn positional(command: &Command, path: &str, at: usize, place: &mut Place) {
         return;
     }
     let creates = command.get_name() == "create";
-    // What follows is for the container's program.
+    // The remaining arguments belong to the container's command.
     if ends_flags(path) && at > 0 {
         place.takes_files = true;
         return;
@@ -219,14 +219,14 @@ fn positional(command: &Command, path: &str, at: usize, place: &mut Place) {
     if name.contains("file") {
         place.takes_files = true;
     }
-    // A path of this machine, or one of a container behind its name.
+    // A local path, or `CONTAINER:PATH`.
     if matches!(name.as_str(), "SOURCE" | "DESTINATION") {
         place.takes_files = true;
         place.names = Some(Kind::Container);
         place.suffix = ":";
         return;
     }
-    // A new name is the user's to choose.
+    // A new name cannot be completed.
     if creates && !ends_flags(path) {
         return;
     }
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
     use crate::cli;
 
-    /// The place after the last blank of `line`.
+    /// Returns the completions at the end of `line`.
     fn at(line: &str) -> Place {
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let current = words.pop().unwrap_or_default();
@@ -307,7 +307,7 @@ mod tests {
         assert_eq!(names("stack rm "), Some(Kind::Stack));
         assert_eq!(names("service create --network "), Some(Kind::Network));
         assert_eq!(names("service create "), Some(Kind::Image));
-        // A new name is the user's to choose.
+        // A new name cannot be completed.
         assert_eq!(names("network create "), None);
     }
 

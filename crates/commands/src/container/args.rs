@@ -10,7 +10,7 @@ use crate::opts::{
     Bytes, GoDuration, Mount, NanoCpus, NetworkAttachment, Ulimit, device, int, list, uint,
 };
 
-/// Flags that `run` and `create` have.
+/// The flags of `run` and `create`.
 #[derive(Debug, Args)]
 pub(crate) struct ContainerFlags {
     /// Add an annotation to the container (passed through to the OCI runtime)
@@ -110,7 +110,7 @@ pub(crate) struct ContainerFlags {
     pub(super) words: Vec<String>,
 }
 
-/// Devices, and how fast they may be used.
+/// Devices and their I/O limits.
 #[derive(Debug, Args)]
 pub(crate) struct DeviceFlags {
     /// Block IO weight (relative device weight)
@@ -139,7 +139,7 @@ pub(crate) struct DeviceFlags {
     pub(super) gpus: Vec<Value>,
 }
 
-/// How the container is found to be healthy.
+/// The health check.
 #[derive(Debug, Args)]
 pub(crate) struct HealthFlags {
     /// Command to run to check health
@@ -268,7 +268,7 @@ impl LimitFlags {
     }
 }
 
-/// Limits that a container keeps.
+/// Limits that cannot be changed after creation.
 #[derive(Debug, Args)]
 pub(crate) struct FixedLimitFlags {
     /// CPU count (Windows only)

@@ -1,4 +1,4 @@
-//! `shoal cp`: files between this machine and a container, as archives that neither end keeps whole.
+//! `shoal cp`: copies files between the local machine and a container, as a streamed tar archive.
 
 use std::{
     fs,
@@ -68,20 +68,20 @@ pub(super) async fn cp(session: &Session, args: &CopyArgs) -> Result {
     Err(CliError::message(message))
 }
 
-/// `CONTAINER:PATH`. A colon in a path of this machine is none of that if the path begins with `/` or `.`.
+/// Splits `CONTAINER:PATH`. A path that begins with `/` or `.` is local even if it contains a colon.
 fn split(text: &str) -> Option<(&str, &str)> {
     let pair = text.split_once(':');
     pair.filter(|_| !text.starts_with(['/', '.']))
 }
 
-/// What there is at a path.
+/// The type of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Directory,
     Other,
 }
 
-/// Where an archive is unpacked, and what its content is called there; `None`: as in the archive.
+/// The directory to extract an archive into, and an optional new name for its content.
 #[derive(Debug, PartialEq, Eq)]
 struct Place {
     directory: String,
@@ -89,7 +89,7 @@ struct Place {
 }
 
 impl Place {
-    /// What `cp -a` would do: into a directory, else under the name of the destination.
+    /// Like `cp -a`, copies into an existing directory, or else to the destination's name.
     fn decide(destination: &str, there: Option<Kind>, source: Kind) -> Result<Self> {
         let is_directory = destination.ends_with('/') || destination.ends_with("/.");
         let message = match (there, source) {
@@ -117,7 +117,7 @@ impl Place {
     }
 }
 
-/// A path as its directory and its last part.
+/// Splits a path into its directory and its last component.
 fn parent(path: &str) -> (String, String) {
     let path = path.trim_end_matches("/.").trim_end_matches('/');
     match path.rsplit_once('/') {
@@ -130,7 +130,7 @@ fn parent(path: &str) -> (String, String) {
 /// A path in a container, as the daemon describes it.
 struct Stat {
     kind: Kind,
-    /// Where a symbolic link leads, from the root.
+    /// The absolute target, if the path is a symbolic link.
     link: Option<String>,
 }
 
@@ -210,7 +210,7 @@ async fn receive(session: &Session, args: &CopyArgs, container: &str, path: &str
     Ok(())
 }
 
-/// What there is at a path of this machine, where files are to go.
+/// Returns the type of the local destination, or `None` if it does not exist.
 fn local(path: &str) -> Result<Option<Kind>> {
     let (directory, _) = parent(path);
     if !Path::new(&directory).exists() {
@@ -228,8 +228,8 @@ fn local(path: &str) -> Result<Option<Kind>> {
     }
 }
 
-/// Unpacks an archive beside its place, and moves its content there under another name: a file of that name is replaced
-/// by a whole one. `is_bare`: the archive holds what is in a directory, without that directory.
+/// Extracts an archive into a temporary directory and renames its content to `name`, so that a file is replaced atomically.
+/// `is_bare` means that the archive has the entries of a directory without the directory itself.
 async fn unpack_as(body: ByteStream, directory: &Path, name: &str, is_bare: bool) -> Result<u64> {
     let failed = |path: &Path| CliError::file(path.display().to_string());
     let aside = directory.join(format!(".shoal-cp-{}", std::process::id()));
@@ -247,12 +247,12 @@ async fn unpack_as(body: ByteStream, directory: &Path, name: &str, is_bare: bool
         fs::rename(from, &place).map_err(failed(&place))?;
         Ok(size)
     });
-    // It may have been moved itself.
+    // The temporary directory itself may have been renamed.
     let _ = fs::remove_dir_all(&aside);
     unpacked
 }
 
-/// Unpacks an archive as it comes; gives its size.
+/// Extracts an archive while it is received, and returns its size.
 async fn unpack(mut body: ByteStream, directory: &Path) -> Result<u64> {
     let failed = || CliError::file(format!("copy to {}", directory.display()));
     let (reader, writer) = io::pipe().map_err(failed())?;
@@ -274,14 +274,14 @@ async fn unpack(mut body: ByteStream, directory: &Path) -> Result<u64> {
     Ok(size)
 }
 
-/// Files belong to the user of this process. Nothing is written outside of `directory`, whatever the archive says.
+/// The files are owned by the current user. Nothing is written outside `directory`, whatever the archive contains.
 fn extract(mut archive: impl io::Read, directory: &Path) -> io::Result<()> {
     let mut entries = tar::Archive::new(&mut archive);
     entries.set_preserve_permissions(true);
     let mut directories = Vec::new();
     for entry in entries.entries()? {
         let mut entry = entry?;
-        // A directory may be read-only, and so has to wait for its files.
+        // A directory may be read-only, so it is finished after its files.
         if entry.header().entry_type().is_dir() {
             directories.push(entry);
         } else {
@@ -292,7 +292,7 @@ fn extract(mut archive: impl io::Read, directory: &Path) -> io::Result<()> {
     for mut entry in directories {
         entry.unpack_in(directory)?;
     }
-    // What fills the last block is part of the answer.
+    // Consume the padding after the last entry.
     io::copy(&mut archive, &mut io::sink()).map(drop)
 }
 
@@ -357,14 +357,14 @@ async fn send(session: &Session, args: &CopyArgs, container: &str, path: &str) -
     Ok(())
 }
 
-/// The name of a directory that is written as `..`.
+/// Resolves the name of a directory that is written as `..`.
 fn file_name(path: &str) -> Result<String> {
     let whole = fs::canonicalize(path).map_err(CliError::file(path))?;
     let name = whole.file_name().map(|name| name.to_string_lossy());
     Ok(name.map_or_else(|| ".".to_owned(), std::borrow::Cow::into_owned))
 }
 
-/// An archive that is made while it is sent.
+/// An archive that is created while it is sent.
 #[derive(Default)]
 struct Packed {
     size: Arc<AtomicU64>,
@@ -372,8 +372,7 @@ struct Packed {
 }
 
 impl Packed {
-    /// The archive of `source`, called `name` there. A file that cannot be read breaks it off: the daemon must not take it
-    /// for whole.
+    /// Archives `source` under `name`. A read error aborts the stream, so that the daemon does not accept a partial archive.
     fn pack(
         &self,
         source: PathBuf,
@@ -389,7 +388,7 @@ impl Packed {
             if let Err(error) = &result {
                 let _ = failure.set(error.to_string());
             }
-            // The connection may have gone.
+            // The receiver is dropped if the connection was lost.
             let _ = done.send(result);
         });
         let last = stream::once(async {
@@ -431,7 +430,7 @@ fn archive(writer: impl Write, source: &Path, name: &Path, follows: bool) -> io:
     builder.sparse(false);
     let mut waiting = vec![(source.to_owned(), name.to_owned())];
     while let Some((path, name)) = waiting.pop() {
-        // Only the source itself may be a link that is followed.
+        // Only the source itself is followed if it is a symbolic link.
         let is_followed = path == source && (follows || name == Path::new("."));
         let metadata = if is_followed {
             fs::metadata(&path)
@@ -439,7 +438,7 @@ fn archive(writer: impl Write, source: &Path, name: &Path, follows: bool) -> io:
             fs::symlink_metadata(&path)
         };
         let metadata = metadata.map_err(named(&path))?;
-        // A socket that was copied accepts no connections.
+        // Sockets are skipped, because a copy would not accept connections.
         if metadata.file_type().is_socket() {
             continue;
         }

@@ -1,4 +1,4 @@
-//! Bytes between the standard streams of this process and those of a container, as they are.
+//! Copies bytes between the standard streams of this process and those of a container.
 
 use std::{
     io::{self, IsTerminal},
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::error::{CliError, Result};
 
-/// How much is read at once.
+/// The size of the read buffer.
 const PIECE: usize = 128 << 10;
 
 /// Which streams are connected.
@@ -31,19 +31,19 @@ const PIECE: usize = 128 << 10;
 pub(super) struct Relay {
     pub(super) input: bool,
     pub(super) output: bool,
-    /// The program has a terminal: its output is one stream, and keys can end the connection.
+    /// The container has a terminal, so its output is not multiplexed and the detach keys work.
     pub(super) terminal: bool,
-    /// Docker's form of the keys that detach; empty: the usual.
+    /// The detach keys in Docker's format, or empty for the default.
     pub(super) keys: String,
-    /// Signals go to the container, and so do not end this process.
+    /// Signals are forwarded to the container instead of ending this process.
     pub(super) forwards_signals: bool,
 }
 
-/// Why the bytes have stopped.
+/// Why the relay ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     Closed,
-    /// The user typed the keys that leave the container to itself.
+    /// The user typed the detach keys.
     Detached,
 }
 
@@ -52,7 +52,7 @@ impl Relay {
         let (reader, writer) = connection.split();
         let is_raw = self.terminal && self.input && io::stdin().is_terminal();
         let _raw = is_raw.then(RawMode::begin).transpose()?;
-        // The default action would leave the terminal as it is now.
+        // The default action of these signals would leave the terminal in raw mode.
         let fatal = [
             Signal::SIGHUP,
             Signal::SIGINT,
@@ -101,7 +101,7 @@ impl Relay {
                 }
             }
         }
-        // The program sees the end of its input, and may go on to write.
+        // The program sees the end of its input, and can continue to write.
         let _ = writer.shutdown().await;
         End::Closed
     }
@@ -119,18 +119,17 @@ impl Relay {
     }
 }
 
-/// A standard stream without a buffer. Its reads and writes wait in a thread of their own, so that a reader that is slow
-/// to take the output does not stop the input.
+/// Opens a standard stream without buffering. Its I/O runs on a blocking thread, so slow output does not block input.
 fn duplicate(stream: impl AsFd) -> io::Result<File> {
     let own: OwnedFd = stream.as_fd().try_clone_to_owned()?;
     Ok(File::from_std(own.into()))
 }
 
-/// Where the output of a container goes.
+/// Writes a container's output to the standard streams.
 pub(super) struct Output {
     out: File,
     error: File,
-    /// `None`: the output is that of a terminal.
+    /// `None` for the output of a terminal, which has no frames.
     frames: Option<Frames>,
     last: LogStream,
     pending: Vec<u8>,
@@ -155,12 +154,12 @@ impl Output {
         })
     }
 
-    /// Writes what has come. It may end anywhere, also within a frame.
+    /// Writes a chunk, which may end in the middle of a frame.
     pub(super) async fn pass(&mut self, mut bytes: &[u8]) -> Result {
         let Some(mut frames) = self.frames.take() else {
             return self.out.write_all(bytes).await.map_err(CliError::Output);
         };
-        // Many short frames are written at once.
+        // Short frames are combined into one write.
         while let Some((stream, piece)) = frames.next(&mut bytes)? {
             if stream != self.last {
                 self.write_pending().await?;
@@ -193,7 +192,7 @@ impl Output {
         written.map_err(CliError::Output)
     }
 
-    /// Waits for the last write, which says whether it worked only now.
+    /// Waits for the last write, whose error is only reported now.
     async fn flush(&mut self) -> Result {
         let flushed = match self.last {
             LogStream::Stderr => self.error.flush().await,
@@ -203,18 +202,18 @@ impl Output {
     }
 }
 
-/// Finds the payloads of multiplexed output, without waiting for the rest of a frame.
+/// Extracts the payloads of multiplexed output without waiting for complete frames.
 #[derive(Debug, Default)]
 struct Frames {
     header: Vec<u8>,
-    /// The stream of the current frame, and how much of it is still to come.
+    /// The stream of the current frame, and the number of bytes that remain.
     current: Option<(LogStream, usize)>,
 }
 
 impl Frames {
     const HEADER: usize = 8;
 
-    /// Takes the next piece of a payload from the front of `bytes`; `None`: there is none yet.
+    /// Takes the next part of a payload from `bytes`. Returns `None` if more input is needed.
     fn next<'a>(&mut self, bytes: &mut &'a [u8]) -> Result<Option<(LogStream, &'a [u8])>> {
         while !bytes.is_empty() {
             if let Some((stream, left)) = self.current.filter(|(_, left)| *left > 0) {

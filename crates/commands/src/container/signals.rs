@@ -1,4 +1,4 @@
-//! Signals that this process gets in place of a container.
+//! Forwards signals to a container.
 
 use std::task::Poll;
 
@@ -15,8 +15,8 @@ use crate::{
     output::human,
 };
 
-/// What ends a process that does nothing about it, or means something to many programs. Not the change of the window's
-/// size: a container's terminal is told of it anyhow, and without one some servers take it as a request to end.
+/// The signals to forward. SIGWINCH is excluded: a terminal is resized separately, and some servers treat it as a request to
+/// exit.
 const CAUGHT: [Name; 9] = [
     Name::SIGALRM,
     Name::SIGCONT,
@@ -29,7 +29,7 @@ const CAUGHT: [Name; 9] = [
     Name::SIGUSR2,
 ];
 
-/// Signals that have no effect on this process any more.
+/// Caught signals, which no longer have their default action.
 pub(super) struct Signals(Vec<(Name, Signal)>);
 
 impl Signals {
@@ -41,7 +41,7 @@ impl Signals {
         Self(caught.collect())
     }
 
-    /// Waits until so many have come.
+    /// Waits for `wanted` signals.
     async fn count(&mut self, wanted: u32) {
         for _ in 0..wanted {
             self.next().await;
@@ -61,7 +61,7 @@ impl Signals {
     }
 }
 
-/// How a shell sees the end of a process by a signal.
+/// Returns the exit status that a shell reports for a process that was killed by `signal`.
 pub(super) fn ended_by(signal: Name) -> CliError {
     CliError::Ended {
         code: u8::try_from(128 + signal as i32).unwrap_or(u8::MAX),
@@ -69,18 +69,18 @@ pub(super) fn ended_by(signal: Name) -> CliError {
     }
 }
 
-/// Signals go to a container until this is dropped.
+/// Forwards signals to a container until it is dropped.
 pub(super) struct Forwarding {
-    /// The signal that is to end this process after all.
+    /// The signal that ends this process, after forwarding failed repeatedly.
     in_vain: oneshot::Receiver<Name>,
-    /// Requests to end, counted apart: a daemon that does not answer must not keep the user here.
+    /// SIGINT and SIGTERM are counted separately, so that the user can exit even if the daemon hangs.
     endings: Signals,
     container: String,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Forwarding {
-    /// So many signals in a row that no container took mean that the user has had enough.
+    /// After this many signals that could not be forwarded, this process exits.
     const PATIENCE: u32 = 3;
 
     pub(super) fn begin(api: &Client, container: &str) -> Self {
@@ -110,7 +110,7 @@ impl Forwarding {
         }
     }
 
-    /// Does `work`, which ends early when signals find no container any more, or when the user insists.
+    /// Runs `work`, but stops early if forwarding keeps failing or the user interrupts repeatedly.
     pub(super) async fn during<T>(
         forwarding: Option<Self>,
         work: impl Future<Output = Result<T>>,
@@ -126,7 +126,7 @@ impl Forwarding {
     }
 }
 
-/// Says that this process ends and its container may not.
+/// Returns the error for exiting while the container may still be running.
 fn left(container: &str) -> CliError {
     let id = human::short_id(container);
     CliError::message(format!(
@@ -142,7 +142,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_third_signal_is_the_last() {
-        // One that does nothing to a process that has not asked for it.
+        // SIGURG is ignored by default.
         let mut signals = Signals::catch(&[Name::SIGURG]);
         let mut counted = std::pin::pin!(signals.count(3));
         for _ in 0..2 {

@@ -59,7 +59,7 @@ fn is_named(text: &str) -> bool {
     })
 }
 
-/// Some of `rwm`, each once.
+/// Whether `text` is a non-empty subset of `rwm`.
 fn is_mode(text: &str) -> bool {
     let once = |c: char| text.matches(c).count() == 1;
     !text.is_empty() && text.chars().all(|c| "rwm".contains(c) && once(c))
@@ -86,7 +86,7 @@ pub(crate) fn cgroup_rule(text: &str) -> Result<String, BadValue> {
     }
 }
 
-/// A device file and the number behind the colon.
+/// Splits `PATH:NUMBER`.
 fn rated(text: &str) -> Result<(&str, &str), BadValue> {
     match text.split_once(':') {
         None | Some(("", _)) => Err(BadValue::new(format!("bad format: {text}"))),

@@ -1,4 +1,4 @@
-//! Flags that may be given many times: labels, variables, hosts, domains, capabilities.
+//! Repeatable flags: labels, environment variables, hosts, domains and capabilities.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ pub(crate) fn label(text: &str) -> Result<String, BadValue> {
     Ok(text.to_owned())
 }
 
-/// Checks `KEY=VALUE` of a label that needs both.
+/// Checks a label that requires a value.
 pub fn whole_label(text: &str) -> Result<String, BadValue> {
     if text.contains('=') {
         label(text)
@@ -82,7 +82,7 @@ pub(crate) fn extra_host(text: &str) -> Result<String, BadValue> {
     Ok(format!("{host}:{bare}"))
 }
 
-/// `HOST:IP` in the form of `/etc/hosts`, which services use.
+/// Converts `HOST:IP` to the `/etc/hosts` format that service specs use.
 pub(crate) fn hosts_line(entry: &str) -> Option<String> {
     let (host, ip) = entry.split_once(':')?;
     Some(format!("{ip} {host}"))
@@ -139,7 +139,7 @@ pub(crate) fn stream(text: &str) -> Result<String, BadValue> {
     }
 }
 
-/// Checks `KEY=VALUE` of a kernel parameter: only those of a namespace may be set.
+/// Checks a sysctl. Only namespaced ones are allowed.
 pub(crate) fn sysctl(text: &str) -> Result<String, BadValue> {
     const KERNEL: [&str; 8] = [
         "msgmax",
@@ -183,7 +183,7 @@ pub(crate) fn mac(text: &str) -> Result<String, BadValue> {
     }
 }
 
-/// `KEY=VALUE` entries as a map; the last one of a key counts.
+/// Converts `KEY=VALUE` entries to a map. The last value of a key wins.
 pub(crate) fn pairs(entries: &[String]) -> BTreeMap<String, String> {
     entries
         .iter()
@@ -194,7 +194,7 @@ pub(crate) fn pairs(entries: &[String]) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Reads a file of variables: a `KEY=VALUE` a line, comments with `#`, bare keys taken from this process.
+/// Reads an environment file: one `KEY=VALUE` per line, and `#` comments. A bare key takes its value from this process.
 pub(crate) fn env_file(path: &Path) -> Result<Vec<String>, BadValue> {
     pairs_file(path, |key| {
         let value = std::env::var(key).ok()?;
@@ -202,12 +202,12 @@ pub(crate) fn env_file(path: &Path) -> Result<Vec<String>, BadValue> {
     })
 }
 
-/// Reads a file of labels, in the form of a file of variables; Docker leaves out those without a value.
+/// Reads a label file, which has the format of an environment file. As in Docker, labels without a value are skipped.
 pub(crate) fn label_file(path: &Path) -> Result<Vec<String>, BadValue> {
     pairs_file(path, |_| None)
 }
 
-/// `bare` says what a line without a value stands for.
+/// `bare` returns the entry for a line without a value.
 fn pairs_file(path: &Path, bare: impl Fn(&str) -> Option<String>) -> Result<Vec<String>, BadValue> {
     let shown = path.display();
     let text = input_files::read_file(path).map_err(|error| BadValue::new(error.to_string()))?;
@@ -238,7 +238,7 @@ fn pairs_file(path: &Path, bare: impl Fn(&str) -> Option<String>) -> Result<Vec<
     Ok(variables)
 }
 
-/// An error of the system as C programs print it; any other as it is.
+/// Formats an OS error in lower case and without its number, as Go does.
 pub(crate) fn lower_os(error: &std::io::Error) -> String {
     let text = error.to_string();
     if error.raw_os_error().is_none() {
@@ -248,7 +248,7 @@ pub(crate) fn lower_os(error: &std::io::Error) -> String {
     text.to_lowercase()
 }
 
-/// All variables of a command line, files first, each name once with its last value.
+/// Keeps the last value of each variable.
 pub fn merge_env(variables: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut merged: Vec<String> = Vec::new();
     for variable in variables {
@@ -275,7 +275,7 @@ pub(crate) fn env_files(paths: &[std::path::PathBuf]) -> Result<Vec<String>, Bad
     Ok(files?.concat())
 }
 
-/// `ALL` or `CAP_NAME`, however it was written.
+/// Normalizes a capability to `ALL` or `CAP_NAME`.
 pub fn capability(text: &str) -> String {
     let upper = text.trim().to_uppercase();
     if upper == "ALL" || upper == "RESET" || upper.starts_with("CAP_") {
@@ -285,7 +285,7 @@ pub fn capability(text: &str) -> String {
     }
 }
 
-/// What to add and what to drop, sorted; adding wins, and `ALL` swallows the rest.
+/// Returns the sorted capabilities to add and to drop. Adding wins, and `ALL` replaces all others.
 pub(crate) fn capabilities(add: &[String], drop: &[String]) -> (Vec<String>, Vec<String>) {
     let set = |texts: &[String]| -> BTreeSet<String> {
         let set: BTreeSet<String> = texts.iter().map(|text| capability(text)).collect();

@@ -34,7 +34,7 @@ pub(crate) use size::NanoCpus;
 pub use ulimit::Ulimit;
 pub(crate) use volume::Volume;
 
-/// A flag's value that cannot be used, in Docker's words.
+/// An invalid flag value, with Docker's error message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadValue(String);
@@ -99,7 +99,7 @@ pub(crate) fn int(text: &str) -> Result<i64, BadValue> {
     i64::try_from(value).map_err(|_| BadValue::new(TOO_LARGE))
 }
 
-/// A ratio kept as the shortest text of a 32 bit float, as Docker stores it.
+/// Parses a ratio, which Docker stores as a 32-bit float.
 pub(crate) fn float32(text: &str) -> Result<f32, BadValue> {
     text.parse()
         .map_err(|_| BadValue::new("must be a number, such as 0.5"))

@@ -97,10 +97,10 @@ fn long(text: &str) -> Result<Vec<PortConfig>, BadValue> {
     Ok(vec![port])
 }
 
-/// The short form, checked.
+/// The parsed short form.
 struct Short<'a> {
     ip: &'a str,
-    /// The ports of the host, both ends included; `None`: chosen by the daemon.
+    /// The inclusive range of host ports, or `None` to let the daemon choose.
     published: Option<(u16, u16)>,
     target: (u16, u16),
     protocol: String,
@@ -182,7 +182,7 @@ pub(crate) struct Binding {
     /// The container's port: `80/tcp`.
     pub(crate) port: String,
     pub(crate) ip: String,
-    /// Empty: chosen by the daemon. A range: the first that is free.
+    /// The host port. If it is empty, the daemon chooses one; if it is a range, the first free port is used.
     pub(crate) host: String,
 }
 

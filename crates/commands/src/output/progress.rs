@@ -17,16 +17,16 @@ use shoal_api_types::{
 use super::human;
 use crate::error::{CliError, Result, own_commands};
 
-/// How far a line has come.
+/// The progress of one line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fraction {
     pub(crate) current: u64,
     pub(crate) total: u64,
-    /// Shows the two numbers as sizes behind the bar.
+    /// Whether to show the two numbers as sizes after the bar.
     pub(crate) counts: bool,
 }
 
-/// A set of lines, each under its name, in the order in which they first came.
+/// Named progress lines, in the order in which they first appeared.
 pub(crate) struct Board {
     terminal: Option<MultiProgress>,
     bars: HashMap<String, ProgressBar>,
@@ -41,7 +41,7 @@ impl Board {
         Self::on(target, quiet, false)
     }
 
-    /// For commands whose standard output is something else.
+    /// For commands whose standard output carries other data.
     pub(crate) fn on_stderr(quiet: bool) -> Self {
         let target = io::stderr().is_terminal();
         Self::on(target.then(ProgressDrawTarget::stderr), quiet, true)
@@ -74,7 +74,7 @@ impl Board {
             return Ok(());
         }
         let Some(terminal) = &self.terminal else {
-            // A file or a pipe gets what changes in words, not how a bar grows.
+            // A file or pipe only gets changes of the text, not of the bar.
             let moves = fraction.is_some_and(|fraction| fraction.counts && fraction.current > 0);
             let text = text.trim();
             if moves || text.is_empty() || self.last.get(name).is_some_and(|last| last == text) {
@@ -95,7 +95,7 @@ impl Board {
         Ok(())
     }
 
-    /// Takes the line of `name` off a terminal.
+    /// Removes the line of `name` from a terminal.
     pub(crate) fn remove(&mut self, name: &str) {
         if let (Some(terminal), Some(bar)) = (&self.terminal, self.bars.remove(name)) {
             bar.finish_and_clear();
@@ -103,7 +103,7 @@ impl Board {
         }
     }
 
-    /// A line of its own, below those that there are. They stay as they stand.
+    /// Freezes the existing lines and prints a message below them.
     pub(crate) fn message(&mut self, text: &str) -> Result {
         if self.quiet {
             return Ok(());
@@ -120,8 +120,7 @@ impl Board {
         self.line(text)
     }
 
-    /// Leaves the lines as they stand, without drawing them again: the terminal has shown the key that ended this, and they
-    /// are no longer where they were. What comes next is below them.
+    /// Freezes the lines without redrawing them, because the terminal's echo of Ctrl-C has moved the cursor.
     pub(crate) fn leave(&mut self) -> Result {
         let Some(terminal) = self.terminal.take() else {
             return Ok(());
@@ -132,7 +131,7 @@ impl Board {
         if is_empty { Ok(()) } else { self.line("") }
     }
 
-    /// Leaves the lines as they are.
+    /// Freezes the lines.
     pub(crate) fn finish(&mut self) {
         let mut bars: Vec<_> = self.bars.drain().collect();
         bars.sort_by(|a, b| a.0.cmp(&b.0));
@@ -148,7 +147,7 @@ impl Drop for Board {
     }
 }
 
-/// A line for a terminal of `columns`.
+/// Formats a line for a terminal that is `columns` wide.
 fn drawn(name: &str, text: &str, fraction: Option<Fraction>, columns: usize) -> String {
     let room = columns.saturating_sub(name.chars().count() + ": ".len());
     let Some(fraction) = fraction else {
@@ -159,12 +158,12 @@ fn drawn(name: &str, text: &str, fraction: Option<Fraction>, columns: usize) -> 
     format!("{name}: {text} {}", render(fraction, width as u64))
 }
 
-/// As wide as Docker's, where there is room.
+/// The maximum width of a bar, as in Docker.
 const BAR: usize = 50;
-/// What two sizes behind a bar take at most.
+/// The maximum width of the two sizes after a bar.
 const COUNTS: usize = " 123.4MB/123.4MB".len();
 
-/// What is too long loses its middle: an error begins with what failed and ends with why.
+/// Shortens a text in the middle, because an error begins with the operation and ends with the cause.
 fn fitted(text: &str, width: usize) -> String {
     let tail = width / 2;
     let count = text.chars().count();

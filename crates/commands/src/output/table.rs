@@ -271,7 +271,7 @@ mod tests {
         let text = render("", false, &COLUMNS, std::slice::from_ref(&row)).unwrap();
         assert_eq!(text.lines().count(), 2, "{text}");
         assert!(text.contains("a\\nFAKE\\tROW\\x1b[2J"), "{text}");
-        // Programs get what was written.
+        // Other formats are not escaped.
         let raw = render("{{.Name}}", false, &COLUMNS, &[row]).unwrap();
         assert_eq!(raw, "a\nFAKE\tROW\x1b[2J\n");
     }

@@ -29,7 +29,7 @@ pub(crate) const DEFAULTS: [(&str, &str); 16] = [
     ("update-parallelism", "1"),
 ];
 
-/// Flags that both commands have.
+/// The flags that both commands share.
 #[derive(Debug, Args, Default)]
 pub(crate) struct Common {
     /// Add Linux capabilities
@@ -164,7 +164,7 @@ pub(crate) struct Common {
     pub(crate) workdir: Option<String>,
 }
 
-/// How tasks of an older spec are replaced.
+/// The `--update-*` flags.
 #[derive(Debug, Args, Default)]
 #[expect(
     clippy::struct_field_names,
@@ -191,7 +191,7 @@ pub(crate) struct UpdateFlags {
     pub(crate) update_parallelism: Option<u64>,
 }
 
-/// How an update is taken back.
+/// The `--rollback-*` flags.
 #[derive(Debug, Args, Default)]
 #[expect(
     clippy::struct_field_names,

@@ -239,7 +239,7 @@ fn replicated(replicas: u64, tasks: &[Task], active: &BTreeSet<String>, rollback
     view.wanted = replicas;
     view.lines.push(overall(view.good(), replicas, rollback));
     if replicas <= MAX_LINES {
-        // Slots may have gaps; lines have none.
+        // Slot numbers can have gaps, but the lines are numbered consecutively.
         let mut slots = slots.iter();
         for n in 1..=replicas {
             let name = format!("{n}/{replicas}");

@@ -303,7 +303,7 @@ mod tests {
             failed(after(&mut new(), &none, &given_up, 0)),
             "1 of 2 tasks given up: task: non-zero exit (3)"
         );
-        // Others may yet come.
+        // The other task can still start.
         let going = View {
             running: 0,
             ..given_up.clone()
@@ -343,7 +343,7 @@ mod tests {
             after(&mut rollout, &started, &view(0, 1), 0),
             Verdict::Going
         );
-        // What it was before may run long before the end of the rollback.
+        // The old version can be running long before the rollback completes.
         let verifying = Verdict::Verifying(MONITOR);
         assert_eq!(after(&mut rollout, &started, &view(1, 1), 1), verifying);
         assert_eq!(

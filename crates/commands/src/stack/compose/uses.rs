@@ -1,4 +1,4 @@
-//! What a service uses, each in a short and a long form: ports, mounts, secrets, configs, networks, limits.
+//! The parts of a service that have a short and a long syntax: ports, mounts, secrets, configs, networks and ulimits.
 
 use std::collections::BTreeMap;
 
@@ -64,17 +64,17 @@ sections! {
     }
 }
 
-/// Elements that a later file replaces by their key; in a list that two files have, they are sorted by it.
+/// A list whose elements a later file overrides by key. A merged list is sorted by key.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Keyed<T>(pub(crate) Vec<T>);
 
-/// An element of a [`Keyed`] list. Some stand for several, some are written in short.
+/// An element of a [`Keyed`] list. One entry, such as a port range, can result in several elements.
 pub(crate) trait Element: Field {
     type Key: Ord;
     fn key(&self) -> Self::Key;
-    /// The elements of one entry that is no mapping.
+    /// Parses the short syntax.
     fn short(node: &Node) -> Result<Vec<Self>, Faults>;
-    /// The elements of a mapping.
+    /// Parses the long syntax.
     fn long(node: &Node) -> Result<Vec<Self>, Faults> {
         let element = Self::read(node)?;
         element.check(node)?;
@@ -115,7 +115,7 @@ impl<T: Element> Field for Keyed<T> {
 }
 
 impl Element for Port {
-    /// Docker takes the published port alone, and so loses one of `53/tcp` and `53/udp`.
+    /// Docker only uses the published port as the key, and so loses one of `53/tcp` and `53/udp`.
     type Key = (u32, u32, String);
 
     fn key(&self) -> Self::Key {
@@ -143,7 +143,7 @@ impl Element for Port {
         Ok(ports.into_iter().map(port).collect())
     }
 
-    /// `published` may be a range, as Compose writes that of a short form.
+    /// `published` may be a range, which `docker compose config` writes for a range in the short syntax.
     fn long(node: &Node) -> Result<Vec<Self>, Faults> {
         let mut node = node.clone();
         let mut range = None;
@@ -199,7 +199,7 @@ impl Element for Mount {
         self.target.clone()
     }
 
-    /// `[SOURCE:]TARGET[:OPTIONS]`. A letter before a colon is a drive of Windows, as for Docker.
+    /// `[SOURCE:]TARGET[:OPTIONS]`. As in Docker, a single letter before a colon is a Windows drive.
     fn short(node: &Node) -> Result<Vec<Self>, Faults> {
         let text = String::read(node).map_err(|_| node.fault("must be a string or mapping"))?;
         let bad = |why: &str| node.fault(format!("invalid spec: {text}: {why}"));
@@ -260,13 +260,13 @@ impl Mount {
                     ..BindOptions::default()
                 });
             }
-            // Docker takes any other word for an option of some other platform.
+            // Docker ignores unknown options, which may be meant for another platform.
             _ => {}
         }
     }
 }
 
-/// The text between colons, but for those behind a single letter.
+/// Splits at colons, except after a drive letter.
 fn sections_of(text: &str) -> Vec<String> {
     let mut sections = vec![String::new()];
     for c in text.chars() {

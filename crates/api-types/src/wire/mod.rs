@@ -57,7 +57,7 @@ pub use self::{
         EngineDescription, ManagerStatus, Node, NodeDescription, NodeSpec, NodeStatus, Platform,
         PluginDescription, Reachability, TlsInfo,
     },
-    secret::{Config, ConfigSpec, Created, Secret, SecretSpec},
+    secret::{Created, Secret, SecretSpec},
     service::{
         AppArmor, BindOptions, ContainerSpec, CredentialSpec, DiscreteResource, DnsConfig,
         DriverConfig, Endpoint, EndpointSpec, File, FileReference, GenericResource, Global,

@@ -3,6 +3,7 @@
 use super::{DriverConfig, Map, Time, Version, json::base64_bytes, object};
 
 object! {
+    /// A secret or a config. They have the same fields, except that a config has no driver.
     Secret {
         id: String = "ID";
         version: Version = "Version";
@@ -14,30 +15,14 @@ object! {
     SecretSpec {
         name: String = "Name" omitempty;
         labels: Map = "Labels";
-        /// Sent by clients, never sent to them.
+        /// Responses contain the data of a config, but never that of a secret.
         #[serde(with = "base64_bytes")]
         data: Vec<u8> = "Data" omitempty;
         driver: Option<DriverConfig> = "Driver" omitempty;
         templating: Option<DriverConfig> = "Templating" omitempty;
     }
 
-    Config {
-        id: String = "ID";
-        version: Version = "Version";
-        created_at: Time = "CreatedAt";
-        updated_at: Time = "UpdatedAt";
-        spec: ConfigSpec = "Spec";
-    }
-
-    ConfigSpec {
-        name: String = "Name" omitempty;
-        labels: Map = "Labels";
-        #[serde(with = "base64_bytes")]
-        data: Vec<u8> = "Data" omitempty;
-        templating: Option<DriverConfig> = "Templating" omitempty;
-    }
-
-    /// Answer to the creation of a secret or config.
+    /// The response to the creation of a secret or config.
     Created {
         id: String = "ID";
     }

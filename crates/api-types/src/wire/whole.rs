@@ -18,12 +18,11 @@ pub(super) fn is_whole() -> bool {
 /// `document`, the answer to an `inspect` of an object below `/PATH`; `None` if it is no such object.
 pub fn whole(path: &str, document: &str) -> Option<Value> {
     let typed = match path {
-        "configs" => typed::<super::Config>,
         "containers" => typed::<super::ContainerInspect>,
         "images" => typed::<super::ImageInspect>,
         "networks" => typed::<super::NetworkInspect>,
         "nodes" => typed::<super::Node>,
-        "secrets" => typed::<super::Secret>,
+        "configs" | "secrets" => typed::<super::Secret>,
         "services" => typed::<super::Service>,
         "tasks" => typed::<super::Task>,
         "volumes" => typed::<super::Volume>,

@@ -1,11 +1,11 @@
-//! How a person leaves a container that goes on.
+//! The key sequence that detaches from a running container.
 
-/// Keys that, typed one after the other, leave a container to itself.
+/// A key sequence that detaches from a container without stopping it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DetachKeys(Vec<u8>);
 
 impl DetachKeys {
-    /// Docker's form, `ctrl-p,ctrl-q`; empty: just that.
+    /// Parses Docker's notation, such as `ctrl-p,ctrl-q`. An empty text selects that default.
     pub fn parse(text: &str) -> Option<Self> {
         let text = if text.is_empty() {
             "ctrl-p,ctrl-q"
@@ -26,13 +26,13 @@ impl DetachKeys {
         text.split(',').map(key).collect::<Option<_>>().map(Self)
     }
 
-    /// None: what a client that is no person writes is data.
+    /// No detach keys. Input that does not come from a terminal is passed on unchanged.
     pub fn none() -> Self {
         Self(Vec::new())
     }
 
-    /// What of the typed bytes goes on to the container, and whether the keys are complete. `matched` is how many of them
-    /// were typed before.
+    /// Returns the bytes to pass on to the container, and whether the sequence is complete. `matched` counts the keys of the
+    /// sequence that were typed so far.
     pub fn filter(&self, typed: &[u8], matched: &mut usize) -> (Vec<u8>, bool) {
         let keys = &self.0;
         let mut passed = Vec::with_capacity(typed.len());
@@ -88,7 +88,7 @@ mod tests {
             let end = typed.windows(2).position(|pair| pair == [16, 17]);
             prop_assert_eq!(detached, end.is_some());
             let all = &typed[..end.unwrap_or(typed.len())];
-            // Half of the keys is held back until it is known to be nothing but text.
+            // A partial sequence is held back until it turns out to be ordinary input.
             let held = usize::from(end.is_none() && all.last() == Some(&16));
             prop_assert_eq!(passed, &all[..all.len() - held]);
         }

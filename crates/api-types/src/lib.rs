@@ -1,11 +1,11 @@
-//! Docker's Engine API in types, for those who ask and those who answer: its JSON, what that means in the stored types, its
-//! streams, and a client.
+//! Docker's Engine API, for clients and the server: its JSON types, their conversion to the stored types, its streams, and a
+//! client.
 //!
-//! What it keeps true:
-//! - [`wire`] holds what Docker's clients send and expect, byte for byte. Nothing of it is stored: the
-//!   stored types are `shoal-types`, and [`convert`] goes both ways between the two.
-//! - A request that can never work is refused by the name of its field, before it is sent where a client asks, and by the
-//!   engine in any case.
+//! [`wire`] matches exactly what Docker's clients send and expect. These types are never stored: [`convert`] translates them
+//! to and from the types of `shoal-types`.
+//!
+//! A request that can never work is refused with the name of the invalid field. The server always checks this, and clients
+//! can check it before sending.
 
 #![expect(
     clippy::zero_sized_map_values,

@@ -1,4 +1,4 @@
-//! The command line: its words, and Docker's way of saying what is wrong with them.
+//! The command line's grammar, and usage errors in Docker's format.
 
 mod hints;
 mod parse;

@@ -44,11 +44,11 @@ pub enum CliError {
     Usage(String),
     #[error("{0}")]
     Message(String),
-    /// What this process ends with is not its own doing, but that of a container's program; or a script can tell by `code`
-    /// why there is none. An empty message is not printed.
+    /// Exits with `code`: the exit code of a container, or one that tells a script why the container did not run. An empty
+    /// message is not printed.
     #[error("{message}")]
     Ended { code: u8, message: String },
-    /// One line an error, when a command goes on with its other arguments.
+    /// The errors of a command that continued with its other arguments, one per line.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Several(Vec<Self>),
     #[error("{path}: {}", lower_os(.source))]
@@ -61,7 +61,7 @@ pub enum CliError {
     Output(#[source] io::Error),
 }
 
-/// The reader of our output went away; a shell shows this for a program that SIGPIPE ended.
+/// The exit code after the output was closed. Shells show it for a program that SIGPIPE killed.
 const BROKEN_PIPE: u8 = 128 + 13;
 
 /// Wrong use of flags, as in Docker.
@@ -83,7 +83,7 @@ impl CliError {
         message: String::new(),
     };
 
-    /// A failure whose reason was shown already.
+    /// A failure that was already reported.
     pub(crate) const SAID: Self = Self::Ended {
         code: 1,
         message: String::new(),
@@ -166,12 +166,12 @@ impl CliError {
         matches!(self, Self::Refused { status: 404, .. })
     }
 
-    /// Whether nobody is there to read even this error.
+    /// Whether standard output was closed by its reader.
     pub(crate) fn is_broken_pipe(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// Whether there is nothing to say that has not been said.
+    /// Whether there is no message left to print.
     pub fn is_silent(&self) -> bool {
         self.is_broken_pipe() || matches!(self, Self::Ended { message, .. } if message.is_empty())
     }
@@ -189,7 +189,7 @@ impl CliError {
         }
     }
 
-    /// Ends a command early, after the errors that it has put off are told.
+    /// Aborts a command, reporting the errors collected so far before this one.
     pub(crate) fn after(self, errors: Vec<Self>) -> Self {
         for error in errors {
             crate::output::note(error.to_string());
@@ -197,7 +197,7 @@ impl CliError {
         self
     }
 
-    /// Ends a command that went through all its arguments.
+    /// Fails with the collected errors, if there are any.
     pub(crate) fn all(errors: Vec<Self>) -> Result {
         if errors.is_empty() {
             Ok(())

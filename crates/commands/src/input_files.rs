@@ -1,4 +1,4 @@
-//! Texts that people bring: Compose files and lists of variables, as editors, Windows and spreadsheets save them.
+//! Reads Compose files and env files, in the encodings that editors, Windows and spreadsheets produce.
 
 use std::{
     fs::File,
@@ -8,10 +8,10 @@ use std::{
 
 use crate::error::{CliError, Result};
 
-/// More than any such file has; a device or a disk image must not be read to its end.
+/// Larger than any real file. It stops a device or disk image from being read to its end.
 const LIMIT: u64 = 16 << 20;
 
-/// The text of a file, or of standard input for `-`, with `\n` at the ends of its lines.
+/// Reads a file, or standard input for `-`, and normalizes line endings to `\n`.
 pub(crate) fn read(name: &str) -> Result<String> {
     if name != "-" {
         return read_file(Path::new(name));
@@ -20,13 +20,13 @@ pub(crate) fn read(name: &str) -> Result<String> {
     text(name, &bytes)
 }
 
-/// The same of a file alone.
+/// Like [`read`], but `-` has no special meaning.
 pub(crate) fn read_file(path: &Path) -> Result<String> {
     let name = path.display().to_string();
     text(&name, &read_bytes(path)?)
 }
 
-/// What a file of such a size holds.
+/// Reads a file of at most [`LIMIT`] bytes.
 pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>> {
     let name = path.display().to_string();
     File::open(path).and_then(bounded).map_err(|error| {
@@ -71,7 +71,7 @@ fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest)?,
-        // Without a mark, but no text begins with a zero byte or has one second.
+        // UTF-16 without a byte order mark: no other text has a zero in its first two bytes.
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
         _ => utf8(bytes)?,
@@ -97,7 +97,7 @@ fn utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<String, Encoding
 }
 
 fn utf8(bytes: &[u8]) -> Result<String, EncodingError> {
-    // The rest of the line is not repeated: it may hold a password.
+    // The rest of the line is not quoted, because it may contain a password.
     std::str::from_utf8(bytes)
         .map(str::to_owned)
         .map_err(|error| {

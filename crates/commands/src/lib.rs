@@ -1,8 +1,7 @@
-//! The command line of the cluster: what users type, and what they are shown.
+//! The command line client.
 //!
-//! The client keeps no state and holds no policy: it checks the form of words, turns them into requests of the Docker
-//! Engine API, and shows the answers. What Docker's client decides (defaults of flags, order of lists, exit codes)
-//! is decided here in the same way.
+//! The client keeps no state and makes no policy decisions. It checks the syntax of arguments, turns them into Docker Engine
+//! API requests, and prints the responses. Flag defaults, list order and exit codes follow Docker's client.
 
 #![expect(
     clippy::format_push_string,
@@ -101,7 +100,7 @@ fn dispatch(matches: &ArgMatches, extension: Extension) -> Result {
     }
 }
 
-/// Runs a command that talks to a daemon, on one thread: it waits for one answer at a time.
+/// Runs a command that talks to a daemon. One thread is enough, because commands mostly wait for responses.
 fn client(global: &Global, command: TopCommand) -> Result {
     let config = config::Config::load(global.config.clone());
     let session = Session::of(global.host.as_deref(), config, &global.tls)?;
@@ -112,11 +111,11 @@ fn client(global: &Global, command: TopCommand) -> Result {
         .enable_all()
         .build()
         .map_err(CliError::file("start of the runtime"))?;
-    // Boxed: the compiler would make all of it once for each kind of runtime.
+    // Boxed, so that the future is not compiled once for each kind of runtime.
     let result = runtime.block_on(run(&session, command).boxed_local());
     let result = result
         .map_err(|error| runtime.block_on(suggest::with_names(&session.api, error).boxed_local()));
-    // A read of standard input that never ends must not keep the process.
+    // A blocked read of standard input must not keep the process alive.
     runtime.shutdown_background();
     result
 }

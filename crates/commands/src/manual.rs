@@ -1,4 +1,4 @@
-//! The reference, made from the command line's own description: pages for man(1), and one page in Markdown.
+//! Generates the command reference from the clap definition, as man pages or as one Markdown page.
 
 use std::{fs, path::PathBuf};
 
@@ -32,16 +32,16 @@ pub(crate) fn run(args: &ManualArgs, extension: cli::Extension) -> Result {
     Ok(())
 }
 
-/// What there is to say of one command.
+/// The documentation of one command.
 #[derive(Debug)]
 struct Page {
     /// `shoal service create`
     path: String,
     about: String,
     usage: String,
-    /// Other names of the last word.
+    /// Aliases of the command.
     aliases: Vec<String>,
-    /// How each is written, and what it does.
+    /// The syntax and description of each flag.
     flags: Vec<(String, String)>,
     commands: Vec<(String, String)>,
 }
@@ -135,14 +135,14 @@ fn written(flag: &Arg) -> String {
     text
 }
 
-/// Text of troff that prints as `text`.
+/// Escapes text for troff.
 fn escape(text: &str) -> String {
     let mut escaped = String::new();
     for line in text.lines() {
         if !escaped.is_empty() {
             escaped.push('\n');
         }
-        // A line that begins so would be a request.
+        // troff would read such a line as a request.
         if line.starts_with(['.', '\'']) {
             escaped.push_str("\\&");
         }
@@ -182,7 +182,7 @@ fn markdown(pages: &[Page]) -> String {
     text
 }
 
-/// Text in a cell of a table.
+/// Escapes text for a table cell.
 fn cell(text: &str) -> String {
     text.replace('\n', " ")
         .replace('|', "\\|")

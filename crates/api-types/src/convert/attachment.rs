@@ -1,16 +1,16 @@
-//! The networks that a service's tasks are in.
+//! Converts the network attachments of a service.
 
 use shoal_types::{NetworkId, spec::NetworkAttachmentSpec};
 
 use super::{Result, SpecError};
 use crate::wire;
 
-/// Finds what a spec refers to by name or id.
+/// Resolves the names and ids that a spec refers to.
 pub trait Resolve {
     fn network(&self, reference: &str) -> Option<NetworkId>;
 }
 
-/// Options that Docker's engine reads itself, with what they ask for. All others are for a network's driver, and none reads any of a
+/// Driver options that dockerd interprets itself, and the feature that each one needs. No driver reads any other option of a
 /// service.
 const READ_BY_DOCKER: [(&str, &str); 2] = [
     (
@@ -50,7 +50,7 @@ pub(super) fn networks(
     networks.into_iter().enumerate().map(attach).collect()
 }
 
-/// What of `spec` is kept and has no effect.
+/// Warns about settings that are stored but have no effect.
 pub fn service_warnings(spec: &wire::ServiceSpec) -> Option<Vec<String>> {
     let networks = spec.task_template.networks.iter().chain(&spec.networks);
     let options = networks.flat_map(|network| {

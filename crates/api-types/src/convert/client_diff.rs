@@ -34,12 +34,12 @@ pub(super) fn record(spec: &mut ServiceSpec, mut sent: wire::ServiceSpec) {
     spec.labels.remove(ServiceSpec::RESERVED_LABEL);
     sent.labels.remove(ServiceSpec::RESERVED_LABEL);
     let shown = service_spec_out(spec, false);
-    // Networks are shown by their ids, and in one place only: older clients have them at the top.
+    // Networks are shown by id, and only in the task template. Older clients send them at the top level.
     let task = &mut sent.task_template;
     if !task.networks.is_empty() {
         sent.networks.clear();
     }
-    // A rollback that fails stops, and is shown so.
+    // A failed rollback always pauses, and is shown that way.
     let rollback = sent.rollback_config.as_mut();
     if let Some(rollback) = rollback.filter(|config| config.failure_action == "rollback") {
         "pause".clone_into(&mut rollback.failure_action);
@@ -141,7 +141,7 @@ mod tests {
         }
     }
 
-    /// Every field, with values that differ from those of a service without it, or are the same, written out.
+    /// A spec that sets every field, either to a non-default value or explicitly to its default.
     fn everything() -> Value {
         let secret = "0".repeat(25);
         let update = json!({
@@ -194,7 +194,7 @@ mod tests {
         })
     }
 
-    /// `spec` with one of its places, at any depth, left out, null or empty.
+    /// Returns copies of `spec`, each with one field at any depth removed, null or empty.
     fn variants(spec: &Value) -> Vec<Value> {
         let mut all = Vec::new();
         let places: Vec<String> = match spec {
@@ -227,7 +227,7 @@ mod tests {
         all
     }
 
-    /// Fails unless `shown` is what was `sent`, and at most what Docker adds to it.
+    /// Asserts that `shown` equals `sent`, except for the fields that Docker adds.
     fn assert_same(shown: &Value, sent: &Value, path: &str) {
         match (shown, sent) {
             (Value::Object(shown), Value::Object(sent)) => {
@@ -270,7 +270,7 @@ mod tests {
         let (mut taken, whole) = (0, everything());
         let all = variants(&whole).into_iter().chain([whole]);
         for sent in all {
-            // As Go writes what it has read: without what is empty, where the API has it so.
+            // Go omits empty `omitempty` fields when it writes a spec back.
             let Ok(typed) = crate::wire::json::from_value::<wire::ServiceSpec>(sent) else {
                 continue;
             };

@@ -1,4 +1,4 @@
-//! Docker's container spec into the stored one.
+//! Converts Docker's container spec to the stored type.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::wire;
 
 const FIELD: &str = "TaskTemplate.ContainerSpec";
 
-/// Docker's own minimum for the times of a health check.
+/// Docker's minimum for health check durations.
 const MIN_HEALTH: Duration = Duration::from_millis(1);
 
 pub fn container_spec(
@@ -81,7 +81,7 @@ pub fn container_spec(
     Ok(container)
 }
 
-/// The grammar of `distribution/reference`, as far as the text alone can break it.
+/// Checks the syntax of an image reference, following `distribution/reference`.
 pub fn image_reference(image: &str) -> Result<()> {
     let field = format!("{FIELD}.Image");
     if image.is_empty() {

@@ -1,8 +1,7 @@
-//! Between Docker's JSON and the stored types, in both directions: services, their containers, and the swarm.
+//! Converts services, container specs and the swarm between Docker's JSON and the stored types.
 //!
-//! Towards the store everything is checked that can be seen in the text alone; what takes knowledge of
-//! other objects is the manager's. What the store has no place for is refused by the name of its
-//! field, so that nothing a user wrote is lost in silence.
+//! Conversion to the stored types checks everything that can be checked without other objects; the manager checks the rest.
+//! A field that cannot be stored is refused by name, so that no setting is silently lost.
 
 mod attachment;
 mod client_diff;
@@ -39,7 +38,7 @@ pub use self::{
 };
 use crate::wire::{ErrorCode, Time, Version};
 
-/// Why a spec was refused. The message is Docker's where Docker has one; the field follows it.
+/// Why a spec was refused. The message is Docker's if Docker has one, followed by the field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     #[error("{}", with_field(message, field))]
@@ -50,7 +49,7 @@ pub enum SpecError {
     },
     #[error("{message} ({field})")]
     Forbidden { field: String, message: String },
-    /// Docker knows it, Shoal does not yet.
+    /// Docker supports the field, but Shoal does not.
     #[error("{field} is not supported: {message}")]
     Unsupported { field: String, message: String },
     #[error("{kind} {reference} not found ({field})")]
@@ -140,7 +139,7 @@ pub fn only_empty<T: Default + PartialEq>(value: &T, field: &str, why: &str) -> 
     }
 }
 
-/// Nanoseconds that may not be negative.
+/// Converts nanoseconds, refusing negative values.
 pub fn duration(nanos: i64, field: &str, message: &str) -> Result<Duration> {
     u64::try_from(nanos)
         .map(Duration::from_nanos)
@@ -166,7 +165,7 @@ pub fn updated(meta: &Meta) -> Time {
     Time::from(meta.updated_at)
 }
 
-/// The name of a service or network.
+/// Checks the name of a service or network.
 pub fn dns_name(name: &str, field: &str) -> Result<()> {
     check_name(name).map_err(|error| SpecError::invalid(field, error.to_string()))
 }

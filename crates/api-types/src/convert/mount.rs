@@ -1,4 +1,4 @@
-//! Mounts, in both directions.
+//! Converts mounts to and from the stored type.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -7,7 +7,7 @@ use shoal_types::spec::{Bind, Mount, MountKind, Tmpfs, VolumeMount};
 use super::{Result, SpecError, container::image_reference, only_empty};
 use crate::wire;
 
-/// `base` is the field that the mount is in.
+/// `base` is the path of the field that contains the mount.
 pub fn mount(base: &str, mut mount: wire::Mount) -> Result<Mount> {
     if mount.kind.is_empty() {
         // The zero value of SwarmKit's enum.
@@ -145,7 +145,7 @@ fn image(image: String, options: wire::ImageOptions, base: &str) -> Result<Mount
     })
 }
 
-/// Refuses a path that could lead out of what it is in.
+/// Refuses a path that could escape its parent directory.
 fn within(path: &str, what: &str, field: &str) -> Result<()> {
     let mut parts = Path::new(path).components();
     if parts.all(|part| matches!(part, Component::Normal(_))) {
@@ -171,7 +171,7 @@ fn tmpfs(options: wire::TmpfsOptions, base: &str) -> Result<MountKind> {
     }))
 }
 
-/// Checks one word of a tmpfs' options.
+/// Checks one tmpfs option.
 pub fn tmpfs_option(field: &str, option: &str) -> Result<String> {
     const FLAGS: &str = "exec noexec suid nosuid dev nodev atime noatime diratime nodiratime relatime norelatime \
                          strictatime nostrictatime async defaults private rprivate slave rslave shared rshared noswap";

@@ -1,5 +1,5 @@
-//! Whether any node could ever run a container as it is asked for. What no kernel takes, and text that would become something
-//! else in the container's files, is refused when it is sent, not once a task has failed.
+//! Refuses container specs that no node could run: values that the kernel rejects, and text that would corrupt files in the
+//! container. Users get the error when they send the spec, instead of from a failed task.
 
 use std::net::IpAddr;
 
@@ -25,7 +25,7 @@ pub(super) fn check(spec: &ContainerSpec) -> Result<()> {
     templates(spec)
 }
 
-/// The same for a user's container, which has no templates.
+/// Checks a standalone container, which has no templates.
 pub fn check_container(spec: &ContainerSpec) -> Result<()> {
     runnable(spec).map_err(for_container)
 }
@@ -141,7 +141,7 @@ fn runnable(spec: &ContainerSpec) -> Result<()> {
     Ok(())
 }
 
-/// A zero byte ends a text for the kernel, and a line break begins another line of `/etc/hosts` or `/etc/passwd`.
+/// A NUL byte would truncate a string for the kernel, and a line break would add a line to `/etc/hosts` or `/etc/passwd`.
 fn texts(spec: &ContainerSpec) -> Result<()> {
     let one = |text: &String| vec![text.clone()];
     let mounts = spec.mounts.iter();
@@ -174,7 +174,7 @@ fn texts(spec: &ContainerSpec) -> Result<()> {
     Ok(())
 }
 
-/// Placeholders that no node can fill in.
+/// Refuses placeholders that no node can expand.
 fn templates(spec: &ContainerSpec) -> Result<()> {
     let check = |field: &str, text: &str| match template::check(text) {
         Ok(()) => Ok(()),
@@ -278,7 +278,7 @@ fn is_signal(text: &str) -> bool {
     )
 }
 
-/// Whether a container can have the parameter for itself.
+/// Whether the sysctl is namespaced, so that a container may set it.
 fn is_namespaced(key: &str) -> bool {
     let kernel = ["kernel.msg", "kernel.sem", "kernel.shm"];
     let own = ["kernel.domainname", "kernel.hostname"];
@@ -289,7 +289,7 @@ fn is_namespaced(key: &str) -> bool {
             || kernel.iter().any(|start| key.starts_with(start)))
 }
 
-/// Names may hold templates, and no name at all makes a volume of its own.
+/// A volume name may contain templates. An empty name means an anonymous volume.
 fn is_volume(name: &str) -> bool {
     let mut bytes = name.bytes();
     name.is_empty()

@@ -1,5 +1,5 @@
-//! Docker's service spec into the stored one, with Docker's defaults filled in
-//! (swarmkit `api/defaults/service.go`, `manager/controlapi/service.go`).
+//! Converts Docker's service spec to the stored type and fills in Docker's defaults (swarmkit `api/defaults/service.go`,
+//! `manager/controlapi/service.go`).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::wire;
 
-/// At least a thousandth of a processor.
+/// A thousandth of a CPU.
 const MIN_NANO_CPUS: i64 = 1_000_000;
 const MIN_MEMORY_BYTES: i64 = 4 << 20;
 
@@ -161,7 +161,7 @@ fn swap(bytes: Option<i64>, swappiness: Option<i64>, limits: &Resources) -> Resu
             message,
         ));
     }
-    // Docker's -1 is the kernel's own, too.
+    // Docker's -1 means the kernel's default.
     let swappiness = swappiness.filter(|swappiness| *swappiness != -1);
     let number = |value| match u8::try_from(value) {
         Ok(value @ 0..=100) => Ok(value),
@@ -200,7 +200,7 @@ fn limits(limit: &wire::Limit) -> Result<Resources> {
     Ok(Resources {
         nano_cpus: nano_cpus(limit.nano_cpus, FIELD)?,
         memory_bytes: memory(limit.memory_bytes, FIELD)?,
-        // Docker's -1 is no limit either.
+        // Docker's -1 also means no limit.
         pids: u64::try_from(limit.pids).unwrap_or(0),
         generic: Vec::new(),
     })
@@ -261,7 +261,7 @@ fn restart_policy(policy: wire::RestartPolicy, job: bool) -> Result<RestartPolic
     const FIELD: &str = "TaskTemplate.RestartPolicy";
     let default = RestartPolicy::default();
     let condition = match policy.condition.as_str() {
-        // A job that ended well is done: "any" means the same as "on-failure" for it.
+        // A job that succeeded is not restarted, so "any" means "on-failure".
         "" if job => RestartCondition::OnFailure,
         "" => default.condition,
         "none" => RestartCondition::None,
@@ -322,7 +322,7 @@ fn update_config(config: Option<wire::UpdateConfig>, field: &str) -> Result<Upda
     let failure_action = match config.failure_action.as_str() {
         "continue" => FailureAction::Continue,
         "rollback" if field == "UpdateConfig" => FailureAction::Rollback,
-        // There is nothing to go back to from a rollback: it stops, as in Docker.
+        // A rollback cannot be rolled back, so it pauses, as in Docker.
         "" | "pause" | "rollback" => FailureAction::Pause,
         other => {
             let message = format!(
@@ -394,7 +394,7 @@ fn endpoint_spec(spec: wire::EndpointSpec) -> Result<EndpointSpec> {
                 "EndpointSpec: port published with ingress mode can't be used with dnsrr mode",
             ));
         }
-        // The same port twice is a mistake unless the engine is to choose the number.
+        // A duplicate port is an error, unless the number is assigned automatically.
         if port.published != 0 && !taken.insert((port.protocol, port.published)) {
             return Err(SpecError::invalid(
                 field,

@@ -1,4 +1,4 @@
-//! Stored services into Docker's JSON.
+//! Converts stored services to Docker's JSON.
 
 use shoal_types::{
     NetworkId,
@@ -13,8 +13,8 @@ use shoal_types::{
 use super::{client_diff, created, mount::mount_out, nanos, updated, version};
 use crate::wire;
 
-/// `prefix` gives the prefix length of a network, since Docker writes virtual IPs with it.
-/// With `defaults`, what the user left out is written as it takes effect.
+/// `prefix` returns the prefix length of a network, which Docker appends to virtual IPs. With `defaults`, omitted fields are
+/// shown with their effective values.
 pub fn service(
     service: &Service,
     defaults: bool,
@@ -262,7 +262,7 @@ fn restart_policy(policy: &RestartPolicy, defaults: bool) -> Option<wire::Restar
     })
 }
 
-/// Always there, with nothing in it, if need be: the docker CLI relies on it.
+/// Always present, even if empty, because the docker CLI relies on it.
 fn placement(placement: &shoal_types::spec::Placement) -> wire::Placement {
     wire::Placement {
         constraints: placement.constraints.clone(),
@@ -309,7 +309,7 @@ fn container_spec(spec: &ContainerSpec, defaults: bool) -> wire::ContainerSpec {
             .filter(|grace| defaults || *grace != 10_000_000_000),
         healthcheck: spec.health.as_ref().map(health_check),
         hosts: spec.hosts.clone(),
-        // Docker always writes it, empty as it may be.
+        // Docker writes it even if it is empty.
         dns_config: Some(wire::DnsConfig {
             nameservers: spec.dns.nameservers.clone(),
             search: spec.dns.search.clone(),

@@ -1,4 +1,4 @@
-//! The swarm into Docker's JSON.
+//! Converts the swarm to Docker's JSON.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::wire;
 /// Docker's default: 90 days.
 pub const CERTIFICATE_LIFE: Duration = Duration::from_hours(90 * 24);
 
-/// Docker's default, which clients print. With it, a snapshot may also wait until the log has outgrown the one before.
+/// Docker's default, which clients print. With this value, a snapshot may also be delayed until the log is larger than the
+/// previous snapshot.
 const SNAPSHOT_INTERVAL: u64 = 10_000;
 
 /// Docker's default.
@@ -32,7 +33,7 @@ pub fn swarm_spec(cluster: &Cluster) -> wire::SwarmSpec {
         spec.raft.log_entries_for_slow_followers = cluster.snapshots.for_slow_followers;
     }
     spec.encryption_config.auto_lock_managers = cluster.unlock_key.is_some();
-    // A cluster in local mode has no certificates, and no life of theirs.
+    // A cluster in local mode has no certificates, and so no certificate lifetime.
     if !cluster.trust.certificate_life.is_zero() {
         spec.ca_config.node_cert_expiry = nanos(cluster.trust.certificate_life);
     }
@@ -51,7 +52,7 @@ pub fn snapshots(raft: &wire::Raft) -> SnapshotSettings {
     }
 }
 
-/// SwarmKit's form (`manager/encryption`).
+/// SwarmKit's prefix (`manager/encryption`).
 const UNLOCK_KEY: &str = "SWMKEY-1-";
 
 pub fn unlock_key(key: &UnlockKey) -> String {
@@ -64,7 +65,7 @@ pub fn parse_unlock_key(text: &str) -> Option<UnlockKey> {
     bytes.try_into().ok().map(UnlockKey)
 }
 
-/// What a swarm that was made without any words has.
+/// The spec of a swarm that was created without options.
 fn default_swarm_spec() -> wire::SwarmSpec {
     wire::SwarmSpec {
         name: "default".to_owned(),
@@ -89,7 +90,7 @@ fn default_swarm_spec() -> wire::SwarmSpec {
     }
 }
 
-/// What is told of the root certificate, which has issued all others.
+/// Describes the root certificate, which issues all other certificates.
 pub fn tls_info(trust_root: &str) -> wire::TlsInfo {
     let mut info = wire::TlsInfo {
         trust_root: trust_root.to_owned(),

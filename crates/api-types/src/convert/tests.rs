@@ -1,4 +1,4 @@
-//! Both directions against each other, and against what the docker command line sends.
+//! Tests conversion round trips, and conversion of the requests that the docker CLI sends.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,7 +18,7 @@ use shoal_types::{
 use super::{service_out::service_spec_out, *};
 use crate::wire::json;
 
-/// Knows one network by a name and every network by its id.
+/// Resolves one network by name, and every network by id.
 struct Networks;
 
 impl Resolve for Networks {
@@ -82,7 +82,7 @@ fn an_empty_service_gets_dockers_defaults() {
     assert_eq!(job.unwrap().mode, mode);
 }
 
-/// Changes one place of a valid service.
+/// Changes one field of a valid service and returns the error.
 fn refused(path: &str, value: Value) -> String {
     let mut body =
         serde_json::json!({"Name": "x", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}});
@@ -464,7 +464,7 @@ proptest! {
         let shown = json::to_bytes(&service_spec_out(&spec, defaults));
         let again = service_spec(json::from_slice(&shown).unwrap(), None, &Networks);
         let again = again.map(|mut again| {
-            // Defaults that are written out are remembered to have been.
+            // The spec records that the defaults were sent explicitly.
             again.extensions.client_diff.take_if(|_| defaults);
             again
         });

@@ -1,4 +1,4 @@
-//! Containers, as far as they can be read (moby `api/types/container`).
+//! Containers (moby `api/types/container`).
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ object! {
         labels: Map = "Labels";
         /// `created`, `running`, `paused`, `restarting`, `removing`, `exited` or `dead`.
         state: String = "State";
-        /// For people: `Up 5 minutes`.
+        /// Human-readable, such as `Up 5 minutes`.
         status: String = "Status";
         host_config: SummaryHostConfig = "HostConfig";
         network_settings: SummaryNetworks = "NetworkSettings";
@@ -99,7 +99,7 @@ object! {
         process_label: String = "ProcessLabel";
         app_armor_profile: String = "AppArmorProfile";
         exec_ids: Option<Vec<String>> = "ExecIDs";
-        /// Only when they were asked for.
+        /// Only present if sizes were requested.
         size_rw: Option<i64> = "SizeRw" omitempty;
         size_root_fs: Option<i64> = "SizeRootFs" omitempty;
         host_config: HostConfig = "HostConfig";
@@ -137,7 +137,7 @@ object! {
         output: String = "Output";
     }
 
-    /// What of a container depends on its host.
+    /// The settings of a container that depend on its host.
     HostConfig {
         binds: Option<Vec<String>> = "Binds";
         container_id_file: String = "ContainerIDFile";
@@ -229,7 +229,7 @@ object! {
         cgroup_permissions: String = "CgroupPermissions";
     }
 
-    /// What the body of `POST /containers/create` has beside the container's own config.
+    /// The fields of `POST /containers/create` in addition to the container's config.
     ContainerCreate {
         /// Of the first network; before API 1.44.
         mac_address: String = "MacAddress" omitempty;
@@ -251,7 +251,7 @@ object! {
         warnings: Vec<String> = "Warnings";
     }
 
-    /// The answer to `POST /containers/{id}/wait`.
+    /// The response to `POST /containers/{id}/wait`.
     WaitResult {
         status_code: i64 = "StatusCode";
         error: Option<WaitError> = "Error" omitempty;

@@ -22,7 +22,7 @@ object! {
         time_nano: i64 = "timeNano" omitempty;
     }
 
-    /// What it happened to.
+    /// The object that an event is about.
     Actor {
         id: String = "ID";
         attributes: Map = "Attributes";

@@ -13,7 +13,7 @@ object! {
         link_target: String = "linkTarget";
     }
 
-    /// In the answer to `GET /containers/{id}/changes`.
+    /// An item of `GET /containers/{id}/changes`.
     FilesystemChange {
         path: String = "Path";
         /// 0: changed, 1: added, 2: deleted.

@@ -43,7 +43,7 @@ object! {
         metadata: ImageMetadata = "Metadata";
     }
 
-    /// What a container of the image gets unless it says otherwise.
+    /// The defaults for containers of an image.
     ImageConfig {
         hostname: String = "Hostname";
         domainname: String = "Domainname";
@@ -119,7 +119,7 @@ object! {
         reclaimed: u64 = "SpaceReclaimed";
     }
 
-    /// What a removal did: each item has one of the two.
+    /// One step of an image removal. Exactly one field is set.
     DeleteItem {
         deleted: String = "Deleted" omitempty;
         untagged: String = "Untagged" omitempty;
@@ -150,7 +150,7 @@ object! {
         stream: String = "stream" omitempty;
         status: String = "status" omitempty;
         progress_detail: Option<ProgressDetail> = "progressDetail" omitempty;
-        /// Drawn bar, for clients that do not draw their own.
+        /// A rendered progress bar, for clients that do not draw their own.
         progress: String = "progress" omitempty;
         id: String = "id" omitempty;
         error_detail: Option<ProgressError> = "errorDetail" omitempty;
@@ -159,7 +159,7 @@ object! {
         aux: Option<serde_json::Value> = "aux" omitempty;
     }
 
-    /// Bytes done and to do; `{}` when a step has none.
+    /// Current and total bytes; `{}` for a step without progress.
     ProgressDetail {
         current: i64 = "current" omitempty;
         total: i64 = "total" omitempty;
@@ -191,7 +191,7 @@ object! {
 }
 
 impl Progress {
-    /// The last object of a stream that failed after its head was sent.
+    /// The last object of a stream that failed after the response headers were sent.
     pub fn failure(message: impl Into<String>) -> Self {
         let message = shoal_types::text::without_error_numbers(&message.into());
         Self {

@@ -26,7 +26,7 @@ pub fn parse(body: &[u8]) -> Result<Value, ReadError> {
     Ok(document(body)?.to_value())
 }
 
-/// A command's words, of which older clients send a single one as plain text.
+/// Reads a command's arguments. Older clients send a single argument as a string.
 pub(super) fn words<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<String>>, D::Error> {
@@ -120,7 +120,7 @@ pub(super) mod base64_bytes {
                 DecodeError::InvalidByte(at, _) => at,
                 _ => text.len(),
             };
-            // Go's words.
+            // Go's error message.
             let message = format_args!("illegal base64 data at input byte {at}");
             de::Error::custom(message)
         })

@@ -9,7 +9,7 @@ pub enum LogStream {
     Stdin,
     Stdout,
     Stderr,
-    /// An error of the engine's own, after the answer had begun.
+    /// A daemon error that occurred after the response had started.
     System,
 }
 
@@ -33,7 +33,7 @@ pub enum FrameError {
 
 const HEADER: usize = 8;
 
-/// A line longer than this is cut into several frames by whoever writes it; nobody sends more.
+/// Writers split longer lines into several frames.
 const MAX_FRAME: u32 = 16 << 20;
 
 impl LogFrame {
@@ -48,7 +48,7 @@ impl LogFrame {
     }
 }
 
-/// Cuts a stream of bytes into frames.
+/// Splits a byte stream into frames.
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
     pending: BytesMut,

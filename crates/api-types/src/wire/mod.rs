@@ -93,7 +93,7 @@ pub use self::{
 /// Labels and options.
 pub type Map = BTreeMap<String, String>;
 
-/// The number that a write must name to change an object.
+/// The version that an update must quote, to detect concurrent changes.
 #[derive(
     Debug,
     Clone,
@@ -117,7 +117,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     !whole::is_whole() && *value == T::default()
 }
 
-/// Writes structs as Go's: one line a field, with its JSON name and whether it is left out when empty.
+/// Declares structs in Go's style: one line per field, with its JSON name and an optional `omitempty`.
 macro_rules! object {
     ($(
         $(#[$meta:meta])*

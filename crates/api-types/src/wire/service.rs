@@ -1,4 +1,4 @@
-//! Services and what they are made of (moby `api/types/swarm/{service,task,container}.go`).
+//! Services and their specs (moby `api/types/swarm/{service,task,container}.go`).
 
 use super::{Map, Platform, Time, Version, json::base64_bytes, object};
 
@@ -13,12 +13,12 @@ object! {
         previous_spec: Option<ServiceSpec> = "PreviousSpec" omitempty;
         endpoint: Endpoint = "Endpoint";
         update_status: Option<UpdateStatus> = "UpdateStatus" omitempty;
-        /// Only in lists that were asked for with `status=true`.
+        /// Only present in lists that were requested with `status=true`.
         service_status: Option<ServiceStatus> = "ServiceStatus" omitempty;
         job_status: Option<JobStatus> = "JobStatus" omitempty;
     }
 
-    /// What the user asks for.
+    /// The desired state of a service.
     ServiceSpec {
         name: String = "Name" omitempty;
         labels: Map = "Labels";
@@ -83,7 +83,7 @@ object! {
         last_execution: Time = "LastExecution";
     }
 
-    /// What the allocator gave.
+    /// The ports and virtual IPs that were allocated.
     Endpoint {
         spec: EndpointSpec = "Spec";
         ports: Vec<PortConfig> = "Ports" omitempty;
@@ -108,22 +108,22 @@ object! {
 
     VirtualIp {
         network_id: String = "NetworkID" omitempty;
-        /// With the prefix of the network: `10.0.0.2/24`. Prometheus gives up on anything else.
+        /// With the network's prefix length: `10.0.0.2/24`. Prometheus requires this form.
         addr: String = "Addr" omitempty;
     }
 
-    /// Answer to a create.
+    /// The response to a create request.
     ServiceCreated {
         id: String = "ID" omitempty;
         warnings: Option<Vec<String>> = "Warnings";
     }
 
-    /// Answer to an update.
+    /// The response to an update request.
     ServiceUpdated {
         warnings: Option<Vec<String>> = "Warnings";
     }
 
-    /// What a task is made from.
+    /// The template for a service's tasks.
     TaskSpec {
         container_spec: Option<ContainerSpec> = "ContainerSpec" omitempty;
         plugin_spec: Option<serde_json::Value> = "PluginSpec" omitempty;
@@ -279,7 +279,7 @@ object! {
 
     HealthConfig {
         test: Vec<String> = "Test" omitempty;
-        /// Nanoseconds, as the three after it.
+        /// Nanoseconds, like the next three fields.
         interval: i64 = "Interval" omitempty;
         timeout: i64 = "Timeout" omitempty;
         start_period: i64 = "StartPeriod" omitempty;
@@ -293,7 +293,7 @@ object! {
         options: Vec<String> = "Options" omitempty;
     }
 
-    /// A secret or a config as a file; which of the two pairs of id and name is set says which.
+    /// A secret or config that is mounted as a file. Only the id and name of that kind are set.
     FileReference {
         file: Option<File> = "File" omitempty;
         runtime: Option<serde_json::Value> = "Runtime" omitempty;

@@ -1,4 +1,4 @@
-//! What containers use (moby `api/types/container/stats.go`).
+//! Resource usage of containers (moby `api/types/container/stats.go`).
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ object! {
         id: String = "id" omitempty;
         os_type: String = "os_type" omitempty;
         read: Time = "read";
-        /// Of the numbers before these.
+        /// The time of the previous sample.
         preread: Time = "preread";
         pids_stats: PidsStats = "pids_stats";
         blkio_stats: BlkioStats = "blkio_stats";
-        /// Of Windows.
+        /// Windows only.
         num_procs: u32 = "num_procs";
         storage_stats: super::Empty = "storage_stats";
         cpu_stats: CpuStats = "cpu_stats";
@@ -50,7 +50,7 @@ object! {
 
     CpuStats {
         cpu_usage: CpuUsage = "cpu_usage";
-        /// Nanoseconds of all processors of the machine.
+        /// Nanoseconds, summed over all CPUs of the host.
         system_cpu_usage: u64 = "system_cpu_usage" omitempty;
         online_cpus: u32 = "online_cpus" omitempty;
         throttling_data: ThrottlingData = "throttling_data";
@@ -75,7 +75,7 @@ object! {
     MemoryStats {
         usage: u64 = "usage" omitempty;
         max_usage: u64 = "max_usage" omitempty;
-        /// As the kernel names them.
+        /// Keyed by the kernel's names.
         stats: BTreeMap<String, u64> = "stats" omitempty;
         failcnt: u64 = "failcnt" omitempty;
         limit: u64 = "limit" omitempty;

@@ -1,9 +1,9 @@
-//! The swarm itself (moby `api/types/swarm/swarm.go`).
+//! The swarm (moby `api/types/swarm/swarm.go`).
 
 use super::{DriverConfig, Map, Time, TlsInfo, Version, object};
 
-/// In the place of the tokens of a swarm that takes no other node. Docker's client prints them whatever they are, and cannot be
-/// told an error.
+/// Replaces the join tokens of a swarm that other nodes cannot join. Docker's client prints the tokens as they are, and
+/// there is no other way to show it an error.
 pub const NO_JOIN_TOKEN: &str =
     "<none: start the daemon without --local to let nodes join, see shoal swarm join-token worker>";
 

@@ -1,4 +1,4 @@
-//! The engine itself (moby `api/types/{types,system}`).
+//! Information about the daemon (moby `api/types/{types,system}`).
 
 use std::collections::BTreeMap;
 

@@ -49,7 +49,7 @@ object! {
         addresses: Vec<String> = "Addresses" omitempty;
     }
 
-    /// A network inside a task, which Docker writes in another shape than [`super::NetworkInspect`].
+    /// A network inside a task. Docker gives it a different shape than [`super::NetworkInspect`].
     SwarmNetwork {
         id: String = "ID";
         version: Version = "Version";

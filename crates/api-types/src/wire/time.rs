@@ -1,4 +1,4 @@
-//! Points in time as Go writes them.
+//! Timestamps in Go's JSON format.
 
 use std::fmt;
 

@@ -1,5 +1,4 @@
-//! Objects with every field that their types have, as Go's templates see them: what is left out of JSON when it is empty is
-//! there, with its zero value.
+//! Objects as Go's templates see them: fields that JSON omits when empty are present, with their zero value.
 
 use std::cell::Cell;
 
@@ -10,12 +9,13 @@ thread_local! {
     static IS_WHOLE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether fields that are empty are written all the same.
+/// Whether `omitempty` is currently suspended.
 pub(super) fn is_whole() -> bool {
     IS_WHOLE.get()
 }
 
-/// `document`, the answer to an `inspect` of an object below `/PATH`; `None` if it is no such object.
+/// Adds the omitted fields to `document`, the inspect response for an object below `/PATH`. Returns `None` if it is not such
+/// an object.
 pub fn whole(path: &str, document: &str) -> Option<Value> {
     let typed = match path {
         "containers" => typed::<super::ContainerInspect>,

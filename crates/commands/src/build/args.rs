@@ -1,4 +1,4 @@
-//! The words of `shoal build`, which are those of `docker build`.
+//! The arguments of `shoal build`, which are those of `docker build`.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! What a user may have meant by a command or a flag that there is not: one from elsewhere in the program, another program's word
-//! for the same, or a slip of the fingers.
+//! Suggestions for an unknown command or flag. The user may mean one from another command group, use another program's name
+//! for it, or have made a typo.
 
 use std::{borrow::Cow, ffi::OsString};
 
@@ -7,7 +7,7 @@ use clap::{Arg, Command};
 
 use super::{below, nearest};
 
-/// Words as they are typed after `shoal`, and what does their job.
+/// Unknown commands, as typed after `shoal`, and what to use instead.
 const COMMANDS: &[(&str, &str)] = &[
     ("apply", "stack deploy"),
     ("get", "ps, or service ls"),
@@ -59,7 +59,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("stack update", "stack deploy"),
 ];
 
-/// Commands, and what other programs call them.
+/// Commands, and their names in other programs.
 const SYNONYMS: &[(&str, &[&str])] = &[
     ("unpause", &["resume", "continue"]),
     ("connect", &["attach", "join"]),
@@ -75,7 +75,7 @@ const SYNONYMS: &[(&str, &[&str])] = &[
     ("ps", &["status", "tasks"]),
 ];
 
-/// Flags of other commands, and those that stand for them where there are any.
+/// Flags of other commands, and their equivalents, if any.
 const FLAGS: &[(&str, &[&str])] = &[
     ("--remove-orphans", &["prune"]),
     ("--last", &["tail"]),
@@ -99,7 +99,8 @@ const FLAGS: &[(&str, &[&str])] = &[
     ("--file", &["compose-file"]),
 ];
 
-/// A hint for `word` as a command below `group`, whose words are `path`; begins a line, or is empty. `words` are all that were typed.
+/// Returns a hint line for the unknown subcommand `word` of `group` at `path`, or an empty string. `words` is the whole
+/// command line.
 pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString]) -> String {
     let typed = format!("{path} {word}");
     let typed = typed.strip_prefix("shoal ").unwrap_or(&typed);
@@ -122,7 +123,7 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
     }
     let behind = words.iter().skip_while(|typed| *typed != word).nth(1);
     let behind = behind.and_then(|behind| group.find_subcommand(behind));
-    // `ls service`, `service web ps`.
+    // Swapped words: `ls service`, `service web ps`.
     let swapped = behind.filter(|sub| {
         !sub.has_subcommands() && path != "shoal" || sub.find_subcommand(word).is_some()
     });
@@ -137,7 +138,7 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
     let meant = if path == "shoal" {
         swapped.or(known).or_else(|| alike(group, word))
     } else {
-        // Not those of containers, which do something else than was meant.
+        // Container commands are skipped, because they would do something other than what was meant.
         let at_top = || {
             let is_general =
                 ["doctor", "events", "info", "login", "search", "version"].contains(&word);
@@ -151,7 +152,7 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
     meant.map_or_else(String::new, |name| format!("\nDid you mean {name}?"))
 }
 
-/// The command below `group` that `word` is another word for, a part or a misspelling of.
+/// Finds the subcommand of `group` for which `word` is a synonym, a part or a misspelling.
 fn alike(group: &Command, word: &str) -> Option<String> {
     let below = below(group);
     let names = || below.iter().map(|sub| sub.get_name());
@@ -180,7 +181,7 @@ fn in_one_group(commands: &[&Command], word: &str) -> Option<String> {
     Some(format!("{} {word}", group.get_name()))
 }
 
-/// A line with an example for commands whose arguments people get wrong, or nothing.
+/// Returns an example line for commands whose arguments are often mistaken, or an empty string.
 pub(super) fn arguments(path: &str, words: &[OsString]) -> String {
     let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
     let is_apart =
@@ -203,7 +204,7 @@ pub(super) fn arguments(path: &str, words: &[OsString]) -> String {
     .to_owned()
 }
 
-/// Where to turn for a flag that no other flag of the command at `path` stands for.
+/// Returns advice for a flag that has no equivalent in the command at `path`.
 fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
     let flag = word.split('=').next().unwrap_or(word);
     let command = path.replacen("shoal container ", "shoal ", 1);
@@ -250,7 +251,8 @@ fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
     })
 }
 
-/// A hint for the unknown flag `word` of the command at `path`; begins a line, or is empty. `words` are all that were typed.
+/// Returns a hint line for the unknown flag `word` of the command at `path`, or an empty string. `words` is the whole
+/// command line.
 pub(super) fn flag(command: &Command, path: &str, word: &str, words: &[OsString]) -> String {
     let asked = |flag| format!("Did you mean {flag}?");
     let hint = elsewhere(path, word)
@@ -260,7 +262,7 @@ pub(super) fn flag(command: &Command, path: &str, word: &str, words: &[OsString]
     hint.map_or_else(String::new, |hint| format!("\n{hint}"))
 }
 
-/// The flag that `word` is a slip or two from, or that begins as it does.
+/// Finds a flag that is one or two typos away from `word`, or has the same beginning.
 fn misspelt_flag(command: &Command, word: &str) -> Option<String> {
     let word = word.strip_prefix("--")?.split('=').next()?;
     let names = || command.get_arguments().filter_map(Arg::get_long);
@@ -275,7 +277,7 @@ fn misspelt_flag(command: &Command, word: &str) -> Option<String> {
     Some(format!("--{name}"))
 }
 
-/// The flag of `command` that does what `word` says.
+/// Finds the flag of `command` that is equivalent to `word`.
 fn same_flag(command: &Command, word: &str, words: &[OsString]) -> Option<String> {
     let word = word.split('=').next().unwrap_or(word);
     let has = |name: &str| {
@@ -284,7 +286,7 @@ fn same_flag(command: &Command, word: &str, words: &[OsString]) -> Option<String
             .filter_map(Arg::get_long)
             .any(|long| long == name)
     };
-    // `-name`, of which the parser tells the first letter alone.
+    // For `-name`, the parser reports only the first letter.
     let typed = words
         .iter()
         .filter_map(|typed| typed.to_str()?.split('=').next());
@@ -292,7 +294,7 @@ fn same_flag(command: &Command, word: &str, words: &[OsString]) -> Option<String
     let one_dash = one_dash.map(|typed| typed[1..].to_owned());
     let others = FLAGS.iter().filter(|(flag, _)| *flag == word);
     let others = others.flat_map(|(_, names)| names.iter().map(|name| (*name).to_owned()));
-    // An update adds what a creation sets.
+    // `--x` of a create command is `--x-add` of an update.
     let adding = word.strip_prefix("--").map(|name| format!("{name}-add"));
     let mut names = one_dash.chain(others).chain(adding);
     names.find(|name| has(name)).map(|name| format!("--{name}"))

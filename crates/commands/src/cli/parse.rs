@@ -1,4 +1,4 @@
-//! From the words of a process to a command.
+//! Parses the command line.
 
 use std::ffi::OsString;
 
@@ -6,7 +6,7 @@ use clap::{Arg, ArgMatches, Command};
 
 use super::{Extension, Refusal, command, ends_flags, takes_a_word};
 
-/// Parses the words of a process; an error is ready to be printed.
+/// Parses the process's arguments. An error is ready to be printed.
 pub(crate) fn parse(words: &[OsString], extension: Extension) -> Result<ArgMatches, Refusal> {
     let command = command(extension);
     let words = &asked_for_help(&command, words);
@@ -16,7 +16,7 @@ pub(crate) fn parse(words: &[OsString], extension: Extension) -> Result<ArgMatch
         .map_err(|error| Refusal::new(&error, words, extension))
 }
 
-/// `help run` as `run --help`, in groups too.
+/// Rewrites `help run` to `run --help`, also in command groups.
 fn asked_for_help(root: &Command, words: &[OsString]) -> Vec<OsString> {
     let mut words = words.to_vec();
     let (group, _, next) = descend(root, &words);
@@ -29,7 +29,7 @@ fn asked_for_help(root: &Command, words: &[OsString]) -> Vec<OsString> {
     words
 }
 
-/// Puts `--` before the first word of a command whose flags end there.
+/// Inserts `--` before the first positional argument of a command whose flags end there.
 fn fence(root: &Command, words: &[OsString]) -> Vec<OsString> {
     let mut fenced = words.to_vec();
     let (command, path, mut at) = descend(root, words);
@@ -69,7 +69,7 @@ fn fence(root: &Command, words: &[OsString]) -> Vec<OsString> {
     fenced
 }
 
-/// The command that `words` lead to, its path, and its usage line.
+/// Returns the command that `words` select, its path, and its usage line.
 pub(super) fn leaf(words: &[OsString], extension: Extension) -> (Command, String, String) {
     let mut root = command(extension);
     root.build();
@@ -83,7 +83,7 @@ pub(super) fn leaf(words: &[OsString], extension: Extension) -> (Command, String
     (command.clone(), path, usage)
 }
 
-/// The command that `words` lead to, its path, and the place of the word after it.
+/// Returns the command that `words` select, its path, and the index of the next argument.
 pub(super) fn descend<'a>(root: &'a Command, words: &[OsString]) -> (&'a Command, String, usize) {
     let mut current = root;
     let mut path = "shoal".to_owned();

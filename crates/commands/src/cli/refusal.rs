@@ -1,4 +1,4 @@
-//! What is said of words that were not taken, in Docker's way.
+//! Formats usage errors as Docker does.
 
 use std::ffi::OsString;
 
@@ -10,10 +10,10 @@ use clap::{
 use super::{Extension, hints, parse::leaf};
 use crate::error::CliError;
 
-/// Why words were not taken.
+/// Why the command line was not run.
 #[derive(Debug)]
 pub(crate) enum Refusal {
-    /// Help or a version was asked for.
+    /// The user requested help or the version.
     Shown(String),
     Error(CliError),
 }
@@ -113,11 +113,11 @@ impl Refusal {
     }
 }
 
-/// The name that differs from `typed` by its case and a slip or two; in a short word two slips leave nothing of it.
+/// Finds the name that differs from `typed` only in case and by one or two typos. Short words allow only one typo.
 pub(crate) fn nearest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let most = (typed.chars().count() / 2).min(2);
     let word = typed.to_lowercase();
-    // Of two that are as near, the one with the same letters.
+    // On a tie, prefer the name with the same letters.
     let others = |name: &str| {
         name.chars()
             .filter(|letter| !word.contains(*letter))
@@ -150,7 +150,7 @@ fn unknown_flag(word: &str) -> String {
     }
 }
 
-/// `-p, --publish`, from what clap calls the argument.
+/// Converts clap's name of an argument to `-p, --publish`.
 fn flag_names(command: &Command, shown: &str) -> String {
     let name = shown.split([' ', '=', '[']).next().unwrap_or(shown);
     let long = name.trim_start_matches('-');
@@ -163,7 +163,7 @@ fn flag_names(command: &Command, shown: &str) -> String {
     }
 }
 
-/// Fewest and most positional words of a command; `None`: no limit.
+/// The minimum and maximum number of positional arguments. `None` means no limit.
 fn positional_limits(command: &Command) -> (usize, Option<usize>) {
     let positionals: Vec<&Arg> = command.get_positionals().collect();
     let least = positionals

@@ -1,4 +1,4 @@
-//! The commands in the shape of Docker's: order, usage, defaults and the ways to write a flag.
+//! Adjusts clap's commands to match Docker: order, usage lines, defaults and flag syntax.
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
@@ -48,7 +48,7 @@ pub fn shape(command: Command, path: &str) -> Command {
                 "Run '{path} COMMAND --help' for more information on a command."
             ));
     }
-    // Secrets and configs share their grammar, and with it the text of its usage.
+    // Secrets and configs share their arguments, and therefore their usage text.
     let shared = ["secret", "config"]
         .iter()
         .find(|word| path.starts_with(&format!("shoal {word} ")));
@@ -65,7 +65,7 @@ pub fn shape(command: Command, path: &str) -> Command {
             _ => command.override_usage(format!("{path} [OPTIONS] {name} [{name}...]")),
         };
     }
-    // Written as at the top, where the same commands stand.
+    // Shown like the top-level aliases of the same commands.
     if path.starts_with("shoal container ") {
         let usage = command.clone().render_usage().to_string();
         if !usage.contains(path) {
@@ -80,7 +80,7 @@ pub fn shape(command: Command, path: &str) -> Command {
     command
 }
 
-/// With a `--help` that can be sorted among the other flags.
+/// Adds a `--help` that is sorted among the other flags.
 fn with_help(command: Command) -> Command {
     if command
         .get_arguments()
@@ -94,7 +94,7 @@ fn with_help(command: Command) -> Command {
         .arg(help.action(ArgAction::Help).help("Print help"))
 }
 
-/// Writes the default of a flag as the texts of other flags do.
+/// Formats a flag's default like the other help texts do.
 fn default_in_help(arg: Arg) -> Arg {
     let ([default], Some(help), false) = (
         arg.get_default_values(),
@@ -112,7 +112,7 @@ fn default_in_help(arg: Arg) -> Arg {
     arg.help(help).hide_default_value(true)
 }
 
-/// Says in the help of a flag what it is when it is not given.
+/// Adds a flag's default to its help text.
 fn with_default(arg: Arg) -> Arg {
     let default = service::DEFAULTS
         .iter()
@@ -124,7 +124,7 @@ fn with_default(arg: Arg) -> Arg {
     }
 }
 
-/// The commands below `command`, as help shows them: groups first, each part by its names.
+/// The subcommands in help order: groups first, each part sorted by name.
 pub(crate) fn below(command: &Command) -> Vec<&Command> {
     let shown = command.get_subcommands().filter(|sub| !sub.is_hide_set());
     let mut shown: Vec<&Command> = shown.collect();
@@ -132,7 +132,7 @@ pub(crate) fn below(command: &Command) -> Vec<&Command> {
     shown
 }
 
-/// Whether the flags of a command end at its first word: what follows are the words of a container's program.
+/// Whether a command's flags end at its first positional argument, because the rest is the container's command.
 pub(crate) fn ends_flags(path: &str) -> bool {
     let path = path.replacen("shoal container ", "shoal ", 1);
     let commands = ["create", "exec", "run", "service create", "top"];
@@ -147,7 +147,7 @@ pub(crate) fn takes_a_word(flag: &Arg) -> bool {
     flag.get_action().takes_values() && at_least > 0
 }
 
-/// `--flag` as `--flag[=true|false]`.
+/// Lets `--flag` be written as `--flag[=true|false]`.
 fn valued(arg: Arg) -> Arg {
     let is_bool = arg
         .get_value_names()

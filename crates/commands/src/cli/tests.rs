@@ -1,4 +1,4 @@
-//! What the command line takes and refuses, and how it says so.
+//! Tests which command lines are accepted, and the errors for the others.
 
 use std::ffi::OsString;
 

@@ -1,9 +1,8 @@
-//! Completion of words in a shell: commands and flags out of the command line's own description, names out of the
-//! cluster.
+//! Shell completion. Commands and flags come from the clap definition, and object names from the daemon.
 //!
-//! The scripts of `shoal completion bash|zsh|fish` call `shoal __complete WORD…` at each press of the key. The last word is
-//! the unfinished one. The answer has a candidate a line, with a tab before its description, and ends with the line
-//! [`FILES`] where file names fit as well.
+//! The scripts of `shoal completion bash|zsh|fish` call `shoal __complete WORD…`, where the last word is the one being
+//! completed. The output has one candidate per line, with a tab before its description. It ends with the line [`FILES`] if
+//! file names are also valid.
 
 mod names;
 mod words;
@@ -16,22 +15,22 @@ pub(crate) use names::{Kind, list as list_names};
 
 use crate::{cli, config::Config, output, session::Session};
 
-/// First word of the process that the scripts start.
+/// The hidden command that the scripts call.
 pub(crate) const COMMAND: &str = "__complete";
 
-/// Last line of an answer where the shell completes file names.
+/// The last line of the output if the shell should also complete file names.
 const FILES: &str = ":files";
 
-/// A daemon that has not answered by then is taken to have no names: a person is waiting.
+/// How long to wait for the daemon before completing without names.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The script that a user's shell sources.
+/// Returns the script that the user's shell sources.
 pub(crate) fn script(shell: Shell, extension: cli::Extension) -> Vec<u8> {
     let text = match shell {
         Shell::Bash => include_str!("shoal.bash"),
         Shell::Zsh => include_str!("shoal.zsh"),
         Shell::Fish => include_str!("shoal.fish"),
-        // The others know commands and flags alone.
+        // Other shells only complete commands and flags.
         _ => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut cli::command(extension), "shoal", &mut script);
@@ -41,7 +40,7 @@ pub(crate) fn script(shell: Shell, extension: cli::Extension) -> Vec<u8> {
     text.as_bytes().to_vec()
 }
 
-/// Answers a shell. Nothing is said of errors: the text would land in the middle of the user's line.
+/// Prints the candidates. Errors are not printed, because they would appear in the middle of the user's line.
 pub(crate) fn answer(words: &[OsString], extension: cli::Extension) -> ExitCode {
     let words: Vec<String> = words
         .iter()

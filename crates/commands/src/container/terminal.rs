@@ -6,7 +6,7 @@ use rustix::termios::{self, OptionalActions, Termios};
 
 use crate::error::{CliError, Result};
 
-/// Every key goes to the container as it is typed, until this is dropped: also when the process ends by a panic.
+/// Puts the terminal in raw mode, so that every key reaches the container. Dropping it restores the mode, also on a panic.
 pub struct RawMode {
     before: Termios,
 }
@@ -31,7 +31,7 @@ impl Drop for RawMode {
     }
 }
 
-/// Fails if a terminal is asked for that this process cannot give.
+/// Fails if a TTY was requested but standard input is not a terminal.
 pub(super) fn check(input: bool, terminal: bool) -> Result {
     if input && terminal && !io::stdin().is_terminal() {
         return Err(CliError::message("the input device is not a TTY"));
@@ -39,7 +39,7 @@ pub(super) fn check(input: bool, terminal: bool) -> Result {
     Ok(())
 }
 
-/// Height and width of the terminal that shows the output; `None`: there is none.
+/// The height and width of the output terminal, if there is one.
 pub(super) fn window() -> Option<[u16; 2]> {
     let size = termios::tcgetwinsize(io::stdout()).ok()?;
     Some([size.ws_row, size.ws_col]).filter(|size| *size != [0, 0])

@@ -20,7 +20,7 @@ pub(crate) fn fields(text: &str) -> Result<Vec<String>, BadValue> {
     }
 }
 
-/// One field, and what follows its comma.
+/// Returns the first field, and the text after its comma.
 fn field(text: &str) -> Result<(String, Option<&str>), BadValue> {
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find([',', '\n']).unwrap_or(text.len());

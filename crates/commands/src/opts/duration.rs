@@ -8,7 +8,7 @@ use super::BadValue;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GoDuration(pub i64);
 
-/// A duration that is not below zero.
+/// A non-negative duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PositiveDuration(pub(crate) GoDuration);
 

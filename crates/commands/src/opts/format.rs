@@ -1,4 +1,4 @@
-//! The flags by which commands are told how to print.
+//! The flags that select the output format.
 
 use std::ops::Deref;
 
@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::Filter;
 
-// Docs of these structs would become those of the commands that take them.
+// These structs have no doc comments, because clap would use them as the help text of each command.
 
 #[derive(Debug, Args)]
 pub(crate) struct TableFormat {

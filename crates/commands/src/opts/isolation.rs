@@ -1,20 +1,20 @@
-//! How far a container is shut off: security options, and namespaces that it shares.
+//! Security options and shared namespaces of a container.
 
 use serde_json::Value;
 
 use super::BadValue;
 use crate::error_hints::SECURITY_OPTION;
 
-/// What all `--security-opt` of a command say.
+/// The combined `--security-opt` flags of a command.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Security {
-    /// For the daemon.
+    /// The options to send to the daemon.
     pub(crate) options: Vec<String>,
-    /// `systempaths=unconfined`: no path of the kernel's is hidden or read-only.
+    /// `systempaths=unconfined`: no kernel path is masked or read-only.
     pub(crate) has_system_paths: bool,
 }
 
-/// Checks the options; a profile of seccomp is a file here, and its content goes to the daemon.
+/// Checks the options. A seccomp profile is read from its file, and its content is sent to the daemon.
 pub(crate) fn security(options: &[String]) -> Result<Security, BadValue> {
     let mut security = Security::default();
     for option in options {

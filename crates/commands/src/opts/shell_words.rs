@@ -1,4 +1,4 @@
-//! `--entrypoint` and `--args`: one text split into words as a shell does (google/shlex): quotes, escapes, comments.
+//! Splits `--entrypoint` and `--args` into words like a shell (google/shlex), with quotes, escapes and comments.
 
 use std::str::FromStr;
 

@@ -9,7 +9,7 @@ use crate::error_hints::SIZE;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Bytes(pub i64);
 
-/// Billionths of a processor.
+/// Billionths of a CPU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NanoCpus(pub(crate) i64);
 

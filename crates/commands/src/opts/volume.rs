@@ -2,12 +2,12 @@
 
 use super::{BadValue, mount::absolute_source};
 
-/// Where a container finds data that outlives it.
+/// A `--volume` flag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Volume {
-    /// Only the target is named: the volume is the container's own.
+    /// An anonymous volume: only the target is given.
     Anonymous(String),
-    /// A volume or a directory of the host, in the words of the API.
+    /// A named volume or a host directory, in the API's `Binds` syntax.
     Bind(String),
 }
 

@@ -1,16 +1,16 @@
-//! Makes a table fit a narrow terminal, by giving up what matters least first.
+//! Fits a table into a narrow terminal, dropping the least important content first.
 
 use super::{
     human::ellipsis,
     tabs::{align, align_with, width},
 };
 
-/// A cell is cut down to so many characters, and no further.
+/// The minimum width of a truncated cell.
 const NARROWEST: usize = 7;
 
-/// Titles of columns that are left out first.
+/// Columns that are dropped first.
 const EXPENDABLE: [&str; 4] = ["COMMAND", "CREATED", "DESIRED STATE", "ENGINE VERSION"];
-/// And of those that are left out before anything is cut. Errors of tasks are printed below their table then.
+/// Columns that are dropped before any cell is truncated. Task errors are then printed below the table.
 const DETAILS: [&str; 7] = [
     "ERROR",
     "MEM %",
@@ -20,9 +20,9 @@ const DETAILS: [&str; 7] = [
     "USAGE",
     "LAST USED",
 ];
-/// Titles of columns that are never cut: half a name is of no use in the next command.
+/// Columns that are never truncated, because a partial name cannot be used in the next command.
 const NAMES: [&str; 3] = ["NAME", "NAMES", "STATUS"];
-/// And of those that are cut last: half a number misleads.
+/// Columns that are truncated last, because a partial number is misleading.
 const FIGURES: [&str; 7] = [
     "MODE",
     "SIZE",
@@ -33,7 +33,7 @@ const FIGURES: [&str; 7] = [
     "REPLICAS",
 ];
 
-/// Shorter ways to say what is in the columns of a title; the empty title is that of the first column.
+/// A function that abbreviates the cells of the column with this title. The empty title means the first column.
 type Shortening = (&'static str, fn(&str) -> String);
 const SHORTER: [Shortening; 2] = [("", short_id), ("PORTS", without_any_address)];
 const SHORTEST: [Shortening; 5] = [
@@ -47,14 +47,14 @@ const OF_CONTAINERS: [Shortening; 2] = [("NAMES", without_task_id), ("NAME", wit
 
 #[derive(Clone)]
 struct Table {
-    /// The first has the titles.
+    /// The first row holds the titles.
     rows: Vec<Vec<String>>,
     most: usize,
 }
 
-/// As [`align`], but on a terminal of `most` columns as far as that can be: without columns that say nothing, closer together,
-/// with shorter words, without what matters least, with the longest cells cut, and at last without the ids. Names stay
-/// whole: where they leave no room, rows become paragraphs.
+/// Like [`align`], but tries to fit `most` columns. In order, it drops uninformative columns, narrows the gaps, abbreviates
+/// cells, drops less important columns, truncates the longest cells, and drops the ids. Names are never truncated: if they
+/// do not fit, each row becomes a paragraph.
 pub(crate) fn fit(text: &str, most: usize) -> String {
     let aligned = align(text);
     let cells = |line: &str| line.split('\t').map(str::to_owned).collect();
@@ -93,14 +93,14 @@ pub(crate) fn fit(text: &str, most: usize) -> String {
     }
     table.cut(0, &[]);
     if table.is_wide() && table.rows.len() > 1 {
-        // Nothing of use would be left, and lines would break all the same.
+        // Nothing useful would be left, and the lines would still wrap.
         return self::whole(text, most);
     }
     let lines: Vec<String> = table.rows.iter().map(|row| row.join("\t")).collect();
     align_with(&(lines.join("\n") + "\n"), 0, GAP)
 }
 
-/// As [`align`], but a table that is wider than `most` becomes a paragraph for each row, with a line for each cell.
+/// Like [`align`], but if the table is wider than `most`, prints each row as a paragraph with one line per cell.
 pub(crate) fn whole(text: &str, most: usize) -> String {
     let aligned = align(text);
     let mut lines = text.lines();
@@ -119,7 +119,7 @@ pub(crate) fn whole(text: &str, most: usize) -> String {
     lines.map(paragraph).collect::<Vec<_>>().join("\n")
 }
 
-/// Between the columns of a table that had to be fitted.
+/// The gap between the columns of a fitted table.
 const GAP: usize = 2;
 
 impl Table {
@@ -136,7 +136,7 @@ impl Table {
         widths.iter().map(|width| width + GAP).sum::<usize>() > self.most + GAP
     }
 
-    /// The column of a title, while the table is too wide.
+    /// Returns the index of the column with this title, if the table is still too wide.
     fn to_narrow(&self, title: &str) -> Option<usize> {
         let found = self.rows[0]
             .iter()
@@ -170,7 +170,7 @@ impl Table {
         }
     }
 
-    /// Cuts the longest cells from column `first` on while the table is too wide, but for names and the columns `spared`.
+    /// Truncates the longest cells from column `first` on until the table fits. Names and the `spared` columns are kept.
     fn cut(&mut self, first: usize, spared: &[&str]) {
         let mut widths = self.widths();
         let titles = &self.rows[0];
@@ -199,7 +199,7 @@ impl Table {
     }
 }
 
-/// Whether the first of these cells says of a task that it is not to run, and the next that it does: its node may be lost.
+/// Whether the first two cells show a task that should not be running but is. Its node may be down.
 fn belies(cells: &[String]) -> bool {
     matches!(cells, [desired, current, ..] if desired == "Shutdown" && current.starts_with("Running"))
 }
@@ -225,7 +225,7 @@ fn is_id(text: &str) -> bool {
     text.len() == 25 && text.bytes().all(is_digit)
 }
 
-/// The first 12 characters of an id of the cluster, and what stands behind it.
+/// Shortens a cluster id to 12 characters, and keeps the text after it.
 fn short_id(cell: &str) -> String {
     match cell.split_at(cell.find(' ').unwrap_or(cell.len())) {
         (id, mark) if is_id(id) => format!("{}{mark}", &id[..12]),
@@ -233,7 +233,7 @@ fn short_id(cell: &str) -> String {
     }
 }
 
-/// `agent.NODE`, the task of a global service, with the beginning of the node's id: another column has its name.
+/// Shortens the node id in `agent.NODE`, the name of a global service's task. Another column has the node's name.
 fn short_node(name: &str) -> String {
     match name.rsplit_once('.') {
         Some((service, id)) if is_id(id) => format!("{service}.{}…", &id[..3]),
@@ -241,7 +241,7 @@ fn short_node(name: &str) -> String {
     }
 }
 
-/// `web.1.ID` as `web.1`, by which commands find the container, too.
+/// Shortens `web.1.ID` to `web.1`, which commands also accept.
 fn without_task_id(name: &str) -> String {
     match name.rsplit_once('.') {
         Some((task, id)) if is_id(id) && task.contains('.') => task.to_owned(),
@@ -257,13 +257,13 @@ fn without_registry(image: &str) -> String {
     }
 }
 
-/// Images of one registry differ at their ends.
+/// Truncates the front, because images of one registry differ at the end.
 fn without_front(text: &str, most: usize) -> String {
     let backwards = |text: &str| text.chars().rev().collect::<String>();
     backwards(&ellipsis(&backwards(text), most))
 }
 
-/// `6/6 (max 3 per node)` as `6/6`. What a job has completed stays.
+/// Shortens `6/6 (max 3 per node)` to `6/6`. A job's completion count is kept.
 fn without_limit(replicas: &str) -> String {
     replicas
         .split(" (max ")

@@ -1,4 +1,4 @@
-//! JSON text made readable without reading it into a value: keys keep the daemon's order.
+//! Indents JSON text without parsing it, so that keys keep the daemon's order.
 
 /// Indents valid JSON as Go's `json.Indent` does, every line but the first after `prefix`.
 pub(crate) fn indent(json: &str, prefix: &str) -> String {

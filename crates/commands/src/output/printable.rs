@@ -1,21 +1,21 @@
-//! Users' text on a terminal: what would move the cursor, break a line or turn the direction of reading is shown as it is
-//! written in a program, `\n` or `\x1b`.
+//! Makes untrusted text safe for a terminal. Characters that move the cursor, break a line or change the text direction are
+//! shown as escapes, such as `\n` or `\x1b`.
 
 use std::borrow::Cow;
 
 use serde_json::Value;
 
-/// One line, without breaks of any kind.
+/// Escapes all control characters, including line breaks.
 pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
     escape(text, |c| !is_special(c))
 }
 
-/// Text of several lines, whose breaks and tabs stay.
+/// Escapes control characters, except line breaks and tabs.
 pub(crate) fn lines(text: &str) -> Cow<'_, str> {
     escape(text, |c| matches!(c, '\n' | '\t') || !is_special(c))
 }
 
-/// The same with every string in `value` as [`one_line`].
+/// Applies [`one_line`] to every string in `value`.
 pub(crate) fn cells(value: &Value) -> Value {
     match value {
         Value::String(text) => Value::String(one_line(text).into_owned()),

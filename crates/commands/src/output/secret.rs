@@ -1,10 +1,10 @@
-//! Secrets that are typed in.
+//! Reads secrets from the keyboard.
 
 use std::io::{self, BufRead, IsTerminal};
 
 use crate::error::{CliError, Result};
 
-/// A line of standard input without its end; on a terminal it is asked for, and does not show.
+/// Reads a line from standard input. On a terminal, it prints a prompt and hides the input.
 pub(crate) fn ask(question: &str) -> Result<String> {
     let stdin = io::stdin();
     let hidden = stdin.is_terminal().then(|| {
@@ -21,7 +21,7 @@ pub(crate) fn ask(question: &str) -> Result<String> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// A terminal that does not show what is typed, until this is dropped.
+/// Turns off terminal echo until it is dropped.
 struct HiddenInput;
 
 impl HiddenInput {
@@ -30,7 +30,7 @@ impl HiddenInput {
         Self
     }
 
-    /// Without `stty` the secret is shown, which is no reason to refuse it.
+    /// If `stty` is missing, the secret is echoed instead of failing the command.
     fn echo(mode: &str) {
         let _ = std::process::Command::new("stty").arg(mode).status();
     }

@@ -1,4 +1,4 @@
-//! Columns from tabs, as Go's `text/tabwriter` makes them with Docker's settings: cells at least 10 wide, 3 apart.
+//! Aligns tab-separated columns like Go's `text/tabwriter` with Docker's settings: minimum width 10, padding 3.
 
 const MIN_WIDTH: usize = 10;
 const PADDING: usize = 3;
@@ -54,7 +54,7 @@ pub(crate) fn align_with(text: &str, min_width: usize, padding: usize) -> String
     aligned
 }
 
-/// Columns that a text takes on a terminal.
+/// The display width of a text on a terminal.
 pub(crate) fn width(text: &str) -> usize {
     text.chars().map(char_width).sum()
 }

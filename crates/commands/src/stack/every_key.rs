@@ -1,4 +1,4 @@
-//! Whether each key does what `compose/keys.rs` says, and what the manual says.
+//! Tests that each key behaves as `compose/keys.rs` and the manual describe.
 
 use std::{fs, path::Path};
 
@@ -12,10 +12,10 @@ use super::{
 
 const FILES: &str = include_str!("testdata/every_key.yml");
 
-/// All versions are read alike, and volumes of the cluster have no options.
+/// Keys that never change the result: all versions are read alike, and cluster volumes have no options.
 const SAYS_NOTHING: [&str; 2] = ["version", "services.*.volumes.cluster"];
 
-/// Writes the files, each between two marks.
+/// Writes the test files. Each one starts with a `### NAME` line.
 fn write_files(directory: &Path) {
     for file in FILES.split("\n### ").skip(1) {
         let (name, text) = file.split_once('\n').unwrap();
@@ -23,7 +23,7 @@ fn write_files(directory: &Path) {
     }
 }
 
-/// All that a file makes of a stack, with what is said of it; or what is wrong.
+/// Returns the objects and warnings that a file produces, or its error.
 fn made(file: &Path) -> Result<(Value, Vec<String>), String> {
     let sources = compose::Sources::of(file);
     let mut loaded = compose::load(&sources, "", true).map_err(|error| error.to_string())?;

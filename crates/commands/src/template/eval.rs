@@ -1,4 +1,4 @@
-//! Runs a tree over a value.
+//! Evaluates a parsed template against a value.
 
 use base64::Engine;
 use serde_json::{Map, Value};
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{opts::GoDuration, output::human};
 
-/// Most bytes that a template may print, and most rounds that its loops may take.
+/// Limits on a template's output size and on its loop iterations.
 pub(super) const MAX_OUTPUT: usize = 64 << 20;
 const MAX_ROUNDS: usize = 10_000_000;
 
@@ -28,7 +28,7 @@ const DURATIONS: [&str; 10] = [
     "Window",
 ];
 
-/// Fields whose keys are the user's own.
+/// Fields with user-defined keys.
 const OWN_KEYS: [&str; 13] = [
     "Annotations",
     "Attributes",
@@ -101,7 +101,7 @@ enum Flow {
 struct Run<'a> {
     scope: Scope<'a>,
     named: &'a Named,
-    /// How many lists of nodes are being gone through: a template may use itself.
+    /// The current nesting depth. It is limited because templates can be recursive.
     depth: usize,
     variables: Vec<(String, Value)>,
     output: String,
@@ -112,7 +112,7 @@ impl Run<'_> {
     /// `root`: whether `dot` is still the value that the template was given.
     fn nodes(&mut self, nodes: &[Node], dot: &Value, root: bool) -> Result<Flow, TemplateError> {
         self.depth += 1;
-        // The text itself nests less deeply, with the list that is around everything.
+        // The parser's limit, plus one for the outermost list.
         if self.depth > MAX_DEPTH + 1 {
             return Err(fail("template", "nested too deeply"));
         }
@@ -163,7 +163,7 @@ impl Run<'_> {
         Ok(Flow::On)
     }
 
-    /// A named template, which sees the value that it is given and no variables.
+    /// Runs a named template, which sees its argument but no variables.
     fn template(&mut self, call: &Call, dot: &Value, root: bool) -> Result<(), TemplateError> {
         let Some(nodes) = self.named.get(&call.name) else {
             let message = format!("template {:?} not defined", call.name);
@@ -184,7 +184,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Counts what may be done over and over.
+    /// Counts one iteration against the limit.
     fn round(&mut self) -> Result<(), TemplateError> {
         self.rounds += 1;
         if self.rounds > MAX_ROUNDS {
@@ -193,7 +193,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The text of an action's value. A field that Go has as a duration is one.
+    /// Formats the value of an action. Fields that are durations in Go are printed as durations.
     fn shown(&self, pipeline: &Pipeline, value: &Value) -> String {
         let fields = match pipeline.commands.as_slice() {
             [command] => match command.as_slice() {
@@ -381,7 +381,7 @@ impl Run<'_> {
         self.fields(result, fields, false, name)
     }
 
-    /// What `Data` of an object holds: bytes in Go, which only JSON has in their encoded form.
+    /// Decodes an object's `Data`, which is bytes in Go and base64 only in JSON.
     fn content(&self, operand: &Operand, value: Value) -> Value {
         let is_data = operand.fields.last().is_some_and(|field| field == "Data");
         match &value {
@@ -393,7 +393,7 @@ impl Run<'_> {
         }
     }
 
-    /// The one method there is: `.Label "name"`.
+    /// Calls the only method, `.Label "name"`.
     fn method(&self, operand: &Operand, arguments: &[Value]) -> Result<Value, TemplateError> {
         let shown = shown(operand);
         let named = operand.fields.last().is_some_and(|name| name == "Label");
@@ -503,7 +503,7 @@ fn is_function(operand: &Operand, name: &str) -> bool {
     matches!(&operand.base, Base::Function(function) if function == name)
 }
 
-/// Whether a pipeline is `.` and no more.
+/// Whether a pipeline is just `.`.
 fn is_dot(pipeline: &Pipeline) -> bool {
     let operand = match pipeline.commands.as_slice() {
         [command] => command.as_slice(),
@@ -512,7 +512,7 @@ fn is_dot(pipeline: &Pipeline) -> bool {
     matches!(operand, [Operand { base: Base::Dot, fields }] if fields.is_empty())
 }
 
-/// Go's names of fields differ from those in JSON by the case of their letters: `ID`, `NanoCPUs`.
+/// Go's field names can differ in case from the JSON keys: `ID`, `NanoCPUs`.
 fn find<'a>(map: &'a Map<String, Value>, name: &str, missing: Missing) -> Option<&'a Value> {
     let is_field = missing == Missing::Typed && name.starts_with(|c: char| c.is_ascii_uppercase());
     map.get(name).or_else(|| {

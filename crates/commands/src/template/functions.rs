@@ -12,7 +12,7 @@ const NAMES: [&str; 26] = [
     "upper", "urlquery",
 ];
 
-/// Longest text that `pad` makes.
+/// The maximum width for `pad`.
 const MAX_PAD: i64 = 4096;
 
 pub(super) fn exists(name: &str) -> bool {
@@ -63,7 +63,7 @@ pub(super) enum CallError {
     Width,
 }
 
-/// Runs a function; over column titles (`header`) the shaping ones give their input back.
+/// Calls a function. For column titles (`header`), formatting functions return their input.
 pub(super) fn call(
     name: &str,
     mut arguments: Vec<Value>,
@@ -84,7 +84,7 @@ pub(super) fn call(
             Value::String(text) => Ok(text.len().into()),
             Value::Array(items) => Ok(items.len().into()),
             Value::Object(map) => Ok(map.len().into()),
-            // An empty list or map, as far as anybody asks for its length.
+            // `null` stands for an empty list or map here.
             Value::Null => Ok(0.into()),
             other => Err(CallError::Unsupported("len of type", print::kind(other))),
         },
@@ -199,7 +199,7 @@ fn index(value: &Value, keys: &[Value]) -> Result<Value, CallError> {
         current = match (current, key) {
             (Value::Object(map), Value::String(key)) => match map.get(key) {
                 Some(value) => value,
-                // Of texts, such as labels, the zero value is one, too.
+                // In a map of strings, such as labels, a missing key gives the empty string.
                 None if map.values().all(Value::is_string) => return Ok("".into()),
                 None => &Value::Null,
             },

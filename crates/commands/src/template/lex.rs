@@ -1,4 +1,4 @@
-//! Text into tokens.
+//! Splits a template into tokens.
 
 use super::TemplateError;
 
@@ -13,7 +13,7 @@ pub(super) enum Token {
     Word(String),
     /// `$` or `$name`.
     Variable(String),
-    /// `.name`; whether a space stood before tells an argument from a chain.
+    /// `.name`. A preceding space distinguishes an argument from a field chain.
     Field {
         name: String,
         spaced: bool,
@@ -98,7 +98,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// One action up to its end; whether that end trims the text after it.
+    /// Reads one action. Returns whether its end trims the following text.
     fn action(&mut self) -> Result<bool, TemplateError> {
         if self.rest.trim_start().starts_with("/*") {
             return self.comment();

@@ -1,7 +1,7 @@
-//! Go's text templates over JSON values: what people write after `--format`.
+//! Go's text templates over JSON values, for `--format`.
 //!
-//! Everything that a format string can say is here. No input makes it panic or run away: nesting is bounded by
-//! [`parse::MAX_DEPTH`], widths and output by [`eval::MAX_OUTPUT`].
+//! No input makes a template panic or run forever: nesting is bounded by [`parse::MAX_DEPTH`], and widths and output by
+//! [`eval::MAX_OUTPUT`].
 
 mod eval;
 mod functions;
@@ -11,35 +11,36 @@ mod print;
 
 use serde_json::{Map, Value};
 
-/// A template that was parsed.
+/// A parsed template.
 #[derive(Debug, Clone)]
 pub(crate) struct Template {
     nodes: Vec<parse::Node>,
     named: parse::Named,
 }
 
-/// What a template meets while it runs, beside its data.
+/// The settings for evaluating a template.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Scope<'a> {
     /// The type's name in an error about an unknown field; `None`: a missing field prints `<no value>`.
     pub(crate) strict: Option<&'a str>,
-    /// What `.Label "name"` looks into.
+    /// The labels for `.Label "name"`.
     pub(crate) labels: Option<&'a Map<String, Value>>,
-    /// What a field is that is not there.
+    /// How missing fields are treated.
     pub(crate) missing: Missing,
-    /// Fields that Go has as times.
+    /// Fields that are times in Go.
     pub(crate) times: &'static [&'static str],
-    /// Runs over column titles: functions leave their input as it is, `.Label` names the label.
+    /// Whether the data is column titles. Functions then return their input, and `.Label` returns the label's name.
     pub(crate) header: bool,
 }
 
-/// What a template makes of a field that its data lacks.
+/// How a template treats a missing field.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Missing {
     /// `<no value>`.
     #[default]
     NoValue,
-    /// An error, since the data has all fields of its type; users' own keys may be missing, and times are durations.
+    /// An error, because the data has all the fields of its type. User-defined keys may still be missing, and durations
+    /// print as in Go.
     Typed,
     /// An error.
     Error,

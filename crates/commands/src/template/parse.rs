@@ -1,4 +1,4 @@
-//! Tokens into a tree.
+//! Parses tokens into a tree.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use super::{
     lex::{Spanned, Token},
 };
 
-/// How deep parentheses and blocks may nest; the evaluator recurses as deep.
+/// The nesting limit for parentheses and blocks. It also bounds the evaluator's recursion.
 pub(super) const MAX_DEPTH: usize = 64;
 
 #[derive(Debug, Clone)]
@@ -89,7 +89,7 @@ pub(super) fn parse(tokens: &[Spanned]) -> Result<(Vec<Node>, Named), TemplateEr
 enum End {
     File,
     Block,
-    /// `{{else}}`, or `{{else if …}}` whose keyword is named; the parser stands behind the keyword.
+    /// `{{else}}`, or `{{else if …}}` with its keyword. The parser is positioned after the keyword.
     Else(Option<String>),
 }
 
@@ -212,7 +212,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The rest of what gives a template a name, uses it by its name, or both.
+    /// Parses the rest of a `define`, `template` or `block` action.
     fn named(&mut self, keyword: &str) -> Result<Option<Call>, TemplateError> {
         let Some(Token::Str(name)) = self.peek() else {
             return Err(self.error(format!("{{{{{keyword}}}}} needs a name in quotes")));
@@ -233,7 +233,7 @@ impl Parser<'_> {
         Ok((keyword != "define").then_some(Call { name, pipeline }))
     }
 
-    /// A template up to and with its `{{end}}`. It knows nothing of what stands around it.
+    /// Parses a template through its `{{end}}`. It cannot see the enclosing scope.
     fn body(&mut self) -> Result<Vec<Node>, TemplateError> {
         self.deeper()?;
         let variables = std::mem::replace(&mut self.variables, vec!["$".to_owned()]);
@@ -248,7 +248,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The rest of a block whose keyword was read, up to and with its `{{end}}`.
+    /// Parses the rest of a block after its keyword, through its `{{end}}`.
     fn block(&mut self, keyword: &str) -> Result<Node, TemplateError> {
         self.deeper()?;
         let known = self.variables.len();
@@ -262,7 +262,7 @@ impl Parser<'_> {
             End::Else(Some(_)) if keyword == "range" => {
                 return Err(self.error("unexpected {{else if}} in range"));
             }
-            // The chained block eats the one `{{end}}` of both.
+            // The chained block consumes the shared `{{end}}`.
             End::Else(Some(chained)) => vec![self.block(&chained)?],
             End::Else(None) => {
                 let (nodes, end) = self.nodes()?;
@@ -394,7 +394,7 @@ impl Parser<'_> {
                 }
                 _ => return Ok(operands),
             };
-            // A field is its own first link; anything else is a token that links may follow.
+            // A field starts a chain itself; any other token may be followed by a chain.
             let mut first = matches!(self.peek(), Some(Token::Field { .. }));
             if !first {
                 self.at += 1;

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-/// Widest padding that a format may ask for.
+/// The maximum width in a format.
 const MAX_WIDTH: usize = 4096;
 
-/// `%v`, but for a missing value at the top.
+/// Like `%v`, except for a missing top-level value.
 pub(super) fn display(value: &Value) -> String {
     match value {
         Value::Null => "<no value>".into(),

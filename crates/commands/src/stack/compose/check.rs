@@ -1,4 +1,4 @@
-//! Goes through the keys of a file and says which are mistakes, and which have no effect.
+//! Checks the keys of a file, and reports those that are invalid or have no effect.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::opts::port;
 
-/// What users are told of a file that is read all the same: the subject, what is said of it, and the lines where it stands.
+/// Warnings about a file: for each subject and message, the lines that it applies to.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Remarks(pub(super) BTreeMap<(String, String), Vec<usize>>);
 
@@ -20,7 +20,7 @@ impl Remarks {
     }
 }
 
-/// Takes out what is refused, and keys without a value, which Compose takes for absent ones.
+/// Removes refused keys, and keys without a value, which Compose treats as absent.
 pub(super) fn check(root: &mut Node, remarks: &mut Remarks) -> Faults {
     let mut faults = Faults::default();
     walk(root, "", &mut faults, remarks);
@@ -61,7 +61,7 @@ fn walk(node: &mut Node, path: &str, faults: &mut Faults, remarks: &mut Remarks)
     }
 }
 
-/// Remarks on ports in the short form that are to be open at one address only.
+/// Warns about short-syntax ports that bind to a single address.
 fn addresses(ports: &Node, remarks: &mut Remarks) {
     for item in ports.as_list().unwrap_or_default() {
         if let Some(text) = item.as_text()
@@ -76,14 +76,15 @@ fn addresses(ports: &Node, remarks: &mut Remarks) {
     }
 }
 
-/// Permissions of files, which everybody thinks of in octal.
+/// Keys that hold file permissions, which users write in octal.
 const FILE_MODES: [&str; 3] = [
     "services.*.configs.mode",
     "services.*.secrets.mode",
     "services.*.volumes.tmpfs.mode",
 ];
 
-/// A text is octal. A number is what YAML says, but 400 and the like, which are no permissions that anybody wants in decimal.
+/// A string is read as octal. A number is read as YAML defines it, except for values such as 400 that only make sense in
+/// octal.
 fn file_mode(value: &mut Node, remarks: &mut Remarks) {
     const MEANT: [&str; 18] = [
         "400", "440", "444", "500", "550", "555", "600", "640", "644", "660", "664", "666", "700",
@@ -104,7 +105,7 @@ fn file_mode(value: &mut Node, remarks: &mut Remarks) {
     }
 }
 
-/// Whether the entry stays.
+/// Returns whether the entry is kept.
 fn visit(
     entry: &mut Entry,
     path: &str,
@@ -119,7 +120,7 @@ fn visit(
     let Some((_, role)) = found.filter(|_| known.contains(&entry.key.as_str())) else {
         let is_open = |kind: &&str| path.starts_with(&format!("services.*.{kind}."));
         if ["configs", "secrets"].iter().any(is_open) {
-            // As Docker's own rules have it, for these two alone.
+            // Docker's schema allows unknown keys in these two places only.
             remarks.add(&entry.key, "is not known", entry.line);
             return false;
         }
@@ -162,7 +163,7 @@ fn visit(
     }
 }
 
-/// The parts that follow `path` in the table: names of keys, or `*` alone.
+/// Returns the keys below `path` in the table, or only `*`.
 fn keys_below(path: &str) -> impl Iterator<Item = &'static str> {
     let prefix = if path.is_empty() {
         String::new()
@@ -176,7 +177,7 @@ fn keys_below(path: &str) -> impl Iterator<Item = &'static str> {
     })
 }
 
-/// What somebody who wrote `word` meant: the same letters otherwise written, or all but one or two.
+/// Finds the known key that differs from `word` only in its spelling style or by one or two letters.
 fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     let plain = |text: &str| text.to_lowercase().replace(['-', '_', ' '], "");
     let distance = |key: &&&str| strsim::damerau_levenshtein(&plain(word), &plain(key));

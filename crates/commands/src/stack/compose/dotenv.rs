@@ -1,15 +1,15 @@
-//! Files of variables as Compose reads them: `.env`, and the `env_file` of a service.
+//! Parses env files as Compose does: `.env`, and the `env_file` of a service.
 //!
-//! Lists for `--env-file` of a container have simpler rules, where quotes are part of the value (`opts/list.rs`).
+//! A container's `--env-file` has simpler rules, where quotes are part of the value (`opts/list.rs`).
 
 use std::collections::BTreeMap;
 
 use super::interpolate::{Bad, Expansion, Lookup};
 
-/// A variable; `None` for a name alone, which takes its value from its surroundings.
+/// A variable. The value is `None` for a bare name, which takes its value from the environment.
 pub(super) type Variable = (String, Option<String>);
 
-/// What a file has, in its order, and the names that its values refer to and that are nowhere.
+/// The variables of a file in order, and the unset names that their values refer to.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Variables {
     pub(super) all: Vec<Variable>,
@@ -35,14 +35,14 @@ enum SyntaxError {
     Limit(String),
 }
 
-/// Why a file cannot be read, and the line.
+/// A syntax error and its line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Wrong {
     pub(super) line: usize,
     pub(super) why: String,
 }
 
-/// Reads a file. Values may refer to variables that stand before them, and to those of `lookup`.
+/// Parses a file. Values may refer to earlier variables and to those of `lookup`.
 pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Variables, Wrong> {
     let mut variables = Variables::default();
     let mut rest = text.trim_start();
@@ -64,7 +64,7 @@ pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Variables, Wrong> 
 }
 
 impl Variables {
-    /// Reads the variable that `text` begins with, and gives what stands behind it.
+    /// Parses the variable at the start of `text` and returns the remaining text.
     fn read<'a>(&mut self, text: &'a str, lookup: Lookup<'_>) -> Result<&'a str, SyntaxError> {
         let blank = [' ', '\t'];
         let text = match text.strip_prefix("export") {
@@ -100,7 +100,7 @@ impl Variables {
         self.all.push((name, value));
     }
 
-    /// Replaces variables. A dollar that begins none stays, as in many a password.
+    /// Expands variables. A dollar sign that starts no variable is kept, because passwords often contain one.
     fn expand(&mut self, value: &str, lookup: Lookup<'_>) -> Result<String, SyntaxError> {
         let (all, index) = (&self.all, &self.index);
         let known = |name: &str| {
@@ -129,7 +129,7 @@ fn checked(name: &str) -> Result<String, SyntaxError> {
     }
 }
 
-/// The text up to a `#` that begins a comment: one that stands first, or behind a blank.
+/// Strips a comment, which starts with a `#` at the beginning or after whitespace.
 fn without_comment(line: &str) -> &str {
     let is_comment = |(at, _): &(usize, &str)| *at == 0 || line[..*at].ends_with([' ', '\t']);
     let end = line.match_indices('#').find(is_comment);
@@ -140,8 +140,8 @@ fn after_line(text: &str) -> &str {
     text.find('\n').map_or("", |end| &text[end..])
 }
 
-/// The text up to the closing quote, and what follows that: nothing but a comment may stand in its line. A backslash keeps
-/// a quote from closing, and stays before anything else.
+/// Returns the text up to the closing quote, and the rest. Only a comment may follow on the same line. A backslash escapes
+/// the quote, and is kept before any other character.
 fn quoted(text: &str, quote: char) -> Result<(String, &str), SyntaxError> {
     let mut value = String::new();
     let mut chars = text.char_indices();
@@ -167,7 +167,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), SyntaxError> {
     Err(SyntaxError::Unclosed(quote))
 }
 
-/// The escape sequences of double quotes; `\$` becomes the dollar that is no variable's.
+/// Resolves the escape sequences of a double-quoted value. `\$` becomes a literal dollar sign.
 fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();

@@ -1,4 +1,4 @@
-//! What is wrong with a file: all of it, each fault with its line and the path of the field.
+//! The errors in a Compose file, each with its line and the path of the field.
 
 use std::{cmp::Ordering, fmt};
 
@@ -12,7 +12,7 @@ pub(super) struct Fault {
     message: String,
 }
 
-/// At least one fault, as an error; none while they are gathered.
+/// A list of faults. It is never empty when it is returned as an error.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Faults(Vec<Fault>);
 
@@ -25,7 +25,7 @@ impl Faults {
         }])
     }
 
-    /// The same faults, seen from the mapping or list that has the value under `key`.
+    /// Prepends `key` to the path of each fault.
     pub(super) fn under(mut self, key: impl ToString) -> Self {
         for fault in &mut self.0 {
             fault.path.push(key.to_string());
@@ -37,7 +37,7 @@ impl Faults {
         self.0.extend(others.0);
     }
 
-    /// The value that was read; its default, once the faults are noted.
+    /// Returns the value, or records its faults and returns the default.
     pub(super) fn take<T: Default>(&mut self, read: Result<T, Self>) -> T {
         read.unwrap_or_else(|faults| {
             self.add(faults);
@@ -45,7 +45,7 @@ impl Faults {
         })
     }
 
-    /// `value`, if nothing was wrong with any part of it.
+    /// Returns `value` if no fault was recorded.
     pub(super) fn or<T>(self, value: T) -> Result<T, Self> {
         if self.0.is_empty() {
             Ok(value)
@@ -59,7 +59,7 @@ impl Faults {
         self.0.is_empty()
     }
 
-    /// The faults in the order of their lines, one for each field: what follows from another fault is left out.
+    /// Sorts the faults by line and keeps one per field. Faults that follow from another one are dropped.
     pub(super) fn in_order(mut self) -> Vec<Fault> {
         self.0.sort_by(|a, b| match a.line.cmp(&b.line) {
             Ordering::Equal => a.path.iter().rev().cmp(b.path.iter().rev()),

@@ -1,4 +1,4 @@
-//! How the parts of a file are read, laid over each other, and shown.
+//! How the fields of a Compose file are parsed, merged and written.
 
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -12,7 +12,7 @@ use crate::opts::{Bytes, GoDuration};
 pub(super) trait Field: Sized + Default + PartialEq {
     fn read(node: &Node) -> Result<Self, Faults>;
 
-    /// Takes away what is at `path`, or all.
+    /// Resets the value at `path`, or the whole field if the path is empty.
     fn clear(&mut self, path: &[String]) {
         match path.split_first() {
             Some((key, rest)) => self.clear_part(key, rest),
@@ -20,10 +20,10 @@ pub(super) trait Field: Sized + Default + PartialEq {
         }
     }
 
-    /// The same below `key`, for what has keys.
+    /// Resets the value at `path` below `key`. Only mappings implement this.
     fn clear_part(&mut self, _key: &str, _path: &[String]) {}
 
-    /// Lays what a later file says over this. Empty values say nothing, so that they take nothing away.
+    /// Merges the value from a later file into this one. An empty value changes nothing.
     fn merge(&mut self, over: Self) {
         if over != Self::default() {
             *self = over;
@@ -33,7 +33,7 @@ pub(super) trait Field: Sized + Default + PartialEq {
     fn write(&self) -> Node;
 }
 
-/// Reads a text that stands for something else.
+/// Parses a value from its text.
 pub(super) fn parse<T: FromStr>(node: &Node, expected: &str) -> Result<T, Faults>
 where
     T::Err: std::fmt::Display,
@@ -129,7 +129,7 @@ impl Field for f32 {
     }
 
     fn write(&self) -> Node {
-        // Its own shortest digits, which are fewer than those of the same value with 64 bits.
+        // Goes through text, because widening to 64 bits would add digits.
         Data::Float(self.to_string().parse().unwrap_or_default()).into()
     }
 }
@@ -160,7 +160,7 @@ impl Field for Bytes {
     }
 }
 
-/// What may be given empty; `null` is as good as nothing.
+/// An optional field. `null` is the same as absent.
 impl<T: Field> Field for Option<T> {
     fn read(node: &Node) -> Result<Self, Faults> {
         match node.data {
@@ -188,7 +188,7 @@ impl<T: Field> Field for Option<T> {
     }
 }
 
-/// A number whose zero says something: a later one counts, whatever it is.
+/// A number for which zero is meaningful: a later file always overrides it.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Count(pub(crate) u64);
 
@@ -225,7 +225,7 @@ impl<T: Field> Field for Vec<T> {
     }
 }
 
-/// Names and what they stand for, of the characters that a name may have.
+/// A mapping whose keys must be valid object names.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Named<T>(pub(crate) BTreeMap<String, T>);
 
@@ -266,7 +266,7 @@ impl<T: Field> Field for Named<T> {
     }
 }
 
-/// [`Field::clear_part`] of a mapping whose keys are the user's.
+/// [`Field::clear_part`] for a mapping with user-defined keys.
 pub(super) fn clear_entry<T: Field>(all: &mut BTreeMap<String, T>, key: &str, path: &[String]) {
     if path.is_empty() {
         all.remove(key);
@@ -275,7 +275,7 @@ pub(super) fn clear_entry<T: Field>(all: &mut BTreeMap<String, T>, key: &str, pa
     }
 }
 
-/// A mapping in the order that Docker shows one in.
+/// Builds a mapping in Docker's key order.
 pub(super) fn sorted<'a>(entries: impl Iterator<Item = (&'a String, Node)>) -> Node {
     let mut entries: Vec<(String, Node)> =
         entries.map(|(name, value)| (name.clone(), value)).collect();
@@ -283,7 +283,7 @@ pub(super) fn sorted<'a>(entries: impl Iterator<Item = (&'a String, Node)>) -> N
     Node::map(entries)
 }
 
-/// What `x-…` keys hold: kept for `config`, and of no effect.
+/// The `x-…` keys. They are only kept for `config`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Extensions(pub(super) Vec<Entry>);
 
@@ -295,7 +295,7 @@ impl Extensions {
         }
     }
 
-    /// Its entries with everything in them sorted, as Docker, which holds them in maps, shows them.
+    /// Returns the entries with all keys sorted, as Docker shows them.
     pub(super) fn write(&self) -> Vec<(String, Node)> {
         match arranged(&Data::Map(self.0.clone()).into()).data {
             Data::Map(entries) => entries.into_iter().map(|e| (e.key, e.value)).collect(),
@@ -326,7 +326,7 @@ impl Field for Node {
     }
 }
 
-/// What has no effect, kept as far as it can be read, so that `config` shows it as Docker does.
+/// A field without effect. It is kept if it can be parsed, so that `config` shows it as Docker does.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Idle<T>(T);
 
@@ -344,10 +344,10 @@ impl<T: Field> Field for Idle<T> {
     }
 }
 
-/// Mappings with known keys: each field with its key, in the order in which `config` shows them.
+/// Declares mappings with known keys. Fields are listed in the order in which `config` shows them.
 ///
-/// `nullable` ones may be given as `null`; in those with `extensions`, keys that begin with `x-` are kept. Other keys are
-/// passed over: whether they may be there is decided before (`check.rs`).
+/// A `nullable` mapping may be `null`, and one with `extensions` keeps its `x-` keys. Other keys are ignored here, because
+/// `check.rs` has already reported them.
 macro_rules! sections {
     ($(
         $(#[$meta:meta])*

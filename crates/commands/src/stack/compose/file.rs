@@ -1,4 +1,4 @@
-//! One file, with those that it includes and extends: read, checked, and completed by its surroundings.
+//! Loads one Compose file with the files that it includes and extends, checks it, and resolves its variables and paths.
 
 use std::{
     collections::BTreeMap,
@@ -24,18 +24,18 @@ use super::{
 };
 use crate::input_files;
 
-/// How a file is read.
+/// The context in which a file is loaded.
 pub(super) struct File<'a> {
     pub(super) name: &'a str,
-    /// What relative paths begin at.
+    /// The base of relative paths.
     pub(super) directory: &'a Path,
     pub(super) surroundings: &'a Surroundings,
     pub(super) interpolates: bool,
-    /// The files that led to this one, which must not lead back to them.
+    /// The files that include or extend this one, to detect cycles.
     pub(super) within: &'a [PathBuf],
 }
 
-/// What a file gave, and the project's name in it.
+/// The content of a file, and the project name that it sets.
 #[derive(Debug, Default)]
 pub(super) struct Part {
     pub(super) project: Project,
@@ -147,7 +147,7 @@ impl File<'_> {
                 .nth(place.saturating_sub(1))
                 .unwrap_or_default(),
         );
-        // A key that is followed by one is no key, which shows only at the next one.
+        // The parser reports a no-break space after a colon only when it reaches the next key.
         let mut before = text.lines().take(place);
         let hint = match before.position(|line| line.contains(":\u{a0}")) {
             Some(n) if hint.is_empty() => format!(
@@ -159,7 +159,7 @@ impl File<'_> {
         format!("{}:{line}: {said}{hint}", self.name)
     }
 
-    /// Fills in what the file leaves to its surroundings: variables, paths, names of what is external.
+    /// Resolves variables, relative paths and the names of external objects.
     fn complete(&self, project: &mut Project, report: &mut Report) {
         for (name, service) in &mut project.services.0 {
             let path = ["services", name.as_str()];
@@ -211,7 +211,7 @@ impl File<'_> {
         let own = std::mem::take(&mut service.environment.0);
         let mut variables = BTreeMap::new();
         for file in &service.env_file.0 {
-            // A name alone is left out when the client has no such variable.
+            // A bare name is dropped if the client's environment does not have it.
             let given = self.list_file(&[path[0], path[1], "env_file"], file, report);
             variables.extend(given.into_iter().filter_map(|(name, value)| {
                 let value = value.or_else(|| self.surroundings.get(&name))?;
@@ -294,14 +294,14 @@ impl File<'_> {
                 None => return report.problem(path, "begins with '~', and HOME is not set"),
             }
         }
-        // A drive of Windows is as good as a root.
+        // A Windows drive letter counts as an absolute path.
         let is_drive = mount.source.chars().nth(1) == Some(':');
         if !mount.source.starts_with(['/', '\\']) && !is_drive {
             mount.source = self.absolute(&mount.source);
         }
     }
 
-    /// Another file, if it is none that led here.
+    /// Loads another file, unless that would form a cycle.
     fn other(&self, path: &str, directory: &Path, report: &mut Report) -> Option<Part> {
         report.references += 1;
         if report.references > MAX_FILES || self.within.len() >= MAX_NESTING {
@@ -343,7 +343,7 @@ impl File<'_> {
                 .map(|f| self.absolute(f))
                 .collect();
             let mut surroundings = Surroundings::read(&files, &directory, report);
-            // What the including project has counts more.
+            // The including project's variables take precedence.
             surroundings.lay_over(self.surroundings);
             let file = File {
                 surroundings: &surroundings,
@@ -355,7 +355,7 @@ impl File<'_> {
         all
     }
 
-    /// Lays each service that extends another one over it.
+    /// Resolves `extends` for every service.
     fn extend(&self, part: &mut Part, report: &mut Report) {
         let names: Vec<String> = part.project.services.0.keys().cloned().collect();
         for name in names {
@@ -366,7 +366,7 @@ impl File<'_> {
         }
     }
 
-    /// The service with what those before it give it; `None` if there is no such service.
+    /// Returns the service merged over those that it extends, or `None` if it does not exist.
     fn extended(
         &self,
         part: &Part,
@@ -410,7 +410,7 @@ impl File<'_> {
     }
 }
 
-/// Names the keys that objects lose to a later file: Compose would keep them.
+/// Warns about keys that are lost because a later file replaces an object. Compose would keep them.
 fn lost<T: Field>(kind: &str, base: &Objects<T>, over: &Objects<T>, report: &mut Report) {
     for (name, new) in &over.0 {
         let (old, new) = (
@@ -424,7 +424,7 @@ fn lost<T: Field>(kind: &str, base: &Objects<T>, over: &Objects<T>, report: &mut
     }
 }
 
-/// All of a file that can be read: what is wrong is noted and taken out, so that the rest can be looked at, too.
+/// Parses as much of a file as possible. Invalid values are recorded and removed, so that the rest is still checked.
 fn readable(root: &mut Node, faults: &mut Faults) -> Project {
     loop {
         let wrong = match Project::read(root) {
@@ -432,7 +432,7 @@ fn readable(root: &mut Node, faults: &mut Faults) -> Project {
             Err(wrong) => wrong,
         };
         faults.add(wrong.clone());
-        // Later ones first, since the places of a list's elements change.
+        // Remove later values first, because removal shifts list indices.
         let wrong = wrong.in_order();
         let taken = wrong
             .iter()
@@ -444,7 +444,7 @@ fn readable(root: &mut Node, faults: &mut Faults) -> Project {
     }
 }
 
-/// What editors and web pages leave in a line, and nobody sees there.
+/// Returns a hint about invisible characters that editors and web pages leave in a line.
 fn hint(line: &str) -> &'static str {
     if line.contains('\u{a0}') {
         "; the line has a no-break space, which YAML does not treat as whitespace"
@@ -459,7 +459,7 @@ fn hint(line: &str) -> &'static str {
     }
 }
 
-/// Lines `NAME=VALUE` without any further rule.
+/// Parses `NAME=VALUE` lines without quoting or expansion.
 fn raw(text: &str) -> Vec<dotenv::Variable> {
     let lines = text
         .lines()
@@ -472,7 +472,7 @@ fn raw(text: &str) -> Vec<dotenv::Variable> {
         .collect()
 }
 
-/// Gives what is external the name that it has outside.
+/// Sets the name of an external object.
 fn external(path: &[&str; 2], own: &mut String, external: &mut External, report: &mut Report) {
     if !external.external {
         return;

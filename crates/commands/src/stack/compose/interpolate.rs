@@ -1,4 +1,4 @@
-//! `${VARIABLE}` in the texts of a file, by the rules of Compose.
+//! Expands `${VARIABLE}` in a file, following the rules of Compose.
 
 use super::{
     check::Remarks,
@@ -7,7 +7,7 @@ use super::{
     node::{Data, Entry, Node},
 };
 
-/// Where variables come from.
+/// Looks up a variable.
 pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Replaces variables in every text of `node`; keys stay as they are.
@@ -51,12 +51,12 @@ pub(super) fn interpolate(
     faults
 }
 
-/// Why variables of a text cannot be replaced.
+/// Why a text cannot be expanded.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Bad {
-    /// The text itself is wrong.
+    /// The syntax is invalid.
     Template,
-    /// The file wants a variable that is not there, and this said.
+    /// A required variable is not set. Holds the message.
     Missing(String),
     /// The expansion exceeds the limit that this describes.
     Limit(String),
@@ -72,11 +72,11 @@ pub(super) struct Expansion {
 }
 
 impl Expansion {
-    /// Returns the text with its variables replaced.
+    /// Returns the text with its variables expanded.
     ///
-    /// `$$` is a dollar, and so is one that no name follows.
-    /// After a name in braces, `:-` and `-` give a default, `:+` and `+` what stands in for a value, `:?` and
-    /// `?` what to say when there is none; the colon takes an empty value for none. What follows may hold variables, too.
+    /// `$$` is a literal dollar sign, and so is a `$` that no name follows. After a name in braces, `:-` and `-` give a
+    /// default, `:+` and `+` a replacement for a set value, and `:?` and `?` the error message for an unset one. With the
+    /// colon, an empty value counts as unset. The text after the operator may contain variables.
     pub(super) fn substitute(&mut self, text: &str, lookup: Lookup<'_>) -> Result<String, Bad> {
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
@@ -109,7 +109,7 @@ fn end_of_name(text: &str) -> usize {
     text.find(|c| !is_part(c)).unwrap_or(text.len())
 }
 
-/// Where the braces end that begin before `text`; those of variables inside are passed over.
+/// Finds the brace that closes the one before `text`, skipping nested variables.
 fn end_of_braces(text: &str) -> Result<usize, Bad> {
     let mut open = 1;
     let mut before = ' ';

@@ -1,14 +1,14 @@
-//! What a stack makes of each key of the Compose Specification. Whatever is not in this table is a mistake.
+//! How stacks treat each key of the Compose Specification. A key that is not in this table is an error.
 
 use Role::{Ignored, Refused, Works};
 
-/// What becomes of a key.
+/// How a key is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     Works,
-    /// Has no effect, for this reason; the user is told.
+    /// The key has no effect. The user is warned with this reason.
     Ignored(&'static str),
-    /// A stack without it would be another one.
+    /// The key is an error, because ignoring it would change what the stack does.
     Refused(&'static str),
 }
 
@@ -20,8 +20,8 @@ const ANY_ADDRESS: &str = "has no effect: the cluster assigns addresses; use DNS
 const HOOKS: &str = "has no effect: lifecycle hooks are not supported";
 const PULLED: &str = "has no effect: a node pulls an image only if it is missing";
 
-/// Keys by their path; `*` stands for any name, and elements of lists have no part of their own. Below a key that has
-/// none here, all names are free.
+/// Keys by path. `*` matches any name, and list indices are not part of a path. Any name is allowed below a key that has no
+/// children here.
 pub(crate) const KEYS: &[(&str, Role)] = &[
     ("configs", Works),
     ("configs.*.content", Works),
@@ -376,7 +376,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("volumes.*.name", Works),
 ];
 
-/// The tables of the manual.
+/// Generates the tables for the manual.
 #[cfg(test)]
 pub(crate) fn manual() -> String {
     use std::{collections::BTreeMap, fmt::Write};

@@ -1,7 +1,7 @@
-//! Compose files: read, checked, laid over each other.
+//! Loads, checks and merges Compose files.
 //!
-//! The rules are those of the Compose Specification, as `docker compose` has them; `keys.rs` says what comes of each key. Files
-//! that Docker's stacks take (docker/cli `cli/compose`, schema 3.13) mean here what they mean there.
+//! The rules are those of the Compose Specification as `docker compose` implements it; `keys.rs` lists how each key is
+//! treated. A file that `docker stack` accepts (docker/cli `cli/compose`, schema 3.13) has the same meaning here.
 
 mod check;
 mod dotenv;
@@ -52,13 +52,13 @@ use crate::{
     output,
 };
 
-/// The newest version of the format that Docker's stacks have, which `config` shows for every other.
+/// The newest file version that `docker stack` supports. `config` shows it for unknown versions.
 const VERSION: &str = "3.13";
 
-/// The variable that has the name of the stack.
+/// The variable that holds the name of the stack.
 const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
-/// What a project is read from.
+/// The files and options that a project is loaded from.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Sources {
     /// Path to a Compose file, or "-" to read from stdin
@@ -88,7 +88,7 @@ impl Sources {
     }
 }
 
-/// A project, and what was found on the way to it.
+/// A project, with the errors and warnings from loading it.
 #[derive(Debug)]
 pub(crate) struct Loaded {
     pub(crate) project: Project,
@@ -99,12 +99,12 @@ pub(crate) struct Loaded {
 }
 
 impl Loaded {
-    /// Tells the user what has no effect.
+    /// Prints the warnings.
     pub(crate) fn warn(&self) {
         self.report.remarks().iter().for_each(output::note);
     }
 
-    /// The content of a secret or config that is not made elsewhere.
+    /// Reads the content of a secret or config that is not external.
     pub(crate) fn content(&self, object: &FileObject) -> Result<Vec<u8>> {
         if let Some(content) = &object.content {
             return Ok(content.clone().into_bytes());
@@ -133,7 +133,7 @@ impl Loaded {
     }
 }
 
-/// A line that names the file which Compose would read in this directory, or nothing.
+/// Returns a hint line that names the default Compose file of this directory, or an empty string.
 fn usual_file() -> String {
     let names = [
         "compose.yaml",
@@ -147,8 +147,8 @@ fn usual_file() -> String {
     })
 }
 
-/// Reads files, `-` for standard input, and lays each over those before it. What is wrong with them is in the report, which
-/// the caller has to look at. `stack` is the name that it will have, if that is known.
+/// Loads the files (`-` is standard input) and merges each over the previous ones. The caller must check the report for
+/// errors. `stack` is the name of the stack, if it is known.
 pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded> {
     let files = &sources.compose_file;
     let first = files.first().ok_or_else(|| {
@@ -193,7 +193,7 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
             whole = part;
             continue;
         }
-        // Extensions of the whole are those of the first file.
+        // Top-level extensions come from the first file only.
         let extensions = whole.project.extensions.clone();
         part.lay_over(&mut whole.project, &mut report);
         whole.project.extensions = extensions;
@@ -210,7 +210,7 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
     })
 }
 
-/// Compose takes any version for the newest.
+/// Compose treats every version as the newest.
 fn version(version: &mut String) {
     let minor = version.strip_prefix("3.").map(str::parse::<u8>);
     if !matches!(minor, Some(Ok(0..=13))) {
@@ -218,7 +218,7 @@ fn version(version: &mut String) {
     }
 }
 
-/// Takes out the services of profiles that are not active, with the files that only they need.
+/// Removes the services of inactive profiles, and the secrets and configs that only they use.
 fn leave_out(project: &mut Project, active: &[String], report: &mut Report) {
     let is_active = |profile: &String| active.contains(profile) || active.iter().any(|a| a == "*");
     let before = used_files(project);
@@ -245,7 +245,7 @@ fn leave_out(project: &mut Project, active: &[String], report: &mut Report) {
     }
 }
 
-/// The names of the secrets, and of the configs, that services have.
+/// Returns the names of the secrets and of the configs that services use.
 fn used_files(project: &Project) -> [BTreeSet<String>; 2] {
     let services = || project.services.0.values();
     let name = |file: &FileUse| file.source.clone();
@@ -261,7 +261,7 @@ fn used_files(project: &Project) -> [BTreeSet<String>; 2] {
     ]
 }
 
-/// `path` below `directory`, without `.` and `..`.
+/// Joins `path` to `directory` and resolves `.` and `..`.
 fn absolute(directory: &Path, path: &str) -> PathBuf {
     path_clean::clean(directory.join(path))
 }

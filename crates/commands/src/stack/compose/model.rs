@@ -1,4 +1,4 @@
-//! What a Compose file can say, in the order in which Docker shows it. What comes of each key stands in `keys.rs`.
+//! The model of a Compose file, with fields in Docker's output order. `keys.rs` lists how each key is treated.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::{
 use crate::opts::{Bytes, GoDuration};
 
 sections! {
-    /// A whole file, or several laid over each other.
+    /// One file, or several merged files.
     Project: extensions {
         version: String = "version";
         services: Named<Service> = "services";
@@ -217,7 +217,7 @@ sections! {
     }
 }
 
-/// The options of a build, which a stack ignores; a text is its context.
+/// Build options, which a stack ignores. A string is the context.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Build(BuildOptions);
 
@@ -254,7 +254,7 @@ impl Field for Build {
     }
 }
 
-/// Files that a project takes up as they are; a text is the path of one.
+/// An `include` entry. A string is the path of one file.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Include(pub(crate) Included);
 
@@ -282,7 +282,7 @@ impl Field for Include {
     }
 }
 
-/// Another service, whose keys count where the service has none of its own; a text is its name.
+/// The service that this one inherits from. A string is its name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Extends(pub(crate) Option<Base>);
 
@@ -313,7 +313,7 @@ impl Field for Extends {
     }
 }
 
-/// Where a task's output goes. Options of another driver are not mixed in.
+/// The log driver. Options are not merged across different drivers.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Logging(pub(crate) Option<LogDriver>);
 
@@ -352,7 +352,7 @@ impl Field for Logging {
     }
 }
 
-/// Which comes first in an update: the new task or the end of the old one.
+/// Whether an update starts the new task or stops the old one first.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Order(pub(crate) String);
 
@@ -369,7 +369,8 @@ impl Field for Order {
     }
 }
 
-/// Networks, volumes, secrets or configs: a later file replaces one as a whole, as stacks that exist rely on.
+/// Networks, volumes, secrets or configs. A later file replaces an object instead of merging it; existing stacks rely on
+/// that.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Objects<T>(pub(crate) BTreeMap<String, T>);
 

@@ -1,4 +1,4 @@
-//! A Compose file as a tree that knows its lines.
+//! A YAML tree with line numbers.
 
 use std::{fmt, ops::Range};
 
@@ -13,12 +13,12 @@ use super::{fault::Faults, limits::MAX_VALUES};
 /// A value of a file.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Node {
-    /// Counted from 1; 0 for what is in no file.
+    /// Counted from 1; 0 for a value that is not from a file.
     pub(super) line: usize,
     pub(super) data: Data,
-    /// A number as it stands in the file: `1.10`, `0022`.
+    /// The source text of a number, such as `1.10` or `0022`.
     typed: Option<String>,
-    /// The bytes of the file that it was read from.
+    /// The byte range of the value in its file.
     span: Range<usize>,
     /// Such as `!reset`.
     pub(super) tag: Option<String>,
@@ -32,7 +32,7 @@ pub(super) enum Data {
     Int(i64),
     Float(f64),
     Text(String),
-    /// A text in which variables were replaced: it may stand for a number or a boolean.
+    /// A string in which variables were expanded. It may be read as a number or a boolean.
     Substituted(String),
     List(Vec<Node>),
     Map(Vec<Entry>),
@@ -48,7 +48,7 @@ pub(super) struct Entry {
 impl Node {
     /// Reads the first document of a file.
     pub(crate) fn parse(yaml: &str) -> Result<Self, serde_saphyr::Error> {
-        // `yes` is a text and `0440` a number, as in Docker.
+        // `yes` is a string and `0440` a number, as in Docker.
         let mut options =
             serde_saphyr::options! { strict_booleans: true, legacy_octal_numbers: true };
         // Only the expanded size is limited, however few anchors it comes from.
@@ -106,7 +106,7 @@ impl Node {
             .map(|entry| &entry.value)
     }
 
-    /// The entries of a mapping; none of anything else.
+    /// The entries of a mapping; empty for any other value.
     pub(super) fn entries(&self) -> &[Entry] {
         match &self.data {
             Data::Map(entries) => entries,
@@ -118,7 +118,7 @@ impl Node {
         Faults::new(self.line, message)
     }
 
-    /// Takes away what is at `path`; whether there was anything.
+    /// Removes the value at `path`. Returns whether there was one.
     pub(super) fn take_out(&mut self, path: &[&str]) -> bool {
         let Some((first, rest)) = path.split_first() else {
             return false;
@@ -146,7 +146,7 @@ impl Node {
         }
     }
 
-    /// Takes away what is at `path`, where `*` stands for any name; whether there was any.
+    /// Removes the values at `path`, where `*` matches any name. Returns whether there were any.
     #[cfg(test)]
     pub(crate) fn remove(&mut self, path: &[&str]) -> bool {
         let mut removed = false;
@@ -223,7 +223,7 @@ impl Entry {
     }
 }
 
-/// The text up to the mark between two documents, and the line after that mark if more than blanks and comments follow it.
+/// Returns the first YAML document, and the line of the second one if that has more than whitespace and comments.
 pub(super) fn first_document(yaml: &str) -> (&str, Option<usize>) {
     let is_mark = |line: &str, mark: &str| {
         line.strip_prefix(mark)
@@ -236,7 +236,7 @@ pub(super) fn first_document(yaml: &str) -> (&str, Option<usize>) {
     let (mut at, mut begun) = (0, false);
     for (n, line) in yaml.split('\n').enumerate() {
         if is_mark(line, "...") || (begun && is_mark(line, "---")) {
-            // What stands behind the mark belongs to the next document.
+            // Text after the `---` marker belongs to the next document.
             let mut more = yaml[at + 3..].split('\n').enumerate();
             let next = more.find(|(_, line)| says(line) && !is_mark(line, "..."));
             return (&yaml[..at], next.map(|(after, _)| n + after + 1));
@@ -308,7 +308,7 @@ impl<'de> Visitor<'de> for DataVisitor {
     }
 
     fn visit_u64<E>(self, value: u64) -> Result<Data, E> {
-        // Beyond what any field takes; its text is enough to say so.
+        // Too large for any field. The text is enough for the error message.
         Ok(i64::try_from(value).map_or_else(|_| Data::Text(value.to_string()), Data::Int))
     }
 

@@ -1,4 +1,4 @@
-//! Keys that work, with values of which a stack can do a part: users are told which part has no effect.
+//! Warns about the unsupported values of keys that are otherwise supported.
 
 use super::{
     model::{IpamPool, Network, Service},
@@ -6,7 +6,7 @@ use super::{
     uses::{BindOptions, VolumeOptions},
 };
 
-/// What `security_opt` can ask for.
+/// A value of `security_opt`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SecurityOption {
     Default,

@@ -1,4 +1,4 @@
-//! What is said of a project's files: everything that is wrong, and what has no effect.
+//! The errors and warnings about a project's files.
 
 use super::{
     check::Remarks,
@@ -14,7 +14,7 @@ struct Source {
     root: Node,
 }
 
-/// All that is found while files are read. Nothing is printed before the last of them.
+/// Collects errors and warnings. Nothing is printed until all files are loaded.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     /// Each with its file, line and field.
@@ -23,7 +23,7 @@ pub(crate) struct Report {
     sources: Vec<Source>,
     /// How often another file was included or extended.
     pub(super) references: usize,
-    /// Fields that were taken out, since they could not be read.
+    /// Fields that were removed because they could not be parsed.
     unread: Vec<Vec<String>>,
 }
 
@@ -34,7 +34,7 @@ impl Report {
         self.problems.retain(|problem| !problem.contains(&field));
     }
 
-    /// Notes what was found in the tree of a file.
+    /// Records a file's tree, errors and warnings.
     pub(super) fn file(&mut self, name: &str, root: Node, faults: Faults, remarks: Remarks) {
         for fault in faults.in_order() {
             self.problems
@@ -53,7 +53,7 @@ impl Report {
         self.remarks.push((file.to_owned(), remarks));
     }
 
-    /// Notes fields whose value cannot be used, so that nothing is said of what follows from it.
+    /// Records fields with invalid values, to suppress the errors that follow from them.
     pub(super) fn unread(&mut self, faults: &Faults) {
         for fault in faults.clone().in_order() {
             let path = fault.path().into_iter();
@@ -61,7 +61,7 @@ impl Report {
         }
     }
 
-    /// Remarks on the value at `path`.
+    /// Adds a warning about the value at `path`.
     pub(super) fn remark_at(&mut self, path: &[&str], what: &str) {
         let (name, line) = self
             .place(path)
@@ -69,7 +69,7 @@ impl Report {
         self.remark(&name, &path.join("."), what, line);
     }
 
-    /// The file that says most about `path`, and the line; a later one among equals.
+    /// Returns the file and line that match most of `path`. A later file wins a tie.
     fn place(&self, path: &[&str]) -> Option<(&str, usize)> {
         let places = self.sources.iter().map(|source| {
             let (depth, line) = source.root.place(path);
@@ -79,7 +79,7 @@ impl Report {
         (depth > 0).then_some((name, line))
     }
 
-    /// Notes a problem with the meaning of what is at `path`, unless a part of it could not be read: then it follows from that.
+    /// Records an error about the value at `path`, unless part of that value already failed to parse.
     pub(crate) fn problem(&mut self, path: &[&str], message: impl std::fmt::Display) {
         let follows = |unread: &Vec<String>| {
             !unread.is_empty() && unread.iter().zip(path).all(|(a, b)| a == b)
@@ -113,7 +113,7 @@ impl Report {
         Err(CliError::message(problems.join("\n")))
     }
 
-    /// A line for each remark, with all the lines of the file that it is about.
+    /// Returns one line per warning, with all the line numbers that it applies to.
     pub(crate) fn remarks(&self) -> Vec<String> {
         let files = self.remarks.iter();
         files
@@ -133,7 +133,7 @@ impl Report {
 }
 
 impl Node {
-    /// How many parts of `path` lead to something here, and the line of the last of them.
+    /// Returns how many parts of `path` exist in this tree, and the line of the last one.
     fn place(&self, path: &[&str]) -> (usize, usize) {
         let (mut node, mut line) = (self, 0);
         for (depth, part) in path.iter().enumerate() {
@@ -144,7 +144,7 @@ impl Node {
                     .map(|entry| (&entry.value, entry.line)),
                 Data::List(items) => {
                     let item = part.parse().ok().and_then(|index: usize| items.get(index));
-                    // A list of names is as good as a mapping.
+                    // A list of names is searched like a mapping.
                     item.or_else(|| items.iter().find(|item| item.as_text() == Some(part)))
                         .map(|item| (item, item.line))
                 }

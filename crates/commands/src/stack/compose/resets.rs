@@ -1,16 +1,16 @@
-//! What a file takes away from those before it, and a service from the one that it extends.
+//! Values that replace inherited ones instead of being merged with them, across files and through `extends`.
 
 use super::{
     field::Field,
     node::{Data, Entry, Node},
 };
 
-/// The paths of values that are not added to earlier ones.
+/// The paths of the values that are not merged.
 #[derive(Debug, Default)]
 pub(super) struct Resets(Vec<Vec<String>>);
 
 impl Resets {
-    /// Finds them in a file, and takes out the values that stand for nothing.
+    /// Collects the paths from a file, and removes the values that only reset.
     pub(super) fn take(root: &mut Node) -> Self {
         let mut resets = Self::default();
         resets.find(root, &mut Vec::new());
@@ -34,7 +34,7 @@ impl Resets {
         }
     }
 
-    /// Takes them out of `base`, which is about to get what the file has at `place`.
+    /// Clears these paths in `base`, before the value at `place` is merged into it.
     pub(super) fn clear(&self, place: &[&str], base: &mut impl Field) {
         for path in &self.0 {
             if path.len() > place.len() && path[..place.len()] == *place {
@@ -44,7 +44,7 @@ impl Resets {
     }
 }
 
-/// `false` and an empty command say something, though they are what a field has when nothing is said.
+/// `false` and an empty command must override, although they equal the field's default.
 fn replaces(entry: &Entry, path: &[String]) -> bool {
     let is_command = matches!(entry.key.as_str(), "command" | "entrypoint") && path.len() == 3;
     is_command

@@ -1,16 +1,16 @@
-//! The variables that files may refer to: those of the client, then those of `.env`.
+//! The variables that files can refer to: the client's environment, then `.env`.
 
 use std::{collections::BTreeMap, path::Path};
 
 use super::{dotenv, report::Report};
 use crate::input_files;
 
-/// Where variables come from; what the client has counts more than any file.
+/// The variables from env files. The client's environment takes precedence.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Surroundings(BTreeMap<String, String>);
 
 impl Surroundings {
-    /// Reads the files that the user names, or else `.env` in the directory of the project, if there is one.
+    /// Reads the given env files, or else the project directory's `.env` if it exists.
     pub(super) fn read(files: &[String], directory: &Path, report: &mut Report) -> Self {
         let own = directory.join(".env");
         let mut all = Self::default();
@@ -49,7 +49,7 @@ impl Surroundings {
         }
     }
 
-    /// The profiles that the user names, else those of `COMPOSE_PROFILES`.
+    /// Returns the given profiles, or else those of `COMPOSE_PROFILES`.
     pub(super) fn profiles(&self, given: &[String]) -> Vec<String> {
         let named = self.get("COMPOSE_PROFILES").unwrap_or_default();
         let given = if given.is_empty() {
@@ -64,7 +64,7 @@ impl Surroundings {
             .collect()
     }
 
-    /// What `others` have counts from now on.
+    /// Overrides these variables with those of `others`.
     pub(super) fn lay_over(&mut self, others: &Self) {
         self.0.extend(others.0.clone());
     }

@@ -1,4 +1,4 @@
-//! What files say, and what a later file says over it.
+//! Tests parsing and merging of Compose files.
 
 use super::*;
 
@@ -35,7 +35,7 @@ fn a_later_file_replaces_texts_and_adds_to_lists() {
     );
 }
 
-/// The project of some files, beside which is `e.env`.
+/// Loads the files from a directory that also contains `e.env`.
 fn loaded(texts: &[&str]) -> Loaded {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("e.env"), "A=file\nB=file\n").unwrap();
@@ -218,7 +218,7 @@ fn mounts_are_told_apart_by_their_source() {
         ("volume", "named", "/n"),
         ("bind", "./here", "/h"),
         ("bind", "~/x", "/y"),
-        // A letter before a colon is a drive of Windows.
+        // A single letter before a colon is a Windows drive.
         ("volume", "", "c:/d"),
     ];
     assert_eq!(shown, expected);
@@ -249,7 +249,7 @@ fn a_value_that_cannot_be_read_hides_no_other_problem() {
     let text = "services:\n  a:\n    image: [x]\n    tty: maybe\n    env_file: not-there\n";
     std::fs::write(&file, text).unwrap();
     let mut report = load(&Sources::of(&file), "", true).unwrap().report;
-    // It follows from the first.
+    // This error follows from the first one.
     report.problem(&["services", "a", "image"], "no image specified");
     let said = report.check().unwrap_err().to_string();
     let lines: Vec<&str> = said.lines().collect();
@@ -268,7 +268,7 @@ fn a_value_that_cannot_be_read_hides_no_other_problem() {
     );
 }
 
-/// What `docker compose config` writes, and what people write for it.
+/// Covers the output of `docker compose config` and the short forms that people write.
 #[test]
 fn values_are_taken_in_every_form_that_compose_has() {
     let file = "

@@ -9,15 +9,15 @@ use super::{
 };
 use crate::opts::{Bytes, ShellWords};
 
-/// A text, or several.
+/// A string or a list of strings.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Texts(pub(crate) Vec<String>);
 
-/// The words of a command: a text is split as a shell does.
+/// A command. A string is split into words as a shell does.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Words(pub(crate) Vec<String>);
 
-/// A health check's command: a text is run by a shell.
+/// A health check command. A string is run by a shell.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Test(pub(crate) Vec<String>);
 
@@ -102,11 +102,11 @@ fn pairs(node: &Node) -> Result<BTreeMap<String, Option<String>>, Faults> {
     Ok(all)
 }
 
-/// Variables; one without a value takes that of the client, if it has one.
+/// Environment variables. One without a value takes it from the client's environment, if it is set there.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Variables(
     pub(crate) BTreeMap<String, Option<String>>,
-    /// Those that `environment` names, which count more than any `env_file`.
+    /// The names set by `environment`, which take precedence over any `env_file`.
     std::collections::BTreeSet<String>,
 );
 
@@ -117,7 +117,7 @@ impl Field for Variables {
         Ok(Self(all, named))
     }
 
-    /// An empty value is a value, too: it takes away what an earlier file says.
+    /// An empty value also overrides an earlier file.
     fn merge(&mut self, over: Self) {
         for (key, value) in over.0 {
             let stays = self.1.contains(&key) && !over.1.contains(&key);
@@ -195,7 +195,7 @@ impl Field for Options {
     }
 }
 
-/// A text or a number.
+/// A string or a number.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Loose(pub(crate) String);
 
@@ -209,7 +209,7 @@ impl Field for Loose {
     }
 }
 
-/// A number of bytes, or a text with a unit; shown as a number.
+/// A number of bytes, or a string with a unit. It is written as a number.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Size(pub(crate) i64);
 
@@ -248,7 +248,7 @@ impl Field for Names {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ListFiles(pub(crate) Vec<ListFile>);
 
-/// One of them.
+/// One env file or label file.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ListFile {
     pub(crate) path: String,
@@ -365,7 +365,7 @@ impl Field for Hosts {
     }
 }
 
-/// Whether an object is made outside of the stack; `external: {name: x}` is the older way to say its name.
+/// Whether an object is managed outside the stack. `external: {name: x}` is the legacy way to set its name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct External {
     pub(crate) external: bool,

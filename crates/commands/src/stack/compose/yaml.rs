@@ -1,10 +1,10 @@
-//! A tree as YAML, in the style of Docker's `stack config`.
+//! Writes a tree as YAML, in the style of Docker's `stack config`.
 
 use std::{cmp::Ordering, iter::Peekable, str::Chars};
 
 use super::node::{Data, Entry, Node, float};
 
-/// A document of two spaces a level.
+/// Writes a document, indented by two spaces per level.
 pub(crate) fn document(node: &Node) -> String {
     let mut out = String::new();
     match &node.data {
@@ -19,7 +19,7 @@ pub(crate) fn document(node: &Node) -> String {
 
 fn map(out: &mut String, entries: &[Entry], depth: usize) {
     for (n, Entry { key, value, .. }) in entries.iter().enumerate() {
-        // The first entry of a list's element stands behind its dash.
+        // The first entry of a list item follows the dash on the same line.
         if n > 0 || !out.ends_with("- ") {
             out.push_str(&"  ".repeat(depth));
         }
@@ -72,7 +72,7 @@ fn scalar(data: &Data, depth: usize) -> String {
     }
 }
 
-/// A text that reads back as the same text.
+/// Writes a string, quoted if it would otherwise be read differently.
 fn text(text: &str, depth: usize, is_key: bool) -> String {
     let special = !text.chars().all(|c| c == '\n' || is_printable(c));
     let space_before_break = text.contains(" \n") || text.ends_with(' ');
@@ -88,7 +88,7 @@ fn text(text: &str, depth: usize, is_key: bool) -> String {
     text.to_owned()
 }
 
-/// Lines as they are, after what says how they end and, where it cannot be seen, how far they are indented.
+/// Writes a block scalar, with a chomping indicator and, if needed, an indentation indicator.
 fn literal(text: &str, depth: usize) -> String {
     let indent = if text.starts_with([' ', '\n']) {
         "2"
@@ -147,7 +147,7 @@ fn is_printable(c: char) -> bool {
         && !matches!(c, '\u{feff}' | '\u{2028}' | '\u{2029}')
 }
 
-/// Whether a character of the text means something to YAML where it stands.
+/// Whether the text has a character that YAML treats specially at that position.
 fn has_indicator(text: &str) -> bool {
     if text.starts_with("---") || text.starts_with("...") {
         return true;
@@ -177,13 +177,13 @@ fn has_indicator(text: &str) -> bool {
     false
 }
 
-/// Whether the text, without quotes, would be something else: a number, a boolean, a time, or nothing.
+/// Whether the unquoted text would be read as a number, a boolean, a time or null.
 fn means_more(text: &str) -> bool {
     const WORDS: [&str; 16] = [
         "", "~", "null", "Null", "NULL", "true", "True", "TRUE", "false", "False", "FALSE", ".nan",
         ".NaN", ".NAN", ".inf", ".Inf",
     ];
-    // YAML 1.1 knew these as booleans, and some readers still do.
+    // YAML 1.1 reads these as booleans, and some parsers still do.
     const OLD: [&str; 18] = [
         "y", "Y", "yes", "Yes", "YES", "on", "On", "ON", "n", "N", "no", "No", "NO", "off", "Off",
         "OFF", ".INF", "+.inf",
@@ -205,7 +205,7 @@ fn is_number(text: &str) -> bool {
     if digits == ".inf" || digits == ".Inf" || digits == ".INF" {
         return true;
     }
-    // A float, which an integer is too; or minutes and seconds, which YAML 1.1 took for a number.
+    // A number, or minutes and seconds, which YAML 1.1 reads as a number.
     let sexagesimal = digits.contains(':')
         && digits.split(':').enumerate().all(|(n, part)| {
             let whole = part.split('.').next().unwrap_or_default();
@@ -219,7 +219,7 @@ fn is_number(text: &str) -> bool {
     is_float || sexagesimal
 }
 
-/// `2001-01-02`, or with a time behind it.
+/// Matches `2001-01-02`, optionally followed by a time.
 fn is_time(text: &str) -> bool {
     let date = text.split(['T', 't', ' ']).next().unwrap_or_default();
     let parts: Vec<&str> = date.split('-').collect();
@@ -263,7 +263,7 @@ pub(super) fn order(a: &str, b: &str) -> Ordering {
     }
 }
 
-/// Takes the digits that begin the text: their value, and their number, which leading zeros add to.
+/// Consumes leading digits. Returns their value and their count, including leading zeros.
 fn number(chars: &mut Peekable<Chars<'_>>) -> (u128, usize) {
     let (mut value, mut digits) = (0_u128, 0);
     while let Some(digit) = chars.peek().and_then(|c| c.to_digit(10)) {

@@ -164,7 +164,7 @@ async fn bad_requests_are_answered_as_docker_does() {
             json,
             r#"{"Name":"n","EnableIPv6":true}"#,
             501,
-            "EnableIPv6 is not supported: networks of the swarm have IPv4 addresses only",
+            "EnableIPv6 is not supported: swarm networks have IPv4 addresses only",
         ),
         (
             "POST",

@@ -1,4 +1,4 @@
-//! What a request says of a network's addresses.
+//! Parses the IPAM settings of a request to create a network.
 
 use std::{
     collections::BTreeMap,
@@ -13,14 +13,14 @@ use shoal_types::spec::{Ipam, Ipv4Net};
 use super::{Result, SpecError};
 use crate::wire;
 
-/// Of both versions; what is empty is chosen.
+/// The IPv4 and IPv6 settings. Missing values are allocated later.
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     pub(super) v4: Ipam,
     pub(super) v6: NewPool6,
-    /// The driver has none: they are kept for those who ask.
+    /// The default driver has no options. They are only stored for `inspect`.
     pub(super) options: Option<wire::Map>,
-    /// Addresses that no container gets, by name.
+    /// Reserved addresses by name. Containers do not get them.
     pub(super) set_aside: BTreeMap<String, IpAddr>,
 }
 
@@ -41,7 +41,7 @@ pub(super) fn addresses(ipam: wire::Ipam) -> Result<Addresses> {
         let is_v6 = first.is_some_and(|text| text.contains(':'));
         let is_known = if is_v6 { &mut has_v6 } else { &mut has_v4 };
         if std::mem::replace(is_known, true) {
-            let message = "a network has one subnet of each version of IP";
+            let message = "a network can have only one IPv4 and one IPv6 subnet";
             return Err(SpecError::unsupported(at, message));
         }
         if is_v6 {
@@ -79,7 +79,7 @@ pub(super) fn addresses(ipam: wire::Ipam) -> Result<Addresses> {
     Ok(addresses)
 }
 
-/// What one entry says.
+/// One parsed entry of `IPAM.Config`.
 struct Pool<N: Subnet> {
     subnet: Option<N>,
     gateway: Option<N::Addr>,
@@ -121,11 +121,11 @@ impl<N: Subnet> Pool<N> {
     }
 }
 
-/// A subnet of one version of IP.
+/// An IPv4 or IPv6 subnet.
 trait Subnet: Copy + FromStr<Err: Display> {
     type Addr: Copy + FromStr;
 
-    /// Addresses that no packet between two machines can have (RFC 6890), and what they are.
+    /// Ranges that cannot be routed between machines (RFC 6890), each with a description.
     const RESERVED: &'static [(&'static str, &'static str)];
 
     fn has(self, addr: Self::Addr) -> bool;
@@ -180,7 +180,7 @@ fn subnet<N: Subnet>(text: &str, field: &str) -> Result<Option<N>> {
             continue;
         };
         if net.is_part_of(reserved) || reserved.is_part_of(net) {
-            return Err(error(format!("{text} holds {what} addresses")));
+            return Err(error(format!("{text} contains {what} addresses")));
         }
     }
     Ok(Some(net))
@@ -219,7 +219,7 @@ mod tests {
             assert_eq!(found.v6.subnet, Some("fd00:1::/64".parse().unwrap()));
             assert_eq!(found.v6.gateway, Some("fd00:1::9".parse().unwrap()));
             assert_eq!(found.v6.range, Some("fd00:1::8:0/112".parse().unwrap()));
-            // Both have the name x: the last one stays.
+            // Both addresses are named x, and the last one wins.
             assert_eq!(found.set_aside.len(), 1);
         }
         assert!(of(&[v4.clone(), v4]).is_err());
@@ -234,11 +234,11 @@ mod tests {
             ),
             (
                 config("fe80::/64", "", "", ""),
-                "holds link-local addresses",
+                "contains link-local addresses",
             ),
             (
                 config("::/0", "", "", ""),
-                "holds loopback or reserved addresses",
+                "contains loopback or reserved addresses",
             ),
             (config("", "", "fd00::1", ""), "a gateway needs a subnet"),
             (

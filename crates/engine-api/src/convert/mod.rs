@@ -1,5 +1,5 @@
-//! Between Docker's JSON and what the node itself keeps: containers, networks, nodes. The rest is
-//! `shoal-api-types`'s.
+//! Converts between Docker's JSON and the types of the engine and the manager. Service conversions are re-exported from
+//! `shoal-api-types`.
 
 mod build;
 mod defaults;

@@ -1,4 +1,4 @@
-//! Networks, in both directions.
+//! Converts networks to and from Docker's JSON.
 
 use std::net::IpAddr;
 
@@ -9,13 +9,13 @@ use super::{Result, SpecError, created, dns_name, ipam::addresses, only_empty, u
 use crate::{engine::LocalNetwork, wire};
 
 const OVERLAY: &str = "overlay";
-/// What every link must take (RFC 791), and 70 bytes of headers around it on the way between nodes.
-const LEAST_MTU: u16 = 68 + 70;
+/// The minimum MTU is that of IPv4 (RFC 791). Traffic between nodes adds 70 bytes of headers.
+const MIN_MTU: u16 = 68 + 70;
 
-/// Longest name of a network of one node: that of a file.
-const MOST_NAME: usize = 255;
+/// The maximum length of a local network's name, which is that of a file name.
+const MAX_NAME: usize = 255;
 
-/// The id of the network `none`.
+/// The ID of the network `none`.
 const NO_NETWORK: &str = "nonetworkatall00000000000";
 
 pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> {
@@ -27,7 +27,7 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
         );
         return Err(SpecError::invalid("Name", message));
     }
-    // A daemon without containers of its own has no network of its own either.
+    // `bridge` arrives here with the scope `swarm`, or from a daemon that has no local networks.
     if !matches!(request.driver.as_str(), "" | "bridge" | "overlay") {
         let message = format!(
             "the network driver {} is not supported, and Shoal has no network plugins: use bridge or overlay",
@@ -39,8 +39,8 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
         let message = format!("a network cannot have the scope {:?}", request.scope);
         return Err(SpecError::invalid("Scope", message));
     }
-    only_possible(&request)?;
-    let only_v4 = "networks of the swarm have IPv4 addresses only";
+    check_supported(&request)?;
+    let only_v4 = "swarm networks have IPv4 addresses only";
     let enable_ipv6 = request.enable_ipv6.unwrap_or(false);
     only_empty(&enable_ipv6, "EnableIPv6", only_v4)?;
     let addresses = addresses(request.ipam.unwrap_or_default())?;
@@ -60,32 +60,32 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
     })
 }
 
-/// Refuses what no network can be.
-fn only_possible(request: &wire::NetworkCreate) -> Result<()> {
+/// Refuses settings that no network driver supports.
+fn check_supported(request: &wire::NetworkCreate) -> Result<()> {
     if request.enable_ipv4 == Some(false) {
         return Err(SpecError::unsupported(
             "EnableIPv4",
             "networks always have IPv4 addresses",
         ));
     }
-    let config_only = "networks are not made from the configuration of others";
+    let config_only = "Shoal has no configuration-only networks";
     only_empty(&request.config_only, "ConfigOnly", config_only)?;
     let config_from = request.config_from.clone().unwrap_or_default();
     only_empty(&config_from, "ConfigFrom", config_only)?;
     if let Some(mtu) = request.options.get(NetworkSpec::MTU) {
-        // 0 stands for the default, as in Docker.
-        let is_good = |mtu: u16| mtu == 0 || mtu >= LEAST_MTU;
+        // As in Docker, 0 selects the default.
+        let is_good = |mtu: u16| mtu == 0 || mtu >= MIN_MTU;
         if !mtu.parse().is_ok_and(is_good) {
             return Err(SpecError::invalid(
                 format!("Options.{}", NetworkSpec::MTU),
-                format!("invalid MTU value: {mtu}: use {LEAST_MTU} to {}", u16::MAX),
+                format!("invalid MTU value: {mtu}: use {MIN_MTU} to {}", u16::MAX),
             ));
         }
     }
     Ok(())
 }
 
-/// A network of this node, and what of the request has no effect on it.
+/// Returns the local network to create, and a warning about settings that have no effect.
 pub(crate) fn new_network(request: wire::NetworkCreate) -> Result<(NewNetwork, String)> {
     let taken = ["host", "none", "default", "bridge"];
     if taken.contains(&request.name.as_str()) {
@@ -99,15 +99,15 @@ pub(crate) fn new_network(request: wire::NetworkCreate) -> Result<(NewNetwork, S
     let begins_well = request
         .name
         .starts_with(|c: char| c.is_ascii_alphanumeric());
-    if !begins_well || !request.name.bytes().all(is_good) || request.name.len() > MOST_NAME {
-        let shown: String = request.name.chars().take(MOST_NAME).collect();
+    if !begins_well || !request.name.bytes().all(is_good) || request.name.len() > MAX_NAME {
+        let shown: String = request.name.chars().take(MAX_NAME).collect();
         let message = format!(
-            "invalid network name {shown:?}: it begins with a letter or a digit, and has letters, digits, blanks, \"_\", \".\" and \"-\", \
-             {MOST_NAME} at the most"
+            "invalid network name {shown:?}: it must begin with a letter or a digit, and may contain letters, digits, spaces, \"_\", \".\" and \"-\", \
+             up to {MAX_NAME} characters"
         );
         return Err(SpecError::invalid("Name", message));
     }
-    only_possible(&request)?;
+    check_supported(&request)?;
     let known = |option: &&String| NewNetwork::OPTIONS.contains(&option.as_str());
     let mut warnings: Vec<String> = request
         .options
@@ -118,7 +118,7 @@ pub(crate) fn new_network(request: wire::NetworkCreate) -> Result<(NewNetwork, S
     let addresses = addresses(request.ipam.unwrap_or_default())?;
     let has_v6 = request.enable_ipv6 == Some(true);
     if !has_v6 && addresses.v6 != NewPool6::default() {
-        warnings.push("the subnet of IPv6 has no effect without EnableIPv6 (--ipv6)".to_owned());
+        warnings.push("the IPv6 subnet has no effect without EnableIPv6 (--ipv6)".to_owned());
     }
     let new = NewNetwork {
         name: request.name,
@@ -136,13 +136,13 @@ pub(crate) fn new_network(request: wire::NetworkCreate) -> Result<(NewNetwork, S
     Ok((new, warnings.join("; ")))
 }
 
-/// What of a request that is granted is otherwise than its words.
+/// Returns a warning about settings that are accepted but changed or ignored.
 pub(crate) fn network_warnings(request: &wire::NetworkCreate) -> String {
     let mut warnings = Vec::new();
     if matches!(request.driver.as_str(), "" | "bridge") {
-        warnings.push("the network is of the driver overlay and spans the swarm".to_owned());
+        warnings.push("the network uses the overlay driver and spans the swarm".to_owned());
     }
-    // Docker's driver passes over what it does not know, too.
+    // Docker's driver also ignores unknown options.
     let known = [
         NetworkSpec::MTU,
         NetworkSpec::VXLAN_IDS,
@@ -150,12 +150,12 @@ pub(crate) fn network_warnings(request: &wire::NetworkCreate) -> String {
     ];
     let known = |option: &&String| known.contains(&option.as_str());
     for option in request.options.keys().filter(|option| !known(option)) {
-        warnings.push(format!("the driver overlay has no option {option}"));
+        warnings.push(format!("the overlay driver has no option {option}"));
     }
     warnings.join("; ")
 }
 
-/// As `GET /networks/{id}` writes it; lists have no containers.
+/// Converts a swarm network, without its containers.
 pub(crate) fn network_inspect(network: &Network) -> wire::NetworkInspect {
     wire::NetworkInspect {
         name: network.spec.name.clone(),
@@ -198,7 +198,7 @@ pub(crate) fn network_inspect(network: &Network) -> wire::NetworkInspect {
     }
 }
 
-/// The same, of one of the node's own.
+/// Converts a local network, without its containers.
 pub(crate) fn bridge_network(
     network: &shoal_engine::network::LocalNetwork,
 ) -> wire::NetworkInspect {
@@ -247,7 +247,7 @@ pub(crate) fn bridge_network(
     }
 }
 
-/// The same, of a network of the swarm that this node knows no more of.
+/// Converts a swarm network from the assignment that a worker has for it.
 pub(crate) fn local_network(network: LocalNetwork) -> wire::NetworkInspect {
     wire::NetworkInspect {
         name: network.name,
@@ -275,7 +275,7 @@ pub(crate) fn local_network(network: LocalNetwork) -> wire::NetworkInspect {
     }
 }
 
-/// The networks that every node has of its own, whatever the cluster has: `host`, and `none`, which no service can be in.
+/// Returns `host` and `none`, which exist on every node. Services cannot use `none`.
 pub(crate) fn own_networks() -> [wire::NetworkInspect; 2] {
     let own = |name: &str, id: &str, driver: &str| wire::NetworkInspect {
         name: name.to_owned(),
@@ -298,12 +298,12 @@ pub(crate) fn own_networks() -> [wire::NetworkInspect; 2] {
     ]
 }
 
-/// The networks that every cluster begins with.
+/// Returns whether every new cluster has a network with this name.
 pub(crate) fn is_predefined(name: &str) -> bool {
     matches!(name, "bridge" | "ingress")
 }
 
-/// As a task shows the networks it is in.
+/// Converts a network for a task's `NetworksAttachments`.
 pub(crate) fn swarm_network(network: &Network) -> wire::SwarmNetwork {
     let ipam = wire::SwarmIpam {
         driver: wire::DriverConfig {
@@ -348,7 +348,7 @@ pub(crate) fn swarm_network(network: &Network) -> wire::SwarmNetwork {
     }
 }
 
-/// The user's options and the VXLAN id, under the name that Docker gives it.
+/// Returns the user's options, plus the VXLAN ID under Docker's key.
 fn options(network: &Network) -> wire::Map {
     let mut options = network.spec.driver_options.clone();
     options.insert(NetworkSpec::VXLAN_IDS.to_owned(), network.vni.to_string());

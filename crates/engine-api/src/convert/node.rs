@@ -1,4 +1,4 @@
-//! Nodes, in both directions.
+//! Converts nodes to and from Docker's JSON.
 
 use shoal_types::{
     object::{Node, NodeState},
@@ -37,7 +37,7 @@ pub(crate) fn availability(text: &str) -> Result<Availability> {
 }
 
 pub(crate) fn node(node: &Node, swarm: &ActiveSwarm) -> wire::Node {
-    // A manager that nobody has tried to reach lately is judged by its node.
+    // Without a recent probe of a manager, its node's state decides.
     let is_reachable = swarm.leader == Some(node.id)
         || swarm
             .reachability

@@ -1,6 +1,6 @@
-//! Docker's request for a container into what the engine makes of it.
+//! Converts a container create request to the engine's `NewContainer`.
 //!
-//! What cannot be done is refused by the name of its field; nothing is left out in silence.
+//! An unsupported setting is refused with the name of its field, never ignored silently.
 
 mod connections;
 mod cpuset;
@@ -42,7 +42,7 @@ use super::{
 };
 use crate::wire;
 
-/// `config` and `more` are two halves of one body.
+/// `config` and `more` are parsed from the same request body.
 pub(crate) fn new_container(
     name: &str,
     config: wire::ContainerConfig,
@@ -154,7 +154,7 @@ fn normalize(host: &mut wire::HostConfig) {
     host.oom_kill_disable.get_or_insert(false);
 }
 
-/// What tools read back: every field, by Docker's names for them.
+/// Serializes a request with Docker's field names, for `inspect`.
 pub(crate) fn document(
     object: &impl serde::Serialize,
 ) -> serde_json::Map<String, serde_json::Value> {
@@ -164,7 +164,7 @@ pub(crate) fn document(
     }
 }
 
-/// Less than nothing is for ever.
+/// Converts `StopTimeout`. A negative value means no timeout.
 fn stop_grace(seconds: Option<i64>) -> Duration {
     const FOR_EVER: u64 = 100 * 365 * 86_400;
     Duration::from_secs(u64::try_from(seconds.unwrap_or(10)).unwrap_or(FOR_EVER))
@@ -189,7 +189,7 @@ fn spec(
     {
         return Err(SpecError::invalid(
             "Domainname",
-            "holds a blank or a control character",
+            "contains a space or a control character",
         ));
     }
     let spec = ContainerSpec {
@@ -239,11 +239,11 @@ fn entrypoint(config: &wire::ContainerConfig) -> Entrypoint {
     }
 }
 
-/// What Docker has and Shoal has not.
+/// Refuses the settings that Docker supports and Shoal does not.
 fn refuse(host: &wire::HostConfig) -> Result<()> {
     let field = |name: &str| format!("HostConfig.{name}");
     if !matches!(host.userns_mode.as_str(), "" | "host") {
-        let message = "containers share the users of their host";
+        let message = "containers always use the host's user namespace";
         return Err(SpecError::unsupported(field("UsernsMode"), message));
     }
     if host.annotations.contains_key("") {
@@ -257,9 +257,9 @@ fn refuse(host: &wire::HostConfig) -> Result<()> {
     only_empty(
         &host.storage_opt,
         &field("StorageOpt"),
-        "the size of a container's own files cannot be limited",
+        "the size of the writable layer cannot be limited",
     )?;
-    let realtime = "realtime scheduling is not limited";
+    let realtime = "realtime CPU time cannot be limited";
     only_empty(
         &host.cpu_realtime_period,
         &field("CpuRealtimePeriod"),
@@ -272,7 +272,7 @@ fn refuse(host: &wire::HostConfig) -> Result<()> {
     )
 }
 
-/// The parent of the container's cgroups as a path from the roots of the trees; empty: none was asked for.
+/// Returns the parent cgroup as a path below the cgroup root, or an empty string for the default.
 fn cgroup_parent(text: &str) -> Result<String> {
     if text.is_empty() {
         return Ok(String::new());
@@ -280,7 +280,7 @@ fn cgroup_parent(text: &str) -> Result<String> {
     let names = text.split('/').filter(|name| !matches!(*name, "" | "."));
     let names: Vec<&str> = names.collect();
     if names.contains(&"..") || text.contains('\0') {
-        let message = format!("invalid cgroup parent {text:?}: name a path without \"..\"");
+        let message = format!("invalid cgroup parent {text:?}: use a path without \"..\"");
         return Err(SpecError::invalid("HostConfig.CgroupParent", message));
     }
     let slice = match names[..] {
@@ -328,7 +328,7 @@ pub(crate) fn restart_policy(policy: &wire::RestartPolicyName) -> Result<Restart
     Ok(found)
 }
 
-/// Whose namespace a mode means; with the name of the container that it names.
+/// Parses a namespace mode. For `container:NAME` it also returns the name.
 fn share(mode: &str, field: &str) -> Result<(Share, Option<String>)> {
     if let Some(other) = mode.strip_prefix("container:")
         && !other.is_empty()
@@ -339,7 +339,7 @@ fn share(mode: &str, field: &str) -> Result<(Share, Option<String>)> {
         "" | "private" | "shareable" | "none" => Ok((Share::Own, None)),
         "host" => Ok((Share::Host, None)),
         other => {
-            let message = format!("invalid mode: {other:?}; there are host and container:NAME");
+            let message = format!("invalid mode: {other:?}; use host or container:NAME");
             Err(SpecError::invalid(format!("HostConfig.{field}"), message))
         }
     }
@@ -360,7 +360,7 @@ fn log(config: &wire::LogConfig) -> Result<Option<LogDriver>> {
     }
 }
 
-/// Docker's `NAME:ADDRESS` as a line of a hosts file.
+/// Converts Docker's `NAME:ADDRESS` to a line of a hosts file.
 fn hosts(extra: &[String]) -> Result<Vec<String>> {
     let line = |text: &String| {
         let invalid = || {

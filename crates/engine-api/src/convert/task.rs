@@ -1,4 +1,4 @@
-//! Tasks into Docker's JSON.
+//! Converts tasks to Docker's JSON.
 
 use shoal_types::{
     NetworkId,
@@ -27,7 +27,7 @@ pub(crate) fn task<'a>(
         version: version(&task.meta),
         created_at: created(&task.meta),
         updated_at: updated(&task.meta),
-        // Docker leaves the name of a task empty; its clients put it together from service and slot.
+        // Docker leaves a task's name empty, and clients derive it from the service and the slot.
         name: String::new(),
         labels: wire::Map::new(),
         spec: task_spec_out(&task.spec, false),

@@ -1,4 +1,4 @@
-//! What the docker command line sends, and what is said of networks.
+//! Tests the conversion of requests from Docker's CLI, and of networks.
 
 use super::*;
 use crate::wire::{self, json};
@@ -47,7 +47,7 @@ fn what_of_a_network_is_otherwise_than_asked_for_is_said() {
     for driver in ["", "bridge"] {
         let (driver, mtu, warning) = made(driver, true, &[("color", "blue")]).unwrap();
         assert_eq!((driver, mtu), (overlay.clone(), None));
-        for part in ["driver overlay and", "no option color"] {
+        for part in ["overlay driver and", "no option color"] {
             assert!(warning.contains(part), "{part}: {warning}");
         }
     }

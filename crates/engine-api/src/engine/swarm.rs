@@ -1,4 +1,4 @@
-//! A node's place in a swarm.
+//! A node's swarm state, and the requests that change it.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -11,41 +11,39 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Control;
 
-/// Where a node stands.
+/// A node's state in a swarm.
 #[derive(Clone)]
 pub enum SwarmState {
-    /// In none.
+    /// The node is not in a swarm.
     Inactive,
-    /// Joining; the text says why that takes its time.
+    /// The node is joining. The text explains the delay.
     Pending(String),
-    /// In one that it cannot take part in; the text says why and what to do.
+    /// The node is a member but cannot participate. The text gives the reason and the remedy.
     Error(String),
-    /// A manager that was restarted, and waits for the swarm's unlock key.
+    /// The node is a restarted manager that waits for the unlock key.
     Locked,
     Active(Box<ActiveSwarm>),
 }
 
-/// A node that takes part.
+/// The state of a node that participates in a swarm.
 #[derive(Clone)]
 pub struct ActiveSwarm {
     pub node: NodeId,
-    /// Address that others reach it at, without a port; `127.0.0.1` in local mode.
+    /// The advertised address without a port; `127.0.0.1` in local mode.
     pub node_addr: String,
     /// Present on managers.
     pub control: Option<Arc<dyn Control>>,
-    /// The manager that leads, when one is known.
+    /// The leader, if it is known.
     pub leader: Option<NodeId>,
-    /// What keeps this node from taking part as it should: a worker that reaches no manager, a manager that reaches too few
-    /// others for a leader to be elected.
+    /// A current problem: a worker reaches no manager, or a manager has no quorum.
     pub trouble: Option<String>,
     /// Managers, with their addresses (`host:port`).
     pub managers: Vec<(NodeId, String)>,
-    /// Which managers answer, as the one that leads sees it; empty elsewhere. A manager that is not
-    /// named counts as reachable while its node is not down.
+    /// The reachability of managers; empty except on the leader. An unlisted manager counts as reachable unless its node is down.
     pub reachability: BTreeMap<NodeId, bool>,
     /// The swarm's root certificate in PEM; empty in local mode.
     pub trust_root: String,
-    /// What others join with; empty in local mode.
+    /// The join tokens; empty in local mode.
     pub tokens: Tokens,
 }
 
@@ -73,46 +71,46 @@ impl fmt::Debug for Tokens {
     }
 }
 
-/// A new swarm, with this node as its first manager.
+/// A request to create a swarm with this node as its first manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitRequest {
     /// Address or interface, with a port; `None`: 0.0.0.0:2377.
     pub listen: Option<String>,
-    /// Address or interface, perhaps with a port; empty: chosen from the routes of the machine.
+    /// Address or interface, with an optional port. If empty, it is chosen from the machine's routes.
     pub advertise: String,
-    /// Address or interface for traffic between containers; empty: as `advertise`.
+    /// Address or interface for traffic between containers. If empty, `advertise` is used.
     pub data_path: String,
-    /// UDP port of that traffic.
+    /// The UDP port for traffic between containers.
     pub data_path_port: u16,
     pub force_new_cluster: bool,
     pub availability: Availability,
     /// Empty: 10.0.0.0/8.
     pub address_pools: Vec<Ipv4Net>,
-    /// Of each network made from the pools.
+    /// The prefix length of networks allocated from the pools.
     pub subnet_prefix: u8,
     pub task_history_limit: i64,
-    /// How long a node's certificate is good for; at least an hour.
+    /// The lifetime of node certificates; at least an hour.
     pub certificate_life: Duration,
-    /// How soon silent nodes are given up, in proportion to Docker's default of five seconds.
+    /// Scales the timeout after which a silent node is marked down. Docker's default is five seconds.
     pub heartbeat_period: Duration,
     pub snapshots: SnapshotSettings,
-    /// Managers ask for a key after a restart.
+    /// Managers need the unlock key after a restart.
     pub autolock: bool,
     pub labels: BTreeMap<String, String>,
 }
 
-/// This node is to become one of a swarm that exists.
+/// A request to join an existing swarm.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinRequest {
     /// Address or interface, with a port; `None`: 0.0.0.0:2377.
     pub listen: Option<String>,
-    /// Address or interface, perhaps with a port; empty: as the manager sees the node.
+    /// Address or interface, with an optional port. If empty, the manager uses the node's source address.
     pub advertise: String,
-    /// Address or interface for traffic between containers; empty: as `advertise`.
+    /// Address or interface for traffic between containers. If empty, `advertise` is used.
     pub data_path: String,
-    /// Managers to ask, each `host:port`; at least one.
+    /// At least one manager address, as `host:port`.
     pub remotes: Vec<String>,
-    /// Of the shape `SWMTKN-1-digest-secret`; it says which role the node gets.
+    /// `SWMTKN-1-digest-secret`. The token determines the node's role.
     pub token: String,
     pub availability: Availability,
 }
@@ -129,21 +127,20 @@ impl fmt::Debug for JoinRequest {
     }
 }
 
-/// Bytes both ways.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 pub type BoxDuplex = Box<dyn Duplex>;
 
-/// Who answers for the cluster.
+/// The destination of a cluster request.
 pub enum Forward {
-    /// This node.
+    /// This node is the leader.
     Here,
-    /// The manager that leads. What is written to the stream is HTTP/1.1 for its API, served there by
-    /// [`serve_stream`](crate::serve_stream) with [`Api::for_managers`](crate::Api::for_managers).
+    /// A connection to the leader, which serves HTTP/1.1 on it with [`Api::for_managers`](crate::Api::for_managers).
     To(BoxDuplex),
-    /// Nobody, since too few managers answer. The text says which ones do not, and what to do.
+    /// There is no quorum. The text names the unreachable managers and the remedy.
     Nobody(String),
 }
 

@@ -26,7 +26,7 @@ pub(super) fn network(mode: &str, config: wire::NetworkingConfig) -> Result<Netw
         name => name,
     };
     let own = endpoints.remove(mode).or_else(|| endpoints.remove(first));
-    // A client that names only the others means those.
+    // If the request lists only other networks, the default network is not added.
     if matches!(mode, "" | "default") && own.is_none() && !endpoints.is_empty() {
         let wishes = endpoints
             .into_iter()
@@ -71,7 +71,7 @@ pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<
     })
 }
 
-/// The name of the container's interface, if it is given. Docker's bridge passes over options that it does not know.
+/// Returns the requested interface name. Like Docker's bridge driver, it ignores unknown options.
 fn interface(options: &wire::Map, field: &str) -> Result<Option<String>> {
     if options.contains_key("com.docker.network.endpoint.sysctls") {
         let message =
@@ -81,13 +81,13 @@ fn interface(options: &wire::Map, field: &str) -> Result<Option<String>> {
     let name = options.get("com.docker.network.endpoint.ifname");
     let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     if name.is_some_and(|name| name.len() > 15 || !name.bytes().all(is_good)) {
-        let message = "the name of an interface has at most 15 letters, digits, '_', '.' and '-'";
+        let message = "an interface name can have at most 15 letters, digits, '_', '.' and '-'";
         return Err(SpecError::invalid(field, message));
     }
     Ok(name.filter(|name| !name.is_empty()).cloned())
 }
 
-/// Refuses what a container cannot say that has the network of another, or of the host.
+/// Refuses settings that conflict with sharing the network of the host or of another container.
 pub(super) fn agree(config: &wire::ContainerConfig, host: &wire::HostConfig) -> Result<()> {
     let refused = |name: &str, message: &str| {
         let message = format!("conflicting options: {message}");
@@ -142,7 +142,7 @@ pub(super) fn agree(config: &wire::ContainerConfig, host: &wire::HostConfig) -> 
     }
 }
 
-/// The address of one version that an endpoint is to have.
+/// Parses the IPv4 or IPv6 address requested for an endpoint.
 fn address<A: std::str::FromStr>(
     ipam: &serde_json::Value,
     name: &str,
@@ -158,7 +158,7 @@ fn address<A: std::str::FromStr>(
     addr.transpose()
 }
 
-/// `NAME`, `NAME:ALIAS`, or `/NAME:/CONTAINER/ALIAS` as a container that exists has it.
+/// Parses `NAME`, `NAME:ALIAS`, or the form that `inspect` shows, `/NAME:/CONTAINER/ALIAS`.
 pub(super) fn links<'a>(links: impl Iterator<Item = &'a String>) -> Vec<(String, String)> {
     links
         .map(|link| {
@@ -186,7 +186,7 @@ fn port(text: &str, field: &str) -> Result<(u16, Protocol)> {
 pub(super) fn exposed(config: &wire::ContainerConfig) -> Result<Vec<(u16, Protocol)>> {
     let mut all = BTreeSet::new();
     for text in config.exposed_ports.keys() {
-        // Compose passes ranges on as they are written.
+        // Compose sends port ranges unexpanded.
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let (first, _) = port(first, "ExposedPorts")?;
         let (last, protocol) = port(last, "ExposedPorts")?;
@@ -226,7 +226,7 @@ pub(super) fn ports(host: &wire::HostConfig) -> Result<Vec<PortBinding>> {
                 published,
                 last,
             };
-            // 0.0.0.0 and :: are named together, and either stands for all addresses.
+            // Clients send both 0.0.0.0 and ::, and either means all addresses.
             if published == 0 || known.insert(port.clone()) {
                 ports.push(port);
             }
@@ -235,7 +235,7 @@ pub(super) fn ports(host: &wire::HostConfig) -> Result<Vec<PortBinding>> {
     Ok(ports)
 }
 
-/// The first and the last number of which one is to be chosen at the start; 0: any free one.
+/// Parses a host port or a range from which the start picks one. 0 means any free port.
 fn host_port(text: &str, field: &str) -> Result<(u16, u16)> {
     let invalid = || SpecError::invalid(field, format!("invalid port specification: {text:?}"));
     let number = |text: &str| text.parse::<u16>().map_err(|_| invalid());

@@ -1,4 +1,4 @@
-//! Lists of processors and of memory nodes, as `0-3,7`.
+//! Validates lists of CPUs and memory nodes, such as `0-3,7`.
 
 use std::ops::RangeInclusive;
 
@@ -7,7 +7,7 @@ use crate::{
     wire,
 };
 
-/// Refuses what this machine does not have.
+/// Refuses CPUs and memory nodes that this machine does not have.
 pub(super) fn check(host: &wire::HostConfig) -> Result<()> {
     for (field, asked, what, kind) in [
         ("CpusetCpus", &host.cpuset_cpus, "CPUs", "cpu"),
@@ -24,7 +24,7 @@ pub(super) fn check(host: &wire::HostConfig) -> Result<()> {
     Ok(())
 }
 
-/// Where the machine does not say what is `online`, the kernel decides later.
+/// If `online` is unknown, only the syntax is checked, and the kernel checks the rest at the start.
 fn problem(asked: &str, online: Option<&str>, what: &str) -> Option<String> {
     let Some(wanted) = ranges(asked) else {
         return Some(format!(
@@ -33,7 +33,7 @@ fn problem(asked: &str, online: Option<&str>, what: &str) -> Option<String> {
     };
     let online = online?;
     let there = ranges(online)?;
-    // The kernel joins neighbouring ranges.
+    // The kernel merges adjacent ranges.
     let is_there = |range: &RangeInclusive<u32>| {
         let mut there = there.iter();
         there.any(|had| had.contains(range.start()) && had.contains(range.end()))

@@ -1,4 +1,4 @@
-//! Devices of the host: by their paths, by rules, and by the names that their vendors give them.
+//! Parses device mappings, device cgroup rules and CDI device names.
 
 use serde_json::Value;
 use shoal_engine::{
@@ -36,7 +36,7 @@ pub(super) fn devices(host: &wire::HostConfig) -> Result<Vec<DeviceMapping>> {
     .collect()
 }
 
-/// Each `TYPE MAJOR:MINOR ACCESS`, with `*` for any number.
+/// Parses rules of the form `TYPE MAJOR:MINOR ACCESS`, where `*` matches any number.
 pub(super) fn device_rules(host: &wire::HostConfig) -> Result<Vec<DeviceAccess>> {
     let all = host
         .device_cgroup_rules
@@ -73,7 +73,7 @@ pub(super) fn device_rules(host: &wire::HostConfig) -> Result<Vec<DeviceAccess>>
     .collect()
 }
 
-/// The names of all devices that are asked for by name. `--gpus` means those of one vendor.
+/// Returns the CDI names of the requested devices. `--gpus` selects the devices of one vendor.
 pub(super) fn named_devices(host: &wire::HostConfig) -> Result<Vec<String>> {
     let requests = host.device_requests.as_deref().unwrap_or_default().iter();
     let names = requests.map(named).collect::<Result<Vec<_>>>()?;

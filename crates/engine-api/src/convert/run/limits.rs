@@ -81,7 +81,7 @@ pub(crate) fn limits(host: &wire::HostConfig) -> Result<(Resources, Resources, H
     let limits = Resources {
         nano_cpus: count(host.nano_cpus, "NanoCpus")?,
         memory_bytes: count(memory, "Memory")?,
-        // Docker's older and newer words for "no limit".
+        // Older and newer clients send different values for "no limit".
         pids: host
             .pids_limit
             .and_then(|pids| u64::try_from(pids).ok())
@@ -93,7 +93,7 @@ pub(crate) fn limits(host: &wire::HostConfig) -> Result<(Resources, Resources, H
         ..Resources::default()
     };
     let host_limits = HostLimits {
-        // As much swap as memory, unless said otherwise.
+        // By default a container may use as much swap as memory.
         memory_and_swap: if memory > 0 && swap == 0 {
             memory.saturating_mul(2)
         } else {

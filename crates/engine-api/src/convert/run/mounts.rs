@@ -93,7 +93,7 @@ impl<'a> Mode<'a> {
     }
 }
 
-/// `SOURCE:TARGET[:OPTIONS]`; a source that is no path names a volume.
+/// Parses `SOURCE:TARGET[:OPTIONS]`. A source that is not a path is a volume name.
 fn bind(text: &str) -> Result<NewMount> {
     const FIELD: &str = "HostConfig.Binds";
     let invalid = |why: &str| {
@@ -174,7 +174,7 @@ fn tmpfs(target: &str, options: &str) -> Result<NewMount> {
     })
 }
 
-/// As tmpfs(5) has it.
+/// Parses a size in the syntax of tmpfs(5).
 fn bytes(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let factor = match &text[digits.len()..] {

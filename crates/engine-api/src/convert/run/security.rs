@@ -1,15 +1,15 @@
-//! `--security-opt`.
+//! Parses `--security-opt`.
 
 use shoal_api_types::wire::ErrorCode;
 use shoal_types::spec::{Privileges, SeccompMode};
 
 use crate::convert::{Result, SpecError};
 
-/// What containers of services can have too, and what only others can.
+/// The options that services support too, and those that only standalone containers have.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Security {
     pub(super) privileges: Privileges,
-    /// A profile by its name.
+    /// The name of an `AppArmor` profile.
     pub(super) apparmor: String,
     pub(super) writable_cgroups: Option<bool>,
 }
@@ -31,7 +31,7 @@ impl Security {
         Ok(all)
     }
 
-    /// `None`: there is no such option.
+    /// Returns `None` for an unknown option.
     fn add(&mut self, key: &str, value: &str) -> Option<()> {
         let privileges = &mut self.privileges;
         match (key, value) {

@@ -1,4 +1,4 @@
-//! What of a request has no effect on this host, in Docker's words.
+//! Docker's warnings about settings that have no effect on this host.
 
 use std::sync::OnceLock;
 
@@ -6,7 +6,7 @@ use shoal_engine::runtime::LimitSupport;
 
 use crate::wire;
 
-/// Whether the kernel knows a limit.
+/// Reports whether the kernel supports a limit.
 type IsThere = fn(&LimitSupport) -> bool;
 
 pub(crate) fn warnings(host: &wire::HostConfig) -> Vec<String> {
@@ -41,7 +41,7 @@ fn clamped(host: &wire::HostConfig) -> Vec<String> {
     warnings
 }
 
-/// `support` is asked only if there is a limit.
+/// Calls `support` only if the request sets a limit.
 fn discarded<'a>(
     host: &wire::HostConfig,
     support: impl Fn() -> &'a LimitSupport,

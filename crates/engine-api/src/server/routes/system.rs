@@ -45,7 +45,7 @@ pub(crate) async fn ping(State(engine): State<Engine>) -> Response {
             header::CONTENT_TYPE,
             HeaderValue::from_static("text/plain; charset=utf-8"),
         ),
-        // 1: there is no BuildKit behind this engine.
+        // Version 1 is the classic builder.
         (
             HeaderName::from_static("builder-version"),
             HeaderValue::from_static("1"),

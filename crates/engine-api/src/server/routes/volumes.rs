@@ -177,7 +177,7 @@ pub(super) async fn usage(engine: &Engine) -> ApiResult<Vec<wire::Volume>> {
         };
         let usage = wire::VolumeUsage {
             ref_count: users.get(&volume.name).copied().unwrap_or(0),
-            // -1 is Docker's "not known".
+            // Docker reports an unknown size as -1.
             size: size.map_or(-1, |size| i64::try_from(size).unwrap_or(i64::MAX)),
         };
         volumes.push(wire::Volume {

@@ -66,7 +66,7 @@ pub(crate) async fn create_exec(
     Ok((StatusCode::CREATED, Json(wire::ExecCreated { id })).into_response())
 }
 
-/// The change to the container's environment that makes the default `TERM` follow the terminal of the exec.
+/// Returns the environment entry that adapts the default `TERM` to whether the exec has a terminal.
 fn term(container: &Snapshot, has_terminal: bool) -> Option<&'static str> {
     let env = container.env();
     let mut configured = env.iter().chain(&container.spec().env);

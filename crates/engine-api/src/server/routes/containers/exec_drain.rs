@@ -1,4 +1,4 @@
-//! The output of an exec ends soon after its process, although children in the background may keep the stream open.
+//! Ends the output of an exec soon after its process exits, even if background children keep the stream open.
 
 use bytes::BytesMut;
 use futures_util::{FutureExt as _, stream};
@@ -10,30 +10,30 @@ use tokio_util::io::StreamReader;
 
 use crate::server::hijack::PIECE;
 
-/// How long more output is waited for. Time that a slow client takes does not count, so it loses nothing.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// More than a pipe holds: what comes beyond it is not the process's.
-const MOST: usize = 4 << 20;
+/// How long to wait for more output. Time spent waiting for a slow client does not count, so it loses nothing.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// More than a pipe's capacity. Output beyond this amount cannot come from the exited process.
+const DRAIN_LIMIT: usize = 4 << 20;
 
-/// Reads `output` to its end, or until a while after `ended`.
+/// Reads `output` until it ends, or until shortly after `ended` completes.
 pub(super) fn until<R, F>(output: R, ended: F) -> impl AsyncRead + Unpin + use<R, F>
 where
     R: AsyncRead + Unpin + Send + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
-    let start = (output, ended.boxed().shared(), PATIENCE, 0);
+    let start = (output, ended.boxed().shared(), DRAIN_TIMEOUT, 0);
     let pieces = stream::unfold(
         start,
         |(mut output, ended, mut left, mut late)| async move {
             let mut piece = BytesMut::with_capacity(PIECE);
-            // Cancel-safe: bytes are taken only by the read that returns them.
+            // Cancel-safe: a read consumes bytes only when it returns them.
             let read = tokio::select! {
                 biased;
                 () = ended.clone() => {
                     let began = Instant::now();
                     let read = timeout(left, output.read_buf(&mut piece)).await.ok();
                     (left, late) = (left.saturating_sub(began.elapsed()), late + piece.len());
-                    read.filter(|_| late < MOST && !left.is_zero())
+                    read.filter(|_| late < DRAIN_LIMIT && !left.is_zero())
                 }
                 read = output.read_buf(&mut piece) => Some(read),
             };
@@ -41,7 +41,7 @@ where
                 Some(Ok(0)) => None,
                 Some(read) => Some((read.map(|_| piece), (output, ended, left, late))),
                 None => {
-                    // A child that writes on is not to die of it.
+                    // Keep reading, so that a child that still writes does not get SIGPIPE.
                     tokio::spawn(async move { io::copy(&mut output, &mut io::sink()).await });
                     None
                 }
@@ -63,7 +63,7 @@ mod tests {
         child.write_all(&vec![0; 3 * PIECE]).await.unwrap();
         let mut output = until(output, async {});
         output.read_u8().await.unwrap();
-        sleep(10 * PATIENCE).await;
+        sleep(10 * DRAIN_TIMEOUT).await;
         assert_eq!(
             output.read_to_end(&mut Vec::new()).await.unwrap(),
             3 * PIECE - 1

@@ -81,7 +81,7 @@ pub(crate) async fn export(
     Ok(response)
 }
 
-/// An error in the middle cuts the connection, so that no client takes half an archive for a whole one.
+/// Streams an archive. An error aborts the connection, so that the client can tell that the archive is truncated.
 fn archived(archive: Archive) -> Response {
     let kind = HeaderValue::from_static("application/x-tar");
     ([(header::CONTENT_TYPE, kind)], Body::from_stream(archive)).into_response()

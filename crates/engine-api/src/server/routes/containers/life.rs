@@ -228,7 +228,7 @@ pub(crate) async fn remove(
     query: Query,
 ) -> ApiResult<StatusCode> {
     if query.flag("link") {
-        let message = "a link is named as CONTAINER/ALIAS";
+        let message = "specify the link as CONTAINER/ALIAS";
         return Err(ApiError::bad_request(message));
     }
     let (force, volumes) = (query.flag("force"), query.flag("v"));

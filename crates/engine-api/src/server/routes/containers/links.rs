@@ -14,7 +14,7 @@ fn parts(link: &str) -> [&str; 2] {
     [other, alias].map(|name| name.trim_start_matches('/'))
 }
 
-/// A link of the container `own` as Docker shows it.
+/// Formats a link of the container `own` as Docker does.
 pub(super) fn shown(link: &str, own: &str) -> String {
     let [other, alias] = parts(link);
     format!("/{other}:/{own}/{alias}")

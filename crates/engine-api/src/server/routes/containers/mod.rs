@@ -176,7 +176,7 @@ fn signed(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-/// A filter's ports, each `number[-number][/protocol]`.
+/// The port ranges of a filter, each written `number[-number][/protocol]`.
 type Ports = ApiResult<Vec<(RangeInclusive<u16>, Protocol)>>;
 
 fn port_range(text: &str) -> ApiResult<(RangeInclusive<u16>, Protocol)> {

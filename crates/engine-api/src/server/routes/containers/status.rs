@@ -29,7 +29,7 @@ pub(super) fn status(container: &Snapshot, now: Timestamp) -> String {
     }
 }
 
-/// The largest unit that fits, in words (docker `go-units`).
+/// Formats a duration in the largest unit that fits, as Docker's `go-units` does.
 fn human_duration(seconds: u64) -> String {
     let (minutes, hours) = (seconds / 60, (seconds + 1800) / 3600);
     match (seconds, minutes, hours) {

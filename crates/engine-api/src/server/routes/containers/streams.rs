@@ -1,4 +1,4 @@
-//! Clients at the streams of containers, and processes that they run there.
+//! Attaches clients to the streams of containers and execs.
 
 use axum::{
     body::Body,
@@ -33,7 +33,7 @@ use crate::{
     wire::{self, json},
 };
 
-/// The stream of frames that carry an error of the daemon.
+/// The stream number of frames that carry a daemon error.
 const ERROR_STREAM: u8 = 3;
 
 pub(crate) async fn attach(
@@ -42,33 +42,33 @@ pub(crate) async fn attach(
     query: Query,
     mut request: Request<Body>,
 ) -> ApiResult<Response> {
-    let place = Place::of(&engine, &id, &query).await?;
-    let is_framed = place.is_framed;
+    let session = AttachSession::open(&engine, &id, &query).await?;
+    let is_framed = session.is_framed;
     if !request.headers().contains_key(header::UPGRADE) {
-        // Some clients only listen.
+        // Without an upgrade, the client can only read.
         let (here, there) = tokio::io::duplex(PIECE);
-        tokio::spawn(place.serve(Box::new(there)));
+        tokio::spawn(session.serve(Box::new(there)));
         let output = Body::from_stream(ReaderStream::with_capacity(here, PIECE));
         return Ok(([(header::CONTENT_TYPE, kind(is_framed))], output).into_response());
     }
-    let answer = hijack(&mut request, is_framed, |client| place.serve(client));
-    answer.ok_or_else(|| ApiError::bad_request("this connection cannot be taken over"))
+    let answer = hijack(&mut request, is_framed, |client| session.serve(client));
+    answer.ok_or_else(|| ApiError::bad_request("this connection cannot be upgraded"))
 }
 
-/// A client's place at the streams of a container.
-pub(super) struct Place {
-    /// Output comes in frames that say which stream it is from.
+/// A client's request to attach to a container.
+pub(super) struct AttachSession {
+    /// The output is multiplexed in Docker's frames.
     pub(super) is_framed: bool,
     keys: DetachKeys,
-    /// Input that has an end of its own leaves the client listening.
-    ends_alone: bool,
+    /// The session continues after the client closes its input.
+    outlives_input: bool,
     past: Option<BoxStream<'static, Bytes>>,
     attachment: Option<PendingStreams>,
 }
 
-impl Place {
-    /// What the query of a request to attach asks for.
-    pub(super) async fn of(engine: &Engine, id: &str, query: &Query) -> ApiResult<Self> {
+impl AttachSession {
+    /// Parses the request and opens the container's streams.
+    pub(super) async fn open(engine: &Engine, id: &str, query: &Query) -> ApiResult<Self> {
         let container = engine.engine.inspect(id).await?;
         if container.status() == Status::Paused {
             let message = format!(
@@ -78,26 +78,31 @@ impl Place {
             return Err(ApiError::new(StatusCode::CONFLICT, message));
         }
         let keys = detach_keys(query, container.spec().tty)?;
-        let wish = StreamRequest {
+        let requested = StreamRequest {
             stdin: query.flag("stdin"),
             stdout: query.flag("stdout"),
             stderr: query.flag("stderr"),
         };
         let past = if query.flag("logs") && container.log.keeps_output() {
-            let past = logs::past(engine, &container, wish.stdout, wish.stderr);
+            let past = logs::past(engine, &container, requested.stdout, requested.stderr);
             Some(past.boxed())
         } else {
             None
         };
         let attachment = if query.flag("stream") {
-            Some(engine.engine.attach(container.id().as_str(), wish).await?)
+            Some(
+                engine
+                    .engine
+                    .attach(container.id().as_str(), requested)
+                    .await?,
+            )
         } else {
             None
         };
         Ok(Self {
             is_framed: !container.spec().tty,
             keys,
-            ends_alone: !wish.stdin
+            outlives_input: !requested.stdin
                 || (container.desired.blueprint.host.stdin_once && !container.spec().tty),
             past,
             attachment,
@@ -119,20 +124,27 @@ impl Place {
             None => None,
         };
         if let Some(streams) = streams {
-            serve(client, streams, &self.keys, self.ends_alone, self.is_framed).await;
+            serve(
+                client,
+                streams,
+                &self.keys,
+                self.outlives_input,
+                self.is_framed,
+            )
+            .await;
         } else {
             let _ = client.shutdown().await;
         }
     }
 }
 
-/// Between a client and a container, until the container has ended or the client has gone or detached. With `ends_alone` the
-/// client's input may end before.
+/// Copies between a client and a container until the container exits, or the client disconnects or detaches. With
+/// `outlives_input`, the output continues after the client closes its input.
 async fn serve(
     client: Shared,
     streams: Streams,
     keys: &DetachKeys,
-    ends_alone: bool,
+    outlives_input: bool,
     is_framed: bool,
 ) {
     let (mut reader, mut writer) = (client.clone(), client.clone());
@@ -142,7 +154,7 @@ async fn serve(
         if let Some(mut output) = output
             && let Err(error) = pour(&mut output, &mut writer).await
         {
-            // The client must not take a part of the output for all of it. If the error was the client's, this write fails too.
+            // Report that the output is incomplete. If the client's connection failed, this write fails too.
             let message = if is_framed {
                 frame(ERROR_STREAM, format!("{error}\n").as_bytes())
             } else {
@@ -153,12 +165,12 @@ async fn serve(
         let _ = writer.shutdown().await;
     };
     let incoming = async {
-        // Its end is the container's to notice, and no reason to stop listening to it.
+        // The container decides how to react to the end of its input.
         let detached = match input {
             Some(input) => feed(&mut reader, input, keys).await,
-            None => gone(&mut reader).await,
+            None => discard(&mut reader).await,
         };
-        if !detached && has_output && ends_alone {
+        if !detached && has_output && outlives_input {
             client.closed().await;
         }
     };
@@ -171,28 +183,28 @@ async fn serve(
         incoming.await;
         outgoing.await;
     }
-    leave(reader, writer).await;
+    close(reader, writer).await;
 }
 
-/// Ends our side, and reads what the client still sends: a connection that is closed with bytes in it is reset, and the client
-/// loses the end of the output.
-async fn leave(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) {
-    const PATIENCE: Duration = Duration::from_secs(10);
+/// Shuts down our side and drains the client's input. Closing a connection with unread data resets it, and the client would
+/// lose the end of the output.
+async fn close(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) {
+    const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
     if writer.shutdown().await.is_ok() {
         let rest = async { copy(&mut reader, &mut tokio::io::sink()).await };
-        let _ = timeout(PATIENCE, rest).await;
+        let _ = timeout(DRAIN_TIMEOUT, rest).await;
     }
 }
 
-/// Discards what the client sends until it ends its side. Gives `false`: the client has not detached.
-async fn gone(mut reader: impl tokio::io::AsyncRead + Unpin) -> bool {
+/// Discards the client's input until it ends. Returns `false`, which means that the client did not detach.
+async fn discard(mut reader: impl tokio::io::AsyncRead + Unpin) -> bool {
     let _ = copy(&mut reader, &mut tokio::io::sink()).await;
     false
 }
 
 fn detach_keys(query: &Query, has_terminal: bool) -> ApiResult<DetachKeys> {
     let text = query.text("detachKeys");
-    // What is written to a program is data, whatever the client is set to.
+    // Without a terminal the input is data, so detach keys do not apply.
     if !has_terminal {
         return Ok(DetachKeys::none());
     }
@@ -236,13 +248,13 @@ pub(crate) async fn start_exec(
     let asked: wire::ExecStart = json::from_slice(&body)?;
     let own = engine.engine;
     let exec = own.exec(&id)?;
-    // Clients read the output as they say here, whatever the process has.
+    // The client's `Tty` field selects the format, even if the process was created differently.
     let is_framed = !asked.tty;
     let started = own
         .start_exec(&id, console_size(asked.console_size), asked.detach)
         .await;
     let streams = match started {
-        // A client that has the streams reads there what went wrong, and the exit code as of any other process.
+        // An attached client expects the error in the stream, and then inspects the exit code as usual.
         Err(EngineError::Start { message, .. }) if !asked.detach => {
             return Ok(failed_exec(&mut request, &message, is_framed));
         }
@@ -262,7 +274,7 @@ pub(crate) async fn start_exec(
     let serve =
         async move |client: Client| serve_exec(own, id, client, streams, &keys, is_framed).await;
     let answer = hijack(&mut request, is_framed, serve);
-    answer.ok_or_else(|| ApiError::bad_request("this connection cannot be taken over"))
+    answer.ok_or_else(|| ApiError::bad_request("this connection cannot be upgraded"))
 }
 
 fn failed_exec(request: &mut Request<Body>, why: &str, is_framed: bool) -> Response {
@@ -314,7 +326,7 @@ async fn serve_exec(
             let incoming = async {
                 match stdin {
                     Some(stdin) => feed(&mut reader, stdin, keys).await,
-                    None => gone(&mut reader).await,
+                    None => discard(&mut reader).await,
                 };
                 std::future::pending::<()>().await;
             };
@@ -328,7 +340,7 @@ async fn serve_exec(
     }
     // Clients ask for the exit code right after the end of the stream.
     own.wait_exec(&id).await;
-    leave(reader, writer).await;
+    close(reader, writer).await;
 }
 
 fn ended(own: &shoal_engine::Engine, exec: &str) -> impl Future<Output = ()> + use<> {
@@ -336,7 +348,7 @@ fn ended(own: &shoal_engine::Engine, exec: &str) -> impl Future<Output = ()> + u
     async move { own.wait_exec(&exec).await }
 }
 
-/// Sends what a terminal shows, until either end has gone.
+/// Copies a terminal's output until the terminal or the client closes.
 async fn show(
     mut output: impl AsyncRead + Unpin,
     writer: &mut (impl AsyncWrite + Unpin),
@@ -349,7 +361,7 @@ async fn show(
     };
 }
 
-/// The output alone, for a client that does not take over the connection.
+/// Streams only the output, for a client that does not upgrade the connection.
 fn output_of(
     own: shoal_engine::Engine,
     id: String,

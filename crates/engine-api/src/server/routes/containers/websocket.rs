@@ -1,5 +1,4 @@
-//! Clients that attach to a container by a websocket, as pages in browsers do. Its messages are pieces of the streams, without
-//! Docker's frames.
+//! Attaches to a container over a WebSocket, for browsers. Messages carry the raw streams, without Docker's frames.
 
 use std::io;
 
@@ -18,7 +17,7 @@ use tokio_tungstenite::{
     tungstenite::{Message, handshake::derive_accept_key, protocol::Role},
 };
 
-use super::streams::Place;
+use super::streams::AttachSession;
 use crate::server::{
     Engine,
     error::{ApiError, ApiResult},
@@ -26,7 +25,7 @@ use crate::server::{
     query::Query,
 };
 
-/// Before each piece of output: a byte for the stream, three of nothing, and the length.
+/// The size of a frame header: one byte for the stream, three of padding and four for the length.
 const FRAME_HEAD: usize = 8;
 
 pub(crate) async fn attach(
@@ -35,23 +34,27 @@ pub(crate) async fn attach(
     query: Query,
     mut request: Request<Body>,
 ) -> ApiResult<Response> {
-    let place = Place::of(&engine, &id, &query).await?;
+    let session = AttachSession::open(&engine, &id, &query).await?;
     let key = request.headers().get(header::SEC_WEBSOCKET_KEY);
     let accept = key.map(|key| derive_accept_key(key.as_bytes()));
     let accept = accept.and_then(|accept| HeaderValue::from_str(&accept).ok());
     let upgrade = request.extensions_mut().remove::<OnUpgrade>();
     let Some((accept, upgrade)) = accept.zip(upgrade) else {
-        let message = "this is for websockets: the request does not ask for one";
+        let message = "this route requires a WebSocket upgrade request";
         return Err(ApiError::bad_request(message));
     };
     tokio::spawn(async move {
-        // Otherwise the client went away before it had the answer.
+        // The upgrade fails if the client disconnects before the response.
         if let Ok(upgraded) = upgrade.await {
             let socket = TokioIo::new(upgraded);
             let socket = WebSocketStream::from_raw_socket(socket, Role::Server, None).await;
-            let is_framed = place.is_framed;
+            let is_framed = session.is_framed;
             let (here, there) = tokio::io::duplex(PIECE);
-            future::join(place.serve(Box::new(there)), relay(socket, here, is_framed)).await;
+            future::join(
+                session.serve(Box::new(there)),
+                relay(socket, here, is_framed),
+            )
+            .await;
         }
     });
     let headers = HeaderMap::from_iter([
@@ -62,7 +65,7 @@ pub(crate) async fn attach(
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
-/// Until the container has ended or the client has gone.
+/// Copies in both directions until the container exits or the client disconnects.
 async fn relay(
     socket: WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>,
     container: impl AsyncRead + AsyncWrite,
@@ -96,7 +99,7 @@ async fn relay(
     }
 }
 
-/// The next piece of output; 0: there is no more.
+/// Reads the next chunk of output. Returns 0 at the end.
 async fn next(
     output: &mut (impl AsyncRead + Unpin),
     buffer: &mut Vec<u8>,

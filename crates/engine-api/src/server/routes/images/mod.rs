@@ -1,4 +1,4 @@
-//! Images of this node.
+//! Lists, inspects, tags and removes this node's images.
 
 mod search;
 pub(super) mod transfer;
@@ -94,14 +94,14 @@ fn created(engine: &Engine, filters: &Filters, key: &str) -> ApiResult<Vec<Times
     Ok(times)
 }
 
-/// The built-in image is part of the program: while no container uses it, it is neither counted as disk usage nor pruned.
+/// Returns whether this is the built-in image and no container uses it. It is then neither counted as disk usage nor pruned.
 fn is_idle_builtin(image: &Image, containers: usize) -> bool {
     containers == 0
         && image.repo_tags == [HELLO_REFERENCE]
         && image_labels(Some(image)).contains_key(HELLO_LABEL)
 }
 
-/// Refuses a malformed reference. The error for one that is too long states the limit.
+/// Refuses a malformed reference. If it is too long, the error states the limit.
 fn check_reference(text: &str) -> ApiResult<()> {
     if convert::image_reference(text).is_ok() {
         return Ok(());
@@ -124,8 +124,8 @@ fn check_target(text: &str) -> ApiResult<()> {
         .map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
-/// Keeps the names that are asked for, by shell patterns on the familiar name with its tag or digest or without:
-/// `nginx`, `nginx:1.*`, `*/app:latest`. False when none is left.
+/// Keeps the names that match a `reference` filter, such as `nginx`, `nginx:1.*` or `*/app:latest`. Returns whether the image
+/// is still listed.
 fn keep_references(filters: &Filters, image: &mut wire::ImageSummary) -> bool {
     let is_wanted = |reference: &String| {
         filters.any("reference", |pattern| {
@@ -144,7 +144,7 @@ fn keep_references(filters: &Filters, image: &mut wire::ImageSummary) -> bool {
     !has_none || had_none && filters.any("reference", |_| false)
 }
 
-/// `*` and `?`, neither of which matches a slash (Go's `path.Match`).
+/// Matches like Go's `path.Match`: `*` and `?` do not match a slash.
 fn glob(pattern: &[u8], text: &[u8]) -> bool {
     match (pattern.split_first(), text.split_first()) {
         (None, None) => true,
@@ -214,7 +214,7 @@ pub(crate) async fn history(
     )))
 }
 
-/// Refuses a request for another platform than the image is for.
+/// Fails if the request names a platform that the image is not built for.
 fn check_platform(engine: &Engine, name: &str, query: &Query) -> ApiResult<()> {
     let Some(wanted) = transfer::platform(query)? else {
         return Ok(());
@@ -315,7 +315,7 @@ fn familiar(reference: &str) -> &str {
     name.strip_prefix("library/").unwrap_or(name)
 }
 
-/// The name without its tag and digest.
+/// Strips the tag and the digest from a reference.
 pub(crate) fn repository(reference: &str) -> &str {
     let name = reference.split('@').next().unwrap_or_default();
     let last = name.rfind('/').map_or(0, |slash| slash + 1);

@@ -1,4 +1,4 @@
-//! Searching registries.
+//! Searches registries for repositories.
 
 use axum::extract::State;
 use shoal_engine::image::FoundRepository;
@@ -14,7 +14,7 @@ use crate::{
     wire,
 };
 
-/// As many as Docker gives without being asked for a number, and the most that it gives.
+/// Docker's default and maximum numbers of results.
 const LIMIT: usize = 25;
 const LIMIT_MAX: usize = 100;
 
@@ -24,7 +24,7 @@ pub(crate) async fn search(
 ) -> ApiResult<Json<Vec<wire::SearchResult>>> {
     let term = query.text("term");
     if term.is_empty() {
-        return Err(ApiError::bad_request("no term to search for was given"));
+        return Err(ApiError::bad_request("a search term is required"));
     }
     let filters = query.filters(&["is-automated", "is-official", "stars"])?;
     let limit = match query.text("limit") {

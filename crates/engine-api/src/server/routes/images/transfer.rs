@@ -27,7 +27,7 @@ use crate::{
 /// The buffer between the task that writes an archive and the response.
 const PIPE_BYTES: usize = 256 << 10;
 
-/// Pull or import.
+/// Pulls or imports an image.
 pub(crate) async fn create(
     State(engine): State<Engine>,
     query: Query,
@@ -191,7 +191,9 @@ pub(crate) async fn save_one(
 pub(crate) async fn save_many(State(engine): State<Engine>, query: Query) -> ApiResult<Response> {
     let names: Vec<String> = query.all("names").map(str::to_owned).collect();
     if names.is_empty() {
-        return Err(ApiError::bad_request("no image was named (names)"));
+        return Err(ApiError::bad_request(
+            "at least one image name is required (names)",
+        ));
     }
     for name in names.iter().flat_map(|name| all_tags(&engine, name)) {
         check_platform(&engine, &name, &query)?;

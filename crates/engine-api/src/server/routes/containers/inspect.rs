@@ -14,10 +14,11 @@ use shoal_types::Timestamp;
 
 use super::{
     endpoints::{add_legacy_aliases, network_mode, networks},
-    links, mounts,
+    links,
+    list::{signed, sizes},
+    mounts::mounts,
     ports::ports,
     request::{is_privileged, profile, with_request},
-    signed, sizes,
 };
 use crate::{
     convert,

@@ -1,5 +1,6 @@
 //! Lists, inspects, tags and removes this node's images.
 
+mod names;
 mod search;
 pub(super) mod transfer;
 
@@ -10,15 +11,14 @@ use axum::{
     extract::{Path, State},
 };
 use http::StatusCode;
-use shoal_engine::image::{
-    Digest, HELLO_LABEL, HELLO_REFERENCE, Image, ImageId, ParseReferenceError, Reference, Removal,
-    Removed,
+use shoal_engine::{
+    image::{Digest, HELLO_LABEL, HELLO_REFERENCE, Image, ImageId, Removal, Removed},
+    image_labels,
 };
-use shoal_engine::image_labels;
 use shoal_types::Timestamp;
 
-pub(crate) use self::search::search;
-use self::transfer::with_tag;
+use self::names::{check_platform, check_target, familiar, with_tag};
+pub(crate) use self::{names::repository, search::search};
 use crate::{
     convert,
     server::{
@@ -99,29 +99,6 @@ fn is_idle_builtin(image: &Image, containers: usize) -> bool {
     containers == 0
         && image.repo_tags == [HELLO_REFERENCE]
         && image_labels(Some(image)).contains_key(HELLO_LABEL)
-}
-
-/// Refuses a malformed reference. If it is too long, the error states the limit.
-fn check_reference(text: &str) -> ApiResult<()> {
-    if convert::image_reference(text).is_ok() {
-        return Ok(());
-    }
-    Err(ApiError::bad_request(match Reference::parse(text) {
-        Err(error @ (ParseReferenceError::TooLong | ParseReferenceError::TagTooLong)) => {
-            error.to_string()
-        }
-        _ => format!("invalid reference format: {text:?}"),
-    })
-    .with_code(wire::ErrorCode::InvalidReference))
-}
-
-/// Refuses a name that cannot be given to an image.
-fn check_target(text: &str) -> ApiResult<()> {
-    check_reference(text)?;
-    let target = Reference::parse_target(text);
-    target
-        .map(drop)
-        .map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
 /// Keeps the names that match a `reference` filter, such as `nginx`, `nginx:1.*` or `*/app:latest`. Returns whether the image
@@ -214,32 +191,6 @@ pub(crate) async fn history(
     )))
 }
 
-/// Fails if the request names a platform that the image is not built for.
-fn check_platform(engine: &Engine, name: &str, query: &Query) -> ApiResult<()> {
-    let Some(wanted) = transfer::platform(query)? else {
-        return Ok(());
-    };
-    let image = engine.engine.inspect_image(name)?;
-    let config = image.config.oci();
-    let variant = config
-        .variant()
-        .clone()
-        .filter(|variant| !variant.is_empty());
-    let parts = [
-        Some(config.os().to_string()),
-        Some(config.architecture().to_string()),
-        variant,
-    ];
-    let has = parts.into_iter().flatten().collect::<Vec<_>>().join("/");
-    if has.parse().is_ok_and(|has| wanted.fits(&has)) {
-        return Ok(());
-    }
-    let message = format!(
-        "image with reference {name} was found but does not provide the specified platform ({wanted}): it is for {has}"
-    );
-    Err(ApiError::new(StatusCode::NOT_FOUND, message))
-}
-
 pub(crate) async fn tag(
     State(engine): State<Engine>,
     Path(name): Path<String>,
@@ -307,22 +258,6 @@ fn note_removed(engine: &Engine, id: &ImageId, removed: &[Removed]) {
     }
 }
 
-/// Strips Docker Hub's registry and `library/` from a name.
-fn familiar(reference: &str) -> &str {
-    let of_hub = ["index.docker.io/", "docker.io/"];
-    let found = of_hub.iter().find_map(|hub| reference.strip_prefix(hub));
-    let name = found.unwrap_or(reference);
-    name.strip_prefix("library/").unwrap_or(name)
-}
-
-/// Strips the tag and the digest from a reference.
-pub(crate) fn repository(reference: &str) -> &str {
-    let name = reference.split('@').next().unwrap_or_default();
-    let last = name.rfind('/').map_or(0, |slash| slash + 1);
-    let end = name[last..].find(':').map_or(name.len(), |at| last + at);
-    &name[..end]
-}
-
 /// Removes unused images: the untagged ones, or all with `dangling=false`.
 pub(crate) async fn prune(
     State(engine): State<Engine>,
@@ -388,17 +323,6 @@ pub(crate) async fn prune(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn tags_are_added_replaced_and_removed() {
-        assert_eq!(with_tag("h:5000/a", ""), "h:5000/a:latest");
-        assert_eq!(with_tag("h:5000/a:1", ""), "h:5000/a:1");
-        assert_eq!(with_tag("a", "sha256:00"), "a@sha256:00");
-        assert_eq!(with_tag("h:5000/a:old", "new"), "h:5000/a:new");
-        assert_eq!(with_tag("a@sha256:00", "new"), "a:new");
-        assert_eq!(repository("h:5000/a"), "h:5000/a");
-        assert_eq!(repository("h:5000/a:1@sha256:00"), "h:5000/a");
-    }
 
     #[test]
     fn patterns_do_not_cross_slashes() {

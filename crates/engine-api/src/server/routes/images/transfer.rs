@@ -10,7 +10,10 @@ use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, Regis
 use shoal_types::text::error_chain;
 use tokio_util::io::ReaderStream;
 
-use super::{check_platform, check_reference, check_target, familiar, repository as name_of};
+use super::names::{
+    check_platform, check_reference, check_target, familiar, platform, repository as name_of,
+    with_tag,
+};
 use crate::{
     server::{
         Engine,
@@ -268,42 +271,9 @@ pub(crate) async fn distribution(
     }))
 }
 
-/// Returns `repository:tag`. As in Docker, a non-empty `tag` replaces a tag or digest in `repository`.
-pub(super) fn with_tag(repository: &str, tag: &str) -> String {
-    let last = repository
-        .rfind('/')
-        .map_or(repository, |slash| &repository[slash + 1..]);
-    match tag {
-        "" if last.contains(':') || repository.contains('@') => repository.to_owned(),
-        "" => format!("{repository}:latest"),
-        digest if digest.contains(':') => format!("{}@{digest}", name_of(repository)),
-        tag => format!("{}:{tag}", name_of(repository)),
-    }
-}
-
 /// Returns the client's credentials. As in Docker, a malformed header is ignored.
 fn credentials(headers: &HeaderMap) -> Option<RegistryAuth> {
     RegistryAuth::from_header(&registry_auth(headers)?).ok()?
-}
-
-/// Parses the `platform` parameter.
-pub(super) fn platform(query: &Query) -> ApiResult<Option<Platform>> {
-    let text = query.text("platform");
-    if text.is_empty() {
-        return Ok(None);
-    }
-    // Newer routes send a JSON object.
-    let parts = wire::json::from_slice::<wire::OciPlatform>(text.as_bytes())
-        .ok()
-        .map(|platform| {
-            let parts = [platform.os, platform.architecture, platform.variant];
-            let known = parts.into_iter().filter(|part| !part.is_empty());
-            known.collect::<Vec<_>>().join("/")
-        });
-    let parsed = parts.as_deref().unwrap_or(text).parse();
-    parsed
-        .map(Some)
-        .map_err(|error: image::ParsePlatformError| ApiError::bad_request(error.to_string()))
 }
 
 /// Pushes one tag, or all local tags of a repository.

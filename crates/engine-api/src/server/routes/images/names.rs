@@ -1,0 +1,126 @@
+//! Parses and checks the image names and platforms in requests.
+
+use http::StatusCode;
+use shoal_engine::image::{ParsePlatformError, ParseReferenceError, Platform, Reference};
+
+use crate::{
+    convert,
+    server::{
+        Engine,
+        error::{ApiError, ApiResult},
+        query::Query,
+    },
+    wire,
+};
+
+/// Refuses a malformed reference. If it is too long, the error states the limit.
+pub(super) fn check_reference(text: &str) -> ApiResult<()> {
+    if convert::image_reference(text).is_ok() {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(match Reference::parse(text) {
+        Err(error @ (ParseReferenceError::TooLong | ParseReferenceError::TagTooLong)) => {
+            error.to_string()
+        }
+        _ => format!("invalid reference format: {text:?}"),
+    })
+    .with_code(wire::ErrorCode::InvalidReference))
+}
+
+/// Refuses a name that cannot be given to an image.
+pub(super) fn check_target(text: &str) -> ApiResult<()> {
+    check_reference(text)?;
+    let target = Reference::parse_target(text);
+    target
+        .map(drop)
+        .map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
+/// Fails if the request names a platform that the image is not built for.
+pub(super) fn check_platform(engine: &Engine, name: &str, query: &Query) -> ApiResult<()> {
+    let Some(wanted) = platform(query)? else {
+        return Ok(());
+    };
+    let image = engine.engine.inspect_image(name)?;
+    let config = image.config.oci();
+    let variant = config
+        .variant()
+        .clone()
+        .filter(|variant| !variant.is_empty());
+    let parts = [
+        Some(config.os().to_string()),
+        Some(config.architecture().to_string()),
+        variant,
+    ];
+    let has = parts.into_iter().flatten().collect::<Vec<_>>().join("/");
+    if has.parse().is_ok_and(|has| wanted.fits(&has)) {
+        return Ok(());
+    }
+    let message = format!(
+        "image with reference {name} was found but does not provide the specified platform ({wanted}): it is for {has}"
+    );
+    Err(ApiError::new(StatusCode::NOT_FOUND, message))
+}
+
+/// Strips Docker Hub's registry and `library/` from a name.
+pub(super) fn familiar(reference: &str) -> &str {
+    let of_hub = ["index.docker.io/", "docker.io/"];
+    let found = of_hub.iter().find_map(|hub| reference.strip_prefix(hub));
+    let name = found.unwrap_or(reference);
+    name.strip_prefix("library/").unwrap_or(name)
+}
+
+/// Strips the tag and the digest from a reference.
+pub(crate) fn repository(reference: &str) -> &str {
+    let name = reference.split('@').next().unwrap_or_default();
+    let last = name.rfind('/').map_or(0, |slash| slash + 1);
+    let end = name[last..].find(':').map_or(name.len(), |at| last + at);
+    &name[..end]
+}
+
+/// Returns `name:tag`. As in Docker, a non-empty `tag` replaces a tag or digest in `name`.
+pub(super) fn with_tag(name: &str, tag: &str) -> String {
+    let last = name.rsplit('/').next().unwrap_or(name);
+    match tag {
+        "" if last.contains(':') || name.contains('@') => name.to_owned(),
+        "" => format!("{name}:latest"),
+        digest if digest.contains(':') => format!("{}@{digest}", repository(name)),
+        tag => format!("{}:{tag}", repository(name)),
+    }
+}
+
+/// Parses the `platform` parameter.
+pub(super) fn platform(query: &Query) -> ApiResult<Option<Platform>> {
+    let text = query.text("platform");
+    if text.is_empty() {
+        return Ok(None);
+    }
+    // Newer routes send a JSON object.
+    let parts = wire::json::from_slice::<wire::OciPlatform>(text.as_bytes())
+        .ok()
+        .map(|platform| {
+            let parts = [platform.os, platform.architecture, platform.variant];
+            let known = parts.into_iter().filter(|part| !part.is_empty());
+            known.collect::<Vec<_>>().join("/")
+        });
+    let parsed = parts.as_deref().unwrap_or(text).parse();
+    parsed
+        .map(Some)
+        .map_err(|error: ParsePlatformError| ApiError::bad_request(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tags_are_added_replaced_and_removed() {
+        assert_eq!(with_tag("h:5000/a", ""), "h:5000/a:latest");
+        assert_eq!(with_tag("h:5000/a:1", ""), "h:5000/a:1");
+        assert_eq!(with_tag("a", "sha256:00"), "a@sha256:00");
+        assert_eq!(with_tag("h:5000/a:old", "new"), "h:5000/a:new");
+        assert_eq!(with_tag("a@sha256:00", "new"), "a:new");
+        assert_eq!(repository("h:5000/a"), "h:5000/a");
+        assert_eq!(repository("h:5000/a:1@sha256:00"), "h:5000/a");
+    }
+}

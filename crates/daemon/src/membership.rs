@@ -7,12 +7,16 @@ use shoal_api_types::wire::{Diagnosis, ErrorCode};
 use shoal_engine::error_chain;
 use shoal_engine_api::engine::{
     ActiveSwarm, BoxDuplex, Control, ControlError, EngineError, Forward, InitRequest, JoinRequest,
-    LocalEngine, LocalNetwork, LogRecords, Result, SwarmState, Tokens,
+    LocalEngine, LogRecords, Result, SwarmState, Tokens,
 };
 use shoal_manager::{InitOptions, Leader, new_unlock_key};
 use shoal_node_agent::container_id;
 use shoal_transport::token::JoinToken;
-use shoal_types::{NodeId, TaskId, object::UnlockKey, wire::LogOptions};
+use shoal_types::{
+    NodeId, TaskId,
+    object::UnlockKey,
+    wire::{LogOptions, NetworkAssignment},
+};
 
 use super::{
     address,
@@ -79,10 +83,8 @@ impl LocalEngine for SwarmMembership {
         })
     }
 
-    fn local_networks(&self) -> BoxFuture<'_, Result<Vec<LocalNetwork>>> {
-        let set = self.node.agent().assignments();
-        let networks = set.networks.iter().map(|n| swarm::local_network(n));
-        std::future::ready(Ok(networks.collect())).boxed()
+    fn assigned_networks(&self) -> Vec<Arc<NetworkAssignment>> {
+        self.node.agent().assignments().networks.clone()
     }
 
     fn task_logs(&self, task: TaskId, options: LogOptions) -> BoxFuture<'_, Result<LogRecords>> {

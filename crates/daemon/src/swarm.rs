@@ -4,13 +4,13 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::stream;
 use shoal_engine::{LogRecord, runtime::Stream as OutputStream};
-use shoal_engine_api::engine::{EngineError, LocalNetwork, LogRecords, Result, Tokens};
+use shoal_engine_api::engine::{EngineError, LogRecords, Result, Tokens};
 use shoal_manager::{LogsError, Manager};
 use shoal_transport::{ca, session, token::JoinToken};
 use shoal_types::{
     NodeId, TaskId,
     object::Trust,
-    wire::{LogFrame, LogOptions, NetworkAssignment},
+    wire::{LogFrame, LogOptions},
 };
 
 /// The line length of PEM (RFC 7468).
@@ -39,28 +39,6 @@ pub(crate) fn tokens(trust: &Trust) -> Tokens {
     Tokens {
         worker: token(trust.worker_secret),
         manager: token(trust.manager_secret),
-    }
-}
-
-pub(crate) fn local_network(network: &NetworkAssignment) -> LocalNetwork {
-    LocalNetwork {
-        id: network.id,
-        vni: network.vni,
-        name: network.name.clone(),
-        driver: driver(network).to_owned(),
-        subnet: network.subnet,
-        gateway: network.gateway,
-        internal: network.internal,
-        ingress: network.ingress,
-    }
-}
-
-/// The predefined `bridge` network is the only assigned network that is not an overlay.
-fn driver(network: &NetworkAssignment) -> &'static str {
-    if network.name == "bridge" {
-        "bridge"
-    } else {
-        "overlay"
     }
 }
 

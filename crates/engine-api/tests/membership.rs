@@ -5,7 +5,7 @@ use crate::common;
 use common::{TRUST_ROOT, TestServer, docker, docker_error, raw, try_docker, worker};
 use rand::random;
 use shoal_api_types::wire;
-use shoal_engine_api::engine::{EngineError, LocalNetwork, SwarmState};
+use shoal_engine_api::engine::{EngineError, SwarmState};
 use shoal_types::{NetworkId, NodeId, spec::Availability};
 
 const JSON: &str = "application/json";
@@ -188,17 +188,20 @@ async fn joins_that_cannot_work_are_refused_before_anything_is_tried() {
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_send_to_the_managers() {
     let server = TestServer::start();
-    let network = LocalNetwork {
+    let network = shoal_types::wire::NetworkAssignment {
         id: NetworkId::from_random(random()),
         name: "net".into(),
-        driver: "overlay".into(),
         subnet: "10.0.5.0/24".parse().unwrap(),
         gateway: "10.0.5.1".parse().unwrap(),
         vni: 4097,
         internal: true,
         ingress: false,
+        mtu: None,
+        encrypted: false,
+        services: Vec::new(),
+        endpoints: Vec::new(),
     };
-    *server.node.networks.lock().unwrap() = vec![network.clone()];
+    *server.node.networks.lock().unwrap() = vec![network.clone().into()];
     let node = NodeId::from_random(random());
     server
         .node

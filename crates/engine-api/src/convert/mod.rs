@@ -17,7 +17,7 @@ pub(crate) use self::{
     defaults::fill_defaults,
     image::{image_created, image_health_check, image_history, image_inspect, image_summary},
     network::{
-        bridge_network, is_predefined, local_network, network_inspect, network_spec,
+        assigned_network, bridge_network, is_predefined, network_inspect, network_spec,
         network_warnings, new_network, own_networks, swarm_network,
     },
     node::{availability, node, node_spec},

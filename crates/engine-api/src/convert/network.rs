@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use shoal_engine::network::{NewNetwork, NewPool6};
-use shoal_types::{NetworkId, object::Network, spec::NetworkSpec};
+use shoal_types::{NetworkId, object::Network, spec::NetworkSpec, wire::NetworkAssignment};
 
 use super::{Result, SpecError, created, dns_name, ipam::addresses, only_empty, updated, version};
-use crate::{engine::LocalNetwork, wire};
+use crate::wire;
 
 const OVERLAY: &str = "overlay";
 /// The minimum MTU is that of IPv4 (RFC 791). Traffic between nodes adds 70 bytes of headers.
@@ -248,12 +248,17 @@ pub(crate) fn bridge_network(
 }
 
 /// Converts a swarm network from the assignment that a worker has for it.
-pub(crate) fn local_network(network: LocalNetwork) -> wire::NetworkInspect {
+pub(crate) fn assigned_network(network: &NetworkAssignment) -> wire::NetworkInspect {
     wire::NetworkInspect {
-        name: network.name,
+        name: network.name.clone(),
         id: network.id.to_string(),
         scope: "swarm".to_owned(),
-        driver: network.driver,
+        driver: if network.name == "bridge" {
+            "bridge"
+        } else {
+            "overlay"
+        }
+        .to_owned(),
         enable_ipv4: true,
         ipam: wire::Ipam {
             driver: "default".to_owned(),

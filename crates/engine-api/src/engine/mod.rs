@@ -10,15 +10,18 @@ use std::{pin::Pin, sync::Arc};
 
 use futures_util::{Stream, future::BoxFuture};
 use shoal_engine::LogRecord;
-use shoal_types::{NodeId, TaskId, object::UnlockKey, wire::LogOptions};
+use shoal_types::{
+    NodeId, TaskId,
+    object::UnlockKey,
+    wire::{LogOptions, NetworkAssignment},
+};
 
 use crate::wire::{self, ErrorCode};
 
 pub use self::{
     control::{Change, Changes, ClusterSettings, Control, ControlError, ControlResult, Rotation},
     swarm::{
-        ActiveSwarm, BoxDuplex, Duplex, Forward, InitRequest, JoinRequest, LocalNetwork,
-        SwarmState, Tokens,
+        ActiveSwarm, BoxDuplex, Duplex, Forward, InitRequest, JoinRequest, SwarmState, Tokens,
     },
 };
 
@@ -98,7 +101,7 @@ pub trait LocalEngine: Send + Sync + 'static {
     fn containers_of(&self, node: NodeId) -> BoxFuture<'_, Result<BoxDuplex>>;
 
     /// Returns the cluster networks that are assigned to this node.
-    fn local_networks(&self) -> BoxFuture<'_, Result<Vec<LocalNetwork>>>;
+    fn assigned_networks(&self) -> Vec<Arc<NetworkAssignment>>;
 
     /// Streams the output of a task from the node that runs or ran it.
     fn task_logs(&self, task: TaskId, options: LogOptions) -> BoxFuture<'_, Result<LogRecords>>;

@@ -1,9 +1,9 @@
 //! A node's swarm state, and the requests that change it.
 
-use std::{collections::BTreeMap, fmt, net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use shoal_types::{
-    NetworkId, NodeId,
+    NodeId,
     object::SnapshotSettings,
     spec::{Availability, Ipv4Net},
 };
@@ -152,19 +152,4 @@ impl fmt::Debug for Forward {
             Self::Nobody(_) => "Nobody(..)",
         })
     }
-}
-
-/// A network, as a node that only runs tasks knows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LocalNetwork {
-    pub id: NetworkId,
-    pub name: String,
-    /// `overlay` or `bridge`.
-    pub driver: String,
-    pub subnet: Ipv4Net,
-    pub gateway: Ipv4Addr,
-    /// Identifies its traffic between nodes.
-    pub vni: u32,
-    pub internal: bool,
-    pub ingress: bool,
 }

@@ -17,10 +17,14 @@ use shoal_engine_api::{
     Engine, NodeInfo,
     engine::{
         ActiveSwarm, BoxDuplex, Control, EngineError, Forward, InitRequest, JoinRequest,
-        LocalEngine, LocalNetwork, LogRecords, Result, SwarmState, Tokens,
+        LocalEngine, LogRecords, Result, SwarmState, Tokens,
     },
 };
-use shoal_types::{NodeId, TaskId, Timestamp, object::UnlockKey, wire::LogOptions};
+use shoal_types::{
+    NodeId, TaskId, Timestamp,
+    object::UnlockKey,
+    wire::{LogOptions, NetworkAssignment},
+};
 use tokio::sync::watch;
 
 use super::MemoryCluster;
@@ -40,7 +44,7 @@ pub struct MemoryNode {
     pub asked: AtomicUsize,
     /// Which managers the node takes for reachable.
     pub reachability: Mutex<BTreeMap<NodeId, bool>>,
-    pub networks: Mutex<Vec<LocalNetwork>>,
+    pub networks: Mutex<Vec<Arc<NetworkAssignment>>>,
     /// What the node was asked to join, and what it says to that.
     pub joins: Mutex<Vec<JoinRequest>>,
     pub join_error: Mutex<Option<EngineError>>,
@@ -267,8 +271,8 @@ impl LocalEngine for MemoryNode {
         std::future::ready(forward).boxed()
     }
 
-    fn local_networks(&self) -> BoxFuture<'_, Result<Vec<LocalNetwork>>> {
-        std::future::ready(Ok(self.networks.lock().unwrap().clone())).boxed()
+    fn assigned_networks(&self) -> Vec<Arc<NetworkAssignment>> {
+        self.networks.lock().unwrap().clone()
     }
 
     fn leave(&self, force: bool) -> BoxFuture<'_, Result<()>> {

@@ -21,7 +21,7 @@ use tokio::time::{Duration, sleep};
 use super::view::{ListFilter, PruneFilter};
 use crate::{
     convert,
-    engine::{ControlError, LocalNetwork},
+    engine::ControlError,
     server::{
         Engine, Manager,
         body::Json,
@@ -44,9 +44,9 @@ pub(crate) async fn list(
     let builtin = convert::own_networks().into_iter();
     let builtin = builtin.filter(|network| filter.matches(network, true, || true));
     let Ok(manager) = engine.manager() else {
-        let networks = engine.local.local_networks().await?.into_iter();
+        let networks = assigned(&engine).into_iter();
         // A worker knows only the networks that it uses.
-        let networks = networks.map(convert::local_network).filter(|network| {
+        let networks = networks.filter(|network| {
             filter.matches(network, convert::is_predefined(&network.name), || true)
         });
         return Ok(Json(networks.chain(builtin).collect()));
@@ -61,14 +61,26 @@ pub(crate) async fn list(
     Ok(Json(networks.chain(builtin).collect()))
 }
 
+/// Returns the swarm networks that a worker knows.
+fn assigned(engine: &Engine) -> Vec<wire::NetworkInspect> {
+    let networks = engine.local.assigned_networks();
+    networks
+        .iter()
+        .map(|network| convert::assigned_network(network))
+        .collect()
+}
+
 /// Finds a network by ID, name or unique ID prefix, as Docker does.
-fn find_local(networks: Vec<LocalNetwork>, reference: &str) -> ApiResult<LocalNetwork> {
-    let is_exact = |n: &&LocalNetwork| n.id.as_str() == reference || n.name == reference;
+fn find_local(
+    networks: Vec<wire::NetworkInspect>,
+    reference: &str,
+) -> ApiResult<wire::NetworkInspect> {
+    let is_exact = |n: &&wire::NetworkInspect| n.id.as_str() == reference || n.name == reference;
     if let Some(found) = networks.iter().find(is_exact) {
         return Ok(found.clone());
     }
     let has_prefix =
-        |n: &LocalNetwork| !reference.is_empty() && n.id.as_str().starts_with(reference);
+        |n: &wire::NetworkInspect| !reference.is_empty() && n.id.as_str().starts_with(reference);
     let mut found = networks.into_iter().filter(has_prefix);
     match (found.next(), found.next()) {
         (Some(only), None) => Ok(only),
@@ -114,10 +126,10 @@ pub(crate) async fn inspect(
         return Err(ApiError::not_found("network", &id));
     }
     let Ok(manager) = engine.manager() else {
-        let network = find_local(engine.local.local_networks().await?, &id)?;
+        let network = find_local(assigned(&engine), &id)?;
         return Ok(Json(wire::NetworkInspect {
-            containers: Some(network_members(&engine, network.id.as_str()).await?),
-            ..convert::local_network(network)
+            containers: Some(network_members(&engine, &network.id).await?),
+            ..network
         }));
     };
     let state = manager.control.state().await?;

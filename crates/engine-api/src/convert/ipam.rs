@@ -7,10 +7,10 @@ use std::{
     str::FromStr,
 };
 
+use shoal_api_types::convert::{Result, SpecError};
 use shoal_engine::{datapath::Ipv6Net, network::NewPool6};
 use shoal_types::spec::{Ipam, Ipv4Net};
 
-use super::{Result, SpecError};
 use crate::wire;
 
 /// The IPv4 and IPv6 settings. Missing values are allocated later.

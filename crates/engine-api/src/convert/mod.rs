@@ -18,7 +18,7 @@ pub(crate) use self::{
     image::{image_created, image_health_check, image_history, image_inspect, image_summary},
     network::{
         assigned_network, bridge_network, is_predefined, network_inspect, network_spec,
-        network_warnings, new_network, own_networks, swarm_network,
+        network_warnings, new_network, own_networks,
     },
     node::{availability, node, node_spec},
     run::{check_reservation, document, limits, new_container, restart_policy, warnings, wish},

@@ -2,10 +2,13 @@
 
 use std::net::IpAddr;
 
+use shoal_api_types::convert::{
+    Result, SpecError, created, dns_name, only_empty, updated, version,
+};
 use shoal_engine::network::{NewNetwork, NewPool6};
 use shoal_types::{NetworkId, object::Network, spec::NetworkSpec, wire::NetworkAssignment};
 
-use super::{Result, SpecError, created, dns_name, ipam::addresses, only_empty, updated, version};
+use super::ipam::addresses;
 use crate::wire;
 
 const OVERLAY: &str = "overlay";

@@ -1,11 +1,13 @@
 //! Converts nodes to and from Docker's JSON.
 
+use shoal_api_types::convert::{
+    Result, SpecError, created, generic_resources, tls_info, updated, version,
+};
 use shoal_types::{
     object::{Node, NodeState},
     spec::{Availability, NodeSpec, Role},
 };
 
-use super::{Result, SpecError, created, generic_resources, tls_info, updated, version};
 use crate::{engine::ActiveSwarm, wire};
 
 pub(crate) fn node_spec(spec: wire::NodeSpec) -> Result<NodeSpec> {

@@ -16,6 +16,11 @@ use std::{
     time::Duration,
 };
 
+use shoal_api_types::convert::{
+    Result, SpecError, check_container,
+    container::{environment, health_check, oom_score, ulimit},
+    for_container, only_empty,
+};
 use shoal_engine::{
     Entrypoint, NetworkChoice, NewContainer,
     blueprint::{HostOptions, Share},
@@ -34,11 +39,6 @@ use self::{
     devices::{device_rules, devices, named_devices},
     mounts::{mounts, volumes_from, writable_submounts},
     security::Security,
-};
-use super::{
-    Result, SpecError, check_container,
-    container::{environment, health_check, oom_score, ulimit},
-    for_container, only_empty,
 };
 use crate::wire;
 

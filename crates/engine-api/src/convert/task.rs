@@ -1,14 +1,15 @@
 //! Converts tasks to Docker's JSON.
 
+use shoal_api_types::convert::{
+    created, generic_resources, port_config, task_spec_out, updated, version,
+};
 use shoal_types::{
     NetworkId,
     object::{Network, Task, TaskPlace},
     spec::ServiceMode,
 };
 
-use super::{
-    created, generic_resources, port_config, swarm_network, task_spec_out, updated, version,
-};
+use super::network::swarm_network;
 use crate::wire;
 
 /// `network` finds a network that a task is attached to; `mode` is that of its service, if it still exists.

@@ -2,13 +2,11 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use shoal_api_types::convert::{Result, SpecError, only_empty};
 use shoal_engine::{NetworkChoice, NetworkRequest, blueprint::PortBinding};
 use shoal_types::spec::Protocol;
 
-use crate::{
-    convert::{Result, SpecError, only_empty},
-    wire,
-};
+use crate::wire;
 
 pub(super) fn network(mode: &str, config: wire::NetworkingConfig) -> Result<NetworkChoice> {
     if let Some(other) = mode.strip_prefix("container:") {

@@ -2,10 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use crate::{
-    convert::{Result, SpecError},
-    wire,
-};
+use shoal_api_types::convert::{Result, SpecError};
+
+use crate::wire;
 
 /// Refuses CPUs and memory nodes that this machine does not have.
 pub(super) fn check(host: &wire::HostConfig) -> Result<()> {

@@ -1,15 +1,13 @@
 //! Parses device mappings, device cgroup rules and CDI device names.
 
 use serde_json::Value;
+use shoal_api_types::convert::{Result, SpecError};
 use shoal_engine::{
     blueprint::{DeviceAccess, DeviceMapping},
     container::cdi,
 };
 
-use crate::{
-    convert::{Result, SpecError},
-    wire,
-};
+use crate::wire;
 
 pub(super) fn devices(host: &wire::HostConfig) -> Result<Vec<DeviceMapping>> {
     let all = host.devices.as_deref().unwrap_or_default().iter();

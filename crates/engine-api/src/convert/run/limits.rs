@@ -1,13 +1,11 @@
 //! The resource limits of a container.
 
+use shoal_api_types::convert::{Result, SpecError};
 use shoal_engine::blueprint::{DeviceWeight, HostLimits, Throttle, ThrottleKind};
 use shoal_types::spec::Resources;
 
 use super::cpuset;
-use crate::{
-    convert::{Result, SpecError},
-    wire,
-};
+use crate::wire;
 
 /// Docker's minimum for memory limits and reservations.
 const LEAST_MEMORY: i64 = 6 << 20;

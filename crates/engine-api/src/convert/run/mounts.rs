@@ -5,13 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use shoal_api_types::convert::{Result, SpecError, mount, tmpfs_option};
 use shoal_engine::{NewMount, VolumesFrom, clean_path};
 use shoal_types::spec::{Bind, MountKind, Tmpfs};
 
-use crate::{
-    convert::{Result, SpecError, mount, tmpfs_option},
-    wire,
-};
+use crate::wire;
 
 pub(super) fn mounts(host: &wire::HostConfig) -> Result<Vec<NewMount>> {
     let mut mounts = Vec::new();

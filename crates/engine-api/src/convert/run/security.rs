@@ -1,9 +1,10 @@
 //! Parses `--security-opt`.
 
-use shoal_api_types::wire::ErrorCode;
+use shoal_api_types::{
+    convert::{Result, SpecError},
+    wire::ErrorCode,
+};
 use shoal_types::spec::{Privileges, SeccompMode};
-
-use crate::convert::{Result, SpecError};
 
 /// The options that services support too, and those that only standalone containers have.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -337,7 +337,7 @@ fn listening(text: Option<&str>) -> Result<SocketAddr> {
 }
 
 fn no_leader() -> EngineError {
-    EngineError::Unavailable(ControlError::NoLeader.to_string())
+    EngineError::Unavailable(ControlError::NoLeader { leader: None }.to_string())
 }
 
 fn failed<E>(action: &'static str) -> impl FnOnce(E) -> EngineError

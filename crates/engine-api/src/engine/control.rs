@@ -1,8 +1,8 @@
-//! The managers, as the API sees them.
+//! The manager's control interface as a trait, so that tests can replace the cluster.
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
+use futures_util::{future::BoxFuture, stream::BoxStream};
 use shoal_manager::{ObjectChange, State};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,
@@ -10,70 +10,35 @@ use shoal_types::{
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
 };
 
-pub use shoal_manager::{ClusterSettings, Rotation};
-
-use super::BoxStream;
+pub use shoal_manager::{ClusterSettings, ControlError, Rotation};
 
 pub type ControlResult<T> = Result<T, ControlError>;
 
-/// Why the managers refused, or did not answer.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ControlError {
-    #[error("{}", shoal_api_types::convert::with_field(message, field))]
-    Invalid { field: String, message: String },
-    #[error("{kind} {reference} not found")]
-    NotFound { kind: String, reference: String },
-    #[error("{kind} {reference} is ambiguous: more than one id begins with it")]
-    Ambiguous { kind: String, reference: String },
-    #[error("name conflicts with an existing object: {kind} {name} already exists")]
-    NameConflict { kind: String, name: String },
-    /// Not as things stand: the object is in use, or the cluster would have to be in another state.
-    #[error("{0}")]
-    InUse(String),
-    #[error("update out of sequence")]
-    OutOfSequence,
-    #[error("{0}")]
-    NotSupported(String),
-    /// Nothing changed.
-    #[error(
-        "The swarm does not have a leader. It's possible that too few managers are online. \
-         Make sure more than half of the managers are online."
-    )]
-    NoLeader,
-    /// This manager did not take the request, since another one leads. Nothing changed.
-    #[error("this manager does not lead the swarm")]
-    NotLeader,
-    #[error("{0}")]
-    Unavailable(String),
-}
-
-/// One commit: when, and what it did.
+/// The time and the changes of one commit.
 #[derive(Debug, Clone)]
 pub struct Change {
     pub at: Timestamp,
     pub objects: Vec<ObjectChange>,
 }
 
-/// Commits as they happen, from now on; ends when the manager stops.
+/// A stream of future commits. It ends when the manager stops.
 pub type Changes = BoxStream<'static, Change>;
 
-/// Reads and writes of what the managers agree on. A write is done when it is committed and visible
-/// in the next [`Control::state`].
+/// Reads and writes the cluster state. A write completes when it is committed and visible to [`Control::state`].
 pub trait Control: Send + Sync + 'static {
-    /// The newest committed state, at least as new as any write that was answered before the call.
+    /// Returns the committed state, including every write that completed before the call.
     fn state(&self) -> BoxFuture<'_, ControlResult<Arc<State>>>;
 
-    /// The state to check a request against that is to change it; the change is checked again when it
-    /// is made.
+    /// Returns a state for validating a write. The write is validated again when it is applied.
     fn basis(&self) -> BoxFuture<'_, ControlResult<Arc<State>>> {
         self.state()
     }
     fn changes(&self) -> Changes;
-    /// Tells now, and whenever another manager may lead; ends when the manager stops.
+    /// Yields once immediately, and then whenever the leader may have changed. It ends when the manager stops.
     fn leadership(&self) -> BoxStream<'static, ()> {
         Box::pin(futures_util::stream::pending())
     }
-    /// The newest state that this manager has, which may lag behind the leader's.
+    /// Returns this manager's state, which may lag behind the leader's.
     fn local_state(&self) -> Arc<State>;
 
     fn update_cluster(
@@ -81,7 +46,7 @@ pub trait Control: Send + Sync + 'static {
         version: Version,
         settings: ClusterSettings,
     ) -> BoxFuture<'_, ControlResult<()>>;
-    /// Makes new join tokens for the roles that are named, or a new unlock key; the old ones are worth nothing from then on.
+    /// Replaces the selected join tokens or the unlock key. The old values stop working.
     fn rotate(&self, version: Version, which: Rotation) -> BoxFuture<'_, ControlResult<()>>;
 
     fn create_service(&self, spec: ServiceSpec) -> BoxFuture<'_, ControlResult<ServiceId>>;

@@ -1,8 +1,12 @@
-//! The manager's own `Control` as the API's.
+//! Implements [`Control`] for the real manager.
 
 use std::sync::Arc;
 
-use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use shoal_manager::{RecvError, State};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Version,
@@ -11,67 +15,23 @@ use shoal_types::{
 };
 use tokio_stream::wrappers::WatchStream;
 
-use super::{
-    BoxStream, Change, Changes, ClusterSettings, Control, ControlError, ControlResult, Rotation,
-};
+use super::control::{Change, Changes, ClusterSettings, Control, ControlResult, Rotation};
 use shoal_manager::Control as Manager;
 
-impl From<shoal_manager::ControlError> for ControlError {
-    fn from(error: shoal_manager::ControlError) -> Self {
-        use shoal_manager::ControlError as Theirs;
-
-        match error {
-            Theirs::Invalid { field, message } => Self::Invalid { field, message },
-            Theirs::NotFound { kind, reference } => Self::NotFound {
-                kind: kind.to_string(),
-                reference,
-            },
-            Theirs::Ambiguous {
-                kind, reference, ..
-            } => Self::Ambiguous {
-                kind: kind.to_string(),
-                reference,
-            },
-            Theirs::NameConflict { kind, name } => Self::NameConflict {
-                kind: kind.to_string(),
-                name,
-            },
-            Theirs::InUse { message, .. } | Theirs::Precondition { message } => {
-                Self::InUse(message)
-            }
-            Theirs::OutOfSequence { .. } => Self::OutOfSequence,
-            Theirs::NotSupported { message } => Self::NotSupported(message),
-            Theirs::NoLeader { leader: None } => Self::NoLeader,
-            Theirs::NoLeader { leader: Some(_) } => Self::NotLeader,
-            Theirs::NoQuorum { .. } | Theirs::NoCluster | Theirs::Unavailable { .. } => {
-                Self::Unavailable(shoal_types::text::error_chain(&error))
-            }
-        }
-    }
-}
-
-/// For writes whose answer is only that they were committed.
+/// Discards the value that a write returns.
 fn done<'a, T>(
-    write: impl Future<Output = Result<T, shoal_manager::ControlError>> + Send + 'a,
+    write: impl Future<Output = ControlResult<T>> + Send + 'a,
 ) -> BoxFuture<'a, ControlResult<()>> {
-    write
-        .map(|result| result.map(drop).map_err(Into::into))
-        .boxed()
-}
-
-fn made<'a, T: Send>(
-    write: impl Future<Output = Result<T, shoal_manager::ControlError>> + Send + 'a,
-) -> BoxFuture<'a, ControlResult<T>> {
-    write.map(|result| result.map_err(Into::into)).boxed()
+    write.map(|result| result.map(drop)).boxed()
 }
 
 impl Control for Manager {
     fn state(&self) -> BoxFuture<'_, ControlResult<Arc<State>>> {
-        made(Self::state(self))
+        Box::pin(Self::state(self))
     }
 
     fn basis(&self) -> BoxFuture<'_, ControlResult<Arc<State>>> {
-        made(Self::basis(self))
+        Box::pin(Self::basis(self))
     }
 
     fn changes(&self) -> Changes {
@@ -86,7 +46,7 @@ impl Control for Manager {
                         };
                         return Some((change, commits));
                     }
-                    // What a slow reader missed is gone for good, as with Docker's events.
+                    // As in Docker, a slow reader loses the events that it missed.
                     Err(RecvError::Lagged { .. }) => {}
                     Err(RecvError::Closed) => return None,
                 }
@@ -116,7 +76,7 @@ impl Control for Manager {
     }
 
     fn create_service(&self, spec: ServiceSpec) -> BoxFuture<'_, ControlResult<ServiceId>> {
-        made(Self::create_service(self, spec))
+        Box::pin(Self::create_service(self, spec))
     }
 
     fn update_service(
@@ -154,7 +114,7 @@ impl Control for Manager {
     }
 
     fn create_network(&self, spec: NetworkSpec) -> BoxFuture<'_, ControlResult<NetworkId>> {
-        made(Self::create_network(self, spec))
+        Box::pin(Self::create_network(self, spec))
     }
 
     fn remove_network(&self, id: NetworkId) -> BoxFuture<'_, ControlResult<()>> {

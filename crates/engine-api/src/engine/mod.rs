@@ -6,9 +6,9 @@ mod control;
 mod manager;
 mod swarm;
 
-use std::{pin::Pin, sync::Arc};
+use std::sync::Arc;
 
-use futures_util::{Stream, future::BoxFuture};
+use futures_util::{future::BoxFuture, stream::BoxStream};
 use shoal_engine::LogRecord;
 use shoal_types::{
     NodeId, TaskId,
@@ -25,7 +25,6 @@ pub use self::{
     },
 };
 
-pub type BoxStream<'a, T> = Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
 pub type Result<T, E = EngineError> = std::result::Result<T, E>;
 
 pub type LogRecords = BoxStream<'static, Result<LogRecord>>;

@@ -9,7 +9,7 @@ use shoal_types::{
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Control;
+use super::control::Control;
 
 /// A node's state in a swarm.
 #[derive(Clone)]

@@ -1,6 +1,9 @@
 //! Converts the events of the engine and the daemon to Docker's format (moby `daemon/events.go`).
 
-use futures_util::{StreamExt, stream};
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use shoal_engine::{
     clock,
     events::{Event, EventKind, Subject, VolumeMounted},
@@ -12,7 +15,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::events::local_event;
 use crate::{
     NodeInfo,
-    engine::BoxStream,
     wire::{self, Map},
 };
 

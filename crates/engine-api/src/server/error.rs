@@ -2,7 +2,10 @@
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
-use shoal_types::text::{error_chain, without_error_numbers};
+use shoal_types::{
+    object::Kind,
+    text::{error_chain, without_error_numbers},
+};
 
 use crate::{
     convert::SpecError,
@@ -88,6 +91,15 @@ impl ApiError {
     pub(crate) fn not_yet(what: &str) -> Self {
         let message = format!("{what} is not supported by shoal yet");
         Self::new(StatusCode::NOT_IMPLEMENTED, message)
+    }
+
+    /// Another manager is the leader.
+    pub(crate) fn not_the_leader() -> Self {
+        let text = docker_phrases::rpc_error("Unavailable", "this manager does not lead the swarm");
+        Self {
+            not_leader: true,
+            ..Self::unavailable(text)
+        }
     }
 
     pub(crate) fn no_swarm() -> Self {
@@ -182,36 +194,49 @@ impl From<json::ReadError> for ApiError {
 impl From<ControlError> for ApiError {
     /// Docker passes on the manager's gRPC errors in this form, and clients look for it.
     fn from(error: ControlError) -> Self {
-        let (status, code) = match &error {
-            ControlError::Invalid { .. } | ControlError::Ambiguous { .. } => {
-                (StatusCode::BAD_REQUEST, "InvalidArgument")
-            }
-            ControlError::NotFound { kind, reference } => return Self::not_found(kind, reference),
-            ControlError::NameConflict { .. } => (StatusCode::CONFLICT, "AlreadyExists"),
-            ControlError::InUse(_) => (StatusCode::BAD_REQUEST, "FailedPrecondition"),
-            ControlError::OutOfSequence => (StatusCode::INTERNAL_SERVER_ERROR, "Unknown"),
-            ControlError::NotSupported(_) => (StatusCode::NOT_IMPLEMENTED, "Unimplemented"),
-            ControlError::NoLeader | ControlError::NotLeader | ControlError::Unavailable(_) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "Unavailable")
-            }
-        };
-        let text = match &error {
-            // Clients compare SwarmKit's shorter message for these two kinds.
-            ControlError::NameConflict { kind, name } if kind == "secret" || kind == "config" => {
-                format!("{kind} {name} already exists")
-            }
-            error => error.to_string(),
-        };
-        let response = Self::new(status, docker_phrases::rpc_error(code, &text));
+        let rpc =
+            |status, code, text: &str| Self::new(status, docker_phrases::rpc_error(code, text));
+        let text = error_chain(&error);
         match error {
-            ControlError::Invalid { field, .. } => response.with_field(&field),
-            ControlError::InUse(_) => response.with_code(ErrorCode::InUse),
-            ControlError::OutOfSequence => response.with_code(ErrorCode::OutOfSequence),
-            ControlError::NoLeader | ControlError::NotLeader => Self {
+            ControlError::Invalid { field, message } => {
+                let text = crate::convert::with_field(&message, &field);
+                rpc(StatusCode::BAD_REQUEST, "InvalidArgument", &text).with_field(&field)
+            }
+            ControlError::Ambiguous { .. } => {
+                rpc(StatusCode::BAD_REQUEST, "InvalidArgument", &text)
+            }
+            ControlError::NotFound { kind, reference } => {
+                Self::not_found(kind.as_str(), &reference)
+            }
+            ControlError::NameConflict { kind, name } => {
+                let text = match kind {
+                    // Clients compare SwarmKit's shorter message for these two kinds.
+                    Kind::Secret | Kind::Config => format!("{kind} {name} already exists"),
+                    _ => text,
+                };
+                rpc(StatusCode::CONFLICT, "AlreadyExists", &text)
+            }
+            ControlError::InUse { .. } | ControlError::Precondition { .. } => {
+                rpc(StatusCode::BAD_REQUEST, "FailedPrecondition", &text)
+                    .with_code(ErrorCode::InUse)
+            }
+            ControlError::OutOfSequence { .. } => {
+                rpc(StatusCode::INTERNAL_SERVER_ERROR, "Unknown", &text)
+                    .with_code(ErrorCode::OutOfSequence)
+            }
+            ControlError::NotSupported { .. } => {
+                rpc(StatusCode::NOT_IMPLEMENTED, "Unimplemented", &text)
+            }
+            ControlError::NoLeader { leader: Some(_) } => Self::not_the_leader(),
+            ControlError::NoLeader { leader: None } => Self {
                 not_leader: true,
-                ..response
+                ..rpc(StatusCode::SERVICE_UNAVAILABLE, "Unavailable", &text)
             },
-            _ => response,
+            ControlError::NoQuorum { .. }
+            | ControlError::NoCluster
+            | ControlError::Unavailable { .. } => {
+                rpc(StatusCode::SERVICE_UNAVAILABLE, "Unavailable", &text)
+            }
         }
     }
 }

@@ -8,7 +8,10 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use futures_util::{StreamExt, stream};
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use parking_lot::Mutex;
 use shoal_engine::clock::now;
 use shoal_types::{NodeId, Timestamp};
@@ -19,7 +22,7 @@ use tokio::{
 
 use super::events::{leader_changed, local_event, of_change};
 use crate::{
-    engine::{BoxStream, Changes, LocalEngine, SwarmState},
+    engine::{Changes, LocalEngine, SwarmState},
     wire::Event,
 };
 

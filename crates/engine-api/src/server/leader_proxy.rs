@@ -65,7 +65,7 @@ enum Attempt {
 
 impl Attempt {
     fn no_leader() -> Self {
-        Self::Retry(ControlError::NoLeader.into())
+        Self::Retry(ControlError::NoLeader { leader: None }.into())
     }
 }
 
@@ -194,7 +194,7 @@ pub(super) async fn serve_forwarded(
     let mut response = match engine.local.control() {
         Some(_) => handler.call(engine, request).await,
         // This node was demoted or removed after the sender chose it.
-        None => ApiError::from(ControlError::NotLeader).into_response(),
+        None => ApiError::not_the_leader().into_response(),
     };
     if response.extensions().get::<NotLeader>().is_some() {
         let headers = response.headers_mut();

@@ -8,7 +8,7 @@ use rand::random;
 use shoal_engine_api::engine::{
     Change as Commit, Changes, ClusterSettings, Control, ControlError, ControlResult, Rotation,
 };
-use shoal_raft_store::{Change, Command, Rejection, State};
+use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     ClusterId, ContainerId, ContainerStatus, Desired, NetworkId, NodeId, RaftId, ServiceId, Slot,
     TaskId, TaskState, TaskStatus, Timestamp, Version,
@@ -127,8 +127,10 @@ impl MemoryCluster {
     fn leads(&self) -> ControlResult<()> {
         match self.leader() {
             Some(leader) if leader == self.node => Ok(()),
-            Some(_) => Err(ControlError::NotLeader),
-            None => Err(ControlError::NoLeader),
+            Some(_) => Err(ControlError::NoLeader {
+                leader: Some(RaftId(1)),
+            }),
+            None => Err(ControlError::NoLeader { leader: None }),
         }
     }
 
@@ -138,10 +140,7 @@ impl MemoryCluster {
         inner.next += 1;
         let version = Version(inner.next);
         let at = now();
-        let (_, objects) = inner
-            .state
-            .apply(version, &Command { at, changes })
-            .map_err(|rejection| refused(&rejection))?;
+        let (_, objects) = inner.state.apply(version, &Command { at, changes })?;
         // Nobody may be listening.
         drop(self.shared.commits.send(Commit { at, objects }));
         Ok(version)
@@ -331,29 +330,6 @@ fn manager(id: NodeId, hostname: &str, number: u8) -> Node {
     }
 }
 
-fn refused(rejection: &Rejection) -> ControlError {
-    let text = rejection.to_string();
-    match rejection.clone() {
-        Rejection::NotFound { kind, id } => ControlError::NotFound {
-            kind: kind.to_string(),
-            reference: id,
-        },
-        Rejection::NameTaken { kind, name } | Rejection::Exists { kind, id: name } => {
-            ControlError::NameConflict {
-                kind: kind.to_string(),
-                name,
-            }
-        }
-        Rejection::OutOfSequence { .. } => ControlError::OutOfSequence,
-        Rejection::InUse { .. } => ControlError::InUse(text),
-        Rejection::ModeChange { .. } => ControlError::NotSupported(text),
-        _ => ControlError::Invalid {
-            field: String::new(),
-            message: text,
-        },
-    }
-}
-
 impl Control for MemoryCluster {
     fn state(&self) -> BoxFuture<'_, ControlResult<Arc<State>>> {
         async { self.leads().map(|()| Arc::new(self.now())) }.boxed()
@@ -489,9 +465,9 @@ impl Control for MemoryCluster {
     fn remove_node(&self, id: NodeId, force: bool) -> BoxFuture<'_, ControlResult<()>> {
         async move {
             if !force {
-                return Err(ControlError::InUse(format!(
-                    "node {id} is not down and can't be removed"
-                )));
+                return Err(ControlError::Precondition {
+                    message: format!("node {id} is not down and can't be removed"),
+                });
             }
             self.apply(vec![Change::RemoveNode { id }]).map(drop)
         }

@@ -13,7 +13,6 @@ use shoal_types::object::kind;
 use super::{named::new_object, secrets::FileKind, services::Resolve};
 use crate::{
     convert,
-    engine::ControlError,
     server::{
         Engine,
         body::{Document, Json},
@@ -35,7 +34,7 @@ pub(super) async fn check(
     let list = |key: &str| request[key].as_array().into_iter().flatten();
     for id in list("Remove").filter_map(Value::as_str) {
         let id = find::service(run.state(), id)?.id;
-        run.remove_service(id).map_err(ControlError::from)?;
+        run.remove_service(id)?;
     }
     let kinds: [(&str, Check); 4] = [
         ("Networks", network),
@@ -67,7 +66,7 @@ pub(super) async fn check(
 
 fn network(run: &mut DryRun, request: &Value) -> ApiResult<()> {
     let spec = convert::network_spec(from_value(request.clone())?)?;
-    Ok(run.create_network(spec).map_err(ControlError::from)?)
+    Ok(run.create_network(spec)?)
 }
 
 fn file<K: FileKind>(run: &mut DryRun, spec: &Value) -> ApiResult<()> {
@@ -89,11 +88,11 @@ fn service(run: &mut DryRun, service: &Value) -> ApiResult<()> {
     if let Some(container) = &mut spec.task_template.container_spec {
         for file in &mut container.secrets {
             let id = run.assume::<kind::Secret>(&file.secret_name);
-            file.secret_id = id.map_err(ControlError::from)?.to_string();
+            file.secret_id = id?.to_string();
         }
         for file in &mut container.configs {
             let id = run.assume::<kind::Config>(&file.config_name);
-            file.config_id = id.map_err(ControlError::from)?.to_string();
+            file.config_id = id?.to_string();
         }
     }
     let spec = convert::service_spec(spec, None, &Resolve(run.state()))?;
@@ -104,5 +103,5 @@ fn service(run: &mut DryRun, service: &Value) -> ApiResult<()> {
         }
         None => run.create_service(spec),
     };
-    Ok(result.map_err(ControlError::from)?)
+    Ok(result?)
 }

@@ -130,7 +130,7 @@ pub(crate) async fn update(
             let version = version.unwrap_or_default();
             match control.rotate(version, which).await {
                 // Nobody named this version but ourselves.
-                Err(ControlError::OutOfSequence) => {}
+                Err(ControlError::OutOfSequence { .. }) => {}
                 done => return done,
             }
         }

@@ -343,7 +343,7 @@ fn active(swarm: ActiveSwarm, base: wire::SwarmInfo) -> wire::SwarmInfo {
         .cluster()
         .map(|c| convert::cluster_info(c, &swarm.trust_root));
     if swarm.leader.is_none() && info.error.is_empty() {
-        info.error = ControlError::NoLeader.to_string();
+        info.error = ControlError::NoLeader { leader: None }.to_string();
     }
     if info.managers == 2 {
         info.warnings.push(TWO_MANAGERS.to_owned());

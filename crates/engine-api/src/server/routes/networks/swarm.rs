@@ -317,7 +317,11 @@ pub(crate) async fn prune(
                 deleted.push(network.spec.name.clone());
             }
             // Removed or put to use concurrently.
-            Err(ControlError::NotFound { .. } | ControlError::InUse(_)) => {}
+            Err(
+                ControlError::NotFound { .. }
+                | ControlError::InUse { .. }
+                | ControlError::Precondition { .. },
+            ) => {}
             Err(error) => return Err(error.into()),
         }
     }

@@ -59,7 +59,7 @@ enum EncodingError {
     Utf16,
     #[error(":{line}: byte 0x{byte:02x} is not UTF-8; save the file as UTF-8")]
     Utf8 { line: usize, byte: u8 },
-    #[error(":{line}: holds a zero byte, which no text has")]
+    #[error(":{line}: contains a zero byte; this is not a text file")]
     Nul { line: usize },
 }
 
@@ -149,7 +149,7 @@ mod tests {
         );
         assert_eq!(
             decode(b"abc\nd\0").map_err(|error| error.to_string()),
-            Err(":2: holds a zero byte, which no text has".into())
+            Err(":2: contains a zero byte; this is not a text file".into())
         );
         assert!(decode(&[0xff, 0xfe, b'a']).is_err());
     }

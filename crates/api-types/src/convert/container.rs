@@ -259,7 +259,7 @@ fn file_references<Id: std::str::FromStr>(
     let mut targets = BTreeSet::new();
     let convert = |(n, reference): (usize, wire::FileReference)| {
         let field = format!("{FIELD}.{kind}[{n}]");
-        let runtime = "only files can be made of secrets and configs";
+        let runtime = "secrets and configs can only be mounted as files";
         only_empty(&reference.runtime, &format!("{field}.Runtime"), runtime)?;
         let (id, name) = of(&reference);
         if id.is_empty() || name.is_empty() {

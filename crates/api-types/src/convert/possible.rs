@@ -132,7 +132,7 @@ fn runnable(spec: &ContainerSpec) -> Result<()> {
         if let MountKind::Volume { name, .. } = &mount.kind {
             refuse(!is_volume(name), || {
                 let message = format!(
-                    "{name:?} is no name of a volume: letters, digits, '_', '.' and '-' make one, two at least"
+                    "{name:?} is not a valid volume name: use at least two letters, digits, '_', '.' or '-'"
                 );
                 (format!("Mounts[{n}].Source"), message)
             })?;
@@ -161,12 +161,12 @@ fn texts(spec: &ContainerSpec) -> Result<()> {
     ] {
         for text in texts {
             refuse(text.contains('\0'), || {
-                (field.into(), "holds a zero byte".into())
+                (field.into(), "contains a zero byte".into())
             })?;
             refuse(is_line && text.chars().any(char::is_control), || {
                 (
                     field.into(),
-                    format!("holds a line break or another control character: {text:?}"),
+                    format!("contains a line break or another control character: {text:?}"),
                 )
             })?;
         }
@@ -223,7 +223,12 @@ fn hosts(spec: &ContainerSpec) -> Result<()> {
     let hostname = spec.hostname.as_str();
     refuse(
         !hostname.contains("{{") && hostname.contains(char::is_whitespace),
-        || ("Hostname".into(), format!("{hostname:?} is no host's name")),
+        || {
+            (
+                "Hostname".into(),
+                format!("{hostname:?} is not a valid hostname"),
+            )
+        },
     )?;
     for (n, line) in spec.hosts.iter().enumerate() {
         let mut words = line.split_whitespace();
@@ -232,7 +237,7 @@ fn hosts(spec: &ContainerSpec) -> Result<()> {
         refuse(!is_address || words.next().is_none(), || {
             (
                 format!("Hosts[{n}]"),
-                format!("{line:?} is no address with a name behind it"),
+                format!("{line:?} is not an IP address followed by a name"),
             )
         })?;
     }
@@ -240,7 +245,7 @@ fn hosts(spec: &ContainerSpec) -> Result<()> {
         refuse(server.parse::<IpAddr>().is_err(), || {
             (
                 format!("DNSConfig.Nameservers[{n}]"),
-                format!("{server:?} is no address"),
+                format!("{server:?} is not an IP address"),
             )
         })?;
     }

@@ -23,9 +23,9 @@ pub(super) struct Variables {
 enum SyntaxError {
     #[error("a value without a name")]
     NoName,
-    #[error("{0:?} cannot be in the name of a variable")]
+    #[error("{0:?} is not allowed in a variable name")]
     Name(char),
-    #[error("text behind the closing {0}")]
+    #[error("unexpected text after the closing {0}")]
     AfterQuote(char),
     #[error("the opening {0} is never closed")]
     Unclosed(char),
@@ -252,13 +252,9 @@ mod tests {
     fn what_cannot_be_read_has_its_line() {
         for (text, line, why) in [
             ("A=1\n=2", 2, "a value without a name"),
-            (
-                "A=1\n\n  B C=2",
-                3,
-                "' ' cannot be in the name of a variable",
-            ),
+            ("A=1\n\n  B C=2", 3, "' ' is not allowed in a variable name"),
             ("A='1\nB=2", 1, "the opening ' is never closed"),
-            ("A=\"1\" 2", 1, "text behind the closing \""),
+            ("A=\"1\" 2", 1, "unexpected text after the closing \""),
             (
                 "A=${NO:?give it}",
                 1,

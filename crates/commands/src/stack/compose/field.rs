@@ -237,7 +237,7 @@ impl<T: Field> Field for Named<T> {
             let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
             if entry.key.is_empty() || !entry.key.chars().all(allowed) {
                 faults.add(entry.fault(format!(
-                    "is no name: letters, digits, '.', '_' and '-' make one: {:?}",
+                    "is not a valid name; use letters, digits, '.', '_' and '-': {:?}",
                     entry.key
                 )));
                 continue;

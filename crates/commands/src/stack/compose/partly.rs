@@ -63,7 +63,7 @@ pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) 
     for option in &service.security_opt {
         if SecurityOption::of(option).is_none() {
             let what = format!(
-                "has no effect with {option}; there are no-new-privileges, seccomp=unconfined and apparmor=unconfined"
+                "has no effect with {option}; the supported options are no-new-privileges, seccomp=unconfined and apparmor=unconfined"
             );
             report.remark_at(&at("security_opt"), &what);
         }

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_engine::{StepNetwork, image::Platform};
+use shoal_engine::{
+    StepNetwork,
+    image::{ParsePlatformError, Platform},
+};
 
 use crate::{
     BuildError, Contexts, Request,
@@ -11,7 +14,27 @@ use crate::{
     words::Expander,
 };
 
-/// What a name in `FROM`, `--from` and mounts stands for.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PlanError {
+    #[error(
+        "RUN needs a machine that is {platform}, and this node is {machine}: build on such a node, or run it in a stage that begins with FROM --platform=$BUILDPLATFORM"
+    )]
+    ForeignPlatform { platform: String, machine: String },
+    #[error("network.host is not allowed: to permit RUN --network=host, build with {flags}")]
+    HostNetwork { flags: &'static str },
+    #[error(
+        "building for several platforms at once ({0}) is not supported by shoal yet: build for one after the other"
+    )]
+    SeveralPlatforms(String),
+    #[error("{0}: shoal builds images for linux only")]
+    NotLinux(String),
+    #[error(transparent)]
+    Platform(#[from] ParsePlatformError),
+    #[error("invalid from flag value {0}: invalid stage index {0}")]
+    StageIndex(String),
+}
+
+/// The target of a name in `FROM`, `--from` or a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Source {
     /// Nothing at all.
@@ -47,7 +70,7 @@ impl Plan {
     ) -> Result<Self, BuildError> {
         let platform = match request.platform.as_str() {
             "" => machine.clone(),
-            text => read_platform(text).map_err(BuildError::Request)?,
+            text => read_platform(text).map_err(|error| BuildError::Request(error.to_string()))?,
         };
         let expander = Expander::new(file.escape);
         let mut globals = given(&platform, machine);
@@ -97,7 +120,7 @@ impl Plan {
             platforms.push(match (own.as_str(), &base) {
                 ("", Source::Stage(base)) => platforms[*base].clone(),
                 ("", _) => platform.clone(),
-                (own, _) => read_platform(own).map_err(wrong)?,
+                (own, _) => read_platform(own).map_err(|error| wrong(error.to_string()))?,
             });
             let mut named = BTreeSet::new();
             if let Source::Stage(base) = base {
@@ -138,8 +161,8 @@ impl Plan {
             for step in &file.stages[stage].steps {
                 if let Kind::Run(run) = &step.kind {
                     let checked = check_run(run, request, &self.platforms[stage], machine);
-                    checked.map_err(|problem| BuildError::Step {
-                        problem,
+                    checked.map_err(|error| BuildError::Step {
+                        problem: error.to_string(),
                         lines: step.lines,
                     })?;
                 }
@@ -167,11 +190,12 @@ pub(crate) fn check_run(
     request: &Request,
     platform: &Platform,
     machine: &Platform,
-) -> Result<(), String> {
+) -> Result<(), PlanError> {
     if !platform.runs_on(machine) {
-        return Err(format!(
-            "RUN needs a machine that is {platform}, and this node is {machine}: build on such a node, or run it in a stage that begins with FROM --platform=$BUILDPLATFORM"
-        ));
+        return Err(PlanError::ForeignPlatform {
+            platform: platform.to_string(),
+            machine: machine.to_string(),
+        });
     }
     let is_allowed = request.allows_host_network || request.network == StepNetwork::Host;
     if run.network.as_deref() == Some("host") && !is_allowed {
@@ -180,22 +204,18 @@ pub(crate) fn check_run(
         } else {
             "--allow network.host or --network host"
         };
-        return Err(format!(
-            "network.host is not allowed: to permit RUN --network=host, build with {flags}"
-        ));
+        return Err(PlanError::HostNetwork { flags });
     }
     Ok(())
 }
 
-fn read_platform(text: &str) -> Result<Platform, String> {
+fn read_platform(text: &str) -> Result<Platform, PlanError> {
     if text.contains(',') {
-        return Err(format!(
-            "building for several platforms at once ({text}) is not supported by shoal yet: build for one after the other"
-        ));
+        return Err(PlanError::SeveralPlatforms(text.to_owned()));
     }
-    let platform: Platform = text.parse().map_err(|error| format!("{error}"))?;
+    let platform: Platform = text.parse()?;
     if platform.os != "linux" {
-        return Err(format!("{platform}: shoal builds images for linux only"));
+        return Err(PlanError::NotLinux(platform.to_string()));
     }
     Ok(platform)
 }
@@ -229,7 +249,11 @@ pub(crate) fn sources(kind: &Kind) -> Vec<&str> {
 }
 
 /// What `--from` names, for a stage that comes after `before`.
-pub(crate) fn source(before: &[Stage], contexts: &Contexts, name: &str) -> Result<Source, String> {
+pub(crate) fn source(
+    before: &[Stage],
+    contexts: &Contexts,
+    name: &str,
+) -> Result<Source, PlanError> {
     if let Some(context) = named(contexts, name) {
         return Ok(Source::Context(context));
     }
@@ -238,9 +262,7 @@ pub(crate) fn source(before: &[Stage], contexts: &Contexts, name: &str) -> Resul
     }
     match name.parse::<usize>() {
         Ok(number) if number < before.len() => Ok(Source::Stage(number)),
-        Ok(_) => Err(format!(
-            "invalid from flag value {name}: invalid stage index {name}"
-        )),
+        Ok(_) => Err(PlanError::StageIndex(name.to_owned())),
         Err(_) if name == "scratch" => Ok(Source::Scratch),
         Err(_) => Ok(Source::Image(name.to_owned())),
     }

@@ -38,7 +38,7 @@ impl Build {
             &self.plan.platforms[stage],
             &Platform::host(),
         );
-        checked.map_err(|problem| begun.error(problem))?;
+        checked.map_err(|error| begun.error(error.to_string()))?;
         let (words, script) = program(run, state);
         if words.is_empty() {
             return self.note_setting(state, stage, "RUN []", begun).await;

@@ -148,14 +148,14 @@ impl Settings {
         }
     }
 
-    /// Adds a port or a range, and returns the number of ports.
-    pub(crate) fn expose(&mut self, word: &str) -> Result<usize, String> {
-        let ports = ports(word).ok_or_else(|| format!("invalid containerPort: {word}"))?;
+    /// Adds a port or a range, and returns the number of ports. Returns `None` if `word` is neither.
+    pub(crate) fn expose(&mut self, word: &str) -> Option<usize> {
+        let ports = ports(word)?;
         let count = ports.len();
         for port in ports {
             self.add("ExposedPorts", port, json!({}));
         }
-        Ok(count)
+        Some(count)
     }
 
     pub(crate) fn add_volume(&mut self, path: String) {
@@ -362,7 +362,7 @@ mod tests {
         assert_eq!(settings.variable("a"), Some("3=4"));
         assert_eq!(settings.variable("b"), None);
         settings.expose("80-81/UDP").unwrap();
-        assert!(settings.expose("0").is_err() && settings.expose("9/x").is_err());
+        assert!(settings.expose("0").is_none() && settings.expose("9/x").is_none());
         assert_eq!(
             settings.config()["ExposedPorts"],
             json!({"80/udp": {}, "81/udp": {}})

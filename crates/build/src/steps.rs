@@ -95,10 +95,8 @@ impl Build {
                 let words = self.expander.list(words, &|name| state.variable(name));
                 for word in words.map_err(|error| begun.error(error))? {
                     let count = state.settings.expose(&word);
-                    self.charge(
-                        count.map_err(|error| begun.error(error))? * PORT_BYTES,
-                        begun,
-                    )?;
+                    let invalid = || begun.error(format!("invalid containerPort: {word}"));
+                    self.charge(count.ok_or_else(invalid)? * PORT_BYTES, begun)?;
                 }
             }
             Kind::Volume(paths) => {
@@ -260,7 +258,7 @@ impl Build {
         begun: &Begun,
     ) -> Result<Arc<Tree>, BuildError> {
         let found = source(&self.file.stages[..stage], &self.request.contexts, name);
-        let tree = match found.map_err(|error| begun.error(error))? {
+        let tree = match found.map_err(|error| begun.error(error.to_string()))? {
             Source::Context(name) => return self.named_context(&name, begun).await,
             Source::Scratch => self.engine.tree(&[]),
             Source::Stage(stage) => self.engine.tree(&self.stage(stage).await.lower),

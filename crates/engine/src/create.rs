@@ -212,11 +212,8 @@ impl Engine {
         };
         make::check(&desired.blueprint)
             .map_err(|error| EngineError::Invalid(error_chain(&error)))?;
-        self.inner
-            .tools
-            .check_binds(&desired.blueprint)
-            .map_err(EngineError::Invalid)?;
-        apparmor::check(&desired.blueprint).map_err(EngineError::Invalid)?;
+        self.inner.tools.check_binds(&desired.blueprint)?;
+        apparmor::check(&desired.blueprint)?;
         let found = defaults.runtimes.find(&desired.blueprint.host.runtime);
         let other = found.map_err(|error| EngineError::Invalid(error.to_string()))?;
         if other.is_some() && desired.blueprint.spec.init == Some(true) {

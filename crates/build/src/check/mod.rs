@@ -93,7 +93,7 @@ pub fn check(
     let file = Dockerfile::parse(text)?;
     let cut = cut(text)?;
     let wish = args.get(ARGUMENT).unwrap_or(&cut.check);
-    let wish = Wish::parse(wish).map_err(|problem| ParseError::at(0, problem))?;
+    let wish = CheckOptions::parse(wish)?;
     let mut found = Found::default();
     check_casing(&cut, &mut found);
     for statement in &cut.statements {
@@ -132,14 +132,14 @@ impl Found {
 
 /// The check options, such as `skip=A,B;error=true`.
 #[derive(Default)]
-struct Wish {
+struct CheckOptions {
     skipped: BTreeSet<String>,
     skips_all: bool,
     is_strict: bool,
 }
 
-impl Wish {
-    fn parse(text: &str) -> Result<Self, String> {
+impl CheckOptions {
+    fn parse(text: &str) -> Result<Self, ParseError> {
         let mut wish = Self::default();
         for part in text.split(';').filter(|part| !part.trim().is_empty()) {
             let (key, value) = part.split_once('=').unwrap_or((part, ""));
@@ -151,7 +151,12 @@ impl Wish {
                 }
                 ("error", "true" | "1") => wish.is_strict = true,
                 ("error", "false" | "0") => wish.is_strict = false,
-                _ => return Err(format!("invalid check option {:?}", part.trim())),
+                _ => {
+                    return Err(ParseError::at(
+                        0,
+                        format!("invalid check option {:?}", part.trim()),
+                    ));
+                }
             }
         }
         Ok(wish)

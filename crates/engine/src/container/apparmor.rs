@@ -13,6 +13,7 @@ use tracing::warn;
 
 use super::error::StepError;
 use crate::blueprint::Blueprint;
+use crate::error::EngineError;
 
 /// The name of Docker's default profile, which scripts and tools expect.
 pub const DEFAULT: &str = "docker-default";
@@ -86,14 +87,14 @@ pub fn wanted(blueprint: &Blueprint) -> &str {
 }
 
 /// Rejects a profile that is not loaded.
-pub(crate) fn check(blueprint: &Blueprint) -> Result<(), String> {
+pub(crate) fn check(blueprint: &Blueprint) -> Result<(), EngineError> {
     let named = &blueprint.host.apparmor;
     if named.is_empty() || named == UNCONFINED || is_on() {
         return Ok(());
     }
-    Err(format!(
+    Err(EngineError::Invalid(format!(
         "AppArmor profile {named:?}: this host's kernel has no AppArmor; omit the option, or use apparmor=unconfined"
-    ))
+    )))
 }
 
 /// Returns the container's profile, loading it if needed, or `None` if the container runs without one.

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -198,26 +198,25 @@ fn read(directories: &[impl AsRef<Path>]) -> Files {
             let Some(kind @ ("json" | "yaml" | "yml")) = kind else {
                 continue;
             };
-            let text = fs::read_to_string(&path).map_err(|error| error.to_string());
-            let vendor = text.and_then(|text| parse(kind, &text));
-            match vendor {
+            match fs::read_to_string(&path).and_then(|text| parse(kind, &text)) {
                 Ok(vendor) => drop(vendors.insert((number, path), vendor)),
-                Err(reason) => broken.push((path.display().to_string(), reason)),
+                Err(error) => broken.push((path.display().to_string(), error.to_string())),
             }
         }
     }
     (vendors, broken)
 }
 
-fn parse(kind: &str, text: &str) -> Result<Vendor, String> {
+fn parse(kind: &str, text: &str) -> io::Result<Vendor> {
     if kind == "json" {
-        return shoal_go_json::from_slice(text.as_bytes()).map_err(|error| error.to_string());
+        return shoal_go_json::from_slice(text.as_bytes()).map_err(io::Error::other);
     }
     // Go programs convert YAML to JSON first.
-    let value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    let value =
+        serde_saphyr::from_str(text).map_err(|error| io::Error::other(error.to_string()))?;
     // They also accept an unquoted number for a string, as in `name: 0`.
     shoal_go_json::from_value(value)
-        .or_else(|error| serde_saphyr::from_str(text).map_err(|_| error.to_string()))
+        .or_else(|error| serde_saphyr::from_str(text).map_err(|_| io::Error::other(error)))
 }
 
 impl Edits {
@@ -376,7 +375,7 @@ mod tests {
             assert_eq!((&*vendor.kind, &*vendor.devices[0].name), ("a.b/c", "0"));
         }
         let error = parse("json", r#"{"devices": [{"name": []}]}"#).unwrap_err();
-        assert!(error.contains("devices[0].name"), "{error}");
+        assert!(error.to_string().contains("devices[0].name"), "{error}");
     }
 
     const CAMERA: &str = r#"

@@ -19,6 +19,7 @@ use std::{
     sync::Arc,
 };
 
+use crate::error::EngineError;
 use shoal_image::{Image, Lease, ProgressSink, RegistryAuth};
 use shoal_network::{AttachError, ContainerEndpoints, Endpoint};
 use shoal_runtime::{
@@ -224,7 +225,7 @@ impl Container {
             self.tools.forwarding.dismiss(&self.id);
             return Ok(());
         }
-        let origin = source.origin(&driver).map_err(StepError::Permanent)?;
+        let origin = source.origin(&driver).map_err(StepError::permanent)?;
         let order = Order {
             driver,
             origin,
@@ -485,12 +486,12 @@ pub fn stop_signal(own: &str, image: Option<&Image>) -> Signal {
 
 impl Tools {
     /// Rejects a bind mount whose source is missing and may not be created.
-    pub(crate) fn check_binds(&self, blueprint: &Blueprint) -> Result<(), String> {
+    pub(crate) fn check_binds(&self, blueprint: &Blueprint) -> Result<(), EngineError> {
         let filled = self.stand_ins.fill(blueprint);
         let mut mounts = filled.as_ref().unwrap_or(blueprint).mounts.iter();
         mounts.try_for_each(|mount| match &mount.source {
             MountSource::Bind(bind) if !bind.create_mountpoint && !bind.source.exists() => {
-                Err(sources::no_source(&bind.source))
+                Err(EngineError::Invalid(sources::no_source(&bind.source)))
             }
             _ => Ok(()),
         })

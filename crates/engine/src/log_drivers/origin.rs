@@ -7,6 +7,14 @@ use regex::Regex;
 use serde::{Deserialize, Serialize};
 use shoal_types::spec::{LogDriver, LogDriverError, TagPart};
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OriginError {
+    #[error(transparent)]
+    Tag(#[from] LogDriverError),
+    #[error("log opt {0}: {1}")]
+    Pattern(String, regex::Error),
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin {
     pub(crate) id: String,
@@ -57,13 +65,13 @@ impl LogSource<'_> {
                     attributes.insert(option.to_owned(), origin.tag);
                 }
                 Ok(origin) => attributes.extend(origin.chosen),
-                Err(error) => errors.push(error),
+                Err(error) => errors.push(error.to_string()),
             }
         }
         (attributes, errors)
     }
 
-    pub(crate) fn origin(&self, driver: &LogDriver) -> Result<Origin, String> {
+    pub(crate) fn origin(&self, driver: &LogDriver) -> Result<Origin, OriginError> {
         let mut origin = Origin {
             id: self.id.to_owned(),
             name: self.name.to_owned(),
@@ -86,9 +94,8 @@ impl Origin {
         driver: &LogDriver,
         labels: &BTreeMap<String, String>,
         variables: &[String],
-    ) -> Result<(), String> {
-        let wrong = |error: LogDriverError| error.to_string();
-        self.tag = driver.tag(|part| self.part(part, labels)).map_err(wrong)?;
+    ) -> Result<(), OriginError> {
+        self.tag = driver.tag(|part| self.part(part, labels))?;
         let variables = variables.iter().filter_map(|pair| pair.split_once('='));
         let variables: BTreeMap<&str, &str> = variables.collect();
         let labels = labels.iter().map(|(key, value)| (&**key, &**value));
@@ -99,7 +106,7 @@ impl Origin {
             let pattern = driver.options.get(&by_pattern);
             let pattern = pattern.filter(|text| !text.is_empty());
             let pattern = pattern.map(|text| Regex::new(text)).transpose();
-            let pattern = pattern.map_err(|error| format!("log opt {by_pattern}: {error}"))?;
+            let pattern = pattern.map_err(|error| OriginError::Pattern(by_pattern, error))?;
             let is_chosen = |key: &str| {
                 named.split(',').any(|name| name == key)
                     || pattern
@@ -167,7 +174,7 @@ pub(super) mod tests {
             };
             let mut origin = origin();
             origin.choose(&driver, &labels, &variables)?;
-            Ok::<_, String>(origin)
+            Ok::<_, OriginError>(origin)
         };
         let chosen = choose(&[
             ("tag", "{{.ImageID}}/{{.Name}}"),
@@ -191,6 +198,7 @@ pub(super) mod tests {
         assert!(
             choose(&[("env-regex", "(")])
                 .unwrap_err()
+                .to_string()
                 .contains("env-regex")
         );
     }

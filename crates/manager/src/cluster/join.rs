@@ -42,7 +42,7 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
     let now = port.hub.clock.wall();
     let role = match check_join(&state, &request, now) {
         Ok(role) => role,
-        Err(reason) => return JoinAnswer::Refused { reason },
+        Err(error) => return refused(error.to_string()),
     };
     let mut node = Node::new(request.node, role, request.description, now);
     node.spec.availability = request.availability;
@@ -57,7 +57,7 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
             shoal_raft_store::ProposeError::NotLeader { .. }
             | shoal_raft_store::ProposeError::Timeout => elsewhere(port),
             shoal_raft_store::ProposeError::Rejected(Rejection::Exists { .. }) => {
-                refused(in_use(request.node))
+                refused(JoinError::IdInUse(request.node).to_string())
             }
             other => refused(format!("failed to add the node: {other}")),
         };
@@ -75,34 +75,63 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
     answer
 }
 
-/// Returns the role for the request's secret, or the reason for refusing the node.
-fn check_join(state: &State, request: &JoinRequest, now: Timestamp) -> Result<Role, String> {
-    let cluster = state.cluster().ok_or("the swarm is not initialised yet")?;
-    let role =
-        role_of(&cluster.trust, &request.secret).ok_or(shoal_types::wire::INVALID_JOIN_TOKEN)?;
+#[derive(Debug, thiserror::Error)]
+enum JoinError {
+    #[error("the swarm is not initialised yet")]
+    NoCluster,
+    #[error("{}", shoal_types::wire::INVALID_JOIN_TOKEN)]
+    Token,
+    #[error(
+        "the clocks of this node ({}) and of the swarm ({}) are {minutes} minutes apart; synchronise them, for example \
+         with an NTP client, and join again",
+        Utc(*.node),
+        Utc(*.swarm)
+    )]
+    Clocks {
+        node: Timestamp,
+        swarm: Timestamp,
+        minutes: u64,
+    },
+    #[error(
+        "the node id {0} is in use in this swarm; leave it with this node first, and join again"
+    )]
+    IdInUse(NodeId),
+    #[error(
+        "node {node} ({hostname}) is already in this swarm with the address {addr}; give this node another address with \
+         --advertise-addr or --data-path-addr"
+    )]
+    AddressInUse {
+        node: NodeId,
+        hostname: String,
+        addr: std::net::IpAddr,
+    },
+}
+
+/// Returns the role that the request's secret grants.
+fn check_join(state: &State, request: &JoinRequest, now: Timestamp) -> Result<Role, JoinError> {
+    let cluster = state.cluster().ok_or(JoinError::NoCluster)?;
+    let role = role_of(&cluster.trust, &request.secret).ok_or(JoinError::Token)?;
     let difference = now.since(request.now).max(request.now.since(now));
     if difference > MAX_CLOCK_DIFFERENCE {
-        return Err(format!(
-            "the clocks of this node ({}) and of the swarm ({}) are {} minutes apart; synchronise them, \
-             for example with an NTP client, and join again",
-            Utc(request.now),
-            Utc(now),
-            difference.as_secs() / 60
-        ));
+        return Err(JoinError::Clocks {
+            node: request.now,
+            swarm: now,
+            minutes: difference.as_secs() / 60,
+        });
     }
     if state.node(&request.node).is_some() {
-        return Err(in_use(request.node));
+        return Err(JoinError::IdInUse(request.node));
     }
     if let Some(data_addr) = request.description.data_addr {
         let taken = state.nodes().find(|other| {
             other.description.data_addr == Some(data_addr) && other.status.state == NodeState::Ready
         });
         if let Some(other) = taken {
-            return Err(format!(
-                "node {} ({}) is already in this swarm with the address {data_addr}; \
-                 give this node another address with --advertise-addr or --data-path-addr",
-                other.id, other.description.hostname
-            ));
+            return Err(JoinError::AddressInUse {
+                node: other.id,
+                hostname: other.description.hostname.clone(),
+                addr: data_addr,
+            });
         }
     }
     Ok(role)
@@ -119,12 +148,6 @@ fn role_of(trust: &Trust, secret: &[u8; 16]) -> Option<Role> {
     } else {
         None
     }
-}
-
-fn in_use(node: NodeId) -> String {
-    format!(
-        "the node id {node} is in use in this swarm; leave it with this node first, and join again"
-    )
 }
 
 pub(super) async fn renew(port: &Port, caller: &Identity, stream: Stream) -> Result<(), CallError> {

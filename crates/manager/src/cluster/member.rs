@@ -142,7 +142,7 @@ async fn relocate(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result
         check_reachable(port, &reach, raft).await?;
         port.store.set_address(raft, reach.to_string()).await?;
     }
-    Ok(remember(port, node, raft, addr).await?)
+    remember(port, node, raft, addr).await
 }
 
 /// A manager leaves. One that never was more than accepted is forgotten altogether, although its agent
@@ -185,13 +185,15 @@ pub(super) async fn remove(port: &Port, node: NodeId) -> Result<(), MembershipEr
 }
 
 /// The leader must be able to call the new member, or the group would only get weaker by it.
-async fn check_reachable(port: &Port, reach: &Reach, raft: RaftId) -> Result<(), String> {
+async fn check_reachable(port: &Port, reach: &Reach, raft: RaftId) -> Result<(), Refusal> {
     let purpose = Purpose::Raft {
         to: raft,
         lane: RaftLane::Heartbeat,
     };
     let Some(tls) = &port.tls else {
-        return Err("this swarm is in local mode and has no cluster port".to_owned());
+        return Err("this swarm is in local mode and has no cluster port"
+            .to_owned()
+            .into());
     };
     let call = tls.connect(&reach.addr, Some(reach.node), purpose);
     let reached = tokio::time::timeout(REACH_TIMEOUT, call).await;
@@ -204,10 +206,10 @@ async fn check_reachable(port: &Port, reach: &Reach, raft: RaftId) -> Result<(),
         "the leader cannot reach this manager at {}: {why}. Choose an address that the other managers can \
          reach with --advertise-addr, and allow TCP port 2377 in firewalls",
         reach.addr
-    ))
+    ).into())
 }
 
-async fn remember(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), String> {
+async fn remember(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), Refusal> {
     let status = ManagerStatus {
         raft,
         addr: addr.to_owned(),
@@ -224,7 +226,7 @@ async fn remember(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result
         }],
     };
     let proposed = port.store.propose(command).await;
-    proposed.map(drop).map_err(|error| error.to_string())
+    proposed.map(drop).map_err(|error| error.to_string().into())
 }
 
 /// Why the group is as it was.

@@ -9,7 +9,7 @@ use serde_json::json;
 use shoal_engine::{
     Engine, StepNetwork, Tree,
     blueprint::HostOptions,
-    image::{Digest, ImageId, Platform, Workshop},
+    image::{BuildStore, Digest, ImageId, Platform},
 };
 use shoal_types::spec::{Resources, Ulimit};
 use tokio::sync::{Mutex, OnceCell};
@@ -149,7 +149,7 @@ pub async fn build(
     let (stages, requested) = Stages::new(&file, &plan);
     let build = Build {
         engine: engine.clone(),
-        workshop: engine.images().workshop(),
+        build_store: engine.images().build_store(),
         stages,
         expander: Expander::new(file.escape),
         used: Used::by(
@@ -177,7 +177,7 @@ pub async fn build(
     let state = state?;
     let (state, configuration) = build.finish(&state).await?;
     let Build {
-        workshop,
+        build_store,
         keeps_more,
         ..
     } = build;
@@ -190,13 +190,13 @@ pub async fn build(
         configuration,
         state,
         engine: engine.clone(),
-        workshop,
+        build_store,
     })
 }
 
 pub(crate) struct Build {
     pub(crate) engine: Engine,
-    pub(crate) workshop: Workshop,
+    pub(crate) build_store: BuildStore,
     pub(crate) request: Arc<Request>,
     pub(crate) client: Arc<dyn Client>,
     pub(crate) credentials: Arc<dyn Credentials>,

@@ -8,7 +8,7 @@ use std::{
 
 use shoal_engine::{
     Engine, Tree,
-    image::{ImageId, Workshop},
+    image::{BuildStore, ImageId},
 };
 
 use crate::{
@@ -28,7 +28,7 @@ pub struct Built {
     pub(crate) configuration: Vec<u8>,
     pub(crate) state: State,
     pub(crate) engine: Engine,
-    pub(crate) workshop: Workshop,
+    pub(crate) build_store: BuildStore,
 }
 
 impl fmt::Debug for Built {
@@ -42,7 +42,7 @@ impl fmt::Debug for Built {
 impl Built {
     /// Stores the image on the node with `tags`.
     pub async fn store(&self, tags: &[String]) -> Result<(), BuildError> {
-        let stored = self.workshop.assemble(self.configuration.clone(), tags);
+        let stored = self.build_store.assemble(self.configuration.clone(), tags);
         let stored = stored.await;
         stored.map_err(|error| BuildError::Failed(shoal_engine::error_chain(&error)))?;
         Ok(())

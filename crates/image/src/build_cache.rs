@@ -45,8 +45,8 @@ pub enum AssembleError {
     Index(#[from] IndexError),
 }
 
-/// One build's part of the store: what it uses stays until this is dropped, whoever removes it.
-pub struct Workshop {
+/// One build's access to the store. The layers that it uses stay until it is dropped, even if their images are removed.
+pub struct BuildStore {
     images: ImageStore,
     operation: Arc<Operation>,
     last_pinned: Mutex<Vec<Digest>>,
@@ -81,8 +81,8 @@ pub fn host_platform() -> String {
 
 impl ImageStore {
     /// To be called in a runtime.
-    pub fn workshop(&self) -> Workshop {
-        Workshop {
+    pub fn build_store(&self) -> BuildStore {
+        BuildStore {
             images: self.clone(),
             operation: Arc::new(Operation::new(&self.inner)),
             last_pinned: Mutex::default(),
@@ -151,7 +151,7 @@ impl ImageStore {
     }
 }
 
-impl Workshop {
+impl BuildStore {
     /// Keeps the layers of an image for this build, even if the image is removed. Returns `None` if it already was.
     pub fn hold(&self, image: &Image) -> Option<Arc<Image>> {
         self.pin_image(&image.id)
@@ -262,7 +262,7 @@ impl Workshop {
         base.filter(|base| base.base.is_none())
     }
 
-    /// Records an image by its configuration; its layers are held by this workshop. `names` are given to it.
+    /// Records an image by its configuration; its layers are held by this build store. `names` are given to it.
     pub async fn assemble(
         &self,
         configuration: Vec<u8>,

@@ -65,7 +65,7 @@ pub mod words;
 
 use shoal_image_name::{digest, reference};
 
-pub use build_cache::{AssembleError, Scratch, Workshop, host_platform};
+pub use build_cache::{AssembleError, BuildStore, Scratch, host_platform};
 pub use catalog::{Descriptor, LookupError};
 pub use changes::ChangeError;
 pub use commit::{Commit, CommitError};

@@ -9,8 +9,8 @@ use crate::common::{Tar, TestStore, listing};
 
 async fn keep(t: &TestStore, key: &str, archive: Vec<u8>) -> Arc<Image> {
     let digest = Digest::of(&archive);
-    let workshop = t.store.workshop();
-    let kept = workshop.keep(key, Vec::new(), move |file| file.write_all(&archive));
+    let build_store = t.store.build_store();
+    let kept = build_store.keep(key, Vec::new(), move |file| file.write_all(&archive));
     let image = kept.await.unwrap();
     assert_eq!(image.diff_ids(), [digest]);
     image

@@ -25,15 +25,15 @@ mod state;
 mod supervisor;
 mod sys;
 
-pub use cgroup::{BlockStatistic, LimitSupport, MemoryStatistics, ProcessorStatistics, Statistics};
+pub use cgroup::{BlockStatistic, CpuStatistics, LimitSupport, MemoryStatistics, Statistics};
 pub use child::{needs_population, open_subpath, recover_population};
 pub use client::{ContainerOutput, FakeSupervisor, Population};
 pub use client::{
-    CreateError, CreateRequest, DeleteError, ExecError, ExecOutcome, ExecSpec, ExecStart,
-    ExecStreams, ExecTerminal, HostMount, HostMountError, InputWriter, Keep, LivingSupervisor,
-    LogError, LogLine, LogOptions, OpenError, OperationError, Places, RunningExec, Runtime,
-    RuntimeConfig, Sandbox, SignalError, StartError, TerminalSize, WaitError, living_supervisors,
-    own_mounts_below,
+    CreateError, CreateRequest, DataPaths, DeleteError, ExecError, ExecOutcome, ExecSpec,
+    ExecStart, ExecStreams, ExecTerminal, HostMount, HostMountError, InputWriter, Keep, LogError,
+    LogLine, LogOptions, OpenError, OperationError, RunningExec, RunningSupervisor, Runtime,
+    RuntimeConfig, Sandbox, SignalError, StartError, TerminalSize, WaitError, own_mounts_below,
+    running_supervisors,
 };
 pub use plan::{
     ContainerFile, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs, capability_names,

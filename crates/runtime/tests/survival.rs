@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::os::fd::AsRawFd;
 
 use futures_util::StreamExt;
-use shoal_runtime::{Input, LogOptions, Phase, Runtime, Signal, living_supervisors};
+use shoal_runtime::{Input, LogOptions, Phase, Runtime, Signal, running_supervisors};
 use support::{Node, alive, kill, wait_for, within};
 
 #[tokio::test]
@@ -32,7 +32,7 @@ async fn a_runtime_opens_though_supervisors_die_meanwhile() {
     let node = Node::start().await;
     let id = node.run(node.shell("sleep 1000")).await;
     let supervisor = || {
-        let living = living_supervisors().expect("a list").into_iter();
+        let living = running_supervisors().expect("a list").into_iter();
         let mut own = living.filter(|one| one.cgroup_parent == node.config.cgroup_parent);
         own.next().map(|one| one.pid)
     };

@@ -10,7 +10,7 @@ use std::{
 };
 
 use nix::fcntl::{Flock, FlockArg};
-use shoal_engine::runtime::{LivingSupervisor, living_supervisors};
+use shoal_engine::runtime::{RunningSupervisor, running_supervisors};
 
 use super::{
     error::DirectoryError,
@@ -151,7 +151,7 @@ fn claims(data: &Path, exec: &Path) -> Result<Vec<Claim>, DirectoryError> {
         data: mark.data_root,
         exec: exec_root.to_owned(),
     };
-    let living = living_supervisors().map_err(DirectoryError::io(
+    let living = running_supervisors().map_err(DirectoryError::io(
         "find supervisors in",
         Path::new("/proc"),
     ))?;
@@ -170,7 +170,7 @@ fn claims(data: &Path, exec: &Path) -> Result<Vec<Claim>, DirectoryError> {
     Ok(claims)
 }
 
-fn of_supervisor(supervisor: &LivingSupervisor, data: &Path, exec: &Path) -> Option<Claim> {
+fn of_supervisor(supervisor: &RunningSupervisor, data: &Path, exec: &Path) -> Option<Claim> {
     let instance = supervisor.cgroup_parent.strip_prefix(INSTANCE_PREFIX)?;
     let of_data = supervisor.state_root.parent()?;
     let same_exec = supervisor.has_exec_root(exec);

@@ -24,7 +24,7 @@ use rustix::fs::{Mode, OFlags};
 
 pub(crate) use self::group::Cgroup;
 use self::group::{move_processes, pids};
-pub use self::statistics::{BlockStatistic, MemoryStatistics, ProcessorStatistics, Statistics};
+pub use self::statistics::{BlockStatistic, CpuStatistics, MemoryStatistics, Statistics};
 pub use self::support::LimitSupport;
 pub(crate) use self::write::{io_weight, shares_to_weight, with_current};
 use crate::plan::{DeviceRule, Limits};

@@ -9,7 +9,7 @@ use super::Cgroup;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     /// Processor time.
-    pub processor: ProcessorStatistics,
+    pub processor: CpuStatistics,
     /// Memory.
     pub memory: MemoryStatistics,
     /// Processes and threads that there are now.
@@ -24,7 +24,7 @@ pub struct Statistics {
 
 /// Times are nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ProcessorStatistics {
+pub struct CpuStatistics {
     /// All the time used.
     pub total: u64,
     /// By the programs themselves.
@@ -105,7 +105,7 @@ impl Files<'_> {
         self.v1(controller, v1).or_else(|| self.v2(v2))
     }
 
-    fn processor(&self) -> ProcessorStatistics {
+    fn processor(&self) -> CpuStatistics {
         const PER_MICROSECOND: u64 = 1000;
         // On a v2 tree, even one without controllers.
         let all = keys(&self.v2("cpu.stat").unwrap_or_default());
@@ -121,7 +121,7 @@ impl Files<'_> {
         let limits = keys(&self.v1("cpu", "cpu.stat").unwrap_or_default());
         let limit = |key: &str| limits.get(key).or_else(|| all.get(key)).copied();
         let throttled = all.get("throttled_usec").map(|time| time * PER_MICROSECOND);
-        ProcessorStatistics {
+        CpuStatistics {
             total: time("cpuacct.usage", "usage_usec"),
             user: time("cpuacct.usage_user", "user_usec"),
             kernel: time("cpuacct.usage_sys", "system_usec"),

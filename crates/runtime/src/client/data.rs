@@ -23,7 +23,7 @@ pub struct Keep {
 
 /// Where the files of a container lie on the node; they need not be there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Places {
+pub struct DataPaths {
     /// The current file of its output.
     pub log: PathBuf,
     /// Its own files of `/etc`: `hostname`, `hosts`, `resolv.conf`.
@@ -39,9 +39,9 @@ impl Runtime {
         self.inner.paths.states()
     }
 
-    pub fn places(&self, id: &str) -> Places {
+    pub fn places(&self, id: &str) -> DataPaths {
         let paths = self.inner.paths.container(id);
-        Places {
+        DataPaths {
             log: paths.log(),
             etc: paths.etc(),
             upper: paths.upper(),

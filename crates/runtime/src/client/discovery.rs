@@ -21,7 +21,7 @@ const DEATH_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A supervisor that runs on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LivingSupervisor {
+pub struct RunningSupervisor {
     /// In this process's pid namespace.
     pub pid: u32,
     /// As in [`crate::RuntimeConfig`], and so are the next two.
@@ -34,7 +34,7 @@ pub struct LivingSupervisor {
 
 /// All of them. Processes that containers start from look like the supervisor until they execute their program; only the
 /// supervisor holds a lock.
-pub fn living_supervisors() -> io::Result<Vec<LivingSupervisor>> {
+pub fn running_supervisors() -> io::Result<Vec<RunningSupervisor>> {
     let locks = match fs::read_to_string("/proc/locks") {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
@@ -47,7 +47,7 @@ pub fn living_supervisors() -> io::Result<Vec<LivingSupervisor>> {
     Ok(lock_holders(&locks).filter_map(described).collect())
 }
 
-impl LivingSupervisor {
+impl RunningSupervisor {
     /// Whether its exec root is this directory, whatever name that goes by.
     pub fn has_exec_root(&self, exec_root: &Path) -> bool {
         self.is_same(&self.exec_root, exec_root)
@@ -104,7 +104,7 @@ impl LivingSupervisor {
             other => other?,
         };
         // Asked after the pidfd was opened, so the answer is about the process the pidfd holds.
-        if !living_supervisors()?.contains(self) {
+        if !running_supervisors()?.contains(self) {
             return Ok(());
         }
         match pidfd_send_signal(&pidfd, Signal::KILL) {
@@ -153,7 +153,7 @@ fn lock_holders(text: &str) -> impl Iterator<Item = u32> {
     })
 }
 
-fn of_command_line(bytes: &[u8], pid: u32) -> Option<LivingSupervisor> {
+fn of_command_line(bytes: &[u8], pid: u32) -> Option<RunningSupervisor> {
     let words = bytes.strip_suffix(b"\0")?.split(|byte| *byte == 0);
     let mut words = words.map(|word| OsString::from_vec(word.to_vec()));
     words.next()?;
@@ -161,7 +161,7 @@ fn of_command_line(bytes: &[u8], pid: u32) -> Option<LivingSupervisor> {
         return None;
     }
     let (paths, cgroup_parent) = arguments(words)?;
-    Some(LivingSupervisor {
+    Some(RunningSupervisor {
         pid,
         exec_root: paths.exec_root,
         state_root: paths.state_root,

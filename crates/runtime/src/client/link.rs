@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::connection::{Connection, Disconnected};
-use super::discovery::living_supervisors;
+use super::discovery::running_supervisors;
 use super::error::OpenError;
 use super::fake::FakeSupervisor;
 use super::runtime::RuntimeConfig;
@@ -234,7 +234,7 @@ impl Inner {
     /// away. The next supervisor adopts the containers whose records are left, and ends the others.
     pub(super) async fn end_lost(&self) -> Result<(), OpenError> {
         let config = &self.config;
-        for supervisor in living_supervisors().map_err(OpenError::Find)? {
+        for supervisor in running_supervisors().map_err(OpenError::Find)? {
             let has_state = supervisor.has_state_root(&config.state_root);
             let is_ours = has_state
                 || supervisor.cgroup_parent == config.cgroup_parent

@@ -22,8 +22,8 @@ mod unmount;
 mod watches;
 
 pub use attach::ContainerOutput;
-pub use data::{Keep, Places};
-pub use discovery::{LivingSupervisor, living_supervisors};
+pub use data::{DataPaths, Keep};
+pub use discovery::{RunningSupervisor, running_supervisors};
 pub use error::{
     CreateError, DeleteError, ExecError, HostMountError, LogError, OpenError, OperationError,
     SignalError, StartError, WaitError,

@@ -178,6 +178,22 @@ async fn docker_does_everything_through_a_manager_that_does_not_lead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_forwarded_error_keeps_its_details() {
+    let (_leader, follower) = two_managers().await;
+    let (status, _, body) = raw(&follower, "DELETE", "/services/wbe", JSON, "").await;
+    let expected = wire::ErrorBody {
+        code: Some(wire::ErrorCode::NotFound),
+        object: Some(wire::ObjectRef::new("service", "wbe")),
+        ..wire::ErrorBody::new("service wbe not found")
+    };
+    assert_eq!(status, 404);
+    assert_eq!(
+        serde_json::from_str::<wire::ErrorBody>(&body).unwrap(),
+        expected
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn logs_are_followed_through_a_manager_that_does_not_lead() {
     let (leader, follower) = two_managers().await;
     raw(&leader, "POST", "/services/create", JSON, WEB).await;

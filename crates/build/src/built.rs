@@ -10,6 +10,7 @@ use shoal_engine::{
     Engine, Tree,
     image::{BuildStore, ImageId},
 };
+use shoal_types::text::error_chain;
 
 use crate::{
     BuildError,
@@ -44,7 +45,7 @@ impl Built {
     pub async fn store(&self, tags: &[String]) -> Result<(), BuildError> {
         let stored = self.build_store.assemble(self.configuration.clone(), tags);
         let stored = stored.await;
-        stored.map_err(|error| BuildError::Failed(shoal_engine::error_chain(&error)))?;
+        stored.map_err(|error| BuildError::Failed(error_chain(&error)))?;
         Ok(())
     }
 

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use shoal_engine::{
-    error_chain,
-    image::{Image, Platform, ProgressSink, Reference},
-};
+use shoal_engine::image::{Image, Platform, ProgressSink, Reference};
+use shoal_types::text::error_chain;
 
 use crate::{
     BuildError, Event,

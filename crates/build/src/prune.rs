@@ -4,9 +4,10 @@ use std::{collections::BTreeSet, fs, io, path::Path};
 
 use rustix::fs::{FlockOperation, flock};
 use shoal_engine::{
-    Engine, error_chain,
+    Engine,
     image::{Digest, ImageId, ImageStore, Scratch},
 };
+use shoal_types::text::error_chain;
 
 use crate::{BuildError, work::blocking};
 

@@ -7,12 +7,13 @@ use std::{
 
 use rustix::fs::FileType;
 use shoal_engine::{
-    Bundle, NewFile, Tree, error_chain,
+    Bundle, NewFile, Tree,
     image::{
         Download, ImageStore,
         dockerfile::{GitUrl, is_http},
     },
 };
+use shoal_types::text::error_chain;
 use tokio::io::AsyncRead;
 
 use crate::{

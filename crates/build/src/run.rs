@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, os::unix::ffi::OsStrExt, path::Path};
 
 use serde_json::json;
 use shoal_engine::{EngineError, Ran, Step, StepNetwork, image::Platform};
-use shoal_types::spec::ContainerSpec;
+use shoal_types::{spec::ContainerSpec, text::error_chain};
 
 use crate::{
     BuildError, Event,
@@ -107,7 +107,7 @@ impl Build {
             });
         let image = kept
             .await
-            .map_err(|error| begun.error(shoal_engine::error_chain(&error)))?;
+            .map_err(|error| begun.error(error_chain(&error)))?;
         state.adopt(key, &image, &what);
         Ok(false)
     }

@@ -11,9 +11,9 @@ use sha2::{Digest as _, Sha256};
 use shoal_engine::{
     Tree,
     container::signal,
-    error_chain,
     image::{CommitError, Image},
 };
+use shoal_types::text::error_chain;
 
 use crate::{
     BuildError,

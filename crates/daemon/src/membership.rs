@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use shoal_api_types::wire::{Diagnosis, ErrorCode};
-use shoal_engine::error_chain;
 use shoal_engine_api::engine::{
     ActiveSwarm, BoxDuplex, Control, ControlError, EngineError, Forward, InitRequest, JoinRequest,
     LocalEngine, LogRecords, Result, SwarmState, Tokens,
@@ -15,6 +14,7 @@ use shoal_transport::token::JoinToken;
 use shoal_types::{
     NodeId, TaskId,
     object::UnlockKey,
+    text::error_chain,
     wire::{LogOptions, NetworkAssignment},
 };
 

@@ -6,8 +6,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail};
-use shoal_engine::error_chain;
 use shoal_engine::{datapath::Datapath, runtime::Runtime};
+use shoal_types::text::error_chain;
 
 use super::{
     directories::{self, Directories},

@@ -8,6 +8,7 @@ use shoal_runtime::{ContainerFile, CreateRequest, ExitStatus, Keep, Phase, Start
 use shoal_types::{
     ContainerId,
     spec::{ContainerSpec, LogDriver, Resources},
+    text::error_chain,
 };
 use tokio::{io::AsyncReadExt, runtime::Handle};
 use tracing::warn;
@@ -23,7 +24,7 @@ use crate::{
     },
     driver::{self, Flow, Observation, Plan, Recovery, Workload},
     engine::Engine,
-    error::{EngineError, error_chain},
+    error::EngineError,
     files::{pack_layer, remove_empty},
     network::model::Member,
 };

@@ -11,6 +11,7 @@ use shoal_types::spec::MountKind;
 use shoal_types::{
     ContainerId,
     spec::{ContainerSpec, Protocol},
+    text::error_chain,
 };
 
 use self::request::{Entrypoint, NetworkChoice, NetworkRequest, NewContainer};
@@ -23,7 +24,7 @@ use crate::{
         runtimes::OWN,
     },
     engine::{Engine, Inner},
-    error::{EngineError, error_chain},
+    error::EngineError,
     names,
     network::{error::NetworkError, scope::Scope},
     spawn::blocking,

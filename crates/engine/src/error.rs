@@ -1,6 +1,6 @@
 //! The errors of the engine's API.
 
-pub use shoal_types::text::error_chain;
+use shoal_types::text::error_chain;
 
 use crate::network::error::NetworkError;
 

@@ -5,14 +5,14 @@ pub(crate) mod table;
 use std::{sync::Arc, time::Duration};
 
 use shoal_runtime::{ExecError, ExecStart, ExecStreams, ExecTerminal, TerminalSize};
-use shoal_types::ContainerId;
+use shoal_types::{ContainerId, text::error_chain};
 use tokio::{io::BufReader, time};
 
 use self::table::{Exec, ExecState};
 use crate::{
     clock,
     engine::Engine,
-    error::{EngineError, error_chain},
+    error::EngineError,
     events::{Event, EventKind, Subject},
 };
 

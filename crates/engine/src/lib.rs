@@ -55,7 +55,7 @@ pub use self::{
         request::{Entrypoint, NetworkChoice, NetworkRequest, NewContainer, NewMount, VolumesFrom},
     },
     engine::Engine,
-    error::{EngineError, error_chain},
+    error::EngineError,
     exec::table::ExecState,
     files::{
         Archive, Bundle, Change, ChangeKind, ContentId, CopyRules, FileContent, FileStatus, Files,

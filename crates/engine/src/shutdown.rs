@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use shoal_runtime::Signal;
-use shoal_types::ContainerId;
+use shoal_types::{ContainerId, text::error_chain};
 use tokio::time;
 use tracing::{info, warn};
 
-use crate::{container::stop_signal, engine::Engine, error::error_chain};
+use crate::{container::stop_signal, engine::Engine};
 
 /// The stop settings of a container.
 #[derive(Debug, Clone)]

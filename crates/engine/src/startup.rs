@@ -6,7 +6,7 @@ use parking_lot::{Mutex, RwLock};
 use shoal_image::ImageStore;
 use shoal_network::Datapath;
 use shoal_runtime::Runtime;
-use shoal_types::spec::LogDriver;
+use shoal_types::{spec::LogDriver, text::error_chain};
 use tokio::sync::Notify;
 use tracing::warn;
 
@@ -15,7 +15,6 @@ use crate::{
     defaults::Defaults,
     driver,
     engine::{Engine, Inner},
-    error::error_chain,
     events::Events,
     exec::table::Execs,
     json_file::RecordError,

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use shoal_types::ContainerId;
+use shoal_types::{ContainerId, text::error_chain};
 use tracing::warn;
 
-use crate::{engine::Engine, error::error_chain};
+use crate::engine::Engine;
 
 impl Engine {
     /// Removes every container and anonymous volume that has no record and is not in `assigned`. Returns `false` if anything

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use shoal_types::ContainerId;
+use shoal_types::{ContainerId, text::error_chain};
 
 use crate::{
     blueprint::MountPoint,
     engine::{Engine, Inner},
-    error::{EngineError, error_chain},
+    error::EngineError,
     owner::Stage,
     row::Row,
     standalone::GoalState,

@@ -21,12 +21,12 @@ use shoal_engine::{
     Ending, Engine, Registration,
     container::stop_signal,
     datapath::{HostPort, PortUser},
-    error_chain,
 };
 use shoal_transport::{dial::Dialer, stream::Stream};
 use shoal_types::{
     Generation, NodeId, TaskId, TaskState,
     object::{ContainerWish, NodeDescription},
+    text::error_chain,
     wire::{Assignments, Open},
 };
 use tokio::{sync::watch, task::JoinHandle};

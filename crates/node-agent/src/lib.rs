@@ -21,5 +21,4 @@ pub use shoal_engine::datapath;
 
 pub use agent::{Agent, AgentConfig, Diagnosis, Serve};
 pub use description::describe;
-pub(crate) use shoal_engine::error_chain;
 pub use task::container_id;

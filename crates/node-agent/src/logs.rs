@@ -11,6 +11,7 @@ use shoal_transport::{
 };
 use shoal_types::{
     TaskId,
+    text::error_chain,
     wire::{self, LogFrame, Purpose},
 };
 use tokio::time;
@@ -41,7 +42,7 @@ pub(crate) async fn send(
 ) {
     // No retry: a manager that still needs the logs requests them again.
     if let Err(error) = try_send(&engine, &dialer, ticket, task, options).await {
-        debug!(task.id = %task, error = crate::error_chain(&error), "failed to send task logs to the manager");
+        debug!(task.id = %task, error = error_chain(&error), "failed to send task logs to the manager");
     }
 }
 
@@ -64,7 +65,7 @@ async fn try_send(
     let container = container_id(&task);
     let state = engine.runtime().state(container.as_str()).await;
     let failed = |error: &dyn std::error::Error| LogFrame::Failed {
-        reason: crate::error_chain(error),
+        reason: error_chain(error),
     };
     match state {
         // A task without a container has no logs.

@@ -14,6 +14,7 @@ use shoal_transport::{
 use shoal_types::{
     Desired, Generation, NodeId, TaskId, TaskState, TaskStatus,
     object::NodeDescription,
+    text::error_chain,
     wire::{AgentMessage, Assignments, ChangesError, ManagerMessage, ManagerPeer, Open},
 };
 use tokio::{
@@ -170,7 +171,7 @@ impl Session {
             }
             // Logged once for each kind of error, because the text varies with the order in which managers are tried.
             let kind = std::mem::discriminant(&error);
-            let error = crate::error_chain(&error);
+            let error = error_chain(&error);
             let was_open = self.set_last_error(Some(error.clone())).is_none();
             if logged.replace(kind) != Some(kind) || was_open {
                 warn!(error, "session with the manager ended");

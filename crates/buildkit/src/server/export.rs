@@ -3,10 +3,8 @@
 use std::{collections::HashMap, io::BufWriter, os::unix::net::UnixStream, sync::Arc};
 
 use shoal_build::{Built, parse_tags};
-use shoal_engine::{
-    error_chain,
-    image::{ImageStore, Reference, Removal},
-};
+use shoal_engine::image::{ImageStore, Reference, Removal};
+use shoal_types::text::error_chain;
 
 use super::{
     progress::{InternalStep, Progress},

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use shoal_engine::error_chain;
 use shoal_manager::Manager;
 use shoal_membership::role::Outcome;
 use shoal_transport::{
@@ -11,8 +10,12 @@ use shoal_transport::{
     dial::{self, Dialer, Managers},
     identity::{Credentials, NodeKey},
 };
-use shoal_types::wire::{
-    Accepted, Farewell, JoinAnswer, ManagerPeer, MemberAnswer, MemberRequest, Purpose, RenewRequest,
+use shoal_types::{
+    text::error_chain,
+    wire::{
+        Accepted, Farewell, JoinAnswer, ManagerPeer, MemberAnswer, MemberRequest, Purpose,
+        RenewRequest,
+    },
 };
 use tokio::{
     sync::watch,

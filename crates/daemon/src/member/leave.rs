@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use shoal_engine::error_chain;
 use shoal_membership::leave::{Step, View, decide};
 use shoal_types::{
     spec::Role,
+    text::error_chain,
     wire::{Farewell, MemberRequest},
 };
 use tokio::time::{self, Instant};

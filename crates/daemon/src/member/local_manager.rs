@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use shoal_engine::error_chain;
 use shoal_manager::Manager;
 use shoal_node_agent::Serve;
 use shoal_transport::{
     cluster::{ClusterListener, Incoming},
     dial::{self, Dialer},
 };
-use shoal_types::wire::Purpose;
+use shoal_types::{text::error_chain, wire::Purpose};
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};

@@ -3,9 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use shoal_engine::clock;
-use shoal_engine::error_chain;
 use shoal_membership::role::{Assignment, Outcome, Step, View, decide};
-use shoal_types::{RaftId, Timestamp, wire::MemberRequest};
+use shoal_types::{RaftId, Timestamp, text::error_chain, wire::MemberRequest};
 use tokio::time::{self, Instant};
 use tracing::{Instrument, info, info_span, warn};
 

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, RwLock};
-use shoal_engine::error_chain;
 use shoal_manager::{Leader, Manager, ManagerConfig};
 use shoal_membership::role::ManagerState;
 use shoal_node_agent::{Agent, Serve};
@@ -14,6 +13,7 @@ use shoal_transport::{
 };
 use shoal_types::{
     NodeId, RaftId,
+    text::error_chain,
     wire::{Accepted, Farewell, ManagerPeer, Purpose, RaftLane},
 };
 use tokio::{sync::watch, task::JoinHandle, time};

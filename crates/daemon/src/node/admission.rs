@@ -5,7 +5,6 @@
 use std::{path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use shoal_engine::error_chain;
 use shoal_transport::{
     cluster::{self, ConnectError},
     identity::NodeKey,
@@ -15,6 +14,7 @@ use shoal_types::{
     NodeId,
     object::NodeDescription,
     spec::Availability,
+    text::error_chain,
     wire::{Accepted, JoinAnswer, JoinRequest, ManagerPeer},
 };
 use tokio::time::{self, Instant};

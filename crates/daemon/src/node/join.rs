@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use shoal_engine::error_chain;
 use shoal_membership::role::ManagerState;
 use shoal_transport::{backoff::Backoff, identity::Credentials};
+use shoal_types::text::error_chain;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

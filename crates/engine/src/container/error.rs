@@ -1,6 +1,6 @@
 //! The error of a step in a container's lifecycle.
 
-use crate::error::error_chain;
+use shoal_types::text::error_chain;
 
 /// A failed step, as text that includes its causes.
 #[derive(Debug, Clone, PartialEq, Eq)]

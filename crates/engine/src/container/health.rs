@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use shoal_image::{DockerFields, Healthcheck, Image};
 use shoal_runtime::{ExecError, ExecOutcome, ExecSpec, OperationError, Runtime, Started};
-use shoal_types::{ContainerId, Timestamp, spec::HealthCheck};
+use shoal_types::{ContainerId, Timestamp, spec::HealthCheck, text::error_chain};
 use tokio::{
     sync::watch,
     task::JoinHandle,
@@ -13,7 +13,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{clock, error::error_chain};
+use crate::clock;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(30);

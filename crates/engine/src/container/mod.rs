@@ -29,6 +29,7 @@ use shoal_runtime::{
 use shoal_types::{
     ContainerId,
     spec::{ContainerSpec, LogDriver},
+    text::error_chain,
 };
 use tokio::time::Instant;
 use tracing::warn;
@@ -41,7 +42,6 @@ use self::{
 use crate::{
     blueprint::{Blueprint, MountPoint, MountSource, NetworkMode, PortBinding},
     engine::Engine,
-    error::error_chain,
     events::{EventKind, Subject},
     log_drivers::{LogSource, Order},
     spawn::blocking,

@@ -186,7 +186,7 @@ mod tests {
         let taken = listener.local_addr().expect("it is bound").port();
         let error = hold(&port(Protocol::Tcp, taken)).expect_err("it is taken");
         assert_eq!(
-            crate::error_chain(&error),
+            shoal_types::text::error_chain(&error),
             format!(
                 "failed to bind host port 0.0.0.0:{taken}/tcp: Address already in use (os error 98)"
             )

@@ -1,12 +1,11 @@
 //! Creates the volumes and directories that a container mounts.
 
-use shoal_types::ContainerId;
+use shoal_types::{ContainerId, text::error_chain};
 use tracing::warn;
 
 use super::error::StepError;
 use crate::{
     blueprint::{MountPoint, MountSource},
-    error::error_chain,
     volumes::{Volume, VolumeError, Volumes},
 };
 

@@ -9,6 +9,7 @@ use shoal_image::Image;
 use shoal_types::{
     ContainerId,
     spec::{Bind, MountKind},
+    text::error_chain,
 };
 
 use super::request::{NewContainer, NewMount, VolumesFrom};
@@ -16,7 +17,7 @@ use crate::{
     blueprint::{ImageUse, MountPoint, MountSource, VolumeUse},
     container::make,
     engine::Engine,
-    error::{EngineError, error_chain},
+    error::EngineError,
     volumes::ANONYMOUS_LABEL,
 };
 

@@ -25,7 +25,7 @@ use rustix::{
 use serde_json::{Map, Value};
 use shoal_image::{Commit, CommitError};
 use shoal_runtime::{OperationError, Phase, Rootfs};
-use shoal_types::ContainerId;
+use shoal_types::{ContainerId, text::error_chain};
 use tokio::{
     io::AsyncRead,
     sync::{OwnedMutexGuard, oneshot},
@@ -43,7 +43,7 @@ use crate::{
     blueprint::MountPoint,
     clock,
     engine::{Engine, Inner},
-    error::{EngineError, error_chain},
+    error::EngineError,
     events::{Event, EventKind, Subject},
     snapshot::Snapshot,
     spawn::{blocking, to_completion},

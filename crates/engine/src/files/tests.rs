@@ -8,6 +8,7 @@ use std::{
 use futures_util::StreamExt;
 use proptest::prelude::*;
 use rustix::fs::{CWD, Mode, XattrFlags};
+use shoal_types::text::error_chain;
 
 use super::{root::tests::open, stat::base, *};
 

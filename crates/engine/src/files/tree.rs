@@ -19,6 +19,7 @@ use rustix::{
     fs::{self, AtFlags, FileType, OFlags, Stat},
     io::Errno,
 };
+use shoal_types::text::error_chain;
 use tokio::io::AsyncRead;
 
 use self::index::Index;
@@ -30,11 +31,7 @@ use super::{
     stream::{Blocking, CHUNK_SIZE},
     unpack::{Rules, unpack},
 };
-use crate::{
-    engine::Engine,
-    error::{EngineError, error_chain},
-    spawn::blocking,
-};
+use crate::{engine::Engine, error::EngineError, spawn::blocking};
 
 /// Up to this many layers, asking each one is cheaper than an index.
 const UNINDEXED_MAX: usize = 8;

@@ -18,6 +18,7 @@ use shoal_runtime::{LogError, LogLine, LogOptions, Runtime};
 use shoal_types::{
     ContainerId,
     spec::{LogAddress, LogDestination, LogDriver},
+    text::error_chain,
 };
 use tokio::{
     sync::watch,
@@ -28,10 +29,7 @@ use tracing::warn;
 
 pub use self::origin::LogSource;
 use self::{format::Batch, link::Link, origin::Origin};
-use crate::{
-    error::error_chain,
-    json_file::{self, RecordError},
-};
+use crate::json_file::{self, RecordError};
 
 const JOURNAL: &str = "/run/systemd/journal/socket";
 /// The maximum lines per read and bytes per send. A slow connection must be able to send a batch within the timeout.

@@ -29,6 +29,7 @@ use shoal_types::{
     ContainerId,
     object::{ContainerPlace, ContainerWish},
     spec::Ipv4Net,
+    text::error_chain,
 };
 use tokio::sync::watch;
 
@@ -36,7 +37,7 @@ use self::{
     addresses::check_free,
     state::{published, state},
 };
-use crate::{clock, error::error_chain, json_file, spawn::blocking};
+use crate::{clock, json_file, spawn::blocking};
 
 pub use self::{
     addresses::AddressPool,

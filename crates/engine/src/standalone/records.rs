@@ -16,14 +16,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_types::ContainerId;
+use shoal_types::{ContainerId, text::error_chain};
 use tracing::warn;
 
 use super::{Desired, Goal, GoalState, Lookup, Run};
-use crate::{
-    error::error_chain,
-    json_file::{RecordError, failed, read, sync_parent, write, write_as},
-};
+use crate::json_file::{RecordError, failed, read, sync_parent, write, write_as};
 
 /// The prefix of the files that mark containers which the engine paused for a commit.
 const HELD: &str = "held-";

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use shoal_runtime::{EtcFiles, OperationError, Phase, Signal};
-use shoal_types::ContainerId;
+use shoal_types::{ContainerId, text::error_chain};
 use tracing::warn;
 
 use super::{
@@ -14,7 +14,7 @@ use crate::{
     clock,
     container::{StepError, make},
     engine::Inner,
-    error::{EngineError, error_chain},
+    error::EngineError,
     events::{Event, EventKind},
     json_file::RecordError,
     network::{error::NetworkError, scope::Scope},

@@ -10,7 +10,7 @@ use std::{
 
 use shoal_image::Image;
 use shoal_runtime::{Phase, StartError};
-use shoal_types::Timestamp;
+use shoal_types::{Timestamp, text::error_chain};
 use tokio::{sync::watch, time};
 use tracing::warn;
 
@@ -30,7 +30,6 @@ use crate::{
     },
     driver::{Flow, Observation, Plan, Recovery, Step, Workload},
     engine::{Engine, Inner},
-    error::error_chain,
     events::{EventKind, Subject, VolumeMounted},
     files::access::Priority,
 };

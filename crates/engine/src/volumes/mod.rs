@@ -20,12 +20,12 @@ use serde::{Deserialize, Serialize};
 use shoal_types::{
     ContainerId, Timestamp,
     spec::{VolumeMount, VolumeOptionError},
+    text::error_chain,
 };
 
 use crate::{
     blueprint::{MountPoint, MountSource},
     clock,
-    error::error_chain,
 };
 
 /// Docker's label for anonymous volumes.

@@ -12,13 +12,12 @@ use shoal_engine::{
     blueprint::MountPoint,
     clock,
     container::{make, signal, stop_signal},
-    error_chain,
     events::{Event, EventKind},
     image::Image,
     runtime::{self, ContainerState, OperationError, Phase, Runtime, Signal},
     standalone::{Desired, Observed},
 };
-use shoal_types::{ContainerId, object::Task, spec::RestartCondition};
+use shoal_types::{ContainerId, object::Task, spec::RestartCondition, text::error_chain};
 use tokio::time;
 
 use super::{Inner, describe};

@@ -6,11 +6,8 @@ use std::{
     time::Duration,
 };
 
-use shoal_engine::{
-    datapath::{HostPort, NetworkState},
-    error_chain,
-};
-use shoal_types::{ContainerId, TaskId, wire::Assignments};
+use shoal_engine::datapath::{HostPort, NetworkState};
+use shoal_types::{ContainerId, TaskId, text::error_chain, wire::Assignments};
 use tokio::{
     task::JoinSet,
     time::{self, Instant, MissedTickBehavior},

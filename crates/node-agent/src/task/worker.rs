@@ -16,13 +16,13 @@ use shoal_engine::{
     },
     datapath::{ContainerEndpoints, Endpoint, HostPort, PortUser},
     driver::{Flow, Observation, Plan, Recovery, Step, Stop, Workload},
-    error_chain,
     image::Image,
     runtime::{ExitStatus, StartError},
 };
 use shoal_types::{
     Desired, TaskId, TaskState, TaskStatus,
     object::{NodeDescription, Task},
+    text::error_chain,
     wire::Assignments,
 };
 use tokio::sync::watch;

@@ -1,13 +1,13 @@
 //! Connects a standalone container to its networks and publishes its ports.
 
 use shoal_network::{ApplyError, ContainerEndpoints, Refusal};
+use shoal_types::text::error_chain;
 use tracing::warn;
 
 use super::Worker;
 use crate::{
     blueprint::NetworkMode,
     container::{StepError, make},
-    error::error_chain,
     events::EventKind,
     network::{error::NetworkError, model::BRIDGE, scope::Scope},
     standalone::{Attachment, Desired, Membership, attachments, etc},

@@ -7,11 +7,10 @@ use shoal_engine::{
         StepError,
         make::{Joins, RunContext},
     },
-    error_chain,
     image::{Image, Lease, ProgressSink},
     runtime::{ContainerFile, Phase},
 };
-use shoal_types::{TaskState, object::Task};
+use shoal_types::{TaskState, object::Task, text::error_chain};
 use tokio::sync::watch;
 use tracing::warn;
 

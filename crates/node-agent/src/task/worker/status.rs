@@ -1,7 +1,7 @@
 //! Reports a task's status to the manager.
 
-use shoal_engine::{clock, container::StepError, error_chain, runtime::Phase};
-use shoal_types::{ContainerStatus, TaskState, TaskStatus};
+use shoal_engine::{clock, container::StepError, runtime::Phase};
+use shoal_types::{ContainerStatus, TaskState, TaskStatus, text::error_chain};
 use tracing::{info, warn};
 
 use super::Worker;

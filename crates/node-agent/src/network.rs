@@ -1,28 +1,33 @@
 //! Translates an assignment set into the desired state of the node's datapath. No IO.
 
 mod names;
+mod nodes;
 mod ports;
 #[cfg(test)]
 mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr},
+    net::Ipv4Addr,
     sync::Arc,
 };
 
-use shoal_engine::datapath::{NetworkState, Overlay, Vip};
+use shoal_engine::datapath::{NetworkState, Vip};
 use shoal_types::{
-    Desired, NetworkId, NodeId, TaskId, TaskState, TunnelKey,
+    Desired, NetworkId, TaskId, TaskState,
     object::{NetworkAttachment, Task},
     spec::PortConfig,
     wire::{Assignments, NetworkAssignment},
 };
 
-use self::ports::{host_ports, ingress_ports};
+pub use self::nodes::Nodes;
 pub(crate) use self::{
     names::{search, stack},
-    ports::{leave, not_published, published, unpublished},
+    ports::{not_published, published, skip_taken, unpublished},
+};
+use self::{
+    nodes::Serving,
+    ports::{host_ports, ingress_ports},
 };
 
 /// Returns the desired networks.
@@ -105,188 +110,6 @@ pub fn gone<'a>(
         .filter(|(task, at)| owners.get(at).is_none_or(|owner| owner == task))
         .map(|(_, at)| at)
         .collect()
-}
-
-/// How this node's networks reach those of other nodes.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Nodes {
-    /// This node's data address and the port; `None` where there is no traffic between nodes.
-    here: Option<(IpAddr, u16)>,
-    /// The other nodes whose address has the same IP version.
-    peers: BTreeMap<NodeId, IpAddr>,
-    /// The peers that the managers consider down.
-    down: BTreeSet<NodeId>,
-    /// The peers that do not answer probes through the tunnel.
-    silent: BTreeSet<IpAddr>,
-    /// The WireGuard keys of the peers. Empty if this node has no WireGuard.
-    keys: BTreeMap<NodeId, TunnelKey>,
-    /// Explains which peers are unreachable.
-    pub problems: Vec<String>,
-}
-
-impl Nodes {
-    /// `data_addr` is that of this node.
-    pub fn of(assignments: &Assignments, data_addr: Option<IpAddr>) -> Self {
-        let mut nodes = Self::default();
-        let port = assignments.data_path_port;
-        let local = match data_addr {
-            _ if port == 0 => return nodes,
-            Some(local) => local,
-            None if assignments.peers.is_empty() => return nodes,
-            None => {
-                nodes.problems.push(
-                    "the node has no data path address: containers on other nodes are \
-                     unreachable; set one with --data-path-addr"
-                        .to_owned(),
-                );
-                return nodes;
-            }
-        };
-        nodes.here = Some((local, port));
-        for peer in &assignments.peers {
-            let addr = peer.addr;
-            if peer.is_down {
-                nodes.down.insert(peer.node);
-                // This machine, before it left the swarm and joined it again.
-                if addr == local {
-                    continue;
-                }
-            }
-            if addr.is_ipv4() == local.is_ipv4() {
-                nodes.peers.insert(peer.node, addr);
-                continue;
-            }
-            nodes.problems.push(format!(
-                "node {} has the data path address {addr}, and this node {local}: its containers \
-                 are unreachable; use one IP version on all nodes with --data-path-addr",
-                peer.node
-            ));
-        }
-        nodes
-    }
-
-    /// Adds the peers' keys for encrypted networks, if this node `can_encrypt`.
-    #[must_use]
-    pub fn encrypting(mut self, assignments: &Assignments, can_encrypt: bool) -> Self {
-        let mut networks = assignments.networks.iter();
-        if self.peers.is_empty() || !networks.any(|network| network.encrypted) {
-            return self;
-        }
-        let without = "containers of encrypted networks there and those on other nodes cannot reach each other; load the \
-                       wireguard kernel module and restart the daemon there";
-        if !can_encrypt {
-            self.problems
-                .push(format!("this node has no WireGuard: {without}"));
-            return self;
-        }
-        for peer in &assignments.peers {
-            if let Some(key) = peer.key {
-                self.keys.insert(peer.node, key);
-            } else if self.peers.contains_key(&peer.node) {
-                self.problems
-                    .push(format!("node {} has no WireGuard: {without}", peer.node));
-            }
-        }
-        self
-    }
-
-    /// Keeps new connections away from the `silent` nodes, as long as other backends remain.
-    #[must_use]
-    pub fn avoiding(mut self, silent: &BTreeSet<IpAddr>) -> Self {
-        let port = self.here.map_or(0, |(_, port)| port);
-        for (node, addr) in self.peers.iter().filter(|(_, addr)| silent.contains(addr)) {
-            self.silent.insert(*addr);
-            // A node that is down is expected to be silent.
-            if self.down.contains(node) {
-                continue;
-            }
-            self.problems.push(format!(
-                "node {node} does not answer at {addr}, UDP port {port}: new connections go to containers \
-                 on other nodes where possible"
-            ));
-        }
-        self
-    }
-
-    fn overlay(&self, network: &NetworkAssignment) -> Option<Overlay> {
-        let (local, port) = self.here?;
-        let is_reached = |node| !network.encrypted || self.keys.contains_key(node);
-        let at = |node| self.peers.get(node).copied().filter(|_| is_reached(node));
-        let remote = network.endpoints.iter();
-        // A node that left and joined again has the address, or the key, that it had before: its present entry counts.
-        let (gone, living): (Vec<_>, Vec<_>) = self
-            .keys
-            .iter()
-            .partition(|(node, _)| self.down.contains(node));
-        let living_keys: BTreeSet<_> = living.iter().map(|(_, key)| **key).collect();
-        let gone = gone
-            .into_iter()
-            .filter(|(_, key)| !living_keys.contains(key));
-        let keys = gone
-            .chain(living)
-            .filter_map(|(node, key)| Some((at(node)?, *key)))
-            .filter(|(addr, _)| *addr != local);
-        Some(Overlay {
-            vni: network.vni,
-            port,
-            local,
-            peers: self.peers.keys().filter_map(at).collect(),
-            remote: remote
-                .filter_map(|e| Some((e.addr, at(&e.node)?)))
-                .collect(),
-            silent: self.silent.clone(),
-            keys: network.encrypted.then(|| keys.collect()),
-        })
-    }
-
-    /// The network's addresses on nodes that do not answer.
-    fn on_silent_nodes(&self, network: &NetworkAssignment) -> BTreeSet<Ipv4Addr> {
-        if self.silent.is_empty() {
-            return BTreeSet::new();
-        }
-        let is_silent = |node| {
-            self.peers
-                .get(node)
-                .is_some_and(|at| self.silent.contains(at))
-        };
-        let endpoints = network.endpoints.iter();
-        endpoints
-            .filter(|endpoint| is_silent(&endpoint.node))
-            .map(|endpoint| endpoint.addr)
-            .collect()
-    }
-}
-
-/// Which containers of a network take new connections.
-struct Serving {
-    gone: BTreeSet<Ipv4Addr>,
-    /// On nodes that do not answer.
-    on_silent_nodes: BTreeSet<Ipv4Addr>,
-}
-
-impl Serving {
-    fn of(
-        network: &NetworkAssignment,
-        gone: &BTreeSet<(NetworkId, Ipv4Addr)>,
-        nodes: &Nodes,
-    ) -> Self {
-        let of_this = |(id, addr): &(NetworkId, Ipv4Addr)| (*id == network.id).then_some(*addr);
-        Self {
-            gone: gone.iter().filter_map(of_this).collect(),
-            on_silent_nodes: nodes.on_silent_nodes(network),
-        }
-    }
-
-    /// Returns the backends that serve. If all are on silent nodes, all are kept, because the fault may be on this node.
-    fn among(&self, backends: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
-        let all = backends.iter().copied();
-        let here: Vec<Ipv4Addr> = all.filter(|addr| !self.gone.contains(addr)).collect();
-        let is_heard = |addr: &Ipv4Addr| !self.on_silent_nodes.contains(addr);
-        if self.on_silent_nodes.is_empty() || !here.iter().any(is_heard) {
-            return here;
-        }
-        here.into_iter().filter(is_heard).collect()
-    }
 }
 
 fn vips(network: &NetworkAssignment, serving: &Serving) -> Vec<Vip> {

@@ -115,7 +115,7 @@ pub fn pass(view: &View) -> Vec<Effect> {
         effects.push(Effect::ReservePorts(published));
         return effects;
     }
-    network::leave(&mut networks, view.taken_ports);
+    network::skip_taken(&mut networks, view.taken_ports);
     if progress.networks.as_ref() != Some(&networks) {
         let problems = nodes.problems;
         effects.push(Effect::ApplyNetworks { networks, problems });

@@ -19,7 +19,7 @@ use shoal_types::{
     wire::{Assignments, NetworkAssignment, NetworkService},
 };
 
-use super::Serving;
+use super::nodes::Serving;
 use crate::task::container_id;
 
 /// Docker's label on the services of a stack.

@@ -43,7 +43,7 @@ pub(crate) fn published(networks: &[NetworkState]) -> BTreeSet<HostPort> {
 }
 
 /// Removes the published ports that other programs on the host already use.
-pub(crate) fn leave(networks: &mut [NetworkState], taken: &BTreeMap<HostPort, PortUser>) {
+pub(crate) fn skip_taken(networks: &mut [NetworkState], taken: &BTreeMap<HostPort, PortUser>) {
     for network in networks {
         let is_taken = |port: &Published| taken.contains_key(&(port.protocol, port.port));
         let published = &mut network.published;

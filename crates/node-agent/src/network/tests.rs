@@ -1,8 +1,10 @@
 //! Assignments in, states of the datapath out.
 
-use shoal_engine::datapath::{self, PortUser, Published, PublishedTarget};
+use std::net::IpAddr;
+
+use shoal_engine::datapath::{self, Overlay, PortUser, Published, PublishedTarget};
 use shoal_types::{
-    ServiceId, TaskId,
+    NodeId, ServiceId, TaskId, TunnelKey,
     object::NetworkAttachment,
     wire::{DataPeer, NetworkEndpoint, NetworkService, PublishedPort},
 };
@@ -371,7 +373,7 @@ fn a_port_that_a_program_of_the_node_has_is_left_to_it_and_the_task_says_so() {
         held_for: None,
     };
     let taken = [(port, user)].into();
-    leave(&mut networks, &taken);
+    skip_taken(&mut networks, &taken);
     assert_eq!(networks[0].published, []);
     let mut task = crate::task::tests::task();
     assert_eq!(unpublished(&task, &set, &taken), "");

@@ -189,7 +189,7 @@ impl Build {
             code,
             lines: begun.lines,
         };
-        match self.engine.run_step(step, &output).await {
+        match Box::pin(self.engine.run_step(step, &output)).await {
             Ok(ran) if ran.code == 0 => Ok(ran),
             Ok(ran) if ran.oom_killed => {
                 output(2, b"the process was killed: out of memory\n");

@@ -346,6 +346,7 @@ pub struct Definition {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub operations: Vec<Vec<u8>>,
     #[prost(map = "string, message", tag = "2")]
+    #[expect(clippy::zero_sized_map_values, reason = "the protocol defines a map")]
     pub metadata: HashMap<String, Empty>,
 }
 

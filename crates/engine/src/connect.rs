@@ -154,7 +154,7 @@ impl Engine {
             return Err(EngineError::Forbidden(text));
         }
         let changed = self.inner.change(&entry, |desired| {
-            desired.blueprint.network = NetworkMode::Own
+            desired.blueprint.network = NetworkMode::Own;
         });
         changed.await.map(drop)
     }

@@ -219,7 +219,7 @@ impl<W: Workload> Driver<'_, W> {
             Step::Act(action) => return self.workload.act(action, observed).await,
             Step::Stop(stop) => self.stop(stop, observed.paused).await?,
             Step::Wait { timeout } => {
-                let timeout = timeout.or(poll.then_some(POLL_INTERVAL));
+                let timeout = timeout.or_else(|| poll.then_some(POLL_INTERVAL));
                 self.wait(observed, timeout).await;
             }
         }

@@ -241,7 +241,7 @@ impl Manager {
                     cluster::log_session(self.0.node, &end);
                 }
                 other => {
-                    tracing::warn!(purpose = ?other, "unexpected purpose of an in-process connection")
+                    tracing::warn!(purpose = ?other, "unexpected purpose of an in-process connection");
                 }
             }
         })

@@ -38,6 +38,7 @@ macro_rules! extensions {
         const _: () = assert!(ascending(&[$($tag),*]), "tags must be unique and in order");
 
         impl Extensions for $name {
+            #[allow(clippy::needless_question_mark, reason = "the macro repeats the call for each field")]
             fn to_fields(&self) -> serde_json::Result<Fields> {
                 Ok(self.unknown.clone()$(.with($tag, &self.$field, FeatureLevel::$level)?)*)
             }

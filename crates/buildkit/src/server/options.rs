@@ -108,7 +108,7 @@ impl Options {
                     request.no_cache = NoCache::Stages(names.collect());
                 }
                 "force-network-mode" => {
-                    request.network = parse_network(value).map_err(Status::invalid)?
+                    request.network = parse_network(value).map_err(Status::invalid)?;
                 }
                 "add-hosts" => {
                     let hosts = value.split(',').filter(|host| !host.is_empty());

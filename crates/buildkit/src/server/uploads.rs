@@ -28,7 +28,7 @@ impl Uploads {
     ) -> Result<(), BuildError> {
         let set = |tree| {
             self.0
-                .send_modify(|all| drop(all.insert(reference.to_owned(), tree)))
+                .send_modify(|all| drop(all.insert(reference.to_owned(), tree)));
         };
         set(None);
         let guard = RemoveOnDrop(self.clone(), reference.to_owned());

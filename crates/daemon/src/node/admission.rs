@@ -149,7 +149,7 @@ impl JoinParams {
                     redirects += 1;
                     match leader {
                         Some(ManagerPeer { addr: leader, .. }) if redirects < MAX_REDIRECTS => {
-                            queue.push(leader)
+                            queue.push(leader);
                         }
                         _ => {
                             leaderless = true;

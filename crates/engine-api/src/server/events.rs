@@ -153,7 +153,7 @@ pub(super) fn local_event(
 ) -> Event {
     let mut event = message(kind, action, id, attributes, "local", at);
     if matches!(kind, "container" | "image") {
-        event.status = action.to_owned();
+        action.clone_into(&mut event.status);
         event.id = event.actor.id.clone();
     }
     if kind == "container" {

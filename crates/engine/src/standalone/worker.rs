@@ -104,7 +104,7 @@ impl Workload for Worker {
     async fn act(&mut self, action: Action, observed: &Observation) -> Result<Flow, StepError> {
         let desired = self.desired.clone();
         match action {
-            Action::Create => self.create(&desired).await?,
+            Action::Create => Box::pin(self.create(&desired)).await?,
             Action::Start => self.start(&desired).await?,
             Action::Clear => self.clear(&desired, observed.phase.as_ref()).await?,
             Action::Lose => self.end(&desired, Some(&unknown_exit())).await,

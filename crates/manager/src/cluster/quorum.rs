@@ -141,7 +141,7 @@ fn show(port: &Port, lost: Option<NoQuorum>) {
         match &lost {
             Some(lost) if shown.is_none() => tracing::warn!("{lost}"),
             None => {
-                tracing::info!("quorum restored: enough managers are reachable to elect a leader")
+                tracing::info!("quorum restored: enough managers are reachable to elect a leader");
             }
             Some(_) => {}
         }

@@ -149,7 +149,7 @@ impl Rejection {
         match self {
             // Port checks of load balancers and monitors do this all day.
             Self::Silent => {
-                tracing::debug!(peer.addr = %remote, "cluster connection closed without data, probably by a port check")
+                tracing::debug!(peer.addr = %remote, "cluster connection closed without data, probably by a port check");
             }
             // After this node stood still, all those who could not wait for it.
             Self::Tls { source, .. } if source.kind() == io::ErrorKind::UnexpectedEof => {

@@ -166,7 +166,7 @@ fn is_pruned(filters: &Filters, volume: &Volume) -> bool {
 
 /// Lists the volumes with their sizes and reference counts, for `docker system df`.
 pub(super) async fn usage(engine: &Engine) -> ApiResult<Vec<wire::Volume>> {
-    let users = users(&engine).await?;
+    let users = users(engine).await?;
     let mut volumes = Vec::new();
     for volume in engine.engine.list_volumes().await? {
         // A volume with options may be remote, and too slow to measure.

@@ -68,7 +68,8 @@ impl Worker {
         }
         self.finish(end);
         let events = &mut self.container.events;
-        events.exited(exit.unwrap_or(&unknown_exit()));
+        let unknown = unknown_exit();
+        events.exited(exit.unwrap_or(&unknown));
         if matches!(desired.goal.state, GoalState::Stopped { .. }) {
             events.emit(EventKind::Stopped);
         }

@@ -55,7 +55,7 @@ impl Worker {
         }
         let image = self.image(task).await?;
         if let Some(files) = self.files(task).await? {
-            self.create_from(task, &image, files).await?;
+            Box::pin(self.create_from(task, &image, files)).await?;
         }
         // The state change that follows wakes the watchers.
         self.shown().image = Some(Arc::clone(&image));

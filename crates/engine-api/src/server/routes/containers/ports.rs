@@ -50,7 +50,7 @@ fn bound(port: &PortBinding) -> PortSummary {
     PortSummary {
         ip: port
             .host_ip
-            .unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+            .unwrap_or(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED))
             .to_string(),
         public_port: port.published,
         ..unbound(port.target, port.protocol)

@@ -84,7 +84,7 @@ pub enum WaitFor {
     Removed,
 }
 
-/// The result of [`Engine::wait_for`].
+/// The result of [`crate::Engine::wait_for`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ended {
     pub code: i32,

@@ -33,7 +33,6 @@ use crate::{network, saved::Saved, session::Outbox};
 
 /// The parts of the node that all workers share.
 pub(crate) struct Tools {
-    /// Users' containers, which may mount volumes of tasks.
     pub(crate) engine: shoal_engine::Engine,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) description: watch::Receiver<NodeDescription>,

@@ -1,9 +1,9 @@
-//! Several nodes on one host, each at an address of its own.
+//! Support for several nodes on one host, each with its own address.
 //!
-//! The kernel has one VXLAN interface for a vni and a port in a namespace, and takes what is sent to any address of the host for
-//! that one. So as soon as another node is at an address of this host, the packets between nodes no longer travel in the host's
-//! namespace but in one of this datapath's own, which hangs on the host as networks do: the UDP port of the node's address is
-//! published to it. The other node does the same, and nodes elsewhere see no difference.
+//! The kernel allows one VXLAN interface per VNI and port in a namespace, and delivers packets for every host address to
+//! it. So when another node uses an address of this host, this datapath moves its inter-node traffic from the host's
+//! namespace to a private one. That namespace is connected to the host like any network, and the UDP port on the node's
+//! address is published to it. The other node does the same. Nodes on other hosts see no difference.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,12 +21,12 @@ use crate::{
     sys,
 };
 
-/// The network whose namespace that is. Those of services have longer ids.
+/// The ID of the network that owns the private namespace. Service networks have longer IDs.
 pub(crate) const ID: &str = "between-nodes";
 /// An address that no node has (RFC 7600), and room for a gateway.
 const NOWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 
-/// The network to make for the packets between nodes, if `networks` need one on a host with these addresses.
+/// Returns the network to create for inter-node traffic, if `networks` need one on a host with these addresses.
 pub(crate) fn network(
     networks: &BTreeMap<String, Arc<NetworkState>>,
     addresses: &BTreeSet<IpAddr>,
@@ -79,12 +79,12 @@ pub(crate) fn network(
     })
 }
 
-/// Where the packets between nodes travel, when that is not the host's namespace.
+/// The namespace that carries inter-node traffic when the host's namespace does not.
 #[derive(Debug)]
 pub(crate) struct Underlay {
     namespace: OwnedFd,
     pub(crate) route: Socket,
-    /// What they are sent from; the host puts its own address in the place.
+    /// The source address of that traffic. The host translates it to its own address.
     pub(crate) local: Ipv4Addr,
 }
 

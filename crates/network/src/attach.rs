@@ -1,5 +1,4 @@
-//! Attaching containers: a veth pair from the network's namespace into the container's, and what
-//! the container needs to use it.
+//! Attaches containers to networks: creates a veth pair between the two namespaces and configures the container's end.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,10 +23,10 @@ use crate::{
     sys,
 };
 
-/// What the network's ends of containers' pairs are called: this, and the address in hexadecimal.
+/// The name prefix of the network's end of a veth pair. The container's address follows in hexadecimal.
 pub(crate) const INTERFACE_PREFIX: &str = "v";
 
-/// Whose an address is.
+/// The owner of an attached address.
 #[derive(Debug)]
 pub(crate) struct Attached {
     owner: String,
@@ -45,7 +44,7 @@ struct Container {
 }
 
 impl State {
-    /// Attaches the container to all networks of the group. Does again only what is missing.
+    /// Attaches the container to all networks of the group. If called again, it adds only what is missing.
     pub(crate) fn attach(
         &mut self,
         container: &OwnedFd,
@@ -135,8 +134,7 @@ impl State {
         Ok(())
     }
 
-    /// Forgets the container and stops its traffic at once. The pair goes with the container's
-    /// namespace.
+    /// Forgets the container and stops its traffic immediately. The veth pair is deleted with the container's namespace.
     pub(crate) fn detach(
         &mut self,
         network: &str,
@@ -148,7 +146,7 @@ impl State {
         })
     }
 
-    /// Takes the network away from a container that lives on. Slow (about 30 ms).
+    /// Disconnects a running container from the network. This takes about 30 ms.
     pub(crate) fn disconnect(
         &mut self,
         network: &str,
@@ -314,7 +312,7 @@ impl State {
         (batch, found)
     }
 
-    /// Gives attached containers what they lack on the network's side.
+    /// Restores any missing configuration on the network's side of the attached containers.
     pub(crate) fn repair_containers(&mut self, id: &str) -> Result<(), KernelError> {
         let has_containers = self.has_containers(id);
         let Some(network) = self.networks.get_mut(id).filter(|_| has_containers) else {
@@ -339,7 +337,7 @@ impl State {
         })
     }
 
-    /// What the network's attached containers lack on its side.
+    /// Describes the missing configuration on the network's side of the attached containers.
     pub(crate) fn container_differences(&mut self, id: &str, routing: &Routing) -> Vec<String> {
         let (_, found) = self.plan_containers(id, routing);
         if !found.is_empty()
@@ -450,7 +448,7 @@ fn interface_name(addr: Ipv4Addr) -> String {
     format!("{INTERFACE_PREFIX}{:08x}", u32::from(addr))
 }
 
-/// An interface that vanished meanwhile needs nothing more.
+/// Ignores errors about an interface that no longer exists.
 pub(crate) fn gone_is_fine(result: Result<(), Vec<KernelError>>) -> Result<(), KernelError> {
     match result {
         Err(errors) if errors.iter().all(|error| error.errno() == Errno::ENODEV) => Ok(()),

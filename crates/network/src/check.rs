@@ -1,5 +1,5 @@
-//! Tells usable desired objects from unusable ones. Pure; an unusable object takes nothing but
-//! itself out of the set.
+//! Validates the desired state. This module is pure. An invalid object is removed from the set without affecting the
+//! others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,17 +18,16 @@ use crate::{
     netlink::Net,
 };
 
-/// A desired set of which every object is usable.
+/// A desired set that contains only valid objects.
 #[derive(Debug, Default)]
 pub(crate) struct Checked {
     pub(crate) networks: BTreeMap<String, Arc<NetworkState>>,
-    /// Networks that were refused as a whole. What the kernel has of them stays as it is: bad
-    /// input changes nothing.
+    /// Networks that were rejected entirely. Their kernel state is left unchanged.
     pub(crate) refused: BTreeSet<String>,
     pub(crate) errors: Vec<ApplyError>,
 }
 
-/// `can_ipv6` says which networks may have IPv6.
+/// Validates a desired set. `can_ipv6` returns whether a network can have IPv6.
 pub(crate) fn check(
     desired: Vec<NetworkState>,
     pool: Ipv4Net,
@@ -79,7 +78,7 @@ pub(crate) fn check(
     checked
 }
 
-/// An address that a container, a gateway or a vip may have.
+/// Returns whether a container, a gateway or a VIP can have this address.
 pub(crate) fn is_host_address(subnet: Ipv4Net, addr: Ipv4Addr) -> bool {
     subnet.contains(addr) && addr != subnet.addr() && Some(addr) != subnet.nth(subnet.len() - 1)
 }
@@ -92,7 +91,7 @@ pub(crate) fn is_id(id: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
-/// Names in lower case; addresses of names that differ only in case are joined.
+/// Converts names to lower case, and merges the addresses of names that differ only in case.
 pub(crate) fn fold_names(
     names: BTreeMap<String, Vec<Ipv4Addr>>,
 ) -> BTreeMap<String, Vec<Ipv4Addr>> {

@@ -1,4 +1,4 @@
-//! Where the datapath of one daemon keeps its things, and how they are called.
+//! The datapath's configuration, and the paths, interface names and addresses derived from it.
 
 use std::{
     collections::BTreeSet,
@@ -16,17 +16,17 @@ use crate::ipv6::Prefix;
 pub struct NetworkConfig {
     /// Runtime state; namespaces are pinned under `netns/` in it.
     pub exec_root: PathBuf,
-    /// Part of the names of everything made in the host's namespace: 4 to 8 lower-case letters
-    /// and digits, unique on the host.
+    /// Part of the name of every object created in the host's namespace: 4 to 8 lower-case letters and digits, unique on
+    /// the host.
     pub instance: String,
-    /// Private range that the networks' uplinks take a pair of addresses each from. Nothing else
-    /// on the host may use it. A /16 is enough for 32,768 networks.
+    /// The private range from which each uplink takes a pair of addresses. Nothing else on the host may use it. A /16 is
+    /// enough for 32,768 networks.
     pub uplink_pool: Ipv4Net,
-    /// Where names that no network knows are asked for, in this order.
+    /// The DNS servers for names that no network defines, in the order they are tried.
     pub dns_upstreams: Vec<SocketAddr>,
 }
 
-/// The settings are not usable.
+/// An invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error("instance {0:?}: must be 4 to 8 lower-case letters and digits")]
@@ -35,7 +35,7 @@ pub enum ConfigError {
     UplinkPool(Ipv4Net),
 }
 
-/// The number of a network's uplink: names the pair of addresses and the host's end.
+/// The number of a network's uplink. It determines the uplink's addresses and the name of its host interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Slot(u32);
 
@@ -60,24 +60,24 @@ impl NetworkConfig {
         self.exec_root.join("netns")
     }
 
-    /// The namespace that the packets of encrypted networks travel in. No network has such an id.
+    /// Returns the pin of the namespace that carries encrypted traffic. Its name is not a valid network ID.
     pub(crate) fn sealed_pin(&self) -> PathBuf {
         self.pins().join(".sealed")
     }
 
-    /// Present when we turned forwarding on in the host, so that removal turns it off again: lines of a sysctl and what it was.
-    /// The interfaces that nothing was forwarded between are named in it, too.
+    /// Returns the path of the file that records that this daemon enabled forwarding, so that removal can undo it. The file
+    /// lists each sysctl with its previous value, and the interfaces between which forwarding stays blocked.
     pub(crate) fn forwarding_marker(&self) -> PathBuf {
         self.exec_root.join("netns.forwarding")
     }
 
-    /// The table in the host's namespace.
+    /// Returns the name of the nftables table in the host's namespace.
     pub(crate) fn host_table(&self) -> String {
         format!("shoal-{}", self.instance)
     }
 
-    /// What all our interfaces in the host's namespace start with, and no other instance's: the
-    /// rest is hexadecimal, and `u` is not.
+    /// Returns the name prefix of this instance's host interfaces. No other instance can match it, because the rest of a
+    /// name is hexadecimal and `u` is not.
     pub(crate) fn uplink_prefix(&self) -> String {
         format!("s{}u", self.instance)
     }
@@ -86,14 +86,14 @@ impl NetworkConfig {
         format!("{}{:x}", self.uplink_prefix(), slot.0)
     }
 
-    /// The slot that an interface of the host is the uplink of, if it is one of ours.
+    /// Returns the slot of a host interface if it is one of this instance's uplinks.
     pub(crate) fn uplink_slot(&self, interface: &str) -> Option<Slot> {
         let digits = interface.strip_prefix(&self.uplink_prefix())?;
         let slot = Slot(u32::from_str_radix(digits, 16).ok()?);
         (self.uplink_name(slot) == interface).then_some(slot)
     }
 
-    /// The addresses of an uplink: the host's and the network's, a /31 (RFC 3021).
+    /// Returns the host's and the network's address on an uplink, which form a /31 (RFC 3021).
     pub(crate) fn uplink_addresses(&self, slot: Slot) -> (Ipv4Addr, Ipv4Addr) {
         let first = u32::from(self.uplink_pool.addr()) + 2 * slot.0;
         (first.into(), (first + 1).into())
@@ -109,12 +109,12 @@ impl NetworkConfig {
         }
     }
 
-    /// Of the IPv6 addresses of uplinks.
+    /// Returns the prefix of the uplinks' IPv6 addresses.
     pub(crate) fn uplink_prefix6(&self) -> Prefix {
         Prefix::of(&self.instance)
     }
 
-    /// The slot a new network takes: always the same for the same id, unless it is taken.
+    /// Returns the slot for a new network. An ID always gets the same slot, unless that slot is taken.
     pub(crate) fn free_slot(&self, id: &str, taken: &BTreeSet<Slot>) -> Option<Slot> {
         let count = u32::try_from(self.uplink_pool.len() / 2).expect("checked: at most 2^20");
         let hash = id.bytes().fold(0x811c_9dc5_u32, |hash, byte| {

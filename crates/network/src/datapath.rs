@@ -1,5 +1,5 @@
-//! The handle. Everything that talks to the kernel runs on one thread of the datapath's own, in
-//! the network namespace that [`Datapath::open`] was called in.
+//! The public handle of the datapath. All kernel calls run on one dedicated thread, in the network namespace in which
+//! [`Datapath::open`] was called.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,8 +31,8 @@ enum Message {
     Close,
 }
 
-/// The networks of this node. Clones are the same datapath; it ends with the last of them, and
-/// leaves everything in the kernel as it is: traffic goes on, only names are no longer answered.
+/// A handle to this node's networks. Clones share one datapath, which stops when the last clone is dropped. The kernel
+/// state is left in place, so traffic continues and only DNS stops.
 #[derive(Debug, Clone)]
 pub struct Datapath {
     /// `None` for an [inert](Self::inert) datapath.
@@ -96,20 +96,20 @@ impl Datapath {
         Self { jobs, uplinks6 }
     }
 
-    /// The subnet that the uplinks' addresses of IPv6 are of. The 48 bits that it begins with are this instance's own, and stay
-    /// the same (RFC 4193): its networks can have all other subnets that begin so.
+    /// Returns the subnet of the uplinks' IPv6 addresses. Its first 48 bits are unique to this instance and never change
+    /// (RFC 4193), so local networks can use any other subnet with that prefix.
     pub fn uplinks6(&self) -> Ipv6Net {
         self.uplinks6
     }
 
-    /// Brings the kernel to the desired set: what is not in it is removed, what is as it should
-    /// be is not touched. Goes on after errors and returns all of them; what was refused as a
-    /// whole network stays as it was.
+    /// Makes the kernel match the desired set: removes everything else, and leaves correct objects untouched. Continues
+    /// after errors and returns all of them. A network that is rejected entirely keeps its previous state.
     pub async fn apply(&self, desired: Vec<NetworkState>) -> Vec<ApplyError> {
         self.apply_beside(desired, |_| false).await
     }
 
-    /// The same, while not all networks are known yet: those whose id is of `others` stay as they are.
+    /// Like [`Datapath::apply`], for when not all networks are known yet. Networks whose ID matches `others` are left
+    /// unchanged.
     pub async fn apply_beside(
         &self,
         desired: Vec<NetworkState>,
@@ -122,12 +122,12 @@ impl Datapath {
         errors.unwrap_or_else(|| vec![ApplyError::Closed])
     }
 
-    /// Attaches the container in the network namespace `netns` to all networks of the group, and
-    /// answers its name questions. Idempotent: for a container that is attached it only sees to
-    /// it that everything is there, so it is also called for running containers after a restart.
+    /// Attaches the container in the network namespace `netns` to all networks of the group, and serves its DNS queries.
+    /// The call is idempotent and only adds what is missing, so it is also used for running containers after a restart.
     ///
-    /// One endpoint more connects a running container to another network, and chooses its ways out again; for one
-    /// less there is [`Datapath::disconnect`]. An address that another container had goes over to this one.
+    /// Passing an additional endpoint connects a running container to another network and recomputes its default route. Use
+    /// [`Datapath::disconnect`] to remove an endpoint. If another container had one of the addresses, this container takes
+    /// it over.
     pub async fn attach(
         &self,
         netns: OwnedFd,
@@ -140,9 +140,8 @@ impl Datapath {
         result.unwrap_or(Err(AttachError::Closed))
     }
 
-    /// Forgets a container and stops its traffic in that network at once. Its interface goes with
-    /// its namespace. Does nothing when the address has gone over to another container than
-    /// `owner`, as it may before the old one is cleaned up.
+    /// Forgets a container and immediately stops its traffic on that network. Its interface is deleted with its namespace.
+    /// Does nothing if the address no longer belongs to `owner`, which can happen when it is reused before cleanup.
     pub async fn detach(
         &self,
         network: &str,
@@ -155,8 +154,8 @@ impl Datapath {
             .unwrap_or(Ok(()))
     }
 
-    /// Takes a network away from a container that goes on running, and leads its ways out by the others; of another
-    /// container than `owner`, as [`Datapath::detach`] does, nothing.
+    /// Disconnects a running container from a network and routes its outgoing traffic through the remaining ones. Like
+    /// [`Datapath::detach`], it does nothing if the address no longer belongs to `owner`.
     pub async fn disconnect(
         &self,
         network: &str,
@@ -188,78 +187,75 @@ impl Datapath {
         found
     }
 
-    /// As [`Datapath::diff`], for being asked every few seconds: tables are read only when their generation tells
-    /// that somebody has changed them.
+    /// A cheaper [`Datapath::diff`] for frequent polling. It reads the tables only if their generation has changed.
     pub async fn drift(&self) -> Vec<Difference> {
         let diff = |state: &mut State| state.diff(Tables::Touched);
         self.run(diff).await.unwrap_or_default()
     }
 
-    /// Takes nothing as known any more, so that the next [`Datapath::apply`] compares the kernel
-    /// with the desired set even where that did not change, and repairs what others removed.
-    /// Interfaces made from here on have the MTU of the host's way out as it is now. Does
-    /// not read the kernel's tables again that say by themselves whether they changed.
+    /// Discards the cached kernel state. The next [`Datapath::apply`] then compares everything, even unchanged networks,
+    /// and repairs anything that another program removed. New interfaces use the current MTU of the host's default route.
+    /// Tables are read again only if their generation has changed.
     pub async fn recheck(&self) {
         self.run(State::recheck).await;
     }
 
-    /// Looks at how large packets to other nodes may be on their way; the next [`Datapath::apply`] follows.
-    /// Asks about nodes that are new, too, and tells whether it did: then another look after a moment is
-    /// worth while.
+    /// Probes the path MTU to the other nodes; the next [`Datapath::apply`] uses the result. Returns whether a new node was
+    /// probed, in which case the caller should call again shortly.
     pub async fn look_at_paths(&self) -> bool {
         self.run(State::look_at_paths).await.unwrap_or(false)
     }
 
-    /// Asks the other nodes for a sign of life, and tells which of them have not given one the last three times.
-    /// Empty, too, while there is no ingress network between them.
+    /// Probes the other nodes and returns those that missed the last three probes. Returns an empty set if there is no
+    /// ingress network between the nodes.
     ///
-    /// To be called again and again, with as much time between as an answer may take.
+    /// Call this periodically. The interval is the time that a node has to reply.
     pub async fn silent_nodes(&self) -> BTreeSet<IpAddr> {
         self.run(State::silent_nodes).await.unwrap_or_default()
     }
 
-    /// An address of the host that containers of a network reach it by. `None` while the network is not there.
+    /// Returns an address at which the network's containers reach the host, or `None` if the network does not exist yet.
     pub async fn host_address(&self, network: &str) -> Option<Ipv4Addr> {
         let network = network.to_owned();
         self.run(move |state| state.host_address(&network)).await?
     }
 
-    /// Keeps these ports of the host from its programs, and gives up all others that were kept. Returns those that somebody else has:
-    /// they are not to be published, and to be asked for again.
+    /// Reserves these host ports and releases all others. Returns the ports that another program uses. The caller must not
+    /// publish those, and should request them again later.
     pub async fn reserve_ports(&self, wanted: BTreeSet<HostPort>) -> BTreeMap<HostPort, PortUser> {
         self.run(move |state| state.reserved.reserve(&wanted))
             .await
             .unwrap_or_default()
     }
 
-    /// Who has a port of the host.
+    /// Returns the program that uses a host port.
     pub async fn port_user(&self, port: HostPort) -> Option<PortUser> {
         let found = self.run(move |state| state.reserved.users(&[port].into()));
         found.await?.remove(&port)
     }
 
-    /// Names that no network knows are asked for there from now on, in this order, instead of
-    /// where [`NetworkConfig::dns_upstreams`] said.
+    /// Replaces [`NetworkConfig::dns_upstreams`] with these servers, which are tried in order.
     pub async fn set_upstreams(&self, upstreams: Vec<SocketAddr>) {
         self.run(move |state| state.dns.set_upstreams(upstreams))
             .await;
     }
 
-    /// The subnets that the host's routes, addresses and name servers use, and the pool of uplinks: a new network with
-    /// [`NetworkState::host_access`] needs one that overlaps none of them. Those of this datapath's networks are not among them.
+    /// Returns the subnets used by the host's routes, addresses and DNS servers, and the uplink pool. A new network with
+    /// [`NetworkState::host_access`] must not overlap them. The subnets of this datapath's own networks are not included.
     pub async fn taken_subnets(&self) -> Vec<Ipv4Net> {
         self.run(State::taken_subnets).await.unwrap_or_default()
     }
 
-    /// By which other nodes can encrypt what they send this one; `None` where the kernel cannot.
+    /// Returns this node's WireGuard public key, or `None` if the kernel has no WireGuard.
     pub async fn tunnel_key(&self) -> Option<TunnelKey> {
         self.run(|state| state.sealed.public()).await.flatten()
     }
 
-    /// What in the host's own configuration keeps published ports or the way out from working.
-    /// The datapath touches no rules of others. Where a chain drops forwarded packets by default, it adds rules at the end
-    /// that accept what containers send, unless others have rules there that name its interfaces. Whom published ports let
-    /// in, others decide.
+    /// Describes host settings that block published ports or outgoing traffic.
+    ///
+    /// The datapath never changes another program's firewall rules. If a chain drops forwarded packets by default, it
+    /// appends rules that accept the containers' outgoing traffic, unless a rule there already names its interfaces. Access
+    /// to published ports is left to the administrator.
     pub async fn warnings(&self) -> Vec<String> {
         let found = self.run(|state| state.host.warnings()).await;
         found.map_or_else(Vec::new, |found| {
@@ -267,15 +263,14 @@ impl Datapath {
         })
     }
 
-    /// What was asked of the kernel by netlink since the datapath was opened.
+    /// Returns statistics on the netlink requests since the datapath was opened.
     pub async fn kernel_work(&self) -> KernelWork {
         self.run(|state| state.kernel_work())
             .await
             .unwrap_or_default()
     }
 
-    /// Stops answering name questions and ends the datapath, for all clones. The kernel's state
-    /// stays.
+    /// Stops the DNS servers and closes the datapath for all clones. The kernel state is left in place.
     pub async fn close(self) {
         // The answer comes when everything before this is done.
         let servers = self.run(|state| state.dns.take_servers()).await;
@@ -315,7 +310,7 @@ impl Datapath {
     }
 }
 
-/// A trace of an instance could not be removed.
+/// Part of an instance's kernel state or files could not be removed.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
     #[error("network configuration")]

@@ -1,17 +1,17 @@
-//! Whose connections a change of a network leaves without an answer.
+//! Finds the remote addresses whose connections are broken by a network change.
 
 use std::net::Ipv4Addr;
 
 use crate::model::NetworkState;
 
-/// Addresses on other nodes that connections still lead to.
+/// Addresses on other nodes that may still have connections.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Departed {
-    /// Their nodes are gone, and they are nowhere else.
+    /// Addresses whose node has left, and that have not moved to another node.
     pub(crate) lost: Vec<Ipv4Addr>,
-    /// Their nodes are there, and have them no more.
+    /// Addresses that were removed from a node that is still present.
     pub(crate) ended: Vec<Ipv4Addr>,
-    /// Their nodes have fallen silent.
+    /// Addresses whose node has stopped replying to probes.
     pub(crate) silent: Vec<Ipv4Addr>,
 }
 

@@ -1,4 +1,4 @@
-//! The way between nodes that encrypted networks take.
+//! The WireGuard tunnel that carries encrypted networks between nodes.
 //!
 //! ```text
 //!   network's namespace      namespace "sealed"               host's namespace
@@ -6,12 +6,13 @@
 //!   │ shoal-vxlan ─┼──────┤ UDP 4789     shoal-wg ┼──────┤ UDP 4790, encrypted ──┼── other nodes
 //!   └──────────────┘      └───────────────────────┘      └───────────────────────┘
 //! ```
-//! The VXLAN packets of these networks travel in a namespace that has one interface, of `WireGuard`. So there is no way by which
-//! they could leave in the clear, and none by which a packet in the clear could reach them, whatever rules and routes the host
-//! has. Inside, every node has the address that it has outside.
 //!
-//! A node's key is made by its daemon and lives in the kernel as long as the interface does. It is on no disk, and another after
-//! a reboot; the managers tell the nodes each other's public halves.
+//! The VXLAN packets of these networks use a namespace whose only interface is WireGuard. No unencrypted packet can leave
+//! or enter that namespace, regardless of the host's rules and routes. Inside the tunnel, every node uses its normal
+//! address.
+//!
+//! The daemon generates the node's private key, and the kernel holds it for as long as the interface exists. The key is
+//! never written to disk, so it changes at a reboot. The managers distribute the public keys.
 
 use std::{
     collections::BTreeMap,
@@ -34,20 +35,20 @@ use crate::{
     overlay, sys,
 };
 
-/// The interface, by where its own packets travel: in the host's namespace, or where those between nodes do that share a host.
+/// The interface's name. It is `DEVICE_APART` if several nodes share the host, so that its packets use a private namespace.
 const DEVICE: &str = "shoal-wg";
 const DEVICE_APART: &str = "shoal-wg-apart";
-/// What a packet grows by: headers of `WireGuard` and UDP, and that of the version.
+/// The size of the WireGuard and UDP headers. The next two constants add the IP header.
 const OVERHEAD: u32 = 32 + 8;
 const OVERHEAD_V4: u32 = OVERHEAD + 20;
 const OVERHEAD_V6: u32 = OVERHEAD + 40;
 
-/// The UDP port that nodes receive encrypted packets at, beside `port` for all others.
+/// Returns the UDP port for encrypted traffic, given the data path port.
 pub(crate) fn port(port: u16) -> u16 {
     port.saturating_add(1)
 }
 
-/// What packets may have inside, where those outside may have `width` bytes.
+/// Returns the MTU inside the tunnel for an underlay MTU of `width`.
 pub(crate) fn mtu(width: u32, local: IpAddr) -> u32 {
     let overhead = if local.is_ipv4() {
         OVERHEAD_V4
@@ -57,7 +58,7 @@ pub(crate) fn mtu(width: u32, local: IpAddr) -> u32 {
     width.saturating_sub(overhead)
 }
 
-/// What encrypted networks need.
+/// The desired configuration of the WireGuard interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wanted {
     local: IpAddr,
@@ -68,7 +69,7 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    /// `None` while no encrypted network reaches other nodes.
+    /// Returns `None` if no encrypted network reaches another node.
     pub(crate) fn of<'a>(
         networks: impl Iterator<Item = &'a NetworkState>,
         is_apart: bool,
@@ -77,7 +78,7 @@ impl Wanted {
         let mut tunnels = networks
             .filter_map(|state| state.tunnel())
             .filter_map(|to| Some((to, to.keys.as_ref()?)));
-        // They are the same to all networks.
+        // All encrypted networks have the same peers and keys, so use the first.
         let (overlay, keys) = tunnels.next()?;
         let port = port(overlay.port);
         Some(Self {
@@ -101,10 +102,10 @@ impl Wanted {
 pub(crate) struct Sealed {
     pin: PathBuf,
     secret: SecretKey,
-    /// By which the kernel knows `WireGuard`; `None` where it does not.
+    /// The generic netlink family of WireGuard, or `None` if the kernel does not support it.
     family: Option<u16>,
     inside: Option<Inside>,
-    /// What the kernel has, as far as known.
+    /// The configuration that was last applied, if the kernel is known to have it.
     done: Option<Wanted>,
 }
 
@@ -126,7 +127,7 @@ impl Inside {
         })
     }
 
-    /// The key that the interface has, if there is one.
+    /// Returns the private key of the existing interface, if there is one.
     fn secret(&mut self, family: u16) -> Option<SecretKey> {
         let devices = [DEVICE, DEVICE_APART].into_iter();
         let mut found = devices.filter_map(|name| self.generic.wireguard(family, name).ok());
@@ -135,7 +136,7 @@ impl Inside {
 }
 
 impl Sealed {
-    /// Takes over what is there.
+    /// Adopts the existing namespace and key, or generates a new key.
     pub(crate) fn open(config: &NetworkConfig) -> io::Result<Self> {
         let family = Socket::generic()?.wireguard_family();
         let family = family.unwrap_or_else(|error| {
@@ -162,7 +163,8 @@ impl Sealed {
         self.family.map(|_| self.secret.public())
     }
 
-    /// What makes tunnels whose packets travel here, and the namespace.
+    /// Returns the rtnetlink socket of the WireGuard namespace, which is used to create the VXLAN interfaces of encrypted
+    /// networks.
     pub(crate) fn route(&mut self) -> Result<&mut Socket, KernelError> {
         let missing = || {
             KernelError::new(
@@ -180,12 +182,12 @@ impl Sealed {
         self.inside.as_ref().map(|inside| inside.namespace.as_fd())
     }
 
-    /// The next apply compares everything.
+    /// Discards the cached state, so that the next apply compares everything.
     pub(crate) fn forget(&mut self) {
         self.done = None;
     }
 
-    /// Has everything as `wanted`; `underlay` belongs to where the encrypted packets travel.
+    /// Makes the kernel match `wanted`. `underlay` is a socket in the namespace that carries the encrypted packets.
     pub(crate) fn apply(
         &mut self,
         wanted: &Wanted,
@@ -205,7 +207,7 @@ impl Sealed {
         Ok(())
     }
 
-    /// What is otherwise than it was made.
+    /// Describes how the kernel differs from the last applied configuration.
     pub(crate) fn differences(&mut self) -> Result<Vec<String>, KernelError> {
         let Some(wanted) = self.done.clone() else {
             return Ok(Vec::new());
@@ -217,7 +219,7 @@ impl Sealed {
         Ok(found)
     }
 
-    /// Says what differs from `wanted`, and changes it if told where the encrypted packets travel.
+    /// Describes how the kernel differs from `wanted`. If `underlay` is given, also fixes the differences.
     fn plan(
         &mut self,
         wanted: &Wanted,
@@ -233,7 +235,7 @@ impl Sealed {
         if link.is_none() {
             found.push("the WireGuard interface is missing".to_owned());
             if let Some(underlay) = underlay {
-                // Whatever is there has its packets travel elsewhere, and would keep the port.
+                // An existing interface uses the other underlay namespace. Delete it to free the port.
                 for link in inside
                     .route
                     .links()?
@@ -299,7 +301,7 @@ impl Sealed {
         Ok(found)
     }
 
-    /// Removes everything; the key stays the same.
+    /// Removes the interface and its namespace. The key is kept.
     pub(crate) fn remove(&mut self) -> Result<(), KernelError> {
         self.done = None;
         self.inside = None;
@@ -307,7 +309,7 @@ impl Sealed {
     }
 }
 
-/// Removes the namespace pinned at `pin`, and first of all the interface, whose port is free afterwards.
+/// Removes the namespace pinned at `pin`. The interface is deleted first, so that its port is free on return.
 pub(crate) fn remove(pin: &Path) -> Result<(), KernelError> {
     let io = |error: io::Error| KernelError::new("namespace of encrypted networks", &error);
     if !fs::exists(pin).map_err(io)? {

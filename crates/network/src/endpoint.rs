@@ -1,4 +1,4 @@
-//! What a container and a network have of each other: addresses, neighbours and ways.
+//! The addresses, neighbours and routes on both ends of a container's link to a network.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -13,32 +13,31 @@ use crate::{
     },
 };
 
-/// The numbers of interfaces are below this, and so are those of routing tables below the kernel's limit for
-/// priorities of rules.
+/// The upper bound for interface numbers. It keeps routing table numbers below the kernel's limit for rule priorities.
 pub(crate) const NUMBERS: u32 = 10_000;
-/// Where the containers' name server answers; Docker's address.
+/// The address of the embedded DNS server, as in Docker.
 pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-/// The network's end of every container's pair. Pairs are point to point, so all may be the same.
+/// The MAC address of the network's end of every veth pair. The links are point to point, so they can share one address.
 pub(crate) const GATEWAY_MAC: Mac = [0x02, 0x53, 0x48, 0x4f, 0x41, 0x4c];
 /// The index of the loopback interface in every namespace.
 const LOOPBACK: u32 = 1;
 
-/// What a container gets in one of its networks.
+/// A container's configuration on one of its networks.
 #[derive(Debug)]
 pub(crate) struct Leg<'a> {
     pub(crate) endpoint: &'a Endpoint,
     pub(crate) mac: Mac,
     pub(crate) way: Way,
-    /// The container's default route leaves here.
+    /// Whether the container's default route uses this network.
     is_default: bool,
-    /// What has no address of the container's yet gets that of this network.
+    /// Whether this network provides the source address for sockets that have not chosen one.
     is_main: bool,
-    /// The name server is asked by this network.
+    /// Whether DNS queries use this network.
     has_names: bool,
 }
 
 impl<'a> Leg<'a> {
-    /// One of several, which [`choose_ways`] takes to tell where each of the ways out begins.
+    /// Creates the configuration for one network. Call [`choose_ways`] on all of them to assign the default route and DNS.
     pub(crate) fn new(endpoint: &'a Endpoint, mac: Mac, state: &Arc<NetworkState>) -> Self {
         Self {
             endpoint,
@@ -50,8 +49,8 @@ impl<'a> Leg<'a> {
         }
     }
 
-    /// What the container needs to use its end of the pair. Everything beyond the gateway goes through the
-    /// gateway, its own subnet too: there is no shared link.
+    /// Returns the netlink messages that configure the container's end of the veth pair. There is no shared link, so even
+    /// traffic to the container's own subnet goes through the gateway.
     pub(crate) fn inside(&self, interface: u32) -> Batch {
         let mut batch = Batch::default();
         batch.link_up(LOOPBACK, true);
@@ -59,21 +58,21 @@ impl<'a> Leg<'a> {
         if self.way.0.ipv6 {
             batch.no_generated_addresses(interface);
         }
-        // Of IPv6 there is nothing on an interface that is down.
+        // IPv6 cannot be configured on an interface that is down.
         batch.link_up(interface, true);
         for place in self.way.places(self.endpoint.addr) {
             self.use_gateway(&mut batch, interface, place);
         }
         if self.has_names {
-            // More specific than 127.0.0.0/8, so it wins although the address looks local; a program
-            // in the container may still bind port 53 of every address.
+            // This route is more specific than 127.0.0.0/8, so it wins although the address looks local. A program in the
+            // container can still bind port 53 on all addresses.
             let to = Route::new(Net::host(NAME_SERVER), interface).via(self.way.0.gateway);
             batch.add_route(to.source(self.endpoint.addr).table(TABLE_LOCAL));
         }
         batch
     }
 
-    /// The container's address of one version, and its ways by the gateway.
+    /// Adds the container's address and its routes through the gateway, for one IP version.
     fn use_gateway(
         &self,
         batch: &mut Batch,
@@ -95,16 +94,16 @@ impl<'a> Leg<'a> {
         batch.add_route(to_gateway);
         batch.add_route(by_gateway(subnet).metric(number));
         if self.is_default {
-            // In the place of that by another network, if there was one.
+            // This replaces any default route through another network.
             batch.add_route(by_gateway(everything));
         }
         let table = table(number);
         if self.is_main {
-            // It may not have been until now. What is in the table does no harm.
+            // This network may not have been the main one before. Its old routing table is harmless without the rule.
             batch.delete_source_rule(addr, table);
             return;
         }
-        // Answers leave by the interface that the question came in on.
+        // Send replies through the interface on which the request arrived.
         batch.add_route(to_gateway.table(table));
         batch.add_route(by_gateway(subnet).table(table));
         if self.way.0.has_way_out() {
@@ -114,8 +113,10 @@ impl<'a> Leg<'a> {
     }
 }
 
-/// Whoever asks by a published port comes from anywhere, and a server that answers datagrams without
-/// saying from which address answers from that of the default route: the ingress network's.
+/// Chooses the networks for the default route and for DNS.
+///
+/// The ingress network gets the default route if the container has it. Clients of a published port can have any address,
+/// and a UDP server that does not set a source address replies from the default route's address.
 pub(crate) fn choose_ways(legs: &mut [Leg<'_>]) {
     let default = legs
         .iter()
@@ -132,8 +133,7 @@ pub(crate) fn choose_ways(legs: &mut [Leg<'_>]) {
     }
 }
 
-/// The container's routing table for one of its networks, but for the main one: the kernel has tables of its own
-/// from 253 to 255.
+/// Returns the routing table for one of the container's secondary networks. It avoids the kernel's own tables, 253 to 255.
 fn table(number: u32) -> u32 {
     if number < 100 {
         100 + number
@@ -142,11 +142,11 @@ fn table(number: u32) -> u32 {
     }
 }
 
-/// How a network's namespace reaches its containers.
+/// The routes from a network's namespace to its containers.
 #[derive(Debug, Clone)]
 pub(crate) struct Way(Arc<NetworkState>);
 
-/// What a container has of one version.
+/// A container's address, gateway and subnet for one IP version.
 #[derive(Debug, Clone, Copy)]
 struct Place {
     addr: IpAddr,
@@ -159,7 +159,7 @@ impl Way {
         Self(state.clone())
     }
 
-    /// Of the container with this address.
+    /// Returns the addressing of the container with this IPv4 address, for each IP version.
     fn places(&self, addr: Ipv4Addr) -> impl Iterator<Item = Place> {
         let NetworkState {
             subnet, gateway, ..
@@ -183,7 +183,8 @@ impl Way {
         let (access, access6) = (self.0.host_access, self.0.access6().is_some());
         self.places(addr).map(move |Place { addr, gateway, .. }| {
             let route = Route::new(Net::host(addr), interface);
-            // With host access the gateway's address is the host's, and the kernel takes the uplink's.
+            // With host access, the gateway address belongs to the host, so the kernel uses the uplink's address as the
+            // source.
             let is_of_host = if addr.is_ipv4() { access } else { access6 };
             if is_of_host {
                 route
@@ -193,7 +194,7 @@ impl Way {
         })
     }
 
-    /// Adds to `batch` what the network needs to reach a container over the interface.
+    /// Adds the routes and neighbours through which the network reaches a container on `interface`.
     pub(crate) fn reach(&self, (addr, mac): (Ipv4Addr, Mac), interface: u32, batch: &mut Batch) {
         batch.link_up(interface, true);
         for route in self.routes(addr, interface) {

@@ -1,13 +1,13 @@
-//! The IPv6 addresses of networks: each IPv4 address has one that follows from it, unless the network has a
-//! subnet of its own.
+//! IPv6 addresses of networks. Unless a network has its own IPv6 subnet, each IPv6 address is derived from an IPv4 address.
 //!
 //! ```text
 //!   fdxx:xxxx:xxxx:xxxx::10.0.1.5     the container 10.0.1.5 of a network; x is a hash of its id
 //!   fdxx:xxxx:xxxx:xxxx::100.64.0.3   the end of an uplink; x is a hash of the instance
 //!   fe80::192.0.2.7                   another node, as a next hop
 //! ```
-//! They are unique local addresses (RFC 4193), so no node has to be told any, and nobody outside
-//! of the node sees one.
+//!
+//! These are unique local addresses (RFC 4193). Every node computes them itself, and they are never visible outside the
+//! cluster.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -22,7 +22,7 @@ use crate::{
     sys,
 };
 
-/// The least that links of IPv6 carry in one piece (RFC 8200); on smaller ones the kernel has none.
+/// The minimum MTU of an IPv6 link (RFC 8200). The kernel disables IPv6 on links with a smaller MTU.
 pub(crate) const LEAST_MTU: u32 = 1280;
 /// Bits of the common part of all addresses of a network.
 const PREFIX: u8 = 96;
@@ -34,18 +34,18 @@ static IS_THERE: LazyLock<bool> = LazyLock::new(|| {
     })
 });
 
-/// Whether the host has IPv6, and lets new interfaces have it. First asked by a thread in the
-/// host's namespace; what it was then is true until the process ends.
+/// Returns whether the host has IPv6 and enables it on new interfaces. The first call must come from a thread in the host's
+/// namespace; its result is cached for the life of the process.
 pub(crate) fn is_there() -> bool {
     *IS_THERE
 }
 
-/// The first half of IPv6 addresses; the last four bytes are an IPv4 address.
+/// The upper 64 bits of an IPv6 address. The last four bytes of such an address are an IPv4 address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Prefix(u64);
 
 impl Prefix {
-    /// Always the same for the same name.
+    /// Derives a prefix from a name, deterministically.
     pub(crate) fn of(name: &str) -> Self {
         // FNV-1a, 64 bits: stable between releases, which std's hasher does not promise.
         let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -54,7 +54,7 @@ impl Prefix {
         Self(0xfd << 56 | hash >> 8)
     }
 
-    /// All that begins so.
+    /// Returns the subnet of all addresses with this prefix.
     pub(crate) fn subnet(self) -> Ipv6Net {
         let first = self.addr(Ipv4Addr::UNSPECIFIED);
         Ipv6Net::containing(first, 64).expect("64 bits are few enough")
@@ -72,7 +72,7 @@ impl Prefix {
     }
 }
 
-/// Which IPv6 address a container of a network has beside that of IPv4.
+/// Maps a container's IPv4 address to its IPv6 address.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Addresses<'a> {
     Following(Prefix),
@@ -87,7 +87,7 @@ impl Addresses<'_> {
         }
     }
 
-    /// That of the network whose gateway of IPv4 this is.
+    /// Returns the IPv6 gateway of the network with this IPv4 gateway.
     pub(crate) fn gateway(self, gateway: Ipv4Addr) -> Ipv6Addr {
         match self {
             Self::Following(prefix) => prefix.addr(gateway),
@@ -103,8 +103,8 @@ impl Addresses<'_> {
     }
 }
 
-/// A node as the next hop of IPv4 packets, and as the mark of connections that came by it: its own
-/// address, or for an IPv6 address one of those that nobody has (240.0.0.0/4).
+/// Returns the IPv4 address that represents a node as a next hop and as a connection mark. For an IPv6 node, this is an
+/// address in the reserved range 240.0.0.0/4.
 pub(crate) fn next_hop(node: IpAddr) -> Ipv4Addr {
     match node {
         IpAddr::V4(addr) => addr,
@@ -118,7 +118,7 @@ pub(crate) fn next_hop(node: IpAddr) -> Ipv4Addr {
     }
 }
 
-/// The same next hop for IPv6 packets.
+/// Returns the corresponding next hop for IPv6 packets.
 pub(crate) fn next_hop_v6(hop: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::from(0xfe80 << 112 | u128::from(u32::from(hop)))
 }

@@ -1,7 +1,7 @@
-//! The datapath of a node: networks, addresses, virtual addresses, published ports and names.
+//! A node's datapath: networks, addresses, virtual IPs (VIPs), published ports and DNS.
 //!
-//! It knows no services or tasks, and other nodes by their addresses alone; it brings the kernel to
-//! a desired set of networks.
+//! This crate makes the kernel match a desired set of networks. It knows nothing about services or tasks, and it knows
+//! other nodes only by their addresses.
 //!
 //! ```text
 //!      container            network's namespace                    host's namespace
@@ -14,19 +14,17 @@
 //!                        └────────────────────────────┘
 //! ```
 //!
-//! What it keeps true:
-//! - Routed, not bridged: each container hangs on its own veth pair with a /32 route. Networks are
-//!   namespaces, so two of them may use the same addresses, and neither sees the other.
-//! - Published ports are sent to the uplink's address, what leaves is masqueraded to it, so addresses
-//!   of networks exist in their namespaces alone. But for networks with host access, which belong to
-//!   this node: the host has a route to their subnets, and the gateways' addresses
-//!   ([`host::access`]). It has one route to an address, so these do not overlap.
-//! - A container on another node is a route to that node; nothing is learned, and nothing flooded.
-//! - A connection to a vip or a published port keeps its client's address, whichever nodes it
-//!   enters by and is answered on.
-//! - The kernel is compared with the desired set; state is found again after a restart, and
-//!   traffic never depends on the daemon running.
-//! - Everything in the host's namespace carries the instance in its name.
+//! Invariants:
+//! - Networks are routed, not bridged: each container has its own veth pair and a /32 route. Each network is a namespace,
+//!   so two networks can use the same addresses and are isolated from each other.
+//! - A network's addresses exist only in its namespace. Published ports are translated to the uplink's address, and
+//!   outgoing traffic is masqueraded to it. The exception is local networks with host access ([`host::access`]): the host
+//!   has routes to their subnets and owns their gateway addresses, so these subnets must not overlap.
+//! - A container on another node is reached by a route to that node. VXLAN learning and flooding are off.
+//! - A connection to a VIP or a published port keeps its client's address, regardless of the nodes that it passes through.
+//! - The kernel is compared with the desired set, and existing state is adopted after a restart. Traffic never depends on a
+//!   running daemon.
+//! - Every object in the host's namespace has the instance in its name.
 
 mod apart;
 mod attach;

@@ -1,4 +1,4 @@
-//! What the caller wants of the datapath, and what it answers.
+//! The desired state that callers pass to the datapath, and the errors that it returns.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,143 +15,141 @@ use crate::{
     subnet6::Subnet6,
 };
 
-/// One network as it should be on this node.
+/// The desired state of one network on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkState {
-    /// 1 to 64 letters, digits, `-`, `_` and `.`; names the pinned namespace.
+    /// 1 to 64 letters, digits, `-`, `_` and `.`. It is the file name of the pinned namespace.
     pub id: String,
-    /// What people call it. Any name in `names` may be asked for with this behind it, as in `web.back`.
+    /// The network's name. It can be appended to any name in `names`, as in `web.back`.
     pub name: String,
     pub subnet: Ipv4Net,
     pub gateway: Ipv4Addr,
-    /// No way out: no published ports, no forwarding of names, and no uplink but for `host_access`.
+    /// No external access: no published ports, no DNS forwarding, and no uplink unless `host_access` is set.
     pub internal: bool,
-    /// The network that published ports of services go through; has an uplink in any case. Only
-    /// here published ports lead to backends on other nodes.
+    /// Whether this is the network for the services' published ports. It always has an uplink, and it is the only network
+    /// whose published ports lead to backends on other nodes.
     pub ingress: bool,
-    /// Bytes that packets between nodes may have, instead of what the interface to them takes; containers get what
-    /// VXLAN leaves of it, also while there are no other nodes.
+    /// Overrides the MTU of the interface between nodes. Containers get this value minus the VXLAN overhead, even if there
+    /// are no other nodes.
     pub mtu: Option<u16>,
-    /// Containers have an IPv6 address each, too, so that published ports answer clients of IPv6;
-    /// names and vips stay of IPv4. Without effect where the host has no IPv6, where no way leads
-    /// out, and where the MTU is below 1280.
+    /// Whether containers also get an IPv6 address, so that published ports accept IPv6 clients. Names and VIPs remain
+    /// IPv4. Has no effect without IPv6 on the host, without external access, or with an MTU below 1280.
     pub ipv6: bool,
-    /// What those addresses are of, instead of following from those of IPv4. Then names lead to them as well, and containers
-    /// have them without a way out, too.
+    /// An explicit subnet for the IPv6 addresses, instead of deriving them. Names then resolve to these addresses too, and
+    /// containers have them even without external access.
     pub subnet6: Option<Subnet6>,
-    /// The host reaches the network's containers by their addresses, and the gateway's address leads to the host, which sees
-    /// them by their own addresses: for networks that belong to this node alone.
+    /// Whether the host and the containers reach each other directly, without NAT. The gateway address then belongs to the
+    /// host. This is for local networks only.
     pub host_access: bool,
-    /// Containers of this node do not reach each other.
+    /// Whether traffic between containers on this node is blocked.
     pub isolates: bool,
     pub vips: Vec<Vip>,
     pub published: Vec<Published>,
-    /// Names that mean the same to all of the network's containers. Case does not matter.
+    /// Names that all containers on the network can resolve. They are case-insensitive.
     pub names: BTreeMap<String, Vec<Ipv4Addr>>,
-    /// Names that several groups of containers may each have for something of their own, such as `db`. They come
-    /// before `names`.
+    /// Names that each group of containers can define for itself, such as `db`. They take precedence over `names`.
     pub group_names: BTreeMap<String, Vec<GroupName>>,
-    /// The way to the network's containers on other nodes; `None` when there are no other nodes.
+    /// How to reach the network's containers on other nodes, or `None` if there are no other nodes.
     pub overlay: Option<Overlay>,
 }
 
 impl NetworkState {
-    /// There is an interface between the network and the host.
+    /// Returns whether the network has a link to the host.
     pub(crate) fn has_uplink(&self) -> bool {
         self.has_way_out() || self.host_access
     }
 
-    /// Packets get further than to the host, and published ports lead in.
+    /// Returns whether the network has external access and can have published ports.
     pub(crate) fn has_way_out(&self) -> bool {
         self.ingress || !self.internal
     }
 
-    /// The containers' addresses of IPv6, if they have any.
+    /// Returns the containers' IPv6 addresses, if they have any.
     pub(crate) fn v6(&self) -> Option<Addresses<'_>> {
         let own = self.subnet6.as_ref().map(Addresses::Own);
         let addresses = || own.unwrap_or_else(|| Addresses::Following(Prefix::of(&self.id)));
         self.ipv6.then(addresses)
     }
 
-    /// IPv6 gets further than to the network's own containers.
+    /// Returns whether IPv6 traffic can leave the network.
     pub(crate) fn has_way_out6(&self) -> bool {
         self.ipv6 && self.has_way_out()
     }
 
-    /// The subnet whose addresses the host routes to.
+    /// Returns the IPv6 subnet that the host has a route to.
     pub(crate) fn access6(&self) -> Option<&Subnet6> {
         let own = self.subnet6.as_ref().filter(|own| own.host_access);
         own.filter(|_| self.has_way_out6())
     }
 
-    /// The overlay, if there is anybody at its other end.
+    /// Returns the overlay if it has any peers.
     pub(crate) fn tunnel(&self) -> Option<&Overlay> {
         self.overlay
             .as_ref()
             .filter(|overlay| !overlay.peers.is_empty())
     }
 
-    /// Nothing passes between nodes in the clear.
+    /// Returns whether the network's traffic between nodes is encrypted.
     pub(crate) fn is_sealed(&self) -> bool {
         let overlay = self.overlay.as_ref();
         overlay.is_some_and(|overlay| overlay.keys.is_some())
     }
 
-    /// Whether connections may enter by one node and be answered on another.
+    /// Returns whether a connection can enter through one node and be served on another.
     pub(crate) fn is_mesh(&self) -> bool {
         self.ingress && self.tunnel().is_some()
     }
 }
 
-/// What a name means within a group of containers. To a container of the group this comes before what the name means in any
-/// other group, in whichever of the container's networks either is.
+/// The addresses of a name within one group of containers. For a container in the group, they take precedence over any
+/// other group's definition, on any of the container's networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupName {
     /// As in [`ContainerEndpoints::group`].
     pub group: Arc<str>,
-    /// Empty: the name exists and leads nowhere for now, not even to what it means in other groups.
+    /// If empty, the name exists but has no addresses. Other groups' definitions are not used instead.
     pub addrs: Vec<Ipv4Addr>,
 }
 
-/// How the nodes of a network reach each other: VXLAN (RFC 7348) without learning or flooding.
+/// The VXLAN (RFC 7348) settings that connect a network's nodes, without learning or flooding.
 ///
-/// The set of every node names the same `vni` and `port`, and every node knows each other's
-/// `local` address as one of its `peers`. Encrypted packets (`keys`) are received at the port after `port`.
+/// All nodes must use the same `vni` and `port`, and list each other's `local` address in `peers`. Encrypted traffic
+/// (`keys`) uses `port` plus one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlay {
-    /// Tells the networks of a cluster apart on the wire; 1 to 2^24 - 1, and no other network's.
+    /// The network's unique VXLAN identifier, from 1 to 2^24 - 1.
     pub vni: u32,
-    /// UDP port that every node receives at.
+    /// The UDP port on which every node listens.
     pub port: u16,
     /// This node's address, as the others know it.
     pub local: IpAddr,
-    /// The addresses of all other nodes, of the same version. While it is empty no tunnel is made,
-    /// but interfaces are already small enough for one.
+    /// The addresses of all other nodes, of the same IP version. If empty, no tunnel is created, but the MTU already allows
+    /// for one.
     pub peers: BTreeSet<IpAddr>,
-    /// The network's addresses that are on other nodes: at which of the peers each is.
+    /// Maps each of the network's remote addresses to the peer that has it.
     pub remote: BTreeMap<Ipv4Addr, IpAddr>,
-    /// Peers that do not answer for now, as [`Datapath::silent_nodes`](crate::Datapath::silent_nodes) tells. What
-    /// has been sent there and not answered yet counts as new with its next packet, and so goes to one of the
-    /// backends that a vip has by then.
+    /// The peers that are not replying, as reported by [`Datapath::silent_nodes`](crate::Datapath::silent_nodes). An
+    /// unanswered connection to such a peer is treated as new at its next packet, so it goes to one of the VIP's current
+    /// backends.
     pub silent: BTreeSet<IpAddr>,
-    /// By which each of the peers is known where what passes is encrypted; `None`: it passes in the clear.
+    /// Each peer's public key, or `None` if the network is not encrypted.
     pub keys: Option<BTreeMap<IpAddr, TunnelKey>>,
 }
 
-/// A virtual address whose connections are spread over the backends. It has no ports: whatever
-/// reaches it, of any protocol, goes to the same port of a backend.
+/// A virtual IP that balances connections across its backends. It forwards every protocol and port to the same port on a
+/// backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vip {
     pub addr: Ipv4Addr,
-    /// The order does not matter. Empty: connections are refused at once.
+    /// The order does not matter. If empty, connections are refused immediately.
     pub backends: Vec<Ipv4Addr>,
 }
 
-/// A port of the host that leads into the network.
+/// A host port that is forwarded into the network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
     pub protocol: Protocol,
-    /// Only connections to this address of the host; `None` and :: for all of them, and 0.0.0.0 for all of IPv4.
+    /// The host address to publish on. `None` and :: mean all addresses, and 0.0.0.0 means all IPv4 addresses.
     pub host_ip: Option<IpAddr>,
     pub port: u16,
     pub to: PublishedTarget,
@@ -177,14 +175,14 @@ impl fmt::Display for Protocol {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PublishedTarget {
-    /// A virtual address of the same network.
+    /// A VIP in the same network.
     Vip { addr: Ipv4Addr, port: u16 },
     /// One container of the same network.
     Container { addr: Ipv4Addr, port: u16 },
 }
 
 impl Published {
-    /// The single address that it is published at.
+    /// Returns the host address if the port is published on only one.
     pub(crate) fn one_address(&self) -> Option<IpAddr> {
         self.host_ip.filter(|ip| !ip.is_unspecified())
     }
@@ -202,38 +200,38 @@ impl fmt::Display for Published {
 /// All networks a container is attached to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerEndpoints {
-    /// The container's own id. An address belongs to the container that was attached to it last;
-    /// another's [`detach`](crate::Datapath::detach) leaves it alone.
+    /// The container's ID. An address belongs to the container that attached it last; a [`detach`](crate::Datapath::detach)
+    /// by another container has no effect.
     pub owner: String,
-    /// That of the ingress network gives the default route, otherwise the first of a network with a way out. The name
-    /// server is asked by the first.
+    /// The default route uses the ingress network, or else the first network with external access. DNS uses the first
+    /// endpoint.
     pub endpoints: Vec<Endpoint>,
-    /// Whose names the container means first; the empty group is one like any other.
+    /// The group whose names take precedence for this container. The empty string is an ordinary group.
     pub group: Arc<str>,
-    /// The networks in the order in which names are looked for, where it is not that of `endpoints`.
+    /// The networks in DNS search order, if that differs from the order of `endpoints`.
     pub search: Vec<String>,
     /// Names that only this container can look up, such as links. Case does not matter.
     pub names: BTreeMap<String, Vec<Ipv4Addr>>,
-    /// Name servers of this container instead of the daemon's.
+    /// DNS servers that override the daemon's for this container.
     pub dns: Option<Vec<SocketAddr>>,
 }
 
-/// The container's place in one network.
+/// A container's attachment to one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     /// [`NetworkState::id`].
     pub network: String,
     pub addr: Ipv4Addr,
-    /// Tells the container's networks apart for as long as it lives: its interface is `eth<number>`, and its routing table
-    /// follows from it. Connecting and disconnecting others does not change it.
+    /// Identifies this endpoint for the container's lifetime, even if other networks are connected or disconnected. It
+    /// determines the interface name `eth<number>` and the routing table.
     pub number: u32,
-    /// Instead of the one that follows from the address.
+    /// Overrides the MAC address that is derived from the IP address.
     pub mac: Option<[u8; 6]>,
-    /// Instead of `eth<number>`.
+    /// Overrides the interface name `eth<number>`.
     pub interface: Option<String>,
 }
 
-/// Part of a desired set that could not be applied. The rest was.
+/// A part of a desired set that could not be applied. The other parts were applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     #[error("network {network}: {reason}")]
@@ -257,7 +255,7 @@ pub enum ApplyError {
     Closed,
 }
 
-/// What is wrong with a desired object.
+/// The reason why a desired object is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("the id must be 1 to 64 letters, digits, '-', '_' and '.', and not start with '.'")]
@@ -379,12 +377,12 @@ pub enum AttachError {
     Closed,
 }
 
-/// Something in the kernel that is not as desired.
+/// A difference between the kernel and the desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
     /// The network, or `None` for the host's namespace.
     pub network: Option<String>,
-    /// What differs, as a sentence.
+    /// A description of the difference.
     pub what: String,
 }
 

@@ -1,4 +1,4 @@
-//! One network on this node: its namespace, what is in it, and its table.
+//! One network on this node: its namespace, interfaces, routes and nftables table.
 
 use std::{
     collections::BTreeSet,
@@ -58,28 +58,28 @@ const IPV6_SYSCTLS: [&str; 2] = [
 const MESH_SYSCTLS: [(&str, &str); 2] =
     [("ipv4/fwmark_reflect", "1"), ("ipv6/fwmark_reflect", "1")];
 
-/// What of the host a network depends on.
+/// The host state that a network depends on.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Around<'a> {
     pub(crate) config: &'a NetworkConfig,
-    /// Where the packets between nodes travel.
+    /// The namespace that carries traffic between nodes.
     pub(crate) underlay: BorrowedFd<'a>,
-    /// What they are sent from, when it is not the node's address.
+    /// The source address of that traffic, if it is not the node's address.
     pub(crate) sender: Option<Ipv4Addr>,
     pub(crate) mtu: &'a Mtu,
 }
 
-/// What a namespace has besides tables.
+/// A namespace's configuration other than its nftables tables.
 #[derive(Debug)]
 pub(crate) struct Routing {
     pub(crate) links: Vec<Link>,
     addresses: Vec<(u32, IpAddr, u8)>,
-    /// Each with whether it is ours.
+    /// The routes, each with whether Shoal created it.
     pub(crate) routes: Vec<(Route, bool)>,
     pub(crate) neighbours: Vec<(u32, IpAddr, Mac)>,
 }
 
-/// Which tables are read to compare them with what they should hold.
+/// Selects the tables to read when comparing the kernel with the desired state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tables {
     All,
@@ -99,7 +99,7 @@ pub(crate) struct Network {
     tunnel: Option<u32>,
     /// Where other nodes are asked whether they are there, once they were.
     asking: Option<Asking>,
-    /// As it was last applied without an error.
+    /// The last state that was applied without an error.
     pub(crate) state: Option<Arc<NetworkState>>,
     /// Links, addresses, routes and sysctls were compared with the kernel since the last change
     /// that was not ours.
@@ -107,7 +107,7 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Opens the namespace pinned at `pin`, or makes and pins one.
+    /// Opens the namespace pinned at `pin`, or creates and pins one.
     pub(crate) fn open(pin: &Path) -> io::Result<Self> {
         let namespace = sys::pinned_or_new(pin)?;
         let (route, nft) = sys::in_namespace(namespace.as_fd(), || {
@@ -135,19 +135,19 @@ impl Network {
         self.uplink
     }
 
-    /// Whether it was ever found out which uplink the network has.
+    /// Returns whether the network's uplink has been looked up.
     pub(crate) fn uplink_is_seen(&self) -> bool {
         self.uplink_is_seen
     }
 
-    /// Whether `state` needs no look at the uplink.
+    /// Returns whether the cached uplink satisfies `state`.
     pub(crate) fn uplink_is_known(&self, state: &NetworkState) -> bool {
         let old = self.state.as_ref().map(|old| NearEnd::of(old));
         let is_same = old == Some(NearEnd::of(state));
         self.base_is_known && self.uplink.is_some() == state.has_uplink() && is_same
     }
 
-    /// The uplink was made, found or lost: what is known of routes and rules names the old one.
+    /// Records that the uplink was created, found or lost. This invalidates the cached routes and rules.
     pub(crate) fn set_uplink(&mut self, uplink: Option<Slot>) {
         self.uplink_is_seen = true;
         if self.uplink != uplink {
@@ -156,14 +156,14 @@ impl Network {
         }
     }
 
-    /// Whether `state` needs no look at the interface to other nodes.
+    /// Returns whether the cached VXLAN interface satisfies `state`.
     pub(crate) fn tunnel_is_known(&self, state: &NetworkState) -> bool {
         let old = self.state.as_ref().and_then(|old| old.tunnel());
         self.base_is_known && old.map(identity) == state.tunnel().map(identity)
     }
 
-    /// Removes an interface to other nodes that `state` does not want or that cannot become the one
-    /// it wants. Returns whether one has to be made.
+    /// Deletes the VXLAN interface if `state` does not need it or it cannot be reconfigured. Returns whether a new one must
+    /// be created.
     pub(crate) fn clear_tunnel(
         &mut self,
         state: Option<&NetworkState>,
@@ -182,12 +182,12 @@ impl Network {
         Ok(wanted.is_some())
     }
 
-    /// The next apply compares links, addresses and routes with the kernel again.
+    /// Discards the cached links, addresses and routes, so that the next apply compares them with the kernel.
     pub(crate) fn forget_base(&mut self) {
         self.base_is_known = false;
     }
 
-    /// Forgets connections of containers that are going, or cannot be reached.
+    /// Deletes the conntrack entries of containers that were removed or are unreachable.
     pub(crate) fn forget_connections_to(
         &mut self,
         addrs: &[Ipv4Addr],
@@ -205,7 +205,7 @@ impl Network {
         self.ruleset.socket.forget_replies_to(addr)
     }
 
-    /// Asks the nodes at the other ends of the tunnel for an answer; see [`Reach`].
+    /// Probes the tunnel's peers; see [`Reach`].
     pub(crate) fn look_at_nodes(&mut self, reach: &mut Reach) -> io::Result<BTreeSet<IpAddr>> {
         let state = self.state.as_ref();
         let tunnel = self.tunnel.zip(state.and_then(|state| state.tunnel()));
@@ -430,7 +430,7 @@ impl Network {
         overlay::transact(&mut self.route, batch)
     }
 
-    /// Brings the table to what `state` and `ports` say, in one transaction.
+    /// Updates the table to match `state` and `ports` in one transaction.
     pub(crate) fn apply_table(
         &mut self,
         config: &NetworkConfig,
@@ -443,8 +443,7 @@ impl Network {
         Ok(())
     }
 
-    /// What the kernel has otherwise than `state` says; afterwards nothing is taken as known that
-    /// differs.
+    /// Describes how the kernel differs from `state`, and discards the cached state of anything that differs.
     pub(crate) fn differences(
         &mut self,
         around: Around<'_>,

@@ -1,26 +1,28 @@
-//! The way to a network's containers on other nodes.
+//! Routes to a network's containers on other nodes.
 //!
 //! ```text
 //!   route       10.0.1.6/32 via 192.0.2.7        the container is on the node with this address
 //!   neighbour   192.0.2.7 is 02:42:c0:00:02:07   and this is that node's end of the tunnel,
-//!   forwarding  02:42:c0:00:02:07 at 192.0.2.7   which VXLAN packets (RFC 7348) are sent to
+//!   forwarding  02:42:c0:00:02:07 at 192.0.2.7   to which VXLAN packets (RFC 7348) are sent
 //! ```
-//! A node is a next hop by the very address it has outside, so nothing needs to be agreed upon, and
-//! a container that moves costs one route. A node that is at an IPv6 address is a next hop by one that
-//! follows from it, and the routes of IPv6 packets have next hops that follow from those
-//! ([`ipv6`](crate::ipv6)). The interface is in the network's namespace and its
-//! packets travel in the host's, or where those of [encrypted networks](crate::sealed) do. It learns nothing, floods nothing and asks nothing.
 //!
-//! In the ingress network a connection that came in by another node has to be answered through that
-//! node, whatever its client's address is. The table marks it with the address of the node
-//! ([`tables::network`](crate::tables::network)), and the rules here send what is marked there:
+//! A node's next-hop address is its own external address, so nodes need not agree on anything, and moving a container
+//! changes one route. Next hops for IPv6 nodes and for IPv6 packets are derived addresses ([`ipv6`](crate::ipv6)). The
+//! VXLAN interface is in the network's namespace. Its underlay is the host's namespace, or the one for [encrypted
+//! networks](crate::encrypted). It uses no learning, flooding or ARP.
+//!
+//! On the ingress network, replies must return through the node at which the connection entered, regardless of the client's
+//! address. The table marks each connection with that node's address ([`tables::network`](crate::tables::network)), and
+//! these rules route marked packets back to it:
+//!
 //! ```text
-//!   100  from the tunnel         main         arrived, not to be sent back for its mark
+//!   100  from the tunnel         main         just arrived; ignore its mark
 //!   101  not marked              main         most packets see no further rule
 //!   102  marked 192.0.2.7        192.0.2.7    default via 192.0.2.7; one rule and table per node
 //! ```
-//! The lookup of where VXLAN packets go is made in the host's namespace, where none of these rules
-//! are; no packet can be sent around in circles by its mark.
+//!
+//! The outer VXLAN packets are routed in the host's namespace, which has none of these rules. A mark therefore cannot cause
+//! a routing loop.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,8 +45,8 @@ use crate::{
     sys,
 };
 
-/// The interface in the network's namespace. Kernels before 6.15 want it to be unlike any name in
-/// the host's namespace, too.
+/// The name of the VXLAN interface. Kernels before 6.15 require that it also differs from every name in the host's
+/// namespace.
 pub(crate) const DEVICE: &str = "shoal-vxlan";
 /// What a frame grows by: Ethernet, VXLAN and UDP headers, and that of the version.
 const OVERHEAD: u32 = 14 + 8 + 8;
@@ -57,7 +59,7 @@ const ARRIVED: u32 = 100;
 const UNMARKED: u32 = 101;
 const MARKED: u32 = 102;
 
-/// How this node and the others reach each other. Encrypted networks may reach fewer.
+/// Returns the overlay that connects this node to all others. Encrypted networks may reach fewer nodes.
 pub(crate) fn between_nodes<'a>(
     states: impl Iterator<Item = &'a NetworkState>,
 ) -> Option<&'a Overlay> {
@@ -65,7 +67,7 @@ pub(crate) fn between_nodes<'a>(
     tunnels.max_by_key(|overlay| overlay.peers.len())
 }
 
-/// MTU inside the tunnel, of an underlay that takes packets of `underlay` bytes at this address.
+/// Returns the MTU inside the tunnel, for an underlay MTU of `underlay` and this address's IP version.
 pub(crate) fn mtu(underlay: u32, local: IpAddr) -> u32 {
     let overhead = if local.is_ipv4() {
         OVERHEAD_V4
@@ -84,7 +86,7 @@ fn inside(state: &NetworkState, width: u32, local: IpAddr) -> u32 {
     }
 }
 
-/// What leads to the other nodes over the interface.
+/// The routes, neighbours, forwarding entries and rules that lead to other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Ways {
     /// With who made them: `true` for us.
@@ -95,12 +97,12 @@ pub(crate) struct Ways {
 }
 
 impl Ways {
-    /// As `state` wants them, over the interface `index`.
+    /// Returns the desired entries for `state` on the interface `index`.
     pub(crate) fn wanted(state: &NetworkState, index: u32, mtu: &Mtu) -> Self {
         Self::towards(state, index, mtu, |_, _| true)
     }
 
-    /// Adds to `batch` what turns the ways of `old` into those of `new`.
+    /// Adds the changes from `old` to `new` to `batch`.
     pub(crate) fn change(
         old: &NetworkState,
         new: &NetworkState,
@@ -200,7 +202,7 @@ impl Ways {
         }
     }
 
-    /// As the kernel has them over the interface `index`; without one, only the rules.
+    /// Collects the kernel's entries for the interface `index`. Without an interface, it collects only the rules.
     pub(crate) fn found(
         socket: &mut Socket,
         index: Option<u32>,
@@ -221,8 +223,8 @@ impl Ways {
         Ok(ways)
     }
 
-    /// What is left of these once the interface has its hardware address: the kernel forgets all
-    /// neighbours of an interface that gets another, permanent ones too.
+    /// Returns the entries that remain after the interface's MAC address is set. Changing that address makes the kernel
+    /// delete all neighbours, even permanent ones.
     pub(crate) fn surviving(mut self, link: &Link, overlay: &Overlay) -> Self {
         if link.mac != Some(mac_of_node(overlay.local)) {
             self.neighbours.clear();
@@ -230,7 +232,7 @@ impl Ways {
         self
     }
 
-    /// Adds to `batch` what turns these into `wanted`, and says what differs.
+    /// Adds the changes that turn these entries into `wanted` to `batch`, and describes the differences.
     pub(crate) fn change_to(&self, wanted: &Self, index: u32, batch: &mut Batch) -> Vec<String> {
         let mut found = Vec::new();
         self.change_neighbours(wanted, index, batch, &mut found);
@@ -333,7 +335,7 @@ fn name(rule: &Rule) -> String {
     }
 }
 
-/// Makes the interface, still down. Its packets travel in the namespace of `underlay`, from the address `sender`.
+/// Creates the VXLAN interface in the down state. It sends from the address `sender` in the namespace of `underlay`.
 pub(crate) fn create(
     underlay: &mut Socket,
     namespace: BorrowedFd<'_>,
@@ -356,7 +358,7 @@ pub(crate) fn create(
     first(underlay.transact(batch))
 }
 
-/// Whether the interface can become the one wanted without being made anew.
+/// Returns whether the interface can be reconfigured instead of recreated.
 pub(crate) fn can_stay(link: &Link, overlay: &Overlay, underlay: Option<i32>) -> bool {
     link.vxlan.is_some_and(|is| {
         (is.vni, is.port, is.is_static) == (overlay.vni, overlay.port, true)
@@ -366,10 +368,10 @@ pub(crate) fn can_stay(link: &Link, overlay: &Overlay, underlay: Option<i32>) ->
     })
 }
 
-/// What an interface may become without being made anew.
+/// The settings that can be changed on an existing interface.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wanted {
-    /// The address that its packets are sent from.
+    /// The source address of the VXLAN packets.
     pub(crate) sender: IpAddr,
     pub(crate) mac: Mac,
     pub(crate) mtu: u32,
@@ -377,7 +379,7 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    /// Adds to `batch` what makes `link` so, and says what differs.
+    /// Adds the changes that `link` needs to `batch`, and describes the differences.
     pub(crate) fn change(self, link: &Link, batch: &mut Batch) -> Vec<String> {
         let Self {
             sender,
@@ -412,8 +414,8 @@ impl Wanted {
     }
 }
 
-/// Removes the interface from a namespace, whoever made it. Its vni is free afterwards, which it
-/// would not be until some time after the namespace is let go.
+/// Deletes the VXLAN interface from a namespace, regardless of who created it. This frees its VNI immediately; deleting the
+/// namespace would free it only later.
 pub(crate) fn remove(namespace: BorrowedFd<'_>) -> Result<(), KernelError> {
     let mut socket = sys::in_namespace(namespace, Socket::route)
         .and_then(|socket| socket)
@@ -424,14 +426,14 @@ pub(crate) fn remove(namespace: BorrowedFd<'_>) -> Result<(), KernelError> {
     }
 }
 
-/// Slow (about 30 ms), as every removal of an interface is.
+/// Deletes an interface. This takes about 30 ms.
 pub(crate) fn delete(socket: &mut Socket, index: u32) -> Result<(), KernelError> {
     let mut batch = Batch::default();
     batch.delete_link(index);
     first(without(socket.transact(batch), &[Errno::ENODEV]))
 }
 
-/// Sends a batch in which something may be deleted that has gone by itself.
+/// Sends a batch, and ignores errors about deleting objects that no longer exist.
 pub(crate) fn transact(socket: &mut Socket, batch: Batch) -> Result<(), KernelError> {
     first(without(
         socket.transact(batch),
@@ -455,16 +457,16 @@ fn without(
 /// The MTUs of the host's interfaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mtu {
-    /// Of the way out.
+    /// The MTU of the default route's interface.
     pub(crate) out: u32,
-    /// Of the interface that has an address.
+    /// The MTU of the interface that has each address.
     pub(crate) at: BTreeMap<IpAddr, u32>,
-    /// Of the ways to other nodes that are narrower than the interface.
+    /// The path MTU to each node for which it is lower than the interface's MTU.
     pub(crate) narrow: BTreeMap<IpAddr, u32>,
 }
 
 impl Mtu {
-    /// Of the interfaces of `state`'s containers.
+    /// Returns the MTU for the containers of `state`.
     pub(crate) fn of(&self, state: &NetworkState) -> u32 {
         let local = state.overlay.as_ref().map(|overlay| overlay.local);
         match (state.mtu, local) {
@@ -477,7 +479,7 @@ impl Mtu {
         }
     }
 
-    /// Of the interface that others reach this node by at `local`.
+    /// Returns the MTU of the interface that has the node's address `local`.
     pub(crate) fn width(&self, local: IpAddr) -> u32 {
         *self.at.get(&local).unwrap_or(&self.out)
     }

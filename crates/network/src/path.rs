@@ -1,10 +1,9 @@
-//! What the ways to other nodes carry, where a router between them has a narrower link than this host.
+//! Path MTU discovery between nodes.
 //!
-//! Packets of a tunnel may be cut in pieces on their way, and not every firewall lets pieces pass. So the
-//! kernel is made to learn how wide each way is (RFC 1191): now and then it sends a datagram as large as the
-//! host's interface takes, which must not be cut, and a router that cannot pass it on says what it could. The
-//! routes to containers over there carry as much, so that their senders hear of it. Where routers are silent,
-//! everything stays as it was.
+//! Tunnel packets can be fragmented on their way, and some firewalls drop fragments. So the datapath makes the kernel learn
+//! each path's MTU (RFC 1191). It periodically sends an unfragmentable datagram of the interface's full size, and a router
+//! that cannot forward it reports its own MTU. The routes to that node's containers then get this MTU, so that senders use
+//! smaller packets. If routers send no report, nothing changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,18 +27,17 @@ pub(crate) struct Paths {
     asked: BTreeSet<IpAddr>,
 }
 
-/// What was seen of the ways.
+/// The results of probing the paths.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// Bytes that packets to these nodes may have, where that is less than the interface takes.
+    /// The path MTU to each node for which it is lower than the interface's MTU.
     pub(crate) narrow: BTreeMap<IpAddr, u32>,
-    /// Some were asked about for the first time. Answers come within moments.
+    /// Whether any node was probed for the first time. Its result arrives shortly.
     pub(crate) is_new: bool,
 }
 
 impl Paths {
-    /// Looks at the ways to all other nodes, by an interface that takes packets of `width` bytes. In the host's
-    /// namespace.
+    /// Probes the paths to all other nodes through an interface with the MTU `width`. Call this in the host's namespace.
     pub(crate) fn look(&mut self, overlay: &Overlay, width: u32) -> io::Result<Seen> {
         let mut seen = Seen::default();
         let local = SocketAddr::new(overlay.local, 0);

@@ -1,10 +1,9 @@
-//! Which other nodes answer, asked by the way that the packets of containers take.
+//! Detects unreachable nodes by probing them over the same path as container traffic.
 //!
-//! Managers count a node as lost after seconds, since its tasks then begin elsewhere; new connections need not
-//! wait for that. Every node asks every other several times a second, through the tunnel of the ingress
-//! network, which all of them have: an ARP probe (RFC 5227) for the network's gateway, an address that every
-//! node has at its end. The kernel over there answers, whatever becomes of the daemon, and nothing in between
-//! can tell the question from the traffic that it stands for.
+//! Managers wait several seconds before they mark a node down, because its tasks are then replaced. New connections should
+//! avoid the node sooner. So every node probes every other node several times a second, through the tunnel of the ingress
+//! network. The probe is an ARP probe (RFC 5227) for the network's gateway address, which every node has. The peer's kernel
+//! replies even if its daemon is down, and the underlay treats the probe like any other VXLAN traffic.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +33,7 @@ const REPLY: [u8; 2] = [0, 2];
 /// Of an Ethernet header and an ARP packet in bytes.
 const FRAME: usize = 14 + 28;
 
-/// What is known of the other nodes.
+/// The probe state of the other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Reach {
     /// By the hardware address of their ends of the tunnel.
@@ -92,7 +91,7 @@ impl Reach {
     }
 }
 
-/// The end of a network's tunnel that questions are asked at.
+/// The socket that sends probes into a network's tunnel.
 #[derive(Debug)]
 pub(crate) struct Asking {
     socket: OwnedFd,
@@ -100,7 +99,7 @@ pub(crate) struct Asking {
 }
 
 impl Asking {
-    /// At the tunnel's interface, in the network's `namespace`.
+    /// Opens the socket on the VXLAN interface in the network's `namespace`.
     pub(crate) fn open(namespace: BorrowedFd<'_>, interface: u32) -> io::Result<Self> {
         let socket = sys::in_namespace(namespace, || sys::frames(ETHERTYPE, interface))??;
         Ok(Self { socket, interface })
@@ -110,7 +109,7 @@ impl Asking {
         self.interface == interface
     }
 
-    /// Takes the answers to what was asked before, and asks again. Returns who is silent.
+    /// Reads the replies to the previous probes, sends new probes, and returns the silent nodes.
     pub(crate) fn look(
         &self,
         reach: &mut Reach,

@@ -1,9 +1,9 @@
-//! Ports of the host that lead to services: kept from its programs, and left to those that have them already.
+//! Reserves published host ports, and detects ports that other programs already use.
 //!
-//! The kernel leads connections to a published port away before any socket sees them, so a program that listens there would fall
-//! silent. A port with a listener at all addresses is therefore not published until the listener is gone; one that listens at a
-//! single address, as name servers of the host itself do, keeps that address alone. A port that is published has a socket of
-//! ours bound to it, which nothing reaches: programs that want it are told that it is in use.
+//! The kernel redirects connections to a published port before any socket sees them, so a program listening there would
+//! stop receiving them. A port with a listener on all addresses is therefore not published until that listener closes. A
+//! listener on a single address, such as a local DNS server, keeps only that address. The datapath binds a socket to each
+//! published port, so that other programs get "address in use".
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,14 +32,14 @@ const MOST_HELD: usize = 256;
 /// A port of the host.
 pub type HostPort = (Protocol, u16);
 
-/// Who has a port of the host.
+/// The program that uses a host port.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PortUser {
-    /// Where it listens, if that can be seen.
+    /// The address that it listens on, if known.
     pub addr: Option<SocketAddr>,
-    /// Its name and process id. Those of programs in other process namespaces are not known.
+    /// Its name and PID. These are unknown for programs in other PID namespaces.
     pub program: Option<(String, u32)>,
-    /// For whom, if that program is the daemon: `container web`.
+    /// If the program is the daemon, the owner of the port, such as `container web`.
     pub held_for: Option<String>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Reserved {
 }
 
 impl Reserved {
-    /// Reserves `wanted` and gives up all others. Returns those that somebody else has.
+    /// Reserves `wanted` and releases all other ports. Returns the ports that another program uses.
     pub(crate) fn reserve(&mut self, wanted: &BTreeSet<HostPort>) -> BTreeMap<HostPort, PortUser> {
         self.held.retain(|port, _| wanted.contains(port));
         let mut count = self.held.values().flatten().count();
@@ -119,12 +119,12 @@ impl Reserved {
         taken
     }
 
-    /// Where programs stay reachable at ports that are published.
+    /// Returns the addresses at which other programs keep a port that is otherwise published.
     pub(crate) fn left(&self) -> &BTreeSet<(Protocol, Ipv4Addr, u16)> {
         &self.left
     }
 
-    /// Who has any of `ports`, as far as the kernel tells.
+    /// Returns the programs that use any of `ports`, as far as the kernel reports them.
     pub(crate) fn users(&mut self, ports: &BTreeSet<HostPort>) -> BTreeMap<HostPort, PortUser> {
         self.users_of(listeners(ports))
     }
@@ -171,14 +171,14 @@ fn listeners(ports: &BTreeSet<HostPort>) -> Vec<(HostPort, Listener)> {
     found
 }
 
-/// Binds a socket to a port of the host, at all its addresses; to a free one from `net.ipv4.ip_local_port_range` (ip(7)) for port 0.
-/// Nothing is received by it. Until it is closed no program gets the port.
+/// Reserves a host port on all addresses by binding a socket that receives nothing. Port 0 picks a free port from
+/// `net.ipv4.ip_local_port_range` (ip(7)). The port stays reserved until the socket is closed.
 pub fn hold_port(port: HostPort) -> io::Result<(OwnedFd, u16)> {
     hold_port_at(None, port)
 }
 
-/// The same at one address of the host, so that programs may have the port at others; at all for `None`. 0.0.0.0 is all
-/// addresses of IPv4, and :: all of IPv6.
+/// Like [`hold_port`], but on one address, so that other programs can use the port on the others. `None` means all
+/// addresses, 0.0.0.0 all IPv4 addresses, and :: all IPv6 addresses.
 pub fn hold_port_at(
     addr: Option<IpAddr>,
     (protocol, port): HostPort,

@@ -1,4 +1,4 @@
-//! The table of one network in the kernel, which leads vips and published ports to containers.
+//! Maintains a network's nftables table, which forwards VIPs and published ports to containers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,14 +19,14 @@ use crate::{
     },
 };
 
-/// Brings the table to what it should hold, and remembers what it does.
+/// Updates the table and caches its contents.
 #[derive(Debug)]
 pub(crate) struct Ruleset {
     pub(crate) socket: Socket,
     known: Option<Known>,
 }
 
-/// What the table follows from.
+/// The inputs that determine the table's contents.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wanted<'a> {
     pub(crate) layout: Layout,
@@ -51,7 +51,7 @@ struct Known {
 }
 
 impl Ruleset {
-    /// Of the namespace that `socket` is in.
+    /// Creates a ruleset for the namespace of `socket`.
     pub(crate) fn new(socket: Socket) -> Self {
         Self {
             socket,
@@ -59,7 +59,7 @@ impl Ruleset {
         }
     }
 
-    /// One transaction, of what differs.
+    /// Applies the differences in one transaction.
     pub(crate) fn apply(&mut self, wanted: Wanted<'_>) -> Result<(), KernelError> {
         let known = self.known.take();
         let is_updated = match known.filter(|known| known.layout == wanted.layout) {
@@ -239,7 +239,7 @@ impl Ruleset {
         Ok(())
     }
 
-    /// What the table has otherwise than it should; if anything, it is no longer taken as known.
+    /// Describes how the table differs from `wanted`. If it differs, the cached contents are discarded.
     pub(crate) fn differences(&mut self, wanted: Wanted<'_>) -> Result<Vec<String>, KernelError> {
         let found = nft::dump(&mut self.socket, tables::network::TABLE)?;
         let Complete { table, content, .. } = wanted.complete(found.as_ref());
@@ -257,7 +257,7 @@ impl Ruleset {
         Ok(differences)
     }
 
-    /// Whether nobody has changed the ruleset since the table was as it should be.
+    /// Returns whether the ruleset is unchanged since the table was last known to be correct.
     pub(crate) fn is_untouched(&mut self) -> Result<bool, KernelError> {
         let generation = nft::generation(&mut self.socket)?;
         Ok(self

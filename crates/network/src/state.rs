@@ -1,5 +1,5 @@
-//! What the datapath knows, and how it brings the kernel to what is desired. Lives on the
-//! datapath's own thread; everything here blocks, and one thing happens at a time.
+//! The datapath's state, and the logic that makes the kernel match the desired set. It runs on the datapath's thread, so
+//! every call blocks and calls never overlap.
 
 mod differences;
 mod leftovers;
@@ -37,12 +37,12 @@ use crate::{
     tables::{self, Content, host::Entry},
 };
 
-/// What is on this node.
+/// The networks and attachments on this node.
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) config: NetworkConfig,
     pub(crate) host: Host,
-    /// Of every interface made: what the host's own had when last looked at.
+    /// The host's MTUs at the last check, which new interfaces use.
     pub(crate) mtu: Mtu,
     paths: Paths,
     reach: Reach,
@@ -52,7 +52,7 @@ pub(crate) struct State {
     pub(crate) networks: BTreeMap<String, Network>,
     /// Where the packets between nodes travel; `None`: in the host's namespace.
     underlay: Option<Underlay>,
-    /// Where those of encrypted networks do.
+    /// The WireGuard tunnel for encrypted networks.
     pub(crate) sealed: Sealed,
     /// The other nodes, as of the last look at the addresses of this host.
     peers: BTreeSet<IpAddr>,
@@ -254,7 +254,7 @@ impl State {
         }
     }
 
-    /// The subnets that no network of this node can have if the host is to reach it.
+    /// Returns the subnets that a network with host access cannot use.
     pub(crate) fn taken_subnets(&mut self) -> Vec<Ipv4Net> {
         let mut taken: BTreeSet<Ipv4Net> = match self.host.subnets() {
             Ok(subnets) => subnets.others.into_iter().filter_map(Net::v4).collect(),
@@ -373,7 +373,8 @@ impl State {
         }
     }
 
-    /// The next apply compares everything. Tables need no forgetting: their generation tells.
+    /// Discards the cached state, so that the next apply compares everything. Tables are checked by their generation
+    /// instead.
     pub(crate) fn recheck(&mut self) {
         self.host.doubt();
         self.networks.values_mut().for_each(Network::forget_base);
@@ -391,8 +392,8 @@ impl State {
         }
     }
 
-    /// Looks at how wide the ways to other nodes are. Where that has changed, the next apply compares the
-    /// routes. Tells whether there is more to know in a moment.
+    /// Probes the path MTU to the other nodes. If it has changed, the next apply updates the routes. Returns whether more
+    /// results will arrive shortly.
     pub(crate) fn look_at_paths(&mut self) -> bool {
         self.refresh_mtu();
         let states = self.networks.values().filter_map(|n| n.state.as_deref());
@@ -416,7 +417,7 @@ impl State {
         seen.is_new
     }
 
-    /// Looks at which other nodes answer.
+    /// Probes the other nodes and returns those that do not reply.
     pub(crate) fn silent_nodes(&mut self) -> BTreeSet<IpAddr> {
         let is_mesh = |network: &&mut Network| network.state.as_ref().is_some_and(|s| s.is_mesh());
         // Every node has it, and no other for certain.

@@ -1,4 +1,4 @@
-//! Subnets of IPv6, and the addresses that containers have of them.
+//! IPv6 subnets, and the containers' addresses in them.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ pub struct Ipv6Net {
 }
 
 impl Ipv6Net {
-    /// The network of `prefix` bits that `addr` lies in; `None` when `prefix` is over 128.
+    /// Returns the network of `prefix` bits that contains `addr`, or `None` if `prefix` is over 128.
     pub fn containing(addr: Ipv6Addr, prefix: u8) -> Option<Self> {
         let mask = match prefix {
             0 => 0,
@@ -38,7 +38,7 @@ impl Ipv6Net {
         self.prefix
     }
 
-    /// The address `index` after the first; `None` past the end.
+    /// Returns the address at offset `index`, or `None` if it is outside the network.
     pub fn nth(self, index: u128) -> Option<Ipv6Addr> {
         let addr = u128::from(self.addr).checked_add(index)?;
         Some(addr.into()).filter(|addr| self.contains(*addr))
@@ -93,15 +93,15 @@ impl fmt::Display for Ipv6Net {
     }
 }
 
-/// The subnet of IPv6 of a network that belongs to this node alone.
+/// The IPv6 subnet of a local network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subnet6 {
     pub subnet: Ipv6Net,
     pub gateway: Ipv6Addr,
-    /// As [`NetworkState::host_access`](crate::NetworkState::host_access), for the addresses of this subnet. Without effect in
-    /// internal networks.
+    /// Like [`NetworkState::host_access`](crate::NetworkState::host_access), for this subnet. Has no effect on internal
+    /// networks.
     pub host_access: bool,
-    /// The containers' addresses, each by the one of IPv4 that the same container has.
+    /// Maps each container's IPv4 address to its IPv6 address.
     pub addrs: BTreeMap<Ipv4Addr, Ipv6Addr>,
 }
 

@@ -1,5 +1,5 @@
-//! What needs a thread of its own or a raw system call: entering, making and pinning network
-//! namespaces. The only module of this crate that may hold `unsafe`.
+//! Raw system calls, and helpers that enter, create and pin network namespaces. This is the only module of the crate that
+//! may use `unsafe`.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -26,8 +26,8 @@ const NSFS_MAGIC: i64 = 0x6e73_6673;
 /// Threads here run a handful of system calls; the default of 2 MiB would be mapped for nothing.
 const STACK: usize = 256 << 10;
 
-/// Runs `work` in the network namespace `ns` on a thread that exists for this alone: no other
-/// thread ever changes its namespace, so a failure cannot leave one in the wrong place.
+/// Runs `work` in the network namespace `ns` on a new thread. No other thread changes its namespace, so a failure cannot
+/// leave one in the wrong namespace.
 pub(crate) fn in_namespace<T, F>(ns: BorrowedFd<'_>, work: F) -> io::Result<T>
 where
     T: Send,
@@ -39,7 +39,7 @@ where
     })
 }
 
-/// Makes a network namespace and keeps it alive by a bind mount on `path`, which must exist.
+/// Creates a network namespace and pins it with a bind mount on `path`, which must exist.
 pub(crate) fn create_pinned(path: &Path) -> io::Result<()> {
     on_own_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -54,7 +54,7 @@ pub(crate) fn create_pinned(path: &Path) -> io::Result<()> {
     })
 }
 
-/// Takes the pin away. The namespace lives on while anything else holds it.
+/// Removes the pin. The namespace exists for as long as anything else refers to it.
 pub(crate) fn unpin(path: &Path) -> io::Result<()> {
     // EINVAL: nothing is mounted there, because the daemon ended between file and mount.
     match umount2(path, MntFlags::MNT_DETACH) {
@@ -74,7 +74,7 @@ pub(crate) fn open_pinned(path: &Path) -> io::Result<Option<OwnedFd>> {
     Ok((magic == NSFS_MAGIC).then(|| file.into()))
 }
 
-/// Opens the namespace pinned at `path`, or makes and pins one.
+/// Opens the namespace pinned at `path`, or creates and pins one.
 pub(crate) fn pinned_or_new(path: &Path) -> io::Result<OwnedFd> {
     match open_pinned(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -111,17 +111,16 @@ pub(crate) fn sysctl(name: &str) -> io::Result<String> {
     Ok(fs::read_to_string(sysctl_path(name))?.trim_end().to_owned())
 }
 
-/// Asks the kernel to say in words what it refuses (`NETLINK_EXT_ACK`) and not to send our own
-/// message back with each error (`NETLINK_CAP_ACK`); netlink(7). Both only make errors better, so a
-/// kernel without them is fine.
+/// Enables the kernel's error messages (`NETLINK_EXT_ACK`), and stops it from echoing the request with each error
+/// (`NETLINK_CAP_ACK`); see netlink(7). Both options are optional, so older kernels work too.
 pub(crate) fn enable_netlink_errors(socket: &OwnedFd) {
     for option in [libc::NETLINK_EXT_ACK, libc::NETLINK_CAP_ACK] {
         let _ = set_option(socket.as_fd(), libc::SOL_NETLINK, option, 1);
     }
 }
 
-/// A socket whose datagrams may be as large as the interface takes, whatever is known of their way, and must not
-/// be cut in pieces (`IP_PMTUDISC_PROBE`, ip(7)). It never waits.
+/// Opens a non-blocking socket that sends unfragmentable datagrams up to the interface's MTU, ignoring the known path MTU
+/// (`IP_PMTUDISC_PROBE`, ip(7)).
 pub(crate) fn path_probe(local: SocketAddr) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind(local)?;
     socket.set_nonblocking(true)?;
@@ -142,8 +141,7 @@ pub(crate) fn path_probe(local: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// A socket for whole Ethernet frames of one type at one interface of the calling thread's network namespace
-/// (packet(7)).
+/// Opens a socket for raw Ethernet frames of one type, on one interface in the calling thread's namespace (packet(7)).
 pub(crate) fn frames(ethertype: u16, interface: u32) -> io::Result<OwnedFd> {
     // Of protocol 0, it gets nothing until it is bound.
     let flags = SockFlag::SOCK_CLOEXEC;
@@ -166,7 +164,7 @@ pub(crate) fn frames(ethertype: u16, interface: u32) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// What packets to where `socket` is connected to may have in bytes, as far as the kernel has learnt.
+/// Returns the kernel's current path MTU to the peer of `socket`.
 pub(crate) fn path_mtu(socket: &UdpSocket) -> io::Result<u32> {
     let (level, option) = if socket.local_addr()?.is_ipv4() {
         (libc::IPPROTO_IP, libc::IP_MTU)

@@ -1,4 +1,4 @@
-//! One question: answered from the zones, or to be forwarded. Pure but for the shuffling.
+//! Decides whether to answer a DNS query from the zones or to forward it. Pure, except for shuffling the addresses.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -33,7 +33,7 @@ pub(super) enum Answer {
     Nothing,
 }
 
-/// Answers `question`, which came over UDP if `datagram`.
+/// Answers `question`. `datagram` is true if the query arrived over UDP.
 pub(super) fn answer(
     question: &[u8],
     asker: &Asker,
@@ -63,7 +63,7 @@ pub(super) fn answer(
     }
 }
 
-/// The answer when no upstream gave one.
+/// Returns the error response for a query that no upstream server answered.
 pub(super) fn failure(question: &[u8]) -> Option<Vec<u8>> {
     let message = Message::from_vec(question).ok()?;
     match finish(&message, ResponseCode::ServFail, Vec::new(), false) {

@@ -1,4 +1,4 @@
-//! Questions that no network answers go to the host's name servers, byte for byte but for the id.
+//! Forwards DNS queries to the host's name servers. Only the query ID is changed.
 
 use std::{
     io,
@@ -40,7 +40,7 @@ impl Forwarder {
         }
     }
 
-    /// Questions from now on go to these.
+    /// Sets the servers for future queries.
     pub(super) fn set_upstreams(&self, upstreams: Vec<SocketAddr>) {
         *self.upstreams.write() = upstreams.into();
     }
@@ -50,7 +50,7 @@ impl Forwarder {
         upstreams.clone()
     }
 
-    /// Asks the servers one after another; `None` when none of them has an answer.
+    /// Tries each server in turn. Returns `None` if none of them answers.
     pub(super) async fn ask(
         &self,
         question: &[u8],
@@ -126,7 +126,7 @@ async fn ask_tcp(question: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
     Ok(with_id(&answer, id(question)))
 }
 
-/// A message with its length in front, as over TCP (RFC 1035 section 4.2.2).
+/// Prefixes a message with its length, as DNS over TCP requires (RFC 1035 section 4.2.2).
 pub(super) fn framed(message: &[u8]) -> Vec<u8> {
     let length = u16::try_from(message.len()).expect("a message that fits was checked or received");
     [&length.to_be_bytes(), message].concat()

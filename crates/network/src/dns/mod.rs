@@ -1,11 +1,11 @@
-//! Names: 127.0.0.11 in every container.
+//! The embedded DNS server, at 127.0.0.11 in every container.
 //!
-//! There is one UDP and one TCP socket per network, at 127.0.0.11 in the network's namespace. A
-//! container's route sends the address there, from its own address, so the server knows who asks
-//! without a socket or a translation per container.
+//! Each network has one UDP and one TCP socket at 127.0.0.11 in its namespace. A route in the container sends queries there
+//! from the container's own address. The server can therefore identify the client without a socket or NAT rule per
+//! container.
 //!
-//! Questions about names of the asker's networks are answered from a table that is replaced as a
-//! whole; all others are forwarded from the host's namespace.
+//! Names in the client's networks are answered from a table that is replaced atomically. All other queries are forwarded
+//! from the host's namespace.
 
 mod answer;
 mod forward;
@@ -57,12 +57,12 @@ struct Shared {
     forwarder: Forwarder,
 }
 
-/// Stops when this is dropped, at some time soon.
+/// One network's server task. It stops shortly after this is dropped.
 #[derive(Debug)]
 pub(crate) struct Server(JoinHandle<()>);
 
 impl Server {
-    /// Stops it. When this returns its address is free.
+    /// Stops the server and waits until its address is free.
     pub(crate) async fn end(mut self) {
         self.0.abort();
         // An abort is the expected end.
@@ -91,7 +91,7 @@ impl Dns {
         }
     }
 
-    /// Names that no network knows are asked for there from now on.
+    /// Sets the servers for names that no network defines.
     pub(crate) fn set_upstreams(&self, upstreams: Vec<SocketAddr>) {
         self.shared.forwarder.set_upstreams(upstreams);
     }
@@ -100,7 +100,7 @@ impl Dns {
         self.shared.forwarder.upstreams()
     }
 
-    /// Answers for the network's names from now on.
+    /// Starts serving the network's current names.
     pub(crate) fn serve(
         &mut self,
         id: &str,
@@ -136,7 +136,7 @@ impl Dns {
         Ok(())
     }
 
-    /// Stops answering in a network, and forgets it.
+    /// Stops and removes a network's server.
     pub(crate) fn stop(&mut self, id: &str) {
         self.servers.remove(id);
         self.shared.zones.write().remove(id);
@@ -144,12 +144,13 @@ impl Dns {
         askers.retain(|(network, _), _| network != id);
     }
 
-    /// The servers of all networks, to be ended.
+    /// Removes and returns all servers, so that the caller can stop them.
     pub(crate) fn take_servers(&mut self) -> Vec<Server> {
         std::mem::take(&mut self.servers).into_values().collect()
     }
 
-    /// The container asks from any of these addresses, and knows the names of all its networks.
+    /// Registers a container as a client. It can query from any of its addresses, and can resolve the names of all its
+    /// networks.
     pub(crate) fn attach(&self, group: &ContainerEndpoints) {
         let asker = Arc::new(Asker::new(group));
         let mut askers = self.shared.askers.write();

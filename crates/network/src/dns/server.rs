@@ -1,4 +1,4 @@
-//! The sockets of one network's name server.
+//! The sockets of one network's DNS server.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -28,7 +28,7 @@ const CONNECTIONS: usize = 256;
 /// After a failed `accept`, as when descriptors run out, before the next.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves until it is dropped.
+/// Serves queries until the future is dropped.
 pub(super) async fn serve(shared: Arc<Shared>, network: String, udp: UdpSocket, tcp: TcpListener) {
     let network: Arc<str> = network.into();
     tokio::join!(

@@ -1,10 +1,10 @@
-//! The names of one network, who may know them, and what a name means to a container.
+//! The DNS names of one network, and the rules for resolving a name for a container.
 //!
-//! Several groups of containers may share a network and use the same name for different things. [`meaning`] decides, in this
-//! order:
-//! 1. the container's own names, such as links;
-//! 2. what the name means in the container's group, in any of its networks;
-//! 3. what it means to anybody, in the first of its networks that knows the name.
+//! Several groups of containers can share a network and use the same name for different things. [`meaning`] searches in
+//! this order:
+//! 1. the container's private names, such as links;
+//! 2. the names of the container's group, in any of its networks;
+//! 3. the names visible to everyone, in the first of its networks that has the name.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,20 +25,20 @@ pub(super) struct Zone {
     state: Arc<NetworkState>,
     /// Made when the first address is asked for: names change often, and few ask so.
     by_address: OnceLock<HashMap<Ipv4Addr, String>>,
-    /// The network has a way out, so its containers may ask the world.
+    /// Whether unknown names are forwarded upstream, which requires external access.
     pub(super) forwards: bool,
 }
 
-/// A container that asks.
+/// A container that sends DNS queries.
 #[derive(Debug)]
 pub(super) struct Asker {
-    /// In the order in which names are looked for.
+    /// The container's networks, in search order.
     pub(super) networks: Vec<String>,
     pub(super) group: Arc<str>,
-    /// Names that it alone knows.
+    /// Names that only this container can resolve.
     pub(super) names: BTreeMap<String, Vec<Ipv4Addr>>,
     pub(super) upstreams: Option<Vec<SocketAddr>>,
-    /// For each question of it that is under way to another server.
+    /// Limits the number of its queries that are being forwarded at once.
     pub(super) permits: Semaphore,
 }
 
@@ -79,7 +79,7 @@ impl Asker {
         }
     }
 
-    /// As it is once it is no longer in a network.
+    /// Returns a copy without the given network.
     pub(super) fn without(&self, network: &str) -> Self {
         let networks = self.networks.iter().filter(|id| *id != network);
         Self {
@@ -92,7 +92,7 @@ impl Asker {
     }
 }
 
-/// Where a name leads.
+/// The result of resolving a name.
 #[derive(Debug)]
 pub(super) struct Meaning<'a> {
     pub(super) addrs: Vec<Ipv4Addr>,
@@ -101,14 +101,14 @@ pub(super) struct Meaning<'a> {
 }
 
 impl Meaning<'_> {
-    /// The addresses of IPv6 that the same containers have.
+    /// Returns the IPv6 addresses of the same containers.
     pub(super) fn v6(&self) -> impl Iterator<Item = Ipv6Addr> {
         let of = |addr: &Ipv4Addr| self.zones.iter().find_map(|zone| zone.v6(*addr));
         self.addrs.iter().filter_map(of)
     }
 }
 
-/// Where `name`, in lower case, leads a container that is in the networks of `zones`; `None` when none of them knows it.
+/// Resolves the lower-case `name` for a container in the networks of `zones`. Returns `None` if none of them has the name.
 pub(super) fn meaning<'a>(
     asker: &Asker,
     zones: &'a [Arc<Zone>],
@@ -147,7 +147,7 @@ enum Whose<'a> {
 }
 
 impl Zone {
-    /// The zone of a checked state, whose names are in lower case.
+    /// Creates the zone of a validated state, whose names are already in lower case.
     pub(super) fn new(state: Arc<NetworkState>) -> Self {
         Self {
             forwards: state.has_way_out(),
@@ -234,7 +234,7 @@ impl Zone {
         self.state.subnet6.as_ref()?.addrs.get(&addr).copied()
     }
 
-    /// The same as [`Zone::name`], of an address of IPv6.
+    /// Like [`Zone::name`], for an IPv6 address.
     pub(super) fn name6(&self, addr: Ipv6Addr) -> Option<&str> {
         let own = self.state.subnet6.as_ref()?;
         let mut addrs = own.addrs.iter();
@@ -244,7 +244,7 @@ impl Zone {
         }
     }
 
-    /// The name of an address of this network; empty when it has none.
+    /// Returns the name of an address in this network. The name is empty if the address has none.
     pub(super) fn name(&self, addr: Ipv4Addr) -> Option<&str> {
         let own_names = self.by_address.get_or_init(|| self.own_names());
         let name = own_names.get(&addr).map(String::as_str);

@@ -1,4 +1,4 @@
-//! Networks whose containers the host reaches by their addresses, and which of their subnets are free for that.
+//! Host access: routes from the host to the containers of local networks, and the subnets that are available for them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,21 +15,21 @@ use crate::{
 /// Routes to larger networks lead wherever no other does. Some programs split the default route in two or four.
 const LARGEST: u8 = 8;
 
-/// What the host needs to reach a network's containers by their addresses, and they it by the gateway's.
+/// The subnet and gateway that connect the host and a network's containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Access {
     pub(crate) subnet: Net,
-    /// An address of the host, at its end of the uplink.
+    /// The gateway address, which is assigned to the host's end of the uplink.
     pub(crate) gateway: IpAddr,
 }
 
-/// The host's end of a network's uplink, as the network wants it.
+/// The desired configuration of the host's end of a network's uplink.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NearEnd {
     pub(crate) access: Option<Access>,
-    /// The same by addresses of IPv6.
+    /// The host access settings for IPv6.
     pub(crate) access6: Option<Access>,
-    /// Packets from the network may go further than to the host itself.
+    /// Whether the network's packets may be forwarded beyond the host.
     pub(crate) is_way_out: bool,
 }
 
@@ -54,7 +54,7 @@ impl NearEnd {
     }
 }
 
-/// What the host has over its uplinks for networks that it reaches.
+/// The host's routes and addresses for networks with host access.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Ways {
     gateways: BTreeSet<(u32, IpAddr)>,
@@ -63,7 +63,7 @@ pub(super) struct Ways {
 }
 
 impl Ways {
-    /// Those over the interfaces `ours`, whose own addresses are from `pools`.
+    /// Collects the current state of the interfaces `ours`, whose uplink addresses are from `pools`.
     pub(super) fn found(
         ours: &BTreeSet<u32>,
         pools: [Net; 2],
@@ -91,9 +91,11 @@ impl Ways {
         }
     }
 
-    /// Adds to `batch` what turns these into the ones `wanted`, and says what differs. For each interface that is looked at,
-    /// `wanted` has what it leads to, each with the address of its far end. On others goes what is in the way: a network that
-    /// is about to be removed may have had the subnet of a new one.
+    /// Adds the changes that turn this state into `wanted` to `batch`, and describes the differences.
+    ///
+    /// `wanted` lists the destinations of each interface to check, each with the address of the uplink's far end.
+    /// Conflicting entries on other interfaces are deleted, because a network that is about to be removed may have the
+    /// subnet of a new one.
     pub(super) fn change_to(
         &self,
         wanted: &BTreeMap<u32, Vec<(IpAddr, Access)>>,
@@ -143,7 +145,7 @@ impl Ways {
     }
 }
 
-/// The subnets that the host has a way to.
+/// The subnets that the host has routes to.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Subnets {
     /// Of this datapath's networks.
@@ -180,8 +182,8 @@ impl Subnets {
         subnets
     }
 
-    /// The network of others that keeps the host from having a route to `subnet`. A route that it has already stays,
-    /// whatever others have made since.
+    /// Returns another program's subnet that prevents a host route to `subnet`. An existing route is kept even if a
+    /// conflict appeared later.
     pub(crate) fn in_the_way(&self, subnet: Net) -> Option<Net> {
         let mut others = self.others.iter().copied();
         let other = others.find(|other| other.overlaps(subnet))?;
@@ -190,7 +192,7 @@ impl Subnets {
 }
 
 impl Host {
-    /// Where the host's routes of all tables lead and its addresses are.
+    /// Returns the subnets of the host's addresses and of its routes in all tables.
     pub(crate) fn subnets(&mut self) -> Result<Subnets, KernelError> {
         let ours = self.uplinks()?.into_values().map(|link| link.index);
         let routes = self.route.routes()?.into_iter();

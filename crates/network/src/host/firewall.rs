@@ -1,12 +1,12 @@
-//! Rules of ours in firewalls of others.
+//! Shoal's rules in other programs' firewall chains.
 //!
-//! A packet that any chain drops is dropped, whatever other tables say. Where the host drops forwarded packets by default, as it
-//! does with ufw or Docker's engine, containers would reach nobody. So two rules at the end of such a chain accept what they
-//! send, and the answers to it. They take the place of the default alone: all rules of the administrator come first, also
-//! those that are added later. A table with a rule that names our interfaces is left as it is.
+//! A packet is dropped if any chain drops it, regardless of other tables. If the host drops forwarded packets by default,
+//! as with ufw or Docker, containers cannot reach anything. This module appends two rules to such a chain to accept the
+//! containers' traffic and its replies. They override only the default policy: the administrator's rules come first,
+//! including rules added later. A table that already has a rule for Shoal's interfaces is left unchanged.
 //!
-//! Whom a published port lets in is the administrator's decision, except where the default is that of Docker's engine, which
-//! opens its own ports: there ours are open, too.
+//! The administrator decides who can reach a published port. The exception is a default policy set by Docker: Docker opens
+//! its own published ports, so Shoal's are opened too.
 
 use std::collections::BTreeSet;
 
@@ -99,8 +99,8 @@ fn is_decided(table: &str, chain: &ChainName, rules: &[ForeignRule]) -> bool {
 }
 
 impl Host {
-    /// Has chains that drop forwarded packets by default accept those of containers, while there `are_any`. What cannot be
-    /// changed stays as it is, and [`Host::firewall_warnings`] names it.
+    /// Makes default-drop forward chains accept container traffic if `are_any` is true. A chain that cannot be changed is
+    /// skipped, and [`Host::firewall_warnings`] reports it.
     pub(crate) fn accept_forwarded(&mut self, are_any: bool) -> Result<(), KernelError> {
         let before = nft::generation(&mut self.nft)?;
         if self.accepted == Some((before, are_any)) {
@@ -134,7 +134,7 @@ impl Host {
         Ok(())
     }
 
-    /// What firewalls of others have otherwise than [`Host::accept_forwarded`] left them.
+    /// Describes changes to other programs' chains since [`Host::accept_forwarded`].
     pub(crate) fn firewall_differences(
         &mut self,
         are_any: bool,
@@ -151,7 +151,7 @@ impl Host {
         Ok(differences.collect())
     }
 
-    /// What firewalls of others keep from containers, and why that is left to them.
+    /// Describes firewall chains that block containers, and why they were not changed.
     pub(crate) fn firewall_warnings(&mut self) -> Result<Vec<String>, KernelError> {
         let (table, uplinks) = (self.config.host_table(), self.config.uplink_prefix());
         let rules = nft::foreign_rules(&mut self.nft, &uplinks)?;

@@ -1,4 +1,4 @@
-//! Whether the host forwards packets, and what else keeps it from doing so.
+//! Manages IP forwarding on the host, and reports settings that block it.
 
 use std::{
     fmt::Write as _,
@@ -24,8 +24,8 @@ pub(super) const FORWARDING: &str = "ipv4/ip_forward";
 const FORWARDING6: &str = "ipv6/conf/all/forwarding";
 
 impl Host {
-    /// Turns forwarding on, and leaves a mark of what was off. Tells whether anything was: then it is on now for all interfaces,
-    /// but our table keeps those that were there from forwarding to each other.
+    /// Enables forwarding and records the previous settings. Returns whether any were off. In that case, forwarding is now
+    /// on for all interfaces, but Shoal's table blocks it between the interfaces that already existed.
     pub(crate) fn enable_forwarding(&mut self) -> Result<bool, KernelError> {
         let is_off = |name| sys::sysctl(name).is_ok_and(|is| is != "1");
         let v4 = is_off(FORWARDING).then_some(STRANGERS);
@@ -93,7 +93,7 @@ impl Host {
         self.apply_ports(&[], kept)
     }
 
-    /// Turns forwarding off where it was us who turned it on.
+    /// Disables forwarding if this daemon enabled it.
     pub(crate) fn restore_forwarding(&self) -> Result<(), KernelError> {
         let marker = self.config.forwarding_marker();
         let changed = match fs::read_to_string(&marker) {
@@ -119,7 +119,7 @@ impl Host {
         .map_err(|error: io::Error| KernelError::new("sysctls of forwarding", &error))
     }
 
-    /// What in the host keeps published ports and the way out from working, in sentences.
+    /// Describes host settings that block published ports or outgoing traffic.
     pub(crate) fn warnings(&mut self) -> Result<Vec<String>, KernelError> {
         let mut found = Vec::new();
         if sys::sysctl(FORWARDING).is_ok_and(|is| is != "1") {
@@ -137,7 +137,7 @@ impl Host {
     }
 }
 
-/// Both sets of interfaces that were kept apart when forwarding was turned on.
+/// Returns the IPv4 and IPv6 sets of interfaces between which forwarding stays blocked.
 pub(super) fn strangers(config: &NetworkConfig) -> Content {
     let text = fs::read_to_string(config.forwarding_marker()).unwrap_or_default();
     let of = |set: &str| {

@@ -1,4 +1,4 @@
-//! The host's side: the uplinks' near ends, and the table of published ports.
+//! The host's side of the datapath: its ends of the uplinks, and the table of published ports.
 
 mod access;
 mod blocked;
@@ -29,8 +29,8 @@ use crate::{
 /// MTU where the host has no default route to take it from.
 const ETHERNET_MTU: u32 = 1500;
 
-/// Sockets and knowledge about the namespace that the datapath was opened in. Its methods are
-/// called on the datapath's own thread, which is in that namespace.
+/// The sockets and cached state for the namespace in which the datapath was opened. Its methods run on the datapath's
+/// thread, which is in that namespace.
 #[derive(Debug)]
 pub(crate) struct Host {
     config: NetworkConfig,
@@ -42,7 +42,7 @@ pub(crate) struct Host {
     known: Option<(u32, Arc<Content>)>,
     /// Whether the kernel is to be asked if that is still its generation.
     is_doubted: bool,
-    /// The entries that `known` is made of, if it is known which.
+    /// The entries from which `known` was built, if they are known.
     published: Option<Vec<Entry>>,
     /// The generation at which firewalls of others had the rules they should, and whether there were any networks that
     /// need them.
@@ -75,8 +75,7 @@ impl Host {
         self.route.work + self.nft.work
     }
 
-    /// The MTU of the interface that the host's default route leaves by, and of those that have
-    /// addresses.
+    /// Returns the MTUs of the default route's interface and of all interfaces that have addresses.
     pub(crate) fn mtu(&mut self) -> Result<Mtu, KernelError> {
         let routes = self.route.routes()?;
         let default = routes
@@ -102,7 +101,7 @@ impl Host {
         })
     }
 
-    /// Forgets what was sent to these addresses without an answer.
+    /// Deletes the conntrack entries of unanswered connections to these addresses.
     pub(crate) fn forget_unanswered(&mut self, addrs: &[IpAddr]) -> Result<(), KernelError> {
         self.nft
             .forget_connections_to(addrs, Connections::Unanswered)
@@ -117,13 +116,13 @@ impl Host {
         self.nft.forget_datagrams_to(ports, is_here)
     }
 
-    /// Somebody may have changed our table.
+    /// Marks the cached table as possibly stale.
     pub(crate) fn doubt(&mut self) {
         self.is_doubted = true;
     }
 
-    /// What our table holds, as was true at the last [`Host::doubt`] or later; `None` when there is no such table or
-    /// its rules are not ours.
+    /// Returns the table's contents, no older than the last [`Host::doubt`]. Returns `None` if the table is missing or its
+    /// rules were changed.
     pub(crate) fn content(&mut self) -> Result<Option<Arc<Content>>, KernelError> {
         if let Some((_, content)) = self.known.as_ref().filter(|_| !self.is_doubted) {
             return Ok(Some(content.clone()));
@@ -145,7 +144,7 @@ impl Host {
         Ok(self.known.as_ref().map(|(_, content)| content.clone()))
     }
 
-    /// Publishes `entries`, and leaves `kept` as long as no entry takes its port.
+    /// Publishes `entries`. Elements of `kept` remain unless an entry uses their port.
     pub(crate) fn apply_ports(
         &mut self,
         entries: &[Entry],
@@ -240,14 +239,14 @@ impl Host {
     }
 }
 
-/// Hardware address of an interface with this address, locally administered as Docker's are: both
-/// ends know it without asking.
+/// Returns the MAC address of the interface with this IP address. It is locally administered, as in Docker, and both ends
+/// can compute it without ARP.
 pub(crate) fn mac_of(addr: Ipv4Addr) -> Mac {
     let [a, b, c, d] = addr.octets();
     [0x02, 0x42, a, b, c, d]
 }
 
-/// The elements of the table's own sets.
+/// Returns the elements of the sets that `table` declares.
 pub(crate) fn content_of(table: &nft::Table, found: &nft::Found) -> Content {
     let elements = |name: &str| found.elements.get(name).cloned().unwrap_or_default();
     table
@@ -257,7 +256,7 @@ pub(crate) fn content_of(table: &nft::Table, found: &nft::Found) -> Content {
         .collect()
 }
 
-/// The first error is the cause; those after it follow from it.
+/// Keeps only the first error, because later errors are its consequences.
 pub(crate) fn first(result: Result<(), Vec<KernelError>>) -> Result<(), KernelError> {
     result.map_err(|errors| {
         errors

@@ -25,14 +25,14 @@ use crate::{
 const LOOPBACK_RANK: u32 = 1024;
 
 impl Host {
-    /// Our interfaces in the host, by slot.
+    /// Returns this instance's host interfaces by slot.
     pub(crate) fn uplinks(&mut self) -> Result<BTreeMap<Slot, Link>, KernelError> {
         let links = self.route.links()?;
         let ours = |link: Link| Some((self.config.uplink_slot(&link.name)?, link));
         Ok(links.into_iter().filter_map(ours).collect())
     }
 
-    /// The slots of our interfaces, and of those that another instance with the same pool has.
+    /// Returns the slots used by this instance, and by any other instance with the same pool.
     pub(crate) fn taken_slots(&mut self) -> Result<BTreeSet<Slot>, KernelError> {
         let mut taken: BTreeSet<Slot> = self.uplinks()?.into_keys().collect();
         let addresses = self.route.addresses()?;
@@ -82,7 +82,7 @@ impl Host {
         }
     }
 
-    /// Makes the pair for `slot`, its far end in `namespace`.
+    /// Creates the veth pair for `slot`, with its far end in `namespace`.
     pub(crate) fn create_uplink(
         &mut self,
         slot: Slot,
@@ -106,7 +106,7 @@ impl Host {
         first(self.route.transact(batch))
     }
 
-    /// Removes uplinks. Synchronous and slow (about 30 ms each), but a slot is free afterwards.
+    /// Deletes uplinks synchronously, so that their slots are free on return. Each takes about 30 ms.
     pub(crate) fn delete_uplinks(
         &mut self,
         links: impl IntoIterator<Item = u32>,
@@ -121,7 +121,7 @@ impl Host {
             .collect()
     }
 
-    /// What the near ends of these uplinks lack, and what gives it to them.
+    /// Returns the missing configuration of these uplinks' host ends, and the changes that add it.
     pub(crate) fn plan_uplinks(
         &mut self,
         ends: &BTreeMap<Slot, NearEnd>,
@@ -201,7 +201,7 @@ impl Host {
         }
     }
 
-    /// Sees to it that the near end of an uplink carries packets, after the far end came up.
+    /// Waits until the host's end of an uplink carries packets, after the far end has come up.
     pub(crate) fn settle_uplink(&mut self, slot: Slot) -> Result<(), KernelError> {
         match self.route.link(&self.config.uplink_name(slot))? {
             Some(link) => self.route.settle(link.index),

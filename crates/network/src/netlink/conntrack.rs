@@ -1,4 +1,4 @@
-//! Forgetting connections (`linux/netfilter/nfnetlink_conntrack.h`).
+//! Deletes connection tracking entries (`linux/netfilter/nfnetlink_conntrack.h`).
 
 use std::{
     borrow::Cow,
@@ -46,7 +46,7 @@ const FILTER_PROTOCOL: u32 = 1 << 3;
 /// addresses are chosen here, out of one list.
 const FEW: usize = 8;
 
-/// Which connections are meant.
+/// Selects the connections to delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Connections {
     All,
@@ -55,9 +55,9 @@ pub(crate) enum Connections {
 }
 
 impl Socket {
-    /// Forgets connections that any of `addrs` answers, by whatever vip or port they came. The next
-    /// packet of a client counts as a new connection: a datagram goes to another backend, a TCP
-    /// client is reset instead of waiting for its retransmissions to end.
+    /// Deletes the connections served by any of `addrs`, regardless of the VIP or port that they used. A client's next
+    /// packet then starts a new connection: a datagram goes to another backend, and a TCP client gets a reset instead of a
+    /// timeout.
     pub(crate) fn forget_connections_to(
         &mut self,
         addrs: &[IpAddr],
@@ -111,7 +111,7 @@ impl Socket {
         first_unexpected(self.transact(batch))
     }
 
-    /// Forgets the connections whose replies are sent to `addr`.
+    /// Deletes the connections whose replies are sent to `addr`.
     pub(crate) fn forget_replies_to(&mut self, addr: Ipv4Addr) -> Result<(), KernelError> {
         let label = "connections of an old uplink";
         let found = self.query(|batch| {
@@ -127,7 +127,7 @@ impl Socket {
         first_unexpected(self.transact(batch))
     }
 
-    /// Forgets where datagrams were led that were sent to any of `ports` at the addresses that `are_meant`.
+    /// Deletes the UDP flows to any of `ports` at the addresses selected by `are_meant`.
     pub(crate) fn forget_datagrams_to(
         &mut self,
         ports: &BTreeSet<u16>,

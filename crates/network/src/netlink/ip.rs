@@ -1,4 +1,4 @@
-//! Addresses of both versions, as netlink messages carry them.
+//! IPv4 and IPv6 addresses as they appear in netlink messages.
 
 use std::{
     fmt,
@@ -20,13 +20,13 @@ pub struct Net {
 }
 
 impl Net {
-    /// Every address of the version of `like`.
+    /// Returns the subnet of all addresses of the same IP version as `like`.
     pub(crate) fn everything(like: IpAddr) -> Self {
         let addr = unspecified(family(like));
         Self { addr, prefix: 0 }
     }
 
-    /// The subnet of `prefix` bits that `addr` lies in; `None` when it has fewer.
+    /// Returns the subnet of `prefix` bits that contains `addr`, or `None` if the prefix is longer than the address.
     pub(crate) fn containing(addr: IpAddr, prefix: u8) -> Option<Self> {
         match addr {
             IpAddr::V4(addr) => Ipv4Net::containing(addr, prefix).map(Self::from),
@@ -34,7 +34,7 @@ impl Net {
         }
     }
 
-    /// The same, if it is of IPv4.
+    /// Returns this subnet if it is IPv4.
     pub(crate) fn v4(self) -> Option<Ipv4Net> {
         match self.addr {
             IpAddr::V4(addr) => Ipv4Net::containing(addr, self.prefix),
@@ -42,7 +42,7 @@ impl Net {
         }
     }
 
-    /// This address alone.
+    /// Returns the subnet that contains only this address.
     pub(crate) fn host(addr: impl Into<IpAddr>) -> Self {
         let addr = addr.into();
         let prefix = width(addr);
@@ -62,7 +62,7 @@ impl Net {
         self.contains(other.addr) || other.contains(self.addr)
     }
 
-    /// It holds one address.
+    /// Returns whether the subnet contains a single address.
     pub(crate) fn is_host(self) -> bool {
         self.prefix == width(self.addr)
     }
@@ -104,12 +104,12 @@ fn unspecified(family: u8) -> IpAddr {
     }
 }
 
-/// Bits of an address.
+/// Returns the number of bits in an address.
 pub(crate) fn width(addr: IpAddr) -> u8 {
     if addr.is_ipv4() { 32 } else { 128 }
 }
 
-/// In network byte order.
+/// Returns the address's bytes in network order.
 pub(crate) fn octets(addr: IpAddr) -> Vec<u8> {
     match addr {
         IpAddr::V4(addr) => addr.octets().to_vec(),
@@ -117,14 +117,14 @@ pub(crate) fn octets(addr: IpAddr) -> Vec<u8> {
     }
 }
 
-/// The address that these bytes are, by their number.
+/// Parses an address. The number of bytes determines its IP version.
 pub(crate) fn parse(bytes: &[u8]) -> Option<IpAddr> {
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
         .ok()
 }
 
-/// What messages say where an address is left out for being zero.
+/// Parses an address that the kernel omits when it is zero.
 pub(crate) fn parse_or_zero(family: u8, bytes: Option<&[u8]>) -> Option<IpAddr> {
     bytes.map_or_else(|| Some(unspecified(family)), parse)
 }

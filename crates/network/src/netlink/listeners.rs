@@ -1,4 +1,4 @@
-//! Sockets of the host that take a port (sock_diag(7), `linux/inet_diag.h`).
+//! Lists the host's sockets that use a port (sock_diag(7), `linux/inet_diag.h`).
 
 use std::{
     io,
@@ -26,22 +26,22 @@ const ANY: u32 = u32::MAX;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Listener {
     pub(crate) addr: SocketAddr,
-    /// Also names the socket in `/proc/PID/fd`.
+    /// The inode that identifies the socket in `/proc/PID/fd`.
     pub(crate) inode: u32,
 }
 
 impl Socket {
-    /// Opens a socket for questions about the sockets of the calling thread's namespace.
+    /// Opens a sock_diag socket in the calling thread's namespace.
     pub(crate) fn diagnosis() -> io::Result<Self> {
         Self::open(SockProtocol::NetlinkSockDiag)
     }
 
-    /// The sockets that new connections or datagrams come to, and those that keep a port from others.
+    /// Returns the sockets that accept connections or datagrams, and those that only hold a port.
     pub(crate) fn listeners(&mut self, protocol: Protocol) -> Result<Vec<Listener>, KernelError> {
         self.with_port(protocol, LISTENING | BOUND | CLOSED)
     }
 
-    /// All sockets, those of clients too.
+    /// Returns all sockets, including those of clients.
     pub(crate) fn sockets(&mut self, protocol: Protocol) -> Result<Vec<Listener>, KernelError> {
         self.with_port(protocol, ANY)
     }

@@ -1,7 +1,7 @@
-//! Netlink messages: a batch of them being written, and the attributes of those received.
+//! Builds batches of netlink messages and parses the attributes of received ones.
 //!
-//! Layout as in netlink(7): a 16-byte header in host byte order, a fixed part of the family, then
-//! attributes, all aligned to four bytes.
+//! The layout follows netlink(7): a 16-byte header in host byte order, a fixed header for the family, then attributes.
+//! Everything is aligned to four bytes.
 
 use std::borrow::Cow;
 
@@ -19,8 +19,7 @@ pub(crate) const NLM_F_EXCL: u16 = 0x200;
 pub(crate) const NLM_F_CREATE: u16 = 0x400;
 pub(crate) const NLM_F_APPEND: u16 = 0x800;
 
-/// Messages that go to the kernel in one `sendmsg`. Each has a label that says what it is about,
-/// for the error if the kernel refuses it.
+/// Messages that are sent to the kernel in one `sendmsg`. Each has a label for the error message if the kernel rejects it.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(super) bytes: Vec<u8>,
@@ -34,7 +33,7 @@ impl Batch {
         self.labels.is_empty()
     }
 
-    /// Starts a message; the one before it is complete from here on.
+    /// Finishes the previous message and starts a new one.
     pub(crate) fn message(
         &mut self,
         label: impl Into<Cow<'static, str>>,
@@ -65,17 +64,17 @@ impl Batch {
         self
     }
 
-    /// A 32-bit value in host byte order, as rtnetlink wants it.
+    /// Appends a 32-bit value in host byte order, as rtnetlink expects.
     pub(crate) fn attr_u32(&mut self, kind: u16, value: u32) -> &mut Self {
         self.attr(kind, &value.to_ne_bytes())
     }
 
-    /// A 32-bit value in network byte order, as `nf_tables` wants it.
+    /// Appends a 32-bit value in network byte order, as `nf_tables` expects.
     pub(crate) fn attr_be32(&mut self, kind: u16, value: u32) -> &mut Self {
         self.attr(kind, &value.to_be_bytes())
     }
 
-    /// A string with its terminating zero.
+    /// Appends a NUL-terminated string.
     pub(crate) fn attr_str(&mut self, kind: u16, value: &str) -> &mut Self {
         let mut bytes = Vec::with_capacity(value.len() + 1);
         bytes.extend_from_slice(value.as_bytes());
@@ -137,7 +136,7 @@ impl Received {
     }
 }
 
-/// Attributes in their order, by type and value; what follows a malformed one is left out.
+/// Iterates over attributes as type and value. It stops at the first malformed attribute.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attrs<'a> {
     rest: &'a [u8],

@@ -1,8 +1,7 @@
-//! Netlink sockets. A socket belongs to the network namespace it was opened in, so whoever holds
-//! it can work there from any thread.
+//! Netlink sockets. A socket belongs to the network namespace in which it was opened, so any thread can use it to configure
+//! that namespace.
 //!
-//! The kernel handles a batch while `sendmsg` runs, so when it returns every answer is already in
-//! the receive queue: nothing here ever waits.
+//! The kernel processes a batch during `sendmsg`. All replies are queued when that call returns, so nothing here waits.
 
 mod conntrack;
 mod ip;
@@ -53,7 +52,7 @@ const RECEIVE_BUFFER: usize = 16 << 20;
 /// How often a dump is begun again because the kernel's tables changed under it.
 const DUMP_TRIES: usize = 8;
 
-/// The kernel refused something: what it was about, why, and the kernel's own words if it has any.
+/// A request that the kernel rejected: its subject, the error, and the kernel's message if there is one.
 #[derive(Debug)]
 pub struct KernelError {
     object: String,
@@ -94,12 +93,12 @@ pub(crate) struct Socket {
     pub(crate) work: KernelWork,
 }
 
-/// What the kernel was asked for.
+/// Statistics on netlink requests.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct KernelWork {
-    /// Batches that may have changed something.
+    /// The number of batches that may have changed something.
     pub transactions: u64,
-    /// How long it worked on these, and on questions.
+    /// The time that the kernel spent on these batches and on queries.
     pub took: Duration,
 }
 
@@ -125,7 +124,7 @@ impl Socket {
         Self::open(SockProtocol::NetlinkNetFilter)
     }
 
-    /// Opens a socket for what has no protocol of its own, in the calling thread's namespace.
+    /// Opens a generic netlink socket in the calling thread's namespace.
     pub(crate) fn generic() -> io::Result<Self> {
         Self::open(SockProtocol::NetlinkGeneric)
     }
@@ -150,8 +149,8 @@ impl Socket {
         })
     }
 
-    /// Sends the batch and returns what the kernel refused. Messages stand alone in rtnetlink; an
-    /// `nf_tables` batch is one transaction, of which nothing happened if anything was refused.
+    /// Sends the batch and returns the kernel's errors. rtnetlink applies each message independently. An `nf_tables` batch
+    /// is one transaction, so any error rolls all of it back.
     pub(crate) fn transact(&mut self, batch: Batch) -> Result<(), Vec<KernelError>> {
         if batch.is_empty() {
             return Ok(());
@@ -165,7 +164,7 @@ impl Socket {
         }
     }
 
-    /// Sends one question and returns the answers; with `NLM_F_DUMP` among its flags, all of them.
+    /// Sends one query and returns the replies. With `NLM_F_DUMP`, it returns the whole dump.
     pub(crate) fn query(&mut self, ask: impl Fn(&mut Batch)) -> Result<Vec<Received>, KernelError> {
         let mut tries = 0;
         loop {

@@ -44,8 +44,7 @@ const NUD_PERMANENT: u16 = 0x80;
 /// The entry is the interface's own, not that of a bridge above it.
 const NTF_SELF: u8 = 2;
 const RTNH_F_ONLINK: u32 = 4;
-/// Who made a route, as `ip route` shows it; numbers from 20 up are free for programs, and this
-/// one makes ours recognisable.
+/// The protocol number that marks Shoal's routes in `ip route`. Numbers from 20 up are available to programs.
 pub(super) const RTPROT_SHOAL: u8 = 83;
 /// In a deletion: whatever scope the route has.
 const RT_SCOPE_NOWHERE: u8 = 255;
@@ -75,34 +74,34 @@ pub(crate) struct Link {
     pub(crate) mac: Option<Mac>,
     /// The interface's own `rp_filter`.
     pub(crate) rp_filter: u32,
-    /// The other end of a veth pair: its index in the namespace of that id.
+    /// The other end of a veth pair: its index and the ID of its namespace.
     pub(crate) peer: Option<(u32, i32)>,
-    /// Of a VXLAN interface.
+    /// The VXLAN settings, if this is a VXLAN interface.
     pub(crate) vxlan: Option<Vxlan>,
 }
 
-/// A VXLAN interface, as far as it is one of ours.
+/// The VXLAN settings that Shoal uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Vxlan {
     pub(crate) vni: u32,
     /// UDP port.
     pub(crate) port: u16,
     pub(crate) local: IpAddr,
-    /// It neither learns nor floods.
+    /// Whether learning and flooding are both off.
     pub(crate) is_static: bool,
-    /// Where its packets travel: the id of that namespace, `None` for the interface's own.
+    /// The ID of the underlay namespace, or `None` if it is the interface's own.
     pub(crate) underlay: Option<i32>,
 }
 
-/// Which peer of a VXLAN interface has a hardware address.
+/// A VXLAN forwarding entry, which maps a MAC address to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Forwarding {
     pub(crate) mac: Mac,
-    /// `None` in what the kernel has when it is not simply an address.
+    /// The peer, or `None` if the kernel's entry is not a plain address.
     pub(crate) to: Option<IpAddr>,
 }
 
-/// One end of a veth pair to be made.
+/// One end of a veth pair to create.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct End<'a> {
     pub(crate) name: &'a str,
@@ -119,7 +118,7 @@ pub(crate) enum RouteKind {
     Prohibit = 8,
 }
 
-/// A route to `to`. Neither gateway nor interface for an unreachable one.
+/// A route to `to`. An unreachable route has neither a gateway nor an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Route {
     pub(crate) kind: RouteKind,
@@ -129,7 +128,7 @@ pub(crate) struct Route {
     pub(crate) source: Option<IpAddr>,
     pub(crate) table: u32,
     pub(crate) metric: u32,
-    /// What its packets may have in bytes, where that is less than the interface takes.
+    /// The route's MTU, if it is lower than the interface's.
     pub(crate) mtu: Option<u32>,
 }
 
@@ -156,7 +155,7 @@ impl Route {
         }
     }
 
-    /// What arrives by `interface` for `addr` is for this namespace.
+    /// Returns a route that delivers packets for `addr` on `interface` locally.
     pub(crate) fn local(addr: IpAddr, interface: u32) -> Self {
         Self {
             kind: RouteKind::Local,
@@ -187,7 +186,7 @@ impl Route {
         Self { table, ..self }
     }
 
-    /// How it ranks behind others of the same kind.
+    /// Sets the route's rank among routes to the same destination.
     pub(crate) fn metric(self, rank: u32) -> Self {
         let least = if self.to.addr.is_ipv6() {
             IPV6_METRIC
@@ -202,8 +201,8 @@ impl Route {
 }
 
 impl Batch {
-    /// Makes a veth pair in one message: `here` up in the socket's namespace, `there` in the
-    /// namespace `peer` from the start. Moving it there later would take 34 ms instead of 0.6.
+    /// Creates a veth pair in one message. `here` is up in the socket's namespace, and `there` is created directly in the
+    /// namespace `peer`. Moving it there afterwards would take 34 ms instead of 0.6.
     pub(crate) fn add_veth(
         &mut self,
         here: End<'_>,
@@ -254,8 +253,8 @@ impl Batch {
         .attr_str(3, name);
     }
 
-    /// Makes a VXLAN interface in `namespace` whose packets travel in the socket's namespace; down,
-    /// so that nothing is received before it is set up.
+    /// Creates a VXLAN interface in `namespace`, with the socket's namespace as its underlay. It starts down, so that it
+    /// receives nothing before it is configured.
     pub(crate) fn add_vxlan(
         &mut self,
         end: End<'_>,
@@ -282,7 +281,7 @@ impl Batch {
         });
     }
 
-    /// Makes a `WireGuard` interface in `namespace` whose own packets travel in the socket's namespace; down.
+    /// Creates a WireGuard interface in `namespace`, with the socket's namespace as its underlay. It starts down.
     pub(crate) fn add_wireguard(&mut self, name: &str, namespace: BorrowedFd<'_>) {
         let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
         self.message(
@@ -298,7 +297,7 @@ impl Batch {
         });
     }
 
-    /// Gives a VXLAN interface another address to send from.
+    /// Changes the source address of a VXLAN interface.
     pub(crate) fn set_vxlan_local(&mut self, index: u32, local: IpAddr) {
         let label = format!("address {local} of interface {index}");
         self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, 0, 0))
@@ -321,7 +320,7 @@ impl Batch {
             .attr_u32(4, mtu);
     }
 
-    /// Gives the interface no IPv6 address but those it is told.
+    /// Disables automatic IPv6 addresses on the interface.
     pub(crate) fn no_generated_addresses(&mut self, index: u32) {
         let label = format!("addresses of interface {index}");
         self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, 0, 0))
@@ -337,12 +336,12 @@ impl Batch {
         self.set_devconf(index, "route_localnet", IPV4_DEVCONF_ROUTE_LOCALNET, 1);
     }
 
-    /// Whether packets must come from where their answers would go (sysctl `rp_filter`).
+    /// Sets reverse path filtering on the interface (sysctl `rp_filter`).
     pub(crate) fn rp_filter(&mut self, index: u32, value: u32) {
         self.set_devconf(index, "rp_filter", IPV4_DEVCONF_RP_FILTER, value);
     }
 
-    /// Whether what comes by the interface may go further than to this namespace (sysctl `forwarding`).
+    /// Sets whether packets that arrive on the interface can be forwarded (sysctl `forwarding`).
     pub(crate) fn forwarding(&mut self, index: u32, is_on: bool) {
         self.set_devconf(index, "forwarding", IPV4_DEVCONF_FORWARDING, is_on.into());
     }
@@ -368,14 +367,14 @@ impl Batch {
         );
     }
 
-    /// Adds an address; the prefix is what programs see, no route comes with it.
+    /// Adds an address without a prefix route. The prefix is only shown to programs.
     pub(crate) fn add_address(&mut self, index: u32, addr: impl Into<IpAddr>, prefix: u8) {
         let addr = addr.into();
         self.address(index, addr, addr, prefix);
     }
 
-    /// Adds the address that packets to `peer` have for masquerading, whatever others the interface has. Of IPv6 the kernel
-    /// takes the one that is most like the peer's.
+    /// Adds the address that masquerading uses for packets to `peer`, regardless of the interface's other addresses. For
+    /// IPv6, the kernel picks the address most similar to the peer's.
     pub(crate) fn add_address_towards(&mut self, index: u32, addr: IpAddr, peer: IpAddr) {
         let peer = if addr.is_ipv4() { peer } else { addr };
         self.address(index, addr, peer, width(addr));
@@ -407,7 +406,7 @@ impl Batch {
         );
     }
 
-    /// Refused with EEXIST where there is another route to the same.
+    /// Adds a route, and fails with EEXIST if the destination already has one.
     pub(crate) fn add_first_route(&mut self, wanted: Route) {
         let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
         let label = format!("route to {}", wanted.to);
@@ -473,7 +472,7 @@ impl Batch {
         }
     }
 
-    /// A neighbour that is never asked for: no ARP before the first packet.
+    /// Adds a permanent neighbour, so that no ARP request precedes the first packet.
     pub(crate) fn add_neighbour(&mut self, index: u32, addr: impl Into<IpAddr>, mac: Mac) {
         let addr = addr.into();
         let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
@@ -490,7 +489,7 @@ impl Batch {
             .attr(1, &octets(addr));
     }
 
-    /// Frames of a VXLAN interface for `mac` go to the node at `to`.
+    /// Sends a VXLAN interface's frames for `mac` to the node at `to`.
     pub(crate) fn add_forwarding(&mut self, index: u32, mac: Mac, to: IpAddr) {
         let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
         let fixed = neighbour(AF_BRIDGE, index, NUD_PERMANENT | NUD_NOARP, NTF_SELF);
@@ -500,7 +499,7 @@ impl Batch {
             .attr(2, &mac);
     }
 
-    /// Whatever it leads to.
+    /// Deletes the forwarding entry for `mac`, regardless of its destination.
     pub(crate) fn delete_forwarding(&mut self, index: u32, mac: Mac) {
         let label = format!("delete forwarding entry {mac:02x?}");
         let fixed = neighbour(AF_BRIDGE, index, 0, NTF_SELF);
@@ -533,9 +532,9 @@ impl Socket {
         }
     }
 
-    /// Waits until an interface that was just brought up carries packets. Its queue is set up by
-    /// a worker of the kernel some time after the other end came up, and drops everything until
-    /// then; being asked about the interface, the kernel (from 6.8 on) does that work at once.
+    /// Waits until an interface that was just brought up carries packets. A kernel worker sets up its queue some time after
+    /// the other end comes up, and packets are dropped until then. On kernel 6.8 and later, querying the interface forces
+    /// that work to finish.
     pub(crate) fn settle(&mut self, index: u32) -> Result<(), KernelError> {
         self.query(|batch| {
             let label = format!("interface {index}");
@@ -544,7 +543,7 @@ impl Socket {
         .map(drop)
     }
 
-    /// The socket's namespace's id for `namespace`; `None` when it has none, and so no link to it.
+    /// Returns the ID of `namespace` in the socket's namespace. `None` means that there is no link between the two.
     pub(crate) fn namespace_id(
         &mut self,
         namespace: BorrowedFd<'_>,
@@ -558,7 +557,7 @@ impl Socket {
         Ok(id.map(i32::from_ne_bytes).filter(|id| *id >= 0))
     }
 
-    /// Interface, address, prefix length. What the kernel gives an interface by itself is left out.
+    /// Returns each address as interface, address and prefix length. Addresses that the kernel generated are omitted.
     pub(crate) fn addresses(&mut self) -> Result<Vec<(u32, IpAddr, u8)>, KernelError> {
         let answers = self.query(|batch| {
             batch.message("list of addresses", RTM_GETADDR, NLM_F_DUMP, &[0; 8]);
@@ -579,7 +578,7 @@ impl Socket {
             .collect())
     }
 
-    /// Routes of all tables, without those the kernel keeps itself; with who made them.
+    /// Returns the routes of all tables except the kernel's own, each with whether Shoal created it.
     pub(crate) fn routes(&mut self) -> Result<Vec<(Route, bool)>, KernelError> {
         let answers = self.query(|batch| {
             let fixed = [AF_UNSPEC, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];

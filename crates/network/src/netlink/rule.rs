@@ -1,4 +1,4 @@
-//! Rules of policy routing (`linux/fib_rules.h`).
+//! Policy routing rules (`linux/fib_rules.h`).
 
 use std::net::IpAddr;
 
@@ -14,10 +14,10 @@ const RTM_DELRULE: u16 = 33;
 const RTM_GETRULE: u16 = 34;
 const FR_ACT_TO_TBL: u8 = 1;
 
-/// Packets of this kind use `table`. Priorities go from 0, first.
+/// A rule that sends matching packets to `table`. Priority 0 is evaluated first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rule {
-    /// Of IPv6 packets; otherwise of those of IPv4.
+    /// Whether the rule matches IPv6 instead of IPv4.
     pub(crate) is_v6: bool,
     pub(crate) priority: u32,
     pub(crate) from: Option<String>,
@@ -52,7 +52,7 @@ impl Batch {
         }
     }
 
-    /// Packets from `addr` use `table`.
+    /// Adds a rule that sends packets from `addr` to `table`.
     pub(crate) fn add_source_rule(&mut self, addr: IpAddr, table: u32) {
         let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
         self.source_rule(RTM_NEWRULE, flags, addr, table);
@@ -73,7 +73,7 @@ impl Batch {
 }
 
 impl Socket {
-    /// The rules that we made.
+    /// Returns the rules that Shoal created.
     pub(crate) fn rules(&mut self) -> Result<Vec<Rule>, KernelError> {
         let answers = self.query(|batch| {
             batch.message("list of rules", RTM_GETRULE, NLM_F_DUMP, &[0; 12]);

@@ -43,7 +43,7 @@ const KEEP_ALIVE: u16 = 25;
 /// One takes some 120 bytes, and all of a message's have to fit into 64 KiB.
 const PEERS_AT_ONCE: usize = 256;
 
-/// The secret half of a node's key.
+/// A node's private key.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct SecretKey([u8; 32]);
 
@@ -73,17 +73,17 @@ impl SecretKey {
     }
 }
 
-/// What an interface is told.
+/// The desired configuration of a WireGuard interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Device {
     pub(crate) secret: SecretKey,
-    /// UDP port that it receives at.
+    /// The UDP port to listen on.
     pub(crate) port: u16,
-    /// Where each peer is, and the address that it alone may send from, and is sent what goes to.
+    /// Each peer's endpoint. Its IP address is also the peer's only allowed address inside the tunnel.
     pub(crate) peers: BTreeMap<TunnelKey, SocketAddr>,
 }
 
-/// What an interface has.
+/// The current configuration of a WireGuard interface.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) secret: Option<SecretKey>,
@@ -92,7 +92,7 @@ pub(crate) struct Found {
     peers: BTreeMap<TunnelKey, Vec<Net>>,
 }
 
-/// What is to be told to an interface.
+/// The changes to apply to a WireGuard interface.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     /// The secret key and the port.
@@ -127,7 +127,7 @@ impl Found {
 }
 
 impl Changes {
-    /// What differs, in words.
+    /// Describes each change.
     pub(crate) fn sentences(&self) -> Vec<String> {
         let own = self
             .own
@@ -236,7 +236,7 @@ fn parse_peer(peer: Attrs<'_>) -> Option<(TunnelKey, Vec<Net>)> {
 }
 
 impl Socket {
-    /// By which the kernel knows `WireGuard`, if it does; asked for it, it loads the module.
+    /// Returns the generic netlink family of WireGuard, if the kernel supports it. The query loads the module.
     pub(crate) fn wireguard_family(&mut self) -> Result<Option<u16>, KernelError> {
         let answers = self.query(|batch| {
             let header = [CTRL_CMD_GETFAMILY, 1, 0, 0];

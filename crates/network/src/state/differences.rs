@@ -1,4 +1,4 @@
-//! Where the kernel is otherwise than it was made.
+//! Finds differences between the kernel and the last applied state.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What no network needs any more, and what an unclean end left.
+//! Removes kernel objects that no network needs, including leftovers of a crash.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +21,7 @@ use crate::{
 };
 
 impl State {
-    /// Removes networks that are not desired, and what an unclean end left.
+    /// Removes networks that are not desired, and the leftovers of a crash.
     pub(super) fn remove_others(
         &mut self,
         wanted: &BTreeMap<String, Arc<NetworkState>>,
@@ -93,8 +93,8 @@ impl State {
         self.networks.values().filter_map(Network::uplink).collect()
     }
 
-    /// Our interfaces in the host that no known network has; `None` while networks are kept that could not be looked at, whose
-    /// they may be.
+    /// Returns this instance's host interfaces that belong to no known network. Returns `None` if they might belong to a
+    /// kept network that has not been inspected.
     pub(super) fn stray_uplinks<'a>(
         &mut self,
         kept: impl IntoIterator<Item = &'a String>,
@@ -108,7 +108,7 @@ impl State {
         Ok(Some(strays.map(|(_, link)| link.index).collect()))
     }
 
-    /// Files in the directory of pins, by the id of their network.
+    /// Returns the namespace pins, each with its network ID.
     pub(super) fn pinned(&self) -> io::Result<Vec<(String, PathBuf)>> {
         pinned(&self.config)
     }
@@ -121,8 +121,8 @@ impl State {
         })
     }
 
-    /// Removes the tunnels of networks that are about to go, first of all: a network that comes may
-    /// have got the vni of one of them.
+    /// Deletes the tunnels of networks that are about to be removed. This must happen first, because a new network may
+    /// reuse a VNI.
     pub(super) fn free_vnis(
         &mut self,
         wanted: &BTreeMap<String, Arc<NetworkState>>,
@@ -144,7 +144,7 @@ impl State {
     }
 }
 
-/// Removes every trace of the instance: table, uplinks, namespaces, files. Goes on after errors.
+/// Removes the instance's table, uplinks, namespaces and files. Continues after errors.
 pub(crate) fn remove_all(config: &NetworkConfig) -> Vec<KernelError> {
     let mut errors = Vec::new();
     match Host::open(config) {

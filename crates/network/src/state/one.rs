@@ -1,4 +1,4 @@
-//! One network, brought to what is desired.
+//! Applies the desired state of one network.
 
 use std::sync::Arc;
 
@@ -102,7 +102,7 @@ impl State {
         Ok(ports)
     }
 
-    /// Makes, finds or removes the network's uplink, and sees to its near end.
+    /// Creates, finds or removes the network's uplink, and configures its host end.
     pub(super) fn apply_uplink(
         &mut self,
         id: &str,
@@ -163,7 +163,7 @@ impl State {
             .map_or(Ok(()), |error| Err(failed(error)))
     }
 
-    /// Makes or removes the network's interface to other nodes.
+    /// Creates or removes the network's VXLAN interface.
     pub(super) fn apply_tunnel(
         &mut self,
         id: &str,

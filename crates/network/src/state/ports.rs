@@ -1,4 +1,4 @@
-//! Published ports: which port of a network's uplink each is sent to.
+//! Maps each published port to a port on the network's uplink.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::{
     tables::{self, Content},
 };
 
-/// The entries of both tables that make the published ports of one network.
+/// The entries in the host's and the network's tables that implement one network's published ports.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
     pub(super) host: Vec<tables::host::Entry>,
@@ -17,9 +17,8 @@ pub(super) struct Ports {
 }
 
 impl State {
-    /// Which port of the uplink each published port is sent to. Normally the same number; another
-    /// when several addresses of the host publish the same number with different targets, and
-    /// then the one that `content` has is kept.
+    /// Chooses the uplink port for each published port. It is normally the same number. If several host addresses publish
+    /// one number with different targets, they get different uplink ports, and existing choices in `content` are kept.
     pub(super) fn ports(
         &self,
         id: &str,
@@ -77,8 +76,8 @@ impl State {
         ports
     }
 
-    /// The ports that networks have which were refused or failed, and keep: those of the state
-    /// they are in, and of networks that could not be looked at yet, what the kernel has.
+    /// Returns the published ports to keep for networks that were rejected or failed. They come from each network's current
+    /// state, or from the kernel if the network has not been inspected yet.
     pub(super) fn kept_ports(&self, untouched: &BTreeSet<String>, content: &Content) -> Content {
         let mut entries = Vec::new();
         for id in untouched {

@@ -1,8 +1,8 @@
-//! The table in the host's namespace: published ports in, masquerade out.
+//! The nftables table in the host's namespace: DNAT for published ports, and masquerading for outgoing traffic.
 //!
-//! The host sends a published port to the address of the network's uplink, where the network's
-//! own table goes on. Connections keep their source, so the container sees the client. The filters of others decide as for any forwarded connection: this
-//! table holds no verdict that accepts, and its forward chain only drops what nobody published.
+//! The host forwards a published port to the network's uplink address, where the network's own table takes over. The source
+//! address is preserved, so the container sees the client. Other firewalls treat it like any forwarded connection: this
+//! table has no accept verdict, and its forward chain only drops traffic to unpublished ports.
 
 use std::{
     collections::BTreeSet,
@@ -22,25 +22,25 @@ const RAW: i32 = -300;
 const DSTNAT: i32 = -100;
 const FILTER: i32 = 0;
 const SRCNAT: i32 = 100;
-/// The interfaces between which no packets of IPv4, or of IPv6, are forwarded.
+/// The sets of interfaces between which IPv4 and IPv6 forwarding is blocked.
 pub(crate) const STRANGERS: &str = "strangers";
 pub(crate) const STRANGERS6: &str = "strangers6";
 const PROTOCOL_UDP: u8 = Protocol::Udp as u8;
 
-/// A published port, and the port of which uplink address it is sent to.
+/// A published port, and the uplink address and port that it is forwarded to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) protocol: Protocol,
     pub(crate) host_ip: Option<IpAddr>,
     pub(crate) port: u16,
     pub(crate) uplink: Ipv4Addr,
-    /// The same uplink's other address, if clients of IPv6 are let in.
+    /// The uplink's IPv6 address, if the port accepts IPv6 clients.
     pub(crate) uplink6: Option<Ipv6Addr>,
     pub(crate) uplink_port: u16,
 }
 
 impl Entry {
-    /// What it is published as, if at a single address of IPv4.
+    /// Returns the protocol, address and port if the entry is published on a single IPv4 address.
     pub(crate) fn one_address(&self) -> Option<(Protocol, Ipv4Addr, u16)> {
         match self.host_ip? {
             IpAddr::V4(ip) => Some((self.protocol, ip, self.port)),
@@ -48,8 +48,8 @@ impl Entry {
         }
     }
 
-    /// Leaves connections to one address of the host where they are, though its port is published at all others: they are
-    /// translated to what they say.
+    /// Returns an entry that translates one host address to itself. It exempts that address from a port that is published
+    /// on all others.
     pub(crate) fn to_itself((protocol, ip, port): (Protocol, Ipv4Addr, u16)) -> Self {
         Self {
             protocol,
@@ -218,7 +218,7 @@ pub(crate) fn ports(entries: &[Entry]) -> Content {
     ])
 }
 
-/// The elements that send to none of these uplinks.
+/// Returns the elements that do not forward to any of these uplinks.
 pub(crate) fn leading_elsewhere(content: &Content, uplinks: &BTreeSet<Ipv4Addr>) -> Content {
     // The IPv4 address, or the end of the IPv6 address, which is the same.
     let is_elsewhere = |data: &[u8]| {
@@ -236,7 +236,7 @@ pub(crate) fn leading_elsewhere(content: &Content, uplinks: &BTreeSet<Ipv4Addr>)
         .collect()
 }
 
-/// The port of the uplink that the element for a port at one address names.
+/// Returns the uplink port for a port that is published on one address.
 pub(crate) fn uplink_port(content: &Content, entry: (Protocol, IpAddr, u16)) -> Option<u16> {
     let (set, address) = match entry.1 {
         IpAddr::V4(ip) => ("pubip", ip.octets().to_vec()),
@@ -303,7 +303,7 @@ fn published(if_v4: &[Expr]) -> Vec<Vec<Expr>> {
     ]
 }
 
-/// The ports that datagrams have been led to otherwise than `new` says.
+/// Returns the UDP ports whose destination differs between `old` and `new`.
 pub(crate) fn changed_datagrams(old: &Content, new: &Content) -> BTreeSet<u16> {
     let none = Elements::new();
     let mut changed = BTreeSet::new();

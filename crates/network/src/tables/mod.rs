@@ -1,4 +1,4 @@
-//! What our `nf_tables` tables say, as data. Pure: nothing here talks to the kernel.
+//! The contents of Shoal's `nf_tables` tables, as data. This module is pure and makes no kernel calls.
 
 pub(crate) mod host;
 pub(crate) mod network;
@@ -18,10 +18,11 @@ use crate::{
 /// Elements of several sets, by the set's name.
 pub(crate) type Content = BTreeMap<&'static str, Elements>;
 
-/// A key with the data that it has in one set of elements and in another.
+/// A key with its old and its new data.
 pub(crate) type Difference<'a> = (&'a [u8], Option<&'a Vec<u8>>, Option<&'a Vec<u8>>);
 
-/// The elements that differ, by their keys. One pass over both: with thousands of elements that is most of a small change.
+/// Returns the elements that differ, by key. It makes a single pass over both sets, because with thousands of elements this
+/// comparison dominates a small change.
 pub(crate) fn differing<'a>(old: &'a Elements, new: &'a Elements) -> Vec<Difference<'a>> {
     let mut found = Vec::new();
     let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
@@ -42,8 +43,7 @@ pub(crate) fn differing<'a>(old: &'a Elements, new: &'a Elements) -> Vec<Differe
     }
 }
 
-/// Adds what turns `old` into `new` to the transaction; sets that `new` does not name are left
-/// alone.
+/// Adds the changes from `old` to `new` to the transaction. Sets that are absent from `new` are left unchanged.
 pub(crate) fn change(transaction: &mut Transaction<'_>, old: &Content, new: &Content) {
     let none = Elements::new();
     for (set, new) in new {
@@ -57,7 +57,7 @@ pub(crate) fn change(transaction: &mut Transaction<'_>, old: &Content, new: &Con
     }
 }
 
-/// Adds to `content` what of `more` has a key that it lacks.
+/// Adds the elements of `more` whose keys are missing from `content`.
 pub(crate) fn fill(content: &mut Content, more: Content) {
     for (set, elements) in more {
         let into = content.entry(set).or_default();
@@ -67,7 +67,7 @@ pub(crate) fn fill(content: &mut Content, more: Content) {
     }
 }
 
-/// Says what differs between two contents, at most one sentence per element.
+/// Describes the differences, in at most one sentence per element.
 pub(crate) fn differences(old: &Content, new: &Content) -> Vec<String> {
     let none = Elements::new();
     let mut found = Vec::new();
@@ -96,12 +96,12 @@ pub(crate) fn differences(old: &Content, new: &Content) -> Vec<String> {
     found
 }
 
-/// Fields of keys and data. Each takes four bytes or a multiple, as in the kernel's registers.
+/// Encodes an address as a field. Every field is a multiple of four bytes, like the kernel's registers.
 pub(crate) fn address(addr: Ipv4Addr) -> [u8; 4] {
     addr.octets()
 }
 
-/// An address of four fields, and a port.
+/// Encodes an IPv6 address (four fields) and a port.
 pub(crate) fn address6(addr: Ipv6Addr, number: u16) -> Vec<u8> {
     [&addr.octets()[..], &port(number)].concat()
 }

@@ -1,23 +1,23 @@
-//! The table in a network's namespace: vips, published ports, the way out.
+//! The nftables table in a network's namespace: VIPs, published ports and outgoing traffic.
 //!
 //! ```text
 //! svc     vip → number of backends                  a packet to a vip: count, then a random number
 //! be      vip . index → backend                     below it, then DNAT
-//! pick    count → chain nCOUNT                      (0 → refused at once)
-//! svcp    protocol . port → number of backends      the same for what the host sends to a port of
+//! pick    count → chain nCOUNT                      (0 → connection refused)
+//! svcp    protocol . port → number of backends      the same for packets from the host to a port of
 //! bep     protocol . port . index → backend . port  the uplink's address
 //! pickp   count → chain pCOUNT
 //! direct  protocol . port → container . port        a published port of one container
-//! bep6    protocol . port . index → backend . port  the same as `bep` and `direct` for clients of
-//! direct6 protocol . port → container . port        IPv6; vips are of IPv4 alone
+//! bep6    protocol . port . index → backend . port  the same as `bep` and `direct` for IPv6
+//! direct6 protocol . port → container . port        clients; VIPs are IPv4 only
 //! self    backend . backend                         a backend that reached itself by a vip
 //! ```
-//! In the ingress network of several nodes three chains more see to it that a connection is
-//! answered through the node that it entered by.
 //!
-//! Only `pick` and `pickp` hold verdicts, because the kernel walks a verdict map at each change;
-//! they change when a number of backends is seen for the first time, and stay small. Counts and
-//! indices travel in the packet's mark, which is how `nft list` can print the rules.
+//! On a multi-node ingress network, three more chains route replies through the node at which the connection entered.
+//!
+//! Only `pick` and `pickp` contain verdicts, because the kernel walks a verdict map at every change. They stay small, and
+//! change only when a new backend count first appears. Counts and indices are passed in the packet mark, so that `nft list`
+//! can print the rules.
 
 use std::{
     collections::BTreeSet,
@@ -48,23 +48,23 @@ const DSTNAT: i32 = -100;
 const SRCNAT: i32 = 100;
 const TCP: u8 = 6;
 
-/// Where a port of the uplink address leads.
+/// A port on the uplink address, and its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) protocol: Protocol,
-    /// The port the host sends to. It is the published one, except when several addresses of the
-    /// host lead to different targets by the same port.
+    /// The port that the host forwards to. It equals the published port, unless several host addresses publish that port
+    /// with different targets.
     pub(crate) port: u16,
     pub(crate) to: PublishedTarget,
 }
 
 impl Entry {
-    /// No two entries of a network have the same.
+    /// Returns the key, which is unique within a network.
     pub(crate) fn key(&self) -> (Protocol, u16) {
         (self.protocol, self.port)
     }
 
-    /// The vip it leads to, if it does not lead to a container.
+    /// Returns the target VIP, or `None` if the target is a container.
     pub(crate) fn vip(&self) -> Option<Ipv4Addr> {
         match self.to {
             PublishedTarget::Vip { addr, .. } => Some(addr),
@@ -73,7 +73,7 @@ impl Entry {
     }
 }
 
-/// Numbers of backends that chains are needed for.
+/// Returns the backend counts that need a chain.
 pub(crate) fn counts(backends: impl IntoIterator<Item = usize>) -> BTreeSet<u32> {
     let used = backends
         .into_iter()
@@ -82,7 +82,7 @@ pub(crate) fn counts(backends: impl IntoIterator<Item = usize>) -> BTreeSet<u32>
     (1..=COUNTS_AT_FIRST).chain(used).collect()
 }
 
-/// What of a network its rules depend on.
+/// The properties of a network that determine its rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Layout {
     gateway: Ipv4Addr,
@@ -99,7 +99,7 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// The uplink's address of IPv6 has the prefix `of_uplinks`.
+    /// Returns the layout of `state`. `of_uplinks` is the prefix of the uplink's IPv6 address.
     pub(crate) fn of(state: &NetworkState, uplink: Option<Ipv4Addr>, of_uplinks: Prefix) -> Self {
         let v6 = |addr| state.has_way_out6().then(|| of_uplinks.addr(addr).into());
         Self {
@@ -114,7 +114,7 @@ impl Layout {
     }
 }
 
-/// The table for a network, with chains for these numbers of backends.
+/// Returns a network's table, with chains for these backend counts.
 pub(crate) fn table(layout: &Layout, counts: &BTreeSet<u32>) -> Table {
     use Field::{Address, Address6, Mark, Port, Protocol};
     let Layout {
@@ -201,8 +201,7 @@ pub(crate) fn table(layout: &Layout, counts: &BTreeSet<u32>) -> Table {
     }
 }
 
-/// The two chains that draw one of `count` backends: for packets to the vip itself, and for those
-/// that came by a published port.
+/// Returns the two chains that pick one of `count` backends at random: one for the VIP, and one for published ports.
 pub(crate) fn chains_for(count: u32) -> [Chain; 2] {
     let draw = |modulus| {
         [
@@ -273,7 +272,7 @@ pub(crate) fn chains_for(count: u32) -> [Chain; 2] {
     ]
 }
 
-/// The elements that lead to the chains for these numbers of backends.
+/// Returns the elements that map these backend counts to their chains.
 pub(crate) fn picks(counts: &BTreeSet<u32>) -> Content {
     let chains = |prefix: char| {
         counts
@@ -287,8 +286,8 @@ pub(crate) fn picks(counts: &BTreeSet<u32>) -> Content {
     ])
 }
 
-/// The elements for published ports, given which backend has which number; with `v6`, those for clients
-/// of IPv6 as well.
+/// Returns the elements for published ports, using the backend indices in `slots`. With `v6`, it includes those for IPv6
+/// clients.
 pub(crate) fn ports(entries: &[Entry], slots: &Slots, v6: Option<Addresses<'_>>) -> Content {
     let v6 = |container| v6?.of(container);
     let (mut counts, mut backends) = (Elements::new(), Elements::new());
@@ -326,7 +325,7 @@ pub(crate) fn ports(entries: &[Entry], slots: &Slots, v6: Option<Addresses<'_>>)
     ])
 }
 
-/// The elements for backends that may reach themselves.
+/// Returns the elements for backends that can reach themselves through a VIP.
 pub(crate) fn selves<'a>(backends: impl IntoIterator<Item = &'a Ipv4Addr>) -> Elements {
     backends
         .into_iter()

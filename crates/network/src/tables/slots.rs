@@ -1,18 +1,17 @@
-//! Which backend of a vip has which number.
+//! Assigns an index to each backend of a VIP.
 //!
-//! A packet draws a number below the count of backends, so the numbers have no holes. When a
-//! backend goes, the last one takes its number: two or three elements change, however many
-//! backends there are.
+//! A packet picks a random index below the backend count, so the indices must be contiguous. When a backend is removed, the
+//! last one takes its index. Only two or three elements change, regardless of the number of backends.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use super::{Content, address, join, number};
 use crate::netlink::nft::Elements;
 
-/// Backends of each vip; the place in the list is the number.
+/// The backends of each VIP. A backend's position in the list is its index.
 pub(crate) type Slots = BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>;
 
-/// Gives `desired` numbers so that as few as possible differ from `current`.
+/// Orders `desired` so that as few indices as possible differ from `current`.
 pub(crate) fn place(current: &[Ipv4Addr], desired: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
     let mut slots = current.to_vec();
     let mut index = 0;
@@ -32,7 +31,7 @@ pub(crate) fn place(current: &[Ipv4Addr], desired: &[Ipv4Addr]) -> Vec<Ipv4Addr>
     slots
 }
 
-/// The elements that say this.
+/// Returns the map elements for these slots.
 pub(crate) fn elements<'a>(
     slots: impl IntoIterator<Item = (&'a Ipv4Addr, &'a Vec<Ipv4Addr>)>,
 ) -> Content {
@@ -50,7 +49,7 @@ pub(crate) fn elements<'a>(
     Content::from([("svc", svc), ("be", be)])
 }
 
-/// Reads the numbers back from elements. Whatever makes no sense is left out.
+/// Reconstructs the slots from map elements. Inconsistent elements are skipped.
 pub(crate) fn read(svc: &Elements, be: &Elements) -> Slots {
     let addr = |bytes: &[u8]| <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from);
     let mut slots = Slots::new();

@@ -1,4 +1,4 @@
-//! Reading a table back from the kernel.
+//! Reads an nftables table from the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,7 @@ struct FoundChain {
 }
 
 impl Found {
-    /// Whether chains, rules and sets are as `table` describes them; says what is not.
+    /// Describes how the chains, rules and sets differ from `table`.
     pub(crate) fn differences(&self, table: &Table) -> Vec<String> {
         let mut found = Vec::new();
         let names: BTreeSet<_> = table
@@ -82,8 +82,8 @@ impl Found {
     }
 }
 
-/// The number of the ruleset's generation in the socket's namespace: it rises by one with each
-/// transaction of anybody, so an unchanged number means unchanged tables.
+/// Returns the ruleset's generation in the socket's namespace. Every transaction by any program increments it, so an
+/// unchanged number means unchanged tables.
 pub(crate) fn generation(socket: &mut Socket) -> Result<u32, KernelError> {
     let answers = socket.query(|batch| {
         batch.message("nf_tables generation", GETGEN, 0, &family(0, 0));
@@ -94,13 +94,13 @@ pub(crate) fn generation(socket: &mut Socket) -> Result<u32, KernelError> {
         .unwrap_or(0))
 }
 
-/// Each commit counts one further, and leaves 0 out (`nf_tables_commit()`).
+/// Returns the generation after one commit. The kernel skips 0 (`nf_tables_commit()`).
 pub(crate) fn next_generation(before: u32) -> u32 {
     before.wrapping_add(1).max(1)
 }
 
-/// The generation now, if nobody changed anything since `before` but we ourselves, with one
-/// transaction (or with none, when not `sent`); `None` if somebody did.
+/// Returns the current generation if the only change since `before` is our own transaction (or no change, if `sent` is
+/// false). Returns `None` if another program changed the ruleset.
 pub(crate) fn own_generation(
     socket: &mut Socket,
     before: u32,
@@ -114,7 +114,7 @@ pub(crate) fn own_generation(
     Ok(Some(generation(socket)?).filter(|now| *now == ours))
 }
 
-/// Names of all tables of the family of ours in the socket's namespace.
+/// Returns the names of all tables in the socket's namespace that have the same family as Shoal's.
 pub(crate) fn tables(socket: &mut Socket) -> Result<Vec<String>, KernelError> {
     let answers = socket.query(|batch| {
         batch.message(

@@ -11,7 +11,7 @@ pub(crate) mod reg {
     pub(crate) const R0: u32 = 8;
     pub(crate) const R1: u32 = 9;
     pub(crate) const R2: u32 = 10;
-    /// Behind an IPv6 address in `R0`.
+    /// The first register after an IPv6 address in `R0`.
     pub(crate) const R4: u32 = 12;
     pub(crate) const R5: u32 = 13;
 }
@@ -264,7 +264,7 @@ impl Expr {
     }
 }
 
-/// The data of a verdict map's element: go to `chain` and do not come back.
+/// Appends a `goto` verdict for `chain` as the data of a verdict map element.
 pub(super) fn goto(batch: &mut Batch, chain: &str) {
     batch.nest(2, |b| {
         b.attr_be32(1, NFT_GOTO).attr_str(2, chain);
@@ -382,7 +382,7 @@ fn interface(batch: &mut Batch, key: u32, name: &[u8]) {
     equals(batch, name);
 }
 
-/// A name of at most 15 bytes as the kernel has it.
+/// Pads a name of at most 15 bytes to the kernel's fixed size.
 pub(crate) fn padded(name: &str) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..name.len()].copy_from_slice(name.as_bytes());

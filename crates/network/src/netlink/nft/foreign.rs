@@ -1,4 +1,4 @@
-//! Rules of ours in chains of others.
+//! Reads and changes chains that belong to other programs.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ pub(super) const FIXED: usize = 4;
 const FAMILIES: [u8; 3] = [NFPROTO_IPV4, NFPROTO_IPV6, NFPROTO_INET];
 const NF_DROP: u32 = 0;
 
-/// A chain in whichever table.
+/// Identifies a chain in any table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ChainName {
     pub(crate) family: u8,
@@ -33,12 +33,12 @@ impl fmt::Display for ChainName {
 }
 
 impl ChainName {
-    /// Whether both are in one table.
+    /// Returns whether both chains are in the same table.
     pub(crate) fn is_beside(&self, other: &Self) -> bool {
         (self.family, &self.table) == (other.family, &other.table)
     }
 
-    /// Whether it is one of those that iptables keeps, which must hold nothing that iptables does not know.
+    /// Returns whether iptables manages this chain. Such a chain must contain only rules that iptables understands.
     pub(crate) fn is_of_iptables(&self) -> bool {
         self.family != NFPROTO_INET && self.table == "filter" && self.chain == "FORWARD"
     }
@@ -48,21 +48,21 @@ impl ChainName {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClosedChain {
     pub(crate) name: ChainName,
-    /// Docker's engine has chains in its table.
+    /// Whether the chain's table also contains Docker's chains.
     pub(crate) is_of_docker: bool,
 }
 
-/// A rule of whoever made it.
+/// A rule created by any program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ForeignRule {
     pub(crate) chain: ChainName,
     pub(crate) handle: u64,
     pub(crate) comment: String,
-    /// It holds the text that was asked for.
+    /// Whether the rule contains the search text.
     pub(crate) holds: bool,
 }
 
-/// Those that there are, whoever owns them.
+/// Returns all default-drop forward chains, regardless of their owner.
 pub(crate) fn closed_chains(socket: &mut Socket) -> Result<Vec<ClosedChain>, KernelError> {
     let answers = list(socket, "list of chains", GETCHAIN, NEWCHAIN)?;
     let names = answers.iter().filter_map(|answer| name(answer, 3));
@@ -83,7 +83,7 @@ pub(crate) fn closed_chains(socket: &mut Socket) -> Result<Vec<ClosedChain>, Ker
     Ok(closed.collect())
 }
 
-/// All rules, in the order of their chains, and which of them hold this text.
+/// Returns all rules in chain order, and marks those that contain the search text.
 pub(crate) fn foreign_rules(
     socket: &mut Socket,
     text: &str,
@@ -118,7 +118,7 @@ fn comment_of(rule: Attrs<'_>) -> String {
     kept
 }
 
-/// Deletes these rules and adds others with a comment at the end of `chain`, all or nothing.
+/// Atomically deletes these rules and appends new ones, with a comment, to `chain`.
 pub(crate) fn change_foreign(
     socket: &mut Socket,
     deleted: &[ForeignRule],
@@ -166,7 +166,7 @@ pub(super) fn list(
     Ok(found)
 }
 
-/// The chain that a message is about, given the attribute with its name.
+/// Returns the chain that a message refers to. `chain` is the attribute that holds its name.
 pub(super) fn name(answer: &Received, chain: u16) -> Option<ChainName> {
     let attrs = answer.attrs(FIXED);
     Some(ChainName {

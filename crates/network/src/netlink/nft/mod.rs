@@ -1,8 +1,7 @@
-//! `nf_tables`: a table described as data, written as one transaction, and read back.
+//! Describes an `nf_tables` table as data, writes it in one transaction, and reads it back.
 //!
-//! Numbers are those of `linux/netfilter/nf_tables.h` and nfnetlink.h. All integers of `nf_tables`
-//! messages are in network byte order; register contents are as the packet path sees them, so
-//! addresses and ports are in network order and marks in that of the host.
+//! The constants come from `linux/netfilter/nf_tables.h` and nfnetlink.h. Integers in messages are in network byte order.
+//! Registers hold values as the packet path sees them: addresses and ports in network order, and marks in host order.
 
 mod drops;
 mod dump;
@@ -56,7 +55,7 @@ const fn message(number: u16) -> u16 {
     (NFNL_SUBSYS_NFTABLES << 8) | number
 }
 
-/// The fixed part of every message here (struct nfgenmsg).
+/// Returns the fixed header of an nfnetlink message (struct nfgenmsg).
 pub(super) fn family(protocol: u8, resource: u16) -> [u8; 4] {
     let [high, low] = resource.to_be_bytes();
     [protocol, 0, high, low]
@@ -65,7 +64,7 @@ pub(super) fn family(protocol: u8, resource: u16) -> [u8; 4] {
 /// Contents of one set or map, by key. A set's data is empty.
 pub(crate) type Elements = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What a set's keys or data are, for sizes and for `nft list` to print them.
+/// The type of a set's key or data field. It determines the size, and how `nft list` prints the field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Field {
     Address,
@@ -186,7 +185,7 @@ impl Table {
     }
 }
 
-/// A transaction being written: everything in it happens, or nothing.
+/// An atomic transaction under construction.
 #[derive(Debug)]
 pub(crate) struct Transaction<'a> {
     batch: Batch,
@@ -199,7 +198,7 @@ impl<'a> Transaction<'a> {
         Self::begin(table, |_| {})
     }
 
-    /// Refused with ERESTART if the ruleset is not of this generation any more (`NFNL_BATCH_GENID`).
+    /// Starts a transaction that fails with ERESTART if the ruleset is no longer at this generation (`NFNL_BATCH_GENID`).
     pub(crate) fn at(generation: u32, table: &'a Table) -> Self {
         Self::begin(table, |batch| {
             batch.attr_be32(1, generation);
@@ -217,7 +216,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// The finished batch; one without content stays unsent.
+    /// Returns the finished batch. An empty batch is not sent.
     pub(crate) fn finish(mut self) -> Batch {
         if self.empty {
             return Batch::default();
@@ -371,9 +370,8 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// Marks a rule as ours and says what it does: a hash of its expressions, kept by the kernel as
-/// the rule's comment. The kernel gives expressions back in its own spelling, so they are not
-/// compared; a rule replaced by somebody else has no such comment.
+/// Returns a hash of a rule's expressions, which is stored as the rule's comment. The kernel returns expressions in a
+/// normalized form, so rules are compared by this hash instead. A rule that another program replaced lacks the comment.
 pub(super) fn signature(rule: &[Expr]) -> Vec<u8> {
     let mut batch = Batch::default();
     batch.message("", 0, 0, &[]);

@@ -1,4 +1,4 @@
-//! What a store is opened with.
+//! The configuration of a store.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -7,55 +7,53 @@ use shoal_types::RaftId;
 
 use crate::key::DataKey;
 
-/// Where a member keeps its state, and who it is.
+/// A member's identity, directory and keys.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
-    /// Belongs to this member alone; created with mode 0700 if need be.
+    /// The member's private directory. It is created with mode 0700 if necessary.
     pub dir: PathBuf,
-    /// Never used twice in a group, not even after its member was removed.
+    /// The member's ID. A group never reuses an ID, even after its member is removed.
     pub raft: RaftId,
-    /// It has been opened before, by this id: if `dir` holds nothing, that is damage and not a new member, which would forget
-    /// what it has voted and acknowledged.
+    /// Whether this member has been opened before. If so, an empty `dir` is an error: starting afresh would forget its
+    /// votes and acknowledged writes.
     pub has_state: bool,
     pub tuning: RaftTuning,
-    /// What all files are sealed under. A directory that was written with another one does not open.
+    /// The key that encrypts all files. A directory that was written with another key cannot be opened.
     pub key: DataKey,
-    /// Keys that files may still be sealed under from before. Nothing new is, and what there is goes
-    /// with the next snapshots (see `Store::needs_older_keys`).
+    /// Previous keys that existing files may still use. Those files are replaced by later snapshots (see
+    /// `Store::needs_older_keys`).
     pub older_keys: Vec<DataKey>,
 }
 
-/// Times and sizes. The defaults suit managers in one region with ordinary disks.
+/// Timeouts and size limits. The defaults suit managers in one region with ordinary disks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftTuning {
-    /// Between a leader's signs of life. They wait for no disk.
+    /// The interval between the leader's heartbeats. Heartbeats do not wait for the disk.
     pub heartbeat: Duration,
-    /// A follower that hears nothing of a leader for `election_max`, and then for another random time
-    /// between the two, stands for election. So a leader may be silent for their sum at least; with
-    /// the defaults a dead one is replaced in 0.6 to 0.9 seconds.
+    /// A follower starts an election after it has not heard from a leader for `election_max`, plus a random time between
+    /// `election_min` and `election_max`. With the defaults, a failed leader is replaced in 0.6 to 0.9 seconds.
     pub election_min: Duration,
-    /// Also how long a leader may rely on its followers not having elected another, and the time one
-    /// message with entries may take: disks whose flushes take up to 90 ms under load need it to be far
-    /// above that.
+    /// Also the length of the leader's lease, and the timeout for one message with entries. It must be well above the
+    /// disk's flush time, which can reach 90 ms under load.
     pub election_max: Duration,
-    /// Entries between snapshots, at least.
+    /// The minimum number of entries between snapshots.
     pub snapshot_after: u64,
-    /// Entries kept behind a snapshot, so that a follower that is a little late needs none.
+    /// The number of entries to keep after a snapshot, so that a slightly lagging follower does not need the snapshot.
     pub keep_entries: u64,
-    /// How long a snapshot transfer may stand still.
+    /// The timeout for a snapshot transfer that makes no progress.
     pub snapshot_idle: Duration,
-    /// Size of a log file. Two exist at least. Never more than at an earlier opening of the same directory, nor than in an
-    /// earlier release: a smaller file is taken for one whose end is missing.
+    /// The size of a log segment; at least two exist. Never increase it for an existing directory or in a new release,
+    /// because a smaller segment is treated as truncated.
     pub segment_bytes: u64,
-    /// Memory for the newest entries of the log.
+    /// The size of the in-memory cache for the newest log entries.
     pub cache_bytes: usize,
-    /// A larger command is refused.
+    /// The maximum size of a command.
     pub max_command_bytes: usize,
-    /// Commands that are being proposed may take this much together; further ones wait.
+    /// The maximum total size of proposals in progress. Further proposals wait.
     pub in_flight_bytes: usize,
-    /// How long a proposal or a linearizable read may take.
+    /// The timeout for a proposal or a linearizable read.
     pub propose_timeout: Duration,
-    /// Commits that `changes_since` remembers.
+    /// The number of commits that `changes_since` can return.
     pub feed_commits: usize,
 }
 
@@ -78,7 +76,7 @@ impl Default for RaftTuning {
     }
 }
 
-/// Why a [`RaftTuning`] cannot work.
+/// An invalid [`RaftTuning`].
 #[derive(Debug, thiserror::Error)]
 pub enum TuningError {
     #[error(
@@ -100,7 +98,7 @@ pub enum TuningError {
 }
 
 impl RaftTuning {
-    /// What openraft makes of it, when it makes sense.
+    /// Validates the settings and converts them to openraft's configuration.
     pub(crate) fn check(&self) -> Result<Config, TuningError> {
         /// A segment holds its own header and records of ordinary size.
         const MIN_SEGMENT: u64 = 4096;

@@ -1,4 +1,4 @@
-//! The newest commits in order, for those who want to know what changed rather than what is.
+//! A feed of recent commits, for consumers that need each change and not only the current state.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -12,9 +12,9 @@ use crate::ObjectChange;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Commit {
     pub version: Version,
-    /// When, by the clock of the state.
+    /// The commit's time on the state's clock.
     pub at: Timestamp,
-    /// In the order in which they took effect.
+    /// The changes, in the order they were applied.
     pub changes: Vec<ObjectChange>,
 }
 
@@ -25,14 +25,13 @@ pub struct Commit {
 )]
 pub struct TooOld {
     pub since: Version,
-    /// The lowest version that can be asked for.
+    /// The oldest version that can still be requested.
     pub oldest: Version,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecvError {
-    /// The receiver was too slow. The next commit it gets is one after `now`; what came before is in
-    /// the state.
+    /// The receiver fell behind and missed commits. It continues after `now`; read the state for the earlier changes.
     #[error("commits up to version {now} were missed")]
     Lagged { now: Version },
     #[error("the store is shut down")]
@@ -52,7 +51,7 @@ struct Inner {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FeedLimits {
     pub(crate) commits: usize,
-    /// Each keeps two versions of an object alive.
+    /// The number of stored changes. Each keeps two versions of an object in memory.
     pub(crate) changes: usize,
 }
 
@@ -100,7 +99,7 @@ impl Feed {
         self.0.newest.send_replace(newest);
     }
 
-    /// The state has jumped: nobody can know what changed.
+    /// Clears the feed after the state was replaced, because the individual changes are unknown.
     pub(crate) fn reset(&self, version: Version) {
         let mut ring = self.ring();
         *ring = Ring {
@@ -124,7 +123,7 @@ impl Feed {
         Ok(ring.commits.range(start..).cloned().collect())
     }
 
-    /// Gives commits after `version`, or after now.
+    /// Returns a receiver for the commits after `version`, or after the current version if it is `None`.
     pub(crate) fn receiver(&self, version: Option<Version>) -> Commits {
         let newest = self.0.newest.subscribe();
         let after = version.unwrap_or_else(|| self.ring().newest);
@@ -148,7 +147,7 @@ pub struct Commits {
 }
 
 impl Commits {
-    /// The next commit. May be dropped at any await without losing one.
+    /// Waits for the next commit. This method is cancel safe.
     pub async fn recv(&mut self) -> Result<Arc<Commit>, RecvError> {
         loop {
             self.newest.borrow_and_update();
@@ -161,7 +160,7 @@ impl Commits {
         }
     }
 
-    /// The next commit, if it is there already.
+    /// Returns the next commit if one is available.
     pub fn try_recv(&mut self) -> Result<Option<Arc<Commit>>, RecvError> {
         self.try_next()
     }

@@ -1,8 +1,8 @@
-//! The key under which a member's files are sealed, and where it is kept.
+//! The data key that encrypts a member's files, and its storage.
 //!
-//! A data key seals nothing itself: each file has a key of its own, derived from or wrapped under it
-//! with a random salt (see `seal`). So a data key can serve any number of files, and a lost disk
-//! without it is noise.
+//! The data key never encrypts data directly. Each file has its own key, which is derived from or wrapped by the data key
+//! with a random salt (see `seal`). One data key can therefore protect any number of files, and a disk is unreadable
+//! without it.
 
 use std::{
     fmt,
@@ -23,12 +23,11 @@ pub(crate) const KEY_ID_BYTES: usize = 16;
 /// More than a sealed key takes.
 const LONGEST_FILE: usize = 256;
 
-/// What the files of one member are sealed under: 256 random bits. Wiped from memory when dropped,
-/// and shown by no formatter.
+/// The random 256-bit key that protects one member's files. It is wiped from memory when dropped, and never formatted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DataKey([u8; KEY_BYTES]);
 
-/// Why there is no key.
+/// A failure to load or save a key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     #[error("{action} {}", path.display())]
@@ -63,13 +62,13 @@ impl DataKey {
         Self(bytes)
     }
 
-    /// For wrapping it under another key.
+    /// Returns the raw key, for wrapping it with another key.
     pub fn expose(&self) -> &[u8; KEY_BYTES] {
         &self.0
     }
 
-    /// The key in the file at `path`, which is made, with mode 0600, if there is none. Of several that
-    /// make it at once all get the same; after a crash it is whole or not there. Blocks on the disk.
+    /// Loads the key from `path`, or atomically creates it with mode 0600. Concurrent callers all get the same key. Blocks
+    /// on the disk.
     pub fn load_or_create(path: &Path) -> Result<Self, KeyError> {
         if let Some(found) = Self::load(path)? {
             return Ok(found);
@@ -94,8 +93,7 @@ impl DataKey {
         Ok(key)
     }
 
-    /// Keeps the key in the file at `path`, under `seal` if there is one, in place of what is there. After a crash the file is
-    /// as it was or as it is to be. Blocks on the disk.
+    /// Atomically replaces the file at `path` with this key, encrypted with `seal` if given. Blocks on the disk.
     pub fn save(&self, path: &Path, seal: Option<&Seal>) -> Result<(), KeyError> {
         let temporary = beside(path);
         let written = match seal {
@@ -110,19 +108,19 @@ impl DataKey {
             .map_err(failed(path, "write"))
     }
 
-    /// The key in the file at `path`, which something is sealed under: another one would not open it. Blocks on the disk.
+    /// Loads the key from `path`. The file must exist, because existing data depends on this key. Blocks on the disk.
     pub fn load_known(path: &Path) -> Result<Self, KeyError> {
         Self::load(path)?.ok_or_else(|| KeyError::Missing {
             path: path.to_owned(),
         })
     }
 
-    /// The key in the file at `path`, if there is one.
+    /// Loads the key from `path`, if the file exists.
     pub fn load(path: &Path) -> Result<Option<Self>, KeyError> {
         Self::load_sealed(path, None)
     }
 
-    /// The same for a file that [`save`](Self::save) may have sealed.
+    /// Like [`load`](Self::load), for a file that [`save`](Self::save) may have encrypted.
     pub fn load_sealed(path: &Path, seal: Option<&Seal>) -> Result<Option<Self>, KeyError> {
         let io = |source| failed(path, "read")(source);
         let mut file = match File::open(path) {
@@ -158,12 +156,12 @@ impl DataKey {
         })
     }
 
-    /// For other secrets of the member, which are of no use without this key.
+    /// Returns a cipher for the member's other secrets, which makes them unreadable without this key.
     pub fn seal(&self, purpose: &[u8]) -> Seal {
         Seal::new(self.derive(&[], purpose))
     }
 
-    /// Tells this key from others, and nothing else about it.
+    /// Returns an ID that identifies this key without revealing it.
     pub(crate) fn id(&self) -> [u8; KEY_ID_BYTES] {
         let derived = self.derive(&[], b"shoal data key id");
         *derived
@@ -171,7 +169,7 @@ impl DataKey {
             .expect("an id is shorter than what is derived")
     }
 
-    /// Another key, of which neither this one nor one of another salt or purpose can be told.
+    /// Derives a key that reveals nothing about this key, or about keys with another salt or purpose.
     pub(crate) fn derive(&self, salt: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
         let mut derived = [0; KEY_BYTES];
         hkdf::Salt::new(hkdf::HKDF_SHA256, salt)
@@ -195,7 +193,7 @@ impl fmt::Debug for DataKey {
     }
 }
 
-/// The key that new files are sealed under, and older ones that some files may still need.
+/// The current key for new files, and the older keys that existing files may need.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyRing {
     pub(crate) current: DataKey,
@@ -203,7 +201,7 @@ pub(crate) struct KeyRing {
 }
 
 impl KeyRing {
-    /// The key of this id, if it is here.
+    /// Returns the key with this ID.
     pub(crate) fn find(&self, id: &[u8]) -> Option<&DataKey> {
         let mut keys = std::iter::once(&self.current).chain(&self.older);
         keys.find(|key| key.id() == id)

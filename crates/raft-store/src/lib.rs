@@ -1,8 +1,8 @@
-//! How the cluster's replicated state survives, and how its managers agree on it.
+//! Stores the cluster's state durably and replicates it between managers with Raft.
 //!
-//! - [`State`] and [`Command`]: what is replicated, and what changes it (`crates/state`).
-//! - [`Store`]: the state of one member of a Raft group, on disk and in agreement with the others.
-//! - [`Peers`]: how its messages get to other members; [`Router`] does it within a process.
+//! - [`State`] and [`Command`]: the replicated state and its changes (`crates/state`).
+//! - [`Store`]: one member of a Raft group.
+//! - [`Peers`]: the transport to other members. [`Router`] implements it within one process.
 //!
 //! ```text
 //! propose ─► raft ─► write-ahead log ─► disk ──┐ committed
@@ -10,10 +10,13 @@
 //!              └──── peers ─► other members   machine ─► state(), watch(), changes()
 //!                                              └─► snapshot files
 //! ```
-//! What it keeps true: no lock is held over a round trip. A proposal that was answered with `Ok` survives
-//! everything that leaves a majority of disks. What a disk holds is sealed under a key that is not on
-//! it. It decides nothing, and knows no agent and no API.
-//! openraft is known here alone and shows nowhere outside.
+//!
+//! Invariants:
+//! - No lock is held during a network round trip.
+//! - A proposal that returned `Ok` survives any failure that leaves a majority of the disks intact.
+//! - All data on disk is encrypted with a key that the caller provides.
+//! - The crate makes no scheduling decisions, and knows nothing about agents or the API.
+//! - No other crate uses openraft, and its types are not part of this crate's API.
 
 mod config;
 mod feed;

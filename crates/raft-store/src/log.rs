@@ -1,4 +1,4 @@
-//! The write-ahead log as openraft wants to see it.
+//! Implements openraft's log storage on top of the write-ahead log.
 
 use std::{
     fmt::Debug,

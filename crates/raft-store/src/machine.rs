@@ -1,4 +1,4 @@
-//! The state machine: applies what the group has committed, and shows the result.
+//! The Raft state machine, which applies committed entries and publishes the new state.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -202,7 +202,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-/// Writes a snapshot of a copy of the state, while the state goes on.
+/// Writes a snapshot from a copy of the state, so that new entries can be applied meanwhile.
 pub(crate) struct Builder {
     head: SnapshotHead,
     state: State,

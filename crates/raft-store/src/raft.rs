@@ -1,4 +1,4 @@
-//! The types openraft is instantiated with. Nothing of them leaves this crate.
+//! The type parameters for openraft. None of them is exported from this crate.
 
 use std::{fmt, sync::Arc};
 
@@ -9,7 +9,7 @@ use shoal_types::format::FeatureLevel;
 use crate::{Applied, Command, Rejection};
 
 openraft::declare_raft_types!(
-    /// Commands in, outcomes out, members known by number and address.
+    /// Requests are commands, responses are outcomes, and members have a numeric ID and an address.
     pub(crate) TypeConfig:
         D = Proposal,
         R = Outcome,
@@ -26,7 +26,7 @@ pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Type
 pub(crate) type Snapshot =
     openraft::type_config::alias::SnapshotOf<TypeConfig, crate::snapshot::SnapshotFile>;
 
-/// A command with the bytes it is stored and sent as, so that it is encoded once, by its proposer.
+/// A command together with its encoded bytes, so that only the proposer has to encode it.
 #[derive(Clone)]
 pub(crate) struct Proposal {
     command: Arc<Command>,
@@ -114,7 +114,7 @@ impl<'de> Deserialize<'de> for Proposal {
     }
 }
 
-/// What became of a committed entry.
+/// The result of applying a committed entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outcome(pub(crate) Result<Applied, Rejection>);
 

@@ -1,21 +1,20 @@
-//! How records lie in a file: framed, numbered, checked and sealed.
+//! The on-disk format of records: each is framed, numbered, checksummed and encrypted.
 //!
 //! ```text
 //! ┌ 4 bytes ┬ 4 bytes ┬ 8 bytes ──────────┬ length bytes ────────────────┬ 0–7 bytes ┐
 //! │ length  │ CRC-32  │ batch, last (top) │ nonce 12 │ sealed │ tag 16   │ zeros     │
 //! └─────────┴─────────┴───────────────────┴──────────────────────────────┴───────────┘
 //! ```
-//! All numbers are little-endian and frames start at multiples of eight. The CRC covers everything
-//! else, and a context that is not written (which file it belongs to), so a frame in the wrong file is
-//! as damaged as one with a flipped bit. What is sealed is a value as `codec` writes it, format byte
-//! first; the seal holds it to its file, its batch and its place in the file.
 //!
-//! The CRC covers what is sealed, so damage and torn writes are told without the key, and a seal that
-//! does not match under a CRC that does was made by another key, or by somebody who had none.
+//! All numbers are little-endian, and frames start at multiples of eight. The CRC covers the rest of the frame and an
+//! unwritten context that identifies the file, so a frame in the wrong file is detected as damage. The plaintext is a value
+//! encoded by `codec`, starting with the format byte. The authentication tag binds it to its file, batch and offset.
 //!
-//! Records that become durable together carry the same batch number; the last of them is marked.
-//! That is what tells a torn write from damage: as long as nothing of a later batch exists, the bad
-//! frame was never reported as written.
+//! The CRC covers the ciphertext, so damage and torn writes can be detected without the key. A valid CRC with an invalid
+//! tag means that the record was written with another key or was tampered with.
+//!
+//! Records that are flushed together have the same batch number, and the last one is marked. This distinguishes a torn
+//! write from damage: if no later batch exists, the bad frame was never acknowledged.
 
 use serde::Serialize;
 use shoal_transport::codec::{self, EncodeError};
@@ -26,14 +25,14 @@ pub(crate) const HEADER_BYTES: usize = 16;
 const ALIGN: usize = 8;
 const LAST_OF_BATCH: u64 = 1 << 63;
 
-/// A whole frame as it stands in a file.
+/// A complete frame in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Frame<'a> {
     /// Nonce, sealed bytes and tag.
     sealed: &'a [u8],
     pub(crate) batch: u64,
     pub(crate) last_of_batch: bool,
-    /// With header and padding.
+    /// The size including the header and padding.
     pub(crate) size: usize,
 }
 
@@ -45,12 +44,12 @@ pub(crate) enum FrameError {
     Checksum,
 }
 
-/// Where a frame stands. In another place its seal does not match.
+/// The location of a frame. The frame fails authentication at any other location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// Which file it belongs to.
+    /// Identifies the file.
     pub(crate) context: u64,
-    /// Of its first byte, in the file.
+    /// The offset of the frame's first byte in the file.
     pub(crate) offset: u64,
 }
 
@@ -65,7 +64,7 @@ impl Place {
 }
 
 impl Frame<'_> {
-    /// What `codec` wrote.
+    /// Decrypts the frame and returns the encoded value.
     pub(crate) fn open(&self, sealer: &Sealer, place: Place) -> Result<Vec<u8>, BadSeal> {
         let (nonce, sealed) = self.sealed.split_first_chunk().ok_or(BadSeal)?;
         let mut bytes = sealed.to_vec();
@@ -76,7 +75,7 @@ impl Frame<'_> {
     }
 }
 
-/// Appends `value` to `file`, and returns how many bytes it took. The nonce is used for nothing else.
+/// Appends `value` to `file` and returns the number of bytes written. The nonce must not be reused.
 pub(crate) fn append<T: Serialize>(
     file: &mut Vec<u8>,
     place: Place,
@@ -110,7 +109,7 @@ pub(crate) fn mark_last(frame: &mut [u8], context: u64) {
     write_checksum(frame, context);
 }
 
-/// The frame at the start of `bytes`; `None` when there are only zeros where its header would be.
+/// Parses the frame at the start of `bytes`. Returns `None` if its header is all zeros.
 pub(crate) fn parse(bytes: &[u8], context: u64) -> Result<Option<Frame<'_>>, FrameError> {
     let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
         return if bytes.iter().all(|b| *b == 0) {
@@ -141,12 +140,12 @@ pub(crate) fn parse(bytes: &[u8], context: u64) -> Result<Option<Frame<'_>>, Fra
     }))
 }
 
-/// The length that a header claims, for readers that do not have the whole file in memory.
+/// Returns the frame size given in a header, for readers that do not have the whole file in memory.
 pub(crate) fn claimed_size(header: &[u8; HEADER_BYTES]) -> usize {
     frame_size(length_of(header))
 }
 
-/// Where the first intact frame of batch `from` or later starts, at or after the start of `bytes`.
+/// Returns the offset of the first intact frame whose batch number is `from` or higher.
 pub(crate) fn find_batch(bytes: &[u8], context: u64, from: u64) -> Option<usize> {
     // Batches count fsyncs, so a number far beyond is chance, not a frame.
     let plausible = from..from.saturating_add(1 << 40);

@@ -1,14 +1,12 @@
-//! Sealing what is written, with AES-256-GCM.
+//! Encrypts ("seals") records with AES-256-GCM.
 //!
-//! GCM breaks when one key seals two messages with one nonce. Here no state has to be right for that
-//! not to happen, neither after a crash, nor when a torn record is written again at the same place,
-//! nor when a directory is restored from a copy and goes on from there:
-//! - every file has a key of its own: from a random salt of 256 bits, or wholly random;
-//! - every record has a random nonce of 96 bits, which stands beside it.
+//! GCM is broken if a nonce is reused with the same key. This design avoids reuse without keeping any state, so it is safe
+//! after a crash, after a torn record is rewritten, and after a directory is restored from a copy:
+//! - Every file has its own key, which is random or derived from a random 256-bit salt.
+//! - Every record has a random 96-bit nonce, which is stored next to it.
 //!
-//! A segment of the log holds at most a few hundred thousand records, a snapshot at most some ten
-//! million; that two of n records of one file share a nonce has a chance of n²/2⁹⁷: 10⁻¹⁵ for ten
-//! million.
+//! A log segment holds at most a few hundred thousand records, and a snapshot about ten million. The chance that two of n
+//! records in a file share a nonce is n²/2⁹⁷, or 10⁻¹⁵ for ten million.
 
 use std::fmt;
 
@@ -23,12 +21,12 @@ pub(crate) const TAG_BYTES: usize = 16;
 pub(crate) const SALT_BYTES: usize = 32;
 pub(crate) const WRAPPED_BYTES: usize = KEY_BYTES + TAG_BYTES;
 
-/// The seal does not fit: another key, other bytes, or another place.
+/// Authentication failed: the key, the data or the location is wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a record failed authentication")]
 pub(crate) struct BadSeal;
 
-/// Seals and opens the records of one file.
+/// Encrypts and decrypts the records of one file.
 pub(crate) struct Sealer(LessSafeKey);
 
 impl Sealer {
@@ -37,7 +35,7 @@ impl Sealer {
         Self(LessSafeKey::new(key))
     }
 
-    /// The key of one segment of the log.
+    /// Derives the key of one log segment.
     pub(crate) fn of_segment(key: &DataKey, salt: &[u8; SALT_BYTES]) -> Self {
         let mut derived = key.derive(salt, b"shoal log segment");
         let sealer = Self::new(&derived);
@@ -45,7 +43,7 @@ impl Sealer {
         sealer
     }
 
-    /// Seals `bytes` where they are. Never called twice with one nonce.
+    /// Encrypts `bytes` in place. Never call this twice with the same nonce.
     pub(crate) fn seal(
         &self,
         nonce: [u8; NONCE_BYTES],
@@ -60,7 +58,7 @@ impl Sealer {
         tag.as_ref().try_into().expect("a tag of GCM has 16 bytes")
     }
 
-    /// Opens bytes and tag where they are.
+    /// Authenticates and decrypts the bytes in place.
     pub(crate) fn open<'a>(
         &self,
         nonce: [u8; NONCE_BYTES],
@@ -79,7 +77,8 @@ impl fmt::Debug for Sealer {
     }
 }
 
-/// Random nonces, drawn many at a time: asking the generator costs more than sealing a small record.
+/// A source of random nonces. It generates many at once, because one call to the generator costs more than encrypting a
+/// small record.
 pub(crate) struct Nonces {
     pool: [u8; Self::POOL],
     at: usize,
@@ -107,7 +106,7 @@ impl Nonces {
     }
 }
 
-/// The key of one snapshot. It travels with it to other members, whose data keys are others.
+/// The key of one snapshot. It is sent along with the snapshot, because other members have different data keys.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileKey([u8; KEY_BYTES]);
 
@@ -120,7 +119,7 @@ impl FileKey {
         Sealer::new(&self.0)
     }
 
-    /// How it stands in the head of a file: what it is wrapped under, and itself, sealed.
+    /// Returns the form that is stored in a file header: this key encrypted with `key`, and the ID of `key`.
     pub(crate) fn wrap(&self, key: &DataKey) -> WrappedKey {
         let salt = random();
         let mut wrapped = [0; WRAPPED_BYTES];
@@ -157,7 +156,7 @@ pub(crate) struct WrappedKey {
 }
 
 impl WrappedKey {
-    /// `Ok(None)` when the key it is wrapped under is not in the ring.
+    /// Decrypts the file key. Returns `Ok(None)` if `keys` lacks the data key that wrapped it.
     pub(crate) fn unwrap(&self, keys: &KeyRing) -> Result<Option<FileKey>, BadSeal> {
         let Some(key) = keys.find(&self.id) else {
             return Ok(None);

@@ -1,8 +1,7 @@
-//! What is written to disk and sent to other members, in forms of our own.
+//! This crate's own types for data on disk and on the network.
 //!
-//! openraft's types derive serde without a promise that the bytes stay the same, so none of them is
-//! stored or sent: these are, and golden bytes in the tests hold them still. Variants and fields are
-//! only ever appended within a codec format.
+//! openraft does not guarantee a stable serialization, so its types are never stored or sent. Golden-byte tests pin the
+//! encoding of these types instead. Within one codec format, variants and fields can only be appended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +12,7 @@ use crate::raft::{Entry, LogId, Proposal, SnapshotMeta, StoredMembership, TypeCo
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
 
-/// A place in the log, together with the leadership that wrote it.
+/// A log index, together with the leader term that wrote it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Point {
     pub(crate) term: u64,
@@ -21,7 +20,7 @@ pub(crate) struct Point {
     pub(crate) index: u64,
 }
 
-/// Whom a member voted for, and whether a quorum did too.
+/// A member's vote, and whether a quorum granted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ballot {
     pub(crate) term: u64,
@@ -52,7 +51,7 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    /// About how much memory it takes.
+    /// Returns the approximate memory use.
     pub(crate) fn weight(&self) -> usize {
         const FIXED: usize = 128;
         match &self.body {
@@ -64,7 +63,7 @@ impl Item {
     }
 }
 
-/// What a snapshot is the state of.
+/// The log position and membership that a snapshot represents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotHead {
     pub(crate) last: Option<Point>,

@@ -1,4 +1,4 @@
-//! What members say to each other, in forms of our own (see `stored`).
+//! The messages between members, in this crate's own stable format (see `stored`).
 
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
@@ -12,14 +12,14 @@ use crate::{
     stored::{Ballot, Item, Point, SnapshotHead},
 };
 
-/// A request and whose it is.
+/// A request with its sender and recipient.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Envelope {
     pub(crate) from: u64,
-    /// A member that is asked for another one refuses.
+    /// The intended recipient. Any other member rejects the request.
     pub(crate) to: u64,
-    /// A member of another group refuses. Groups differ when one was made anew of a single member: what
-    /// the others of the old one say, in whatever term, is nothing to it.
+    /// The sender's group. A member of another group rejects the request. This keeps the old members out of a group that
+    /// was forced from a single member, regardless of their term.
     pub(crate) group: u64,
     pub(crate) request: Request,
 }

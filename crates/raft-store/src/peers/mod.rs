@@ -1,8 +1,7 @@
-//! How members reach each other.
+//! The transport between members.
 //!
-//! [`Peers`] is the seam: it carries bytes to a member and brings the answer, and knows nothing of
-//! Raft. What the bytes mean is decided here, on both ends: [`Network`] asks, `Store::answer` and
-//! `Store::receive_snapshot` answer.
+//! [`Peers`] sends bytes to a member and returns its response, and knows nothing about Raft. This crate defines the
+//! messages on both ends: [`Network`] sends requests, and `Store::answer` and `Store::receive_snapshot` handle them.
 
 mod message;
 mod pipeline;
@@ -50,17 +49,17 @@ use crate::{
 /// Pause before a member that could not be reached is called again.
 const CALL_AGAIN: Duration = Duration::from_millis(100);
 
-/// Whom a message is for.
+/// The recipient of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// The transport has to make sure that it is this member that answers.
+    /// The transport must verify that the responding member has this ID.
     pub id: RaftId,
     /// As given to `Store::add_member`.
     pub addr: String,
     pub lane: Lane,
 }
 
-/// Messages of one lane must not wait for those of another: give each a connection of its own.
+/// A class of messages. One lane must not block another, so give each its own connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
     Log,
@@ -70,7 +69,7 @@ pub enum Lane {
 
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
-    /// Not worth trying again at once.
+    /// The peer cannot be reached. Wait before retrying.
     #[error("raft member {id} cannot be reached at {addr:?}")]
     Unreachable {
         id: RaftId,
@@ -83,15 +82,15 @@ pub enum PeerError {
     Timeout { id: RaftId },
     #[error("no transport is configured to reach raft member {id} at {addr:?}")]
     NoTransport { id: RaftId, addr: String },
-    /// It was reached, and could not answer.
+    /// The peer received the request but could not handle it.
     #[error("raft member {id} refused: {reason}")]
     Refused { id: RaftId, reason: String },
 }
 
-/// Carries messages to other members, in secret: they hold commands as they are, and the keys of the
-/// snapshots that follow them. Both ends of a message run the same release or the one before.
+/// Sends messages to other members. The transport must be encrypted, because messages contain plaintext commands and
+/// snapshot keys. The two ends may be one release apart.
 pub trait Peers: Send + Sync + 'static {
-    /// Brings `request` to the peer's `Store::answer`, and its answer back within `limit`.
+    /// Sends `request` to the peer's `Store::answer` and returns the response, with the timeout `limit`.
     fn call<'a>(
         &'a self,
         to: &'a Peer,
@@ -99,19 +98,18 @@ pub trait Peers: Send + Sync + 'static {
         limit: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, PeerError>>;
 
-    /// Opens a line to the peer, within `limit`.
+    /// Opens a pipelined connection to the peer, with the timeout `limit`.
     fn open<'a>(
         &'a self,
         to: &'a Peer,
         limit: Duration,
     ) -> BoxFuture<'a, Result<Box<dyn Line>, PeerError>>;
 
-    /// Whether the peer's process has ended for certain: its host answers that nobody listens at its
-    /// address.
+    /// Returns whether the peer's process has definitely exited, which means that its host refuses connections.
     fn is_gone<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, bool>;
 
-    /// Brings `request` and the whole of `body` to the peer's `Store::receive_snapshot`. There is no
-    /// limit for all of it; give up when the peer has taken nothing for `idle`.
+    /// Sends `request` and all of `body` to the peer's `Store::receive_snapshot`. There is no overall timeout; fail if the
+    /// peer accepts no data for `idle`.
     fn send_snapshot<'a>(
         &'a self,
         to: &'a Peer,
@@ -121,19 +119,17 @@ pub trait Peers: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<Vec<u8>, PeerError>>;
 }
 
-/// A connection on which more may be said before there is an answer. All that is said reaches the peer's
-/// `Store::answer` in order, and is answered in order. After an error it is of no use any more.
+/// A pipelined connection: more requests can be sent before earlier ones are answered. The peer's `Store::answer` handles
+/// them in order. The connection is unusable after an error.
 pub trait Line: Send {
-    /// Takes as long as the peer does not read; nothing more can be said when it was dropped before its
-    /// end.
+    /// Sends a request, and waits if the peer is not reading. If this future is dropped early, nothing more can be sent.
     fn say(&mut self, request: Vec<u8>) -> BoxFuture<'_, Result<(), PeerError>>;
 
-    /// The answer to the oldest request that has none yet; there must be one. May be dropped at any
-    /// await without losing anything.
+    /// Receives the response to the oldest unanswered request, which must exist. This method is cancel safe.
     fn hear(&mut self) -> BoxFuture<'_, Result<Vec<u8>, PeerError>>;
 }
 
-/// For a member that is alone in its group.
+/// The transport for a member that is alone in its group.
 #[derive(Debug, Clone, Copy)]
 pub struct NoPeers;
 
@@ -180,7 +176,7 @@ impl Peers for NoPeers {
     }
 }
 
-/// The sealed records of a snapshot file, read as they are sent.
+/// The encrypted records of a snapshot file, read incrementally while they are sent.
 #[derive(Debug)]
 pub struct SnapshotBody {
     file: SnapshotFile,
@@ -216,7 +212,7 @@ impl AsyncRead for SnapshotBody {
 /// Where the group's membership says that a member is.
 type Whereabouts = Box<dyn Fn(u64) -> Option<String> + Send + Sync>;
 
-/// openraft's way to other members.
+/// Implements openraft's network interface.
 #[derive(Clone)]
 pub(crate) struct Network {
     me: u64,
@@ -242,7 +238,7 @@ impl Network {
         }
     }
 
-    /// From now on members are looked for where `find` says. Only the first call counts.
+    /// Sets the function that looks up a member's address. Only the first call has an effect.
     pub(crate) fn follow(&self, find: impl Fn(u64) -> Option<String> + Send + Sync + 'static) {
         // A second one would say the same.
         let _ = self.whereabouts.set(Box::new(find));
@@ -257,12 +253,12 @@ impl Network {
         }
     }
 
-    /// For questions before an election.
+    /// Returns a client for pre-vote requests.
     pub(crate) fn voting_client(&self, target: u64, node: &BasicNode) -> Client {
         self.client(target, node, Lane::Heartbeat)
     }
 
-    /// The end of this member's log.
+    /// Returns the ID of this member's last log entry.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.wal.last().map(Into::into)
     }
@@ -297,7 +293,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// openraft's way to one other member.
+/// openraft's client for one other member.
 pub(crate) struct Client {
     network: Network,
     peer: Peer,

@@ -1,12 +1,13 @@
-//! Entries on their way to one other member: the next ones follow before those ahead are answered for.
+//! Pipelines log entries to one other member: it sends more entries before earlier ones are acknowledged.
 //!
 //! ```text
 //! openraft's requests ─► held? ─► line.say ─► the other member's disk
 //!         answers     ◄───────── line.hear ◄─┘ in the same order
 //! ```
-//! What it keeps true: requests are said in the order they come in, and answers are taken for them in
-//! that order. It takes no further request while [`AHEAD`] have no answer, so that what is proposed
-//! meanwhile shares a message. After anything but success nothing more is said on a line.
+//!
+//! Requests are sent in order, and responses are matched to them in the same order. No new request is taken while [`AHEAD`]
+//! are unanswered, so the proposals that arrive meanwhile share one message. After any failure, nothing more is sent on the
+//! connection.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -32,7 +33,7 @@ const HOLD: Duration = Duration::from_millis(5);
 type Append = AppendEntriesRequest<TypeConfig>;
 type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// Says what comes from `requests` on `line`, and gives what is answered until the first failure.
+/// Sends `requests` on `line`, and yields the responses until the first failure.
 pub(super) fn run<S>(client: &mut Client, line: Box<dyn Line>, requests: S) -> BoxStream<'_, Answer>
 where
     S: Stream<Item = Append> + Send + Unpin + 'static,

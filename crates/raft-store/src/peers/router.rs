@@ -1,7 +1,7 @@
-//! Members of one process that reach each other through memory: for tests and simulations.
+//! An in-memory transport between members in one process, for tests and simulations.
 //!
-//! Requests are the same bytes as on a wire. Links can be cut in one direction or both; a message on a
-//! cut link is lost, which its sender learns from the time that passes.
+//! Requests use the same encoding as on the network. A link can be cut in one or both directions. Messages on a cut link
+//! are lost, and the sender sees a timeout.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use shoal_types::RaftId;
 use super::{Line, Peer, PeerError, Peers, SnapshotBody};
 use crate::store::Store;
 
-/// The links between some stores. Copies share them.
+/// The links between a set of stores. Clones share them.
 #[derive(Clone, Default)]
 pub struct Router(Arc<Mutex<Links>>);
 
@@ -32,7 +32,7 @@ impl Router {
         Self::default()
     }
 
-    /// What `from` is opened with.
+    /// Returns the transport for the member `from`.
     pub fn peers(&self, from: RaftId) -> Arc<dyn Peers> {
         Arc::new(Port {
             router: self.clone(),
@@ -40,22 +40,22 @@ impl Router {
         })
     }
 
-    /// From now on `store` answers as `id`.
+    /// Registers `store` as the member `id`.
     pub fn attach(&self, id: RaftId, store: Store) {
         self.links().members.insert(id, store);
     }
 
-    /// As if its process had ended.
+    /// Unregisters a member, as if its process had exited.
     pub fn detach(&self, id: RaftId) -> Option<Store> {
         self.links().members.remove(&id)
     }
 
-    /// Loses what `from` says to `to`; what `to` says still arrives.
+    /// Drops messages from `from` to `to`. The other direction still works.
     pub fn cut(&self, from: RaftId, to: RaftId) {
         self.links().cut.insert((from, to));
     }
 
-    /// Loses everything between `id` and the others, in both directions.
+    /// Drops all messages to and from `id`.
     pub fn isolate(&self, id: RaftId) {
         let mut links = self.links();
         let others: Vec<RaftId> = links.members.keys().copied().collect();

@@ -1,9 +1,9 @@
-//! One snapshot file: a header with its key, a head, one record for each object, and an end that says
-//! how many there are.
+//! The format of a snapshot file: a header with its key, a head record, one record per object, and a final record with the
+//! object count.
 //!
-//! All records are sealed under a key of this snapshot alone, which stands in the header, wrapped under
-//! the data key of the member. Another member gets the records as they are, and the key beside them:
-//! nothing is opened and sealed again on the way, and no disk ever holds any of it in the clear.
+//! Each snapshot has its own key, which is stored in the header, wrapped by the member's data key. Another member receives
+//! the encrypted records unchanged, together with the key. Nothing is re-encrypted in transit, and no plaintext is ever
+//! written to disk.
 
 use std::{
     fs::{File, OpenOptions},
@@ -25,8 +25,7 @@ use crate::{
     wal::WAY_OUT,
 };
 
-/// Bytes before the first record: magic, format, which data key, the salt it wraps with, the wrapped
-/// key, CRC-32, padding.
+/// The size of the file header: magic, format, data key ID, wrapping salt, wrapped key, CRC-32 and padding.
 pub(super) const FILE_HEADER_BYTES: usize = 120;
 const MAGIC: &[u8; 8] = b"SHOALSNP";
 /// Snapshots without a header are of before they were sealed.
@@ -115,7 +114,7 @@ pub(super) fn create(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// What a file whose records are sealed under `key` starts with.
+/// Returns the header of a file whose records are encrypted with `key`.
 pub(super) fn header(key: &FileKey, data_key: &DataKey) -> [u8; FILE_HEADER_BYTES] {
     let WrappedKey { id, salt, wrapped } = key.wrap(data_key);
     let mut header = [0; FILE_HEADER_BYTES];
@@ -129,7 +128,7 @@ pub(super) fn header(key: &FileKey, data_key: &DataKey) -> [u8; FILE_HEADER_BYTE
     header
 }
 
-/// The key of the snapshot at `path`, from its header.
+/// Reads the key from the header of the snapshot at `path`.
 pub(super) fn key_of(path: &Path, keys: &KeyRing) -> Result<FileKey, SnapshotError> {
     let damaged = |reason: &str| SnapshotError::Damaged {
         path: path.to_owned(),
@@ -175,8 +174,7 @@ fn part<const N: usize>(header: &[u8], at: usize) -> [u8; N] {
     *part.expect("the header has all its parts")
 }
 
-/// Writes `state` behind the header and flushes it. Objects are encoded one at a time, whatever their
-/// number.
+/// Writes `state` after the header and flushes it. Objects are encoded one at a time, which bounds the memory use.
 pub(super) fn write(
     file: &mut File,
     key: &FileKey,
@@ -215,7 +213,7 @@ pub(super) fn write(
     file.sync_all()
 }
 
-/// Reads and checks all of it.
+/// Reads and verifies a whole snapshot.
 pub(super) fn read(path: &Path, key: &FileKey) -> Result<(SnapshotHead, State), SnapshotError> {
     let mut reader = Reader::open(path, key)?;
     let head = reader.head()?;

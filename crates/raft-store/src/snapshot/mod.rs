@@ -1,7 +1,8 @@
-//! Snapshots on disk: the state after one entry, so that the log before it can go.
+//! Snapshot storage. A snapshot holds the state after one log entry, so that earlier entries can be deleted.
 //!
-//! A snapshot gets its name only when all of it is on disk, and the ones before it stay until then; so
-//! a crash at any point leaves one that the log follows on. Two are kept, or more if the cluster's settings say so.
+//! A snapshot gets its final name only when it is completely on disk, and older ones are kept until then. A crash at any
+//! point therefore leaves a snapshot from which the log continues. Two snapshots are kept, or more if the cluster's
+//! settings request it.
 
 mod file;
 #[cfg(test)]
@@ -54,16 +55,16 @@ struct Inner {
     work: TaskTracker,
 }
 
-/// How far the log goes that follows on the snapshots.
+/// The range of the log that follows the snapshots.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct InLog {
-    /// The last entry that it does not hold any more.
+    /// The last entry that was purged from the log.
     pub(crate) purged: Option<Point>,
     /// The last entry, or the last one purged when there is none.
     pub(crate) last: Option<Point>,
 }
 
-/// A snapshot that stays readable even when its name is removed.
+/// An open snapshot, which stays readable after its file is deleted.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotFile {
     file: Arc<File>,
@@ -97,22 +98,21 @@ impl SnapshotFile {
         self.bytes
     }
 
-    /// Reads sealed records at `offset`; zero at the end.
+    /// Reads encrypted records at `offset`. Returns zero at the end of the file.
     pub(crate) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.file
             .read_at(buffer, file::FILE_HEADER_BYTES as u64 + offset)
     }
 
-    /// What the records are sealed under.
+    /// Returns the key that encrypts the records.
     pub(crate) fn key(&self) -> &FileKey {
         &self.key
     }
 }
 
 impl Snapshots {
-    /// Opens the directory, which is created if need be, and reads the newest snapshot that is whole.
-    /// One that is not whole is an error when entries that were in it are not in the log, and then nothing is changed. Blocks
-    /// on the disk.
+    /// Opens or creates the directory, and reads the newest intact snapshot. A damaged snapshot is an error if the log no
+    /// longer has its entries; nothing is changed in that case. Blocks on the disk.
     pub(crate) fn open(
         dir: &Path,
         keys: &KeyRing,
@@ -177,8 +177,7 @@ impl Snapshots {
         Ok((Self(Arc::new(inner)), state))
     }
 
-    /// Whether all snapshots in the directory can be opened with these keys, as far as their headers
-    /// are whole. Changes nothing. Blocks on the disk.
+    /// Checks that these keys can open every snapshot that has an intact header. Changes nothing. Blocks on the disk.
     pub(crate) fn check_keys(dir: &Path, keys: &KeyRing) -> Result<(), SnapshotError> {
         for path in Self::list(dir)? {
             // Damage is judged later, when it is known what is needed.
@@ -191,7 +190,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Whether there ever was one: then there was a log, too. Blocks on the disk.
+    /// Returns whether any snapshot exists, which implies that there was a log. Blocks on the disk.
     pub(crate) fn exist(dir: &Path) -> Result<bool, SnapshotError> {
         Ok(!Self::list(dir)?.is_empty())
     }
@@ -204,7 +203,7 @@ impl Snapshots {
         }
     }
 
-    /// Whether one of them is sealed under an older key, or cannot be told. Blocks on the disk.
+    /// Returns whether any snapshot uses an older key, or has a key that cannot be determined. Blocks on the disk.
     pub(crate) fn need_older_keys(&self) -> bool {
         let current = KeyRing {
             current: self.0.keys.current.clone(),
@@ -216,7 +215,7 @@ impl Snapshots {
         paths.any(|path| file::key_of(&path, &current).is_err())
     }
 
-    /// Does something that blocks on the disk on a thread for such things.
+    /// Runs disk IO on the blocking thread pool.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -225,28 +224,28 @@ impl Snapshots {
         done.map_err(io::Error::other)?
     }
 
-    /// Returns when nothing works on the directory any more.
+    /// Waits until no operation is using the directory.
     pub(crate) async fn finish(&self) {
         self.0.work.close();
         self.0.work.wait().await;
     }
 
-    /// Has the next one written, however little there is to gain.
+    /// Forces the next snapshot to be written, even if it saves little space.
     pub(crate) fn want(&self) {
         self.0.wanted.store(true, Ordering::Relaxed);
     }
 
-    /// Whether somebody has asked for the one that is about to be written.
+    /// Returns whether the upcoming snapshot was explicitly requested.
     pub(crate) fn is_wanted(&self) -> bool {
         self.0.wanted.swap(false, Ordering::Relaxed)
     }
 
-    /// Says that the settings ask for one.
+    /// Signals that the cluster's settings call for a snapshot.
     pub(crate) fn announce(&self) {
         self.0.due.notify_one();
     }
 
-    /// Returns when the settings ask for one.
+    /// Waits until the cluster's settings call for a snapshot.
     pub(crate) async fn announced(&self) {
         self.0.due.notified().await;
     }
@@ -271,7 +270,7 @@ impl Snapshots {
         Ok(self.current().unwrap_or_else(|| (head.clone(), file)))
     }
 
-    /// Somewhere to put the bytes of a snapshot that another member sends.
+    /// Starts receiving a snapshot from another member.
     pub(crate) fn receive(&self, key: FileKey) -> io::Result<Incoming> {
         let temporary = self.temporary();
         let file = self.begin(&temporary, &key)?;
@@ -289,7 +288,7 @@ impl Snapshots {
         Ok(file)
     }
 
-    /// Makes a snapshot from elsewhere the newest one here, and gives its state. Blocks on the disk.
+    /// Installs a received snapshot as the newest one, and returns its state. Blocks on the disk.
     pub(crate) fn install(&self, data: &SnapshotFile) -> io::Result<(SnapshotHead, State)> {
         let copy;
         let received = if let Some(received) = &data.received {
@@ -371,7 +370,7 @@ impl Incoming {
         self.file.write_all(bytes)
     }
 
-    /// Flushes and checks all of it. Blocks on the disk.
+    /// Flushes and verifies the whole snapshot. Blocks on the disk.
     pub(crate) fn finish(self) -> io::Result<SnapshotFile> {
         self.file.sync_all()?;
         let (head, state) = file::read(&self.temporary.0, &self.key)
@@ -396,7 +395,7 @@ impl SnapshotFile {
         })
     }
 
-    /// What a received snapshot says it is of.
+    /// Returns the head record of a received snapshot.
     pub(crate) fn received_head(&self) -> Option<&SnapshotHead> {
         self.received.as_ref().map(|received| &received.head)
     }

@@ -1,19 +1,14 @@
-//! A group of one, made of what a single member of a lost group has.
+//! Forces a new single-member group from one survivor of a group that lost its quorum.
 //!
-//! When a majority is gone for good, nothing can be agreed on any more, not even to go on without it.
-//! So the decision is taken outside of Raft, by a person, and written where the others would have
-//! been asked: one entry behind the last of the log says that this member is all there is.
+//! Without a majority, Raft cannot agree on anything, including a membership change. An operator therefore makes the
+//! decision, and this module appends a log entry that makes the survivor the only member.
 //!
-//! What it keeps true:
-//! - All entries of the log count, also those that nobody knows to be committed: some of them were
-//!   acknowledged, and it cannot be told which.
-//! - The entry, a vote in a higher term and a new group number are one record of the log. After a crash
-//!   there is all of it or nothing.
-//! - Members of the old group that come back cannot take the new one over. They may well be a majority
-//!   of the old one, elect a leader and reach any term; but every message carries the number of the
-//!   group, which is random, and a member that has one listens to no other. That is checked before
-//!   Raft sees the message, so that no vote or term of theirs gets in; and the new group asks none of
-//!   them anything, because they are not its members.
+//! Invariants:
+//! - All log entries are kept, even those not known to be committed, because some may have been acknowledged.
+//! - The membership entry, a vote in a higher term and the new group number are written as one atomic record.
+//! - Returning members of the old group cannot take over the new one, even if they elect a leader with a higher term. Every
+//!   message carries the random group number, and messages from another group are rejected before Raft sees them. The new
+//!   group never contacts the old members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +29,7 @@ use crate::{
 /// How much of the log is looked at at a time.
 const READ_BYTES: usize = 4 << 20;
 
-/// A number that no other group has. Zero is none.
+/// Returns a random, non-zero group number. Zero means "no group".
 pub(super) fn new_group() -> u64 {
     u64::from_ne_bytes(random()).max(1)
 }

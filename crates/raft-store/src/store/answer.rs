@@ -1,4 +1,4 @@
-//! Answering other members.
+//! Handles requests from other members.
 
 use std::{io, sync::atomic::Ordering};
 
@@ -23,7 +23,7 @@ use crate::{
 
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Why another member gets no answer.
+/// The reason why a request from another member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
     #[error("decode the request of another raft member")]
@@ -32,7 +32,7 @@ pub enum AnswerError {
     Encode(#[source] EncodeError),
     #[error("a request for raft member {meant} reached member {me}")]
     OtherMember { meant: RaftId, me: RaftId },
-    /// One of the two was made the only member of a new group.
+    /// One of the two members was forced into a new group.
     #[error(
         "raft member {from} belongs to group {theirs:016x}, this member to {}; a member of another \
          group can only join with an empty directory and a new id",
@@ -52,8 +52,7 @@ pub enum AnswerError {
 }
 
 impl Store {
-    /// Answers a request that a `Peers::call` of another member brought here. Whether that member may
-    /// ask is for the transport to know.
+    /// Handles a request from another member's `Peers::call`. The transport must already have authorized that member.
     pub fn answer<'a>(&'a self, request: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, AnswerError>> {
         Box::pin(async move {
             let raft = &self.0.raft;
@@ -92,8 +91,7 @@ impl Store {
         })
     }
 
-    /// Takes in a snapshot that a `Peers::send_snapshot` of another member brings here. What is not
-    /// whole leaves no trace.
+    /// Receives a snapshot from another member's `Peers::send_snapshot`. An incomplete snapshot is discarded.
     pub fn receive_snapshot<'a>(
         &'a self,
         request: &'a [u8],
@@ -164,7 +162,7 @@ impl Store {
         }
     }
 
-    /// Makes the group this member's, for good, unless it has another one already.
+    /// Durably joins the group, unless this member already belongs to another.
     pub(super) async fn join_group(&self, group: u64) -> io::Result<bool> {
         let (done, told) = oneshot::channel();
         let tell = Done::new(move |result| {

@@ -1,4 +1,4 @@
-//! Who of the group answers, as its leader sees it, and whether enough of them do.
+//! The leader's view of which members are reachable, and whether they form a quorum.
 
 use std::time::Duration;
 
@@ -8,23 +8,23 @@ use shoal_types::RaftId;
 
 use super::{Store, members::MembershipError};
 
-/// What the leader knows of one member.
+/// The leader's view of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberHealth {
     pub id: RaftId,
-    /// Where the others reach it; empty for one that was never told.
+    /// The member's address, or empty if it was never set.
     pub addr: String,
-    /// It counts for majorities.
+    /// Whether the member counts towards the quorum.
     pub voter: bool,
     /// Index of the last entry it is known to have on disk.
     pub matched: Option<u64>,
-    /// It has answered lately: within twice the time after which followers give up a leader.
+    /// Whether the member has responded within twice the followers' election timeout.
     pub reachable: bool,
-    /// How long ago the leader sent the last message it answered; zero for the leader itself.
+    /// The time since the leader sent the last message that the member answered. Zero for the leader itself.
     pub last_contact: Option<Duration>,
 }
 
-/// How many of some voters answer.
+/// The number of reachable voters, out of a set of voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Quorum {
     pub(super) voters: usize,
@@ -33,7 +33,7 @@ pub(super) struct Quorum {
 }
 
 impl Quorum {
-    /// Among the voters, leaving out one if so wanted.
+    /// Counts the voters, optionally excluding one.
     pub(super) fn among(health: &[MemberHealth], without: Option<RaftId>) -> Self {
         let voters = || health.iter().filter(|m| m.voter && Some(m.id) != without);
         let count = voters().count();
@@ -49,7 +49,7 @@ impl Quorum {
     }
 }
 
-/// Whether enough voters answer to agree on a change of the members at all.
+/// Checks that enough voters are reachable to commit a membership change.
 pub(super) fn may_agree(health: &[MemberHealth]) -> Result<(), MembershipError> {
     let Quorum {
         voters,
@@ -66,7 +66,7 @@ pub(super) fn may_agree(health: &[MemberHealth]) -> Result<(), MembershipError> 
     })
 }
 
-/// Whether the group can go on without this voter.
+/// Checks that the group keeps its quorum without this voter.
 pub(super) fn may_lose(health: &[MemberHealth], id: RaftId) -> Result<(), MembershipError> {
     may_agree(health)?;
     let left = Quorum::among(health, Some(id));
@@ -81,7 +81,7 @@ pub(super) fn may_lose(health: &[MemberHealth], id: RaftId) -> Result<(), Member
 }
 
 impl Store {
-    /// How each member is doing, by id. Only the leader can tell; elsewhere there are none.
+    /// Returns the health of each member, ordered by ID. The list is empty on any member except the leader.
     pub fn health(&self) -> Vec<MemberHealth> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -114,7 +114,7 @@ impl Store {
         members.collect()
     }
 
-    /// How long ago a leader was last heard; `None` when none was since the start.
+    /// Returns the time since the last message from a leader, or `None` if there was none since startup.
     pub fn leader_silence(&self) -> BoxFuture<'_, Option<Duration>> {
         Box::pin(async move {
             let heard = self
@@ -125,13 +125,13 @@ impl Store {
         })
     }
 
-    /// Silence for this long means that a member cannot be reached.
+    /// Returns the timeout after which a silent member counts as unreachable.
     pub(super) fn answer_patience(&self) -> Duration {
         self.0.tuning.election_max * 2
     }
 
-    /// Asks `allowed` of the health of the group until it agrees, or everyone had time to answer: a
-    /// leader that is new has not heard of all others yet.
+    /// Polls `allowed` with the group's health until it succeeds or every member has had time to respond. A new leader may
+    /// not have heard from all members yet.
     pub(super) async fn allowed(
         &self,
         allowed: impl Fn(&[MemberHealth]) -> Result<(), MembershipError>,

@@ -1,8 +1,8 @@
-//! Who leads, as the parts that only work on a leader need to know it.
+//! Tracks leadership for the components that run only on the leader.
 //!
-//! Leadership is announced once everything that any leader before ever acknowledged is in `state()`,
-//! and it is taken back when no majority has been heard of for much longer than the others need to elect
-//! somebody else, which the leader in a minority learns from nobody.
+//! A member announces its leadership once `state()` contains every write that an earlier leader acknowledged. A leader that
+//! is cut off from the majority is never told about its successor. It therefore withdraws the announcement after it has not
+//! heard from a majority for much longer than an election takes.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use tokio_util::sync::CancellationToken;
 use super::members::{finish, is_half_done};
 use crate::raft::Raft;
 
-/// The part this member plays.
+/// This member's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leadership {
-    /// It leads, and its state holds all that was ever acknowledged. A new term is a new leadership.
+    /// This member is the leader, and its state contains every acknowledged write. Each term is a separate leadership.
     Leader { term: u64 },
-    /// It does not lead (yet, or any more). `leader` may be this member while it catches up.
+    /// This member is not the leader. `leader` can be this member's own ID while it is still catching up.
     Follower { leader: Option<RaftId> },
 }
 

@@ -1,4 +1,4 @@
-//! One daemon to a directory.
+//! Ensures that only one daemon uses a directory.
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 pub(super) struct DirLock(Mutex<Option<File>>);
 
 impl DirLock {
-    /// `Ok(None)` when somebody else holds it.
+    /// Takes the lock. Returns `Ok(None)` if another process holds it.
     pub(super) fn take(dir: &Path) -> io::Result<Option<Self>> {
         let file = OpenOptions::new()
             .write(true)

@@ -1,4 +1,4 @@
-//! Who belongs to the group.
+//! Raft group membership.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,9 +32,9 @@ const STANDSTILL: Duration = Duration::from_mins(10);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     pub id: RaftId,
-    /// Where the others reach it; empty for one that was never told.
+    /// The member's address, or empty if it was never set.
     pub addr: String,
-    /// It counts for majorities. One that does not is still catching up.
+    /// Whether the member counts towards the quorum. A non-voter is still catching up.
     pub voter: bool,
 }
 
@@ -48,7 +48,7 @@ pub enum BootstrapError {
     Timeout,
 }
 
-/// Why the group is as it was.
+/// The reason why a membership change failed.
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
     #[error("this manager is not the leader{}", leader.map_or_else(String::new, |l| format!(", raft member {l} is")))]
@@ -68,7 +68,7 @@ pub enum MembershipError {
         known: String,
         given: String,
     },
-    /// It was taken out again.
+    /// The new member did not respond, so it was removed again.
     #[error(
         "raft member {id} did not answer at {addr:?}; check that it is running and reachable from this manager, then add it again"
     )]
@@ -107,7 +107,7 @@ pub enum MembershipError {
     Stopped,
     #[error("the cluster state cannot be stored")]
     Storage(#[source] StorageError),
-    /// It may still take effect.
+    /// The change may still take effect.
     #[error("the membership change timed out")]
     Timeout,
 }
@@ -117,8 +117,8 @@ fn count_is(count: usize) -> String {
 }
 
 impl Store {
-    /// Makes this member the one voter of a new group, and returns when it leads. Does nothing when it
-    /// has a group already; if it is the only voter of it, waits until it leads.
+    /// Creates a group with this member as its only voter, and waits until it is the leader. If the member already has a
+    /// group, this changes nothing, but still waits for leadership if it is the only voter.
     pub fn bootstrap(&self) -> BoxFuture<'_, Result<(), BootstrapError>> {
         Box::pin(async move {
             if self.0.wal.marks().group.is_none() {
@@ -162,7 +162,7 @@ impl Store {
         })
     }
 
-    /// The members of the group, by id.
+    /// Returns the group's members, ordered by ID.
     pub fn members(&self) -> Vec<Member> {
         let metrics = self.0.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -177,9 +177,9 @@ impl Store {
             .collect()
     }
 
-    /// Adds a member that can be reached at `addr`: it gets the state first and a vote then. Only the
-    /// leader can. Doing it again does no harm, and finishes what a leader before has begun. A member
-    /// that does not answer is taken out again.
+    /// Adds a member at `addr`: first as a learner that receives the state, then as a voter. Only the leader can do this.
+    /// The call is idempotent, and completes an addition that a previous leader began. A member that does not respond is
+    /// removed again.
     pub fn add_member(
         &self,
         id: RaftId,
@@ -191,8 +191,7 @@ impl Store {
         })
     }
 
-    /// Adds a member without a vote, and returns when it has caught up with the group. One that is a
-    /// member already, with or without a vote, is left as it is.
+    /// Adds a non-voting member and waits until it has caught up. An existing member is left unchanged.
     pub fn add_learner(
         &self,
         id: RaftId,
@@ -237,8 +236,7 @@ impl Store {
         })
     }
 
-    /// Gives a vote to a member that has none, once it has caught up. Nothing changes if it has one,
-    /// or does not answer.
+    /// Promotes a learner to voter once it has caught up. Nothing changes if it is already a voter or does not respond.
     pub fn promote(&self, id: RaftId) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             self.must_lead()?;
@@ -255,7 +253,7 @@ impl Store {
         })
     }
 
-    /// Whether the group could go on without the member as things stand.
+    /// Checks that the group would currently keep its quorum without the member.
     pub fn check_removal(&self, id: RaftId) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             self.must_lead()?;
@@ -270,8 +268,8 @@ impl Store {
         })
     }
 
-    /// Removes a member, alive or dead. A leader that removes itself hands leadership on. Refused when
-    /// those who remain and can be reached are no majority.
+    /// Removes a member, whether or not it is running. A leader that removes itself transfers its leadership. Fails if the
+    /// remaining reachable members would not form a quorum.
     pub fn remove_member(&self, id: RaftId) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             self.must_lead()?;
@@ -294,7 +292,7 @@ impl Store {
         })
     }
 
-    /// Tells the group where this or another member is reached from now on.
+    /// Updates the address of this or another member.
     pub fn set_address(
         &self,
         id: RaftId,
@@ -313,9 +311,9 @@ impl Store {
         })
     }
 
-    /// Gives leadership to the voter that is most up to date, and returns when this member does not
-    /// lead any more; does nothing when it does not, or nobody else could. For a member that is about
-    /// to stop: the others need not wait until they miss it. Takes no longer than an election.
+    /// Transfers leadership to the most up-to-date voter, and waits until this member is no longer the leader. Call this
+    /// before stopping, so that the others need not wait for a timeout. Does nothing on a follower, or if there is no other
+    /// candidate. Takes no longer than an election.
     pub fn hand_over(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             if self.must_lead().is_err() {
@@ -343,7 +341,7 @@ impl Store {
         self.members().into_iter().find(|member| member.id == id)
     }
 
-    /// Whether this member leads at this moment, which `leadership` tells a little later.
+    /// Returns whether this member is the leader right now. `leadership` reports this slightly later.
     pub fn leads(&self) -> bool {
         self.must_lead().is_ok()
     }
@@ -420,7 +418,7 @@ impl Store {
         self.change(finish()).await
     }
 
-    /// Hands leadership to another voter; returns when this member does not lead any more.
+    /// Transfers leadership to another voter, and waits until this member is no longer the leader.
     pub fn transfer_leader(&self, to: RaftId) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             let members = self.members();
@@ -522,8 +520,8 @@ impl Store {
     }
 }
 
-/// The members are still those from before and those from after a change, together. A leader that
-/// died between the two steps of a change leaves it so.
+/// Returns whether the group is in joint consensus. A leader that failed between the two steps of a membership change
+/// leaves it in that state.
 pub(super) fn is_half_done(raft: &Raft) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -531,7 +529,7 @@ pub(super) fn is_half_done(raft: &Raft) -> bool {
     members.get_joint_config().len() > 1
 }
 
-/// The change that only finishes the one before.
+/// Returns an empty change that only completes the previous one.
 pub(super) fn finish() -> ChangeMembers<u64, BasicNode> {
     ChangeMembers::AddVoterIds(BTreeSet::new())
 }

@@ -1,4 +1,4 @@
-//! One member of the group: opened from its directory, asked, told, shut down.
+//! [`Store`], one member of a Raft group: opening, reading and shutting down.
 
 mod alone;
 mod answer;
@@ -53,7 +53,7 @@ const CHANGES_PER_COMMIT: usize = 16;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(5);
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(200);
 
-/// Why a store cannot be opened. The directory is as it was.
+/// The reason why a store cannot be opened. The directory is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(transparent)]
@@ -80,7 +80,7 @@ pub enum OpenError {
     Raft { dir: PathBuf, reason: String },
 }
 
-/// Why there is no new snapshot.
+/// The reason why a requested snapshot was not written.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotRequestError {
     #[error("the store is shut down")]
@@ -89,7 +89,7 @@ pub enum SnapshotRequestError {
     Timeout,
 }
 
-/// Numbers to watch a member by.
+/// A member's metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreStats {
     /// `fdatasync` calls of the log since it was opened.
@@ -102,7 +102,7 @@ pub struct StoreStats {
     pub snapshot_index: u64,
 }
 
-/// A handle on one member of the group. Copies share it.
+/// A handle to one member of the group. Clones share the member.
 #[derive(Clone)]
 pub struct Store(Arc<Inner>);
 
@@ -132,8 +132,8 @@ impl Store {
         Self::open_with_peers(config, Arc::new(NoPeers))
     }
 
-    /// Opens the member whose state is in the directory, or a new one that has no group yet: it gets
-    /// one by `bootstrap`, or when the leader of another adds it.
+    /// Opens the member stored in the directory, or creates one without a group. A new member gets a group from
+    /// `bootstrap`, or when a leader adds it.
     pub fn open_with_peers(
         config: StoreConfig,
         peers: Arc<dyn Peers>,
@@ -141,13 +141,12 @@ impl Store {
         Box::pin(Self::open_as(config, peers, false))
     }
 
-    /// Opens a member of a group that has lost its majority for good as the only member of a new group,
-    /// with all of the state and everything in its log; it leads as soon as it is open, and others can
-    /// be added. Those of the old group are not listened to any more, whatever they decide: they have
-    /// to start with empty directories and new ids. A member that is alone already stays as it is.
+    /// Opens a survivor of a group that has permanently lost its quorum, as the only member of a new group. It keeps its
+    /// state and its whole log, becomes the leader immediately, and can add other members. The old members are ignored, and
+    /// must rejoin with empty directories and new IDs. A member that is already alone is left unchanged.
     ///
-    /// What this member had not heard of is lost, even if it was acknowledged: choose the one that is
-    /// most up to date.
+    /// Writes that this member had not received are lost, even if they were acknowledged. Choose the most up-to-date
+    /// member.
     pub fn open_alone(
         config: StoreConfig,
         peers: Arc<dyn Peers>,
@@ -282,7 +281,7 @@ impl Store {
         self.0.id
     }
 
-    /// The group it belongs to, once it does. `open_alone` makes another one.
+    /// Returns the number of this member's group, if it has one. `open_alone` creates a new number.
     pub fn group(&self) -> Option<u64> {
         self.0.wal.marks().group
     }
@@ -292,7 +291,7 @@ impl Store {
         self.0.shown.borrow().clone()
     }
 
-    /// Wakes after every batch of commits.
+    /// Returns a receiver that is notified after every batch of commits.
     pub fn watch(&self) -> watch::Receiver<Arc<State>> {
         self.0.shown.subscribe()
     }
@@ -302,18 +301,18 @@ impl Store {
         self.0.feed.receiver(None)
     }
 
-    /// Receives every command applied after `version`, starting with those that are remembered; the
-    /// first answer says so when some are not any more.
+    /// Receives every command applied after `version`, starting with the stored commits. If some are no longer stored, the
+    /// first result is an error that says so.
     pub fn changes_after(&self, version: Version) -> Commits {
         self.0.feed.receiver(Some(version))
     }
 
-    /// The commands applied after `version`, as far as they are remembered.
+    /// Returns the commands applied after `version`, or an error if they are no longer stored.
     pub fn changes_since(&self, version: Version) -> Result<Vec<Arc<Commit>>, TooOld> {
         self.0.feed.since(version)
     }
 
-    /// Wakes when this member starts or ceases to lead, or hears of another leader.
+    /// Returns a receiver that is notified when this member gains or loses leadership, or learns of another leader.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.clone()
     }
@@ -329,21 +328,22 @@ impl Store {
         }
     }
 
-    /// Whether the state has everything that this member had in its log when it was opened. It has not until a leader is found.
+    /// Returns whether the state includes every entry that was in the log when the store was opened. This requires a
+    /// leader.
     pub fn is_caught_up(&self) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.last_applied.map(|applied| applied.index()) >= self.0.found
     }
 
-    /// Whether files are left that need one of `older_keys`. They go by themselves, with time: after a
-    /// change of keys keep the older one until this is false. Reads a few bytes from the disk.
+    /// Returns whether any file still needs one of `older_keys`. Such files are replaced over time, so after a key
+    /// rotation, keep the old key until this returns false. Reads a few bytes from the disk.
     pub fn needs_older_keys(&self) -> bool {
         self.0.wal.needs_older_keys() || self.0.snapshots.need_older_keys()
     }
 
-    /// Writes a snapshot of what is applied now, and lets the log before it go. Happens by itself after
-    /// `snapshot_after` entries, or later where the last one was large.
+    /// Writes a snapshot of the current state and purges the earlier log. This also happens automatically after
+    /// `snapshot_after` entries, or later if the previous snapshot was large.
     pub fn snapshot(&self) -> BoxFuture<'_, Result<(), SnapshotRequestError>> {
         Box::pin(async move {
             let raft = &self.0.raft;
@@ -376,8 +376,8 @@ impl Store {
         })
     }
 
-    /// Waits until this member cannot go on because its disk failed, and gives the reason. It takes no part any more then: what it
-    /// has is told only by opening it again. After an orderly end there is no answer.
+    /// Waits until a disk failure stops this member, and returns the error. The member then takes no further part in the
+    /// group, and must be reopened to learn what is on disk. After a normal shutdown, this never returns.
     pub fn failed(&self) -> BoxFuture<'_, StorageError> {
         Box::pin(async move {
             let mut server = self.0.raft.server_metrics();
@@ -391,7 +391,7 @@ impl Store {
         })
     }
 
-    /// As [`Store::shutdown`], after leadership was given to another member if there is one to take it.
+    /// Transfers leadership to another member if possible, then calls [`Store::shutdown`].
     pub fn shutdown_gracefully(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Err(error) = self.hand_over().await {
@@ -401,8 +401,8 @@ impl Store {
         })
     }
 
-    /// Stops this member, with everything it was told to write on disk. Calls that are under way end
-    /// with an error, and later ones do. Another store may then be opened on the directory.
+    /// Flushes all pending writes and stops this member. Calls in progress and later calls fail. Another store can then
+    /// open the directory.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.0.in_flight.close();

@@ -1,4 +1,4 @@
-//! Writing to the group, and reading what it has agreed on.
+//! Proposals and linearizable reads.
 
 use std::{io, time::Duration};
 
@@ -16,34 +16,34 @@ use crate::{
     raft::{Proposal, TypeConfig},
 };
 
-/// A leader that is new, or whose lease has just run out, accepts again after a round trip.
+/// The retry delay. A new leader, or one whose lease has just expired, accepts requests again after one round trip.
 pub(super) const RETRY: Duration = Duration::from_millis(5);
 
-/// Why a command has no result.
+/// The reason why a proposal failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
     /// The preconditions of the command do not hold. Nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// This member did not take the command. Nothing changed; ask the leader.
+    /// This member is not the leader. Nothing changed; send the command to the leader.
     #[error("this manager is not the leader{}", named(leader))]
     NotLeader { leader: Option<RaftId> },
-    /// Nothing changed.
+    /// The store was shut down. Nothing changed.
     #[error("the store is shut down")]
     Stopped,
     /// This member cannot write. Nothing changed, except if the log failed during this command.
     #[error("the cluster state cannot be stored")]
     Storage(#[source] StorageError),
-    /// Nothing changed.
+    /// The command exceeds the size limit. Nothing changed.
     #[error("the command takes {bytes} bytes, at most {limit} are allowed")]
     TooLarge { bytes: usize, limit: usize },
-    /// The majority did not answer in time, or another leader took over meanwhile: the command may
-    /// take effect, now or later, or not. Look at the state before trying again.
+    /// The majority did not respond in time, or the leader changed. The command may or may not take effect, possibly later.
+    /// Check the state before retrying.
     #[error("no majority of managers answered in time; the change may or may not take effect")]
     Timeout,
 }
 
-/// Why this member's disk is of no use.
+/// A failure of this member's disk.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     #[error("encode the command")]
@@ -56,7 +56,7 @@ pub enum StorageError {
     Stopped { reason: String },
 }
 
-/// Why the newest state cannot be told.
+/// The reason why a linearizable read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("this manager is not the leader{}", named(leader))]
@@ -74,8 +74,8 @@ fn named(leader: &Option<RaftId>) -> String {
 }
 
 impl Store {
-    /// Has the group agree on `command` and apply it. Any number may be under way at once; they reach
-    /// the log in the order of the calls that run on one task. On `Ok` the result is in `state()`.
+    /// Replicates and applies `command`. Any number of proposals can be in progress; those from one task enter the log in
+    /// call order. On `Ok`, `state()` includes the result.
     pub fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         Box::pin(async move {
             let proposal = self.prepare(command)?;
@@ -151,8 +151,8 @@ impl Store {
         }
     }
 
-    /// The state that holds everything acknowledged by any member before this call. Only a leader can
-    /// tell; it asks a majority whether it still is one.
+    /// Returns a state that includes every write acknowledged before this call. Only the leader can do this, and it first
+    /// confirms its leadership with a majority.
     pub fn read(&self) -> BoxFuture<'_, Result<std::sync::Arc<State>, ReadError>> {
         Box::pin(async move {
             let confirmed = tokio::time::timeout(self.0.tuning.propose_timeout, self.confirm());
@@ -191,13 +191,13 @@ impl Store {
         }
     }
 
-    /// Whether this member is the leader and only cannot say so yet.
+    /// Returns whether the error is transient: this member is the leader, but has not confirmed that yet.
     pub(super) fn is_momentary(&self, forward: &ForwardToLeader<TypeConfig>) -> bool {
         matches!(forward.reason, ForwardReason::LeaseExpired)
             || forward.leader_id == Some(self.0.id.0)
     }
 
-    /// What stopped the member; nothing when it was shut down.
+    /// Returns the error that stopped the member, or `None` after a normal shutdown.
     pub(super) fn fatal(&self, fatal: &Fatal<TypeConfig>) -> Option<StorageError> {
         match (self.0.wal.failure(), fatal) {
             (Some(error), _) => Some(StorageError::Log(error)),

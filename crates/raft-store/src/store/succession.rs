@@ -1,12 +1,11 @@
-//! A leader whose process has ended need not be waited for.
+//! Replaces a leader immediately when its process has exited.
 //!
-//! A process that is killed takes its connections with it, and its host refuses new ones. Its followers
-//! see both at once, long before its silence would tell them; the one whose turn it is asks the others,
-//! and stands for election. A host that is gone or cut off refuses nothing: then silence decides, as ever.
+//! When a process is killed, its connections close and its host refuses new ones. The followers notice this long before the
+//! election timeout. They then take turns to request pre-votes and stand for election. A host that is down or disconnected
+//! refuses nothing, so the normal timeout applies.
 //!
-//! What it keeps true: a member lets its promise to the leader go only if it has seen itself that the
-//! leader is gone. Before a term is begun, a majority has said that it would vote for it. So a connection
-//! that only one member has lost, for whatever reason, disturbs nobody.
+//! A member drops the leader's lease only if it has itself seen that the leader is gone, and a term begins only after a
+//! majority has granted a pre-vote. A connection lost by a single member therefore causes no election.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -34,7 +33,7 @@ use crate::{
 /// Before the others are asked again: they may not have looked yet.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// What this member has seen of its leader's end.
+/// This member's evidence that its leader has exited.
 #[derive(Clone)]
 pub(super) struct Seen {
     /// The term of the last leader that is gone; none has the number 0.
@@ -51,14 +50,14 @@ impl Seen {
         }
     }
 
-    /// Wakes when a leader is found to be gone.
+    /// Returns a receiver that is notified when a leader is found to be gone.
     pub(super) fn watch(&self) -> watch::Receiver<u64> {
         self.gone.subscribe()
     }
 }
 
 impl Store {
-    /// A connection on which another member spoke has ended: looks whether the leader has ended with it.
+    /// Reports that a connection from another member has closed, which triggers a check of the leader.
     pub fn hung_up(&self) {
         self.0.seen.hung_up.notify_one();
     }
@@ -70,7 +69,7 @@ impl Store {
         metrics.state != ServerState::Leader && *self.0.seen.gone.borrow() == metrics.current_term
     }
 
-    /// Whether it would vote for a member that has seen the end of the leader, having seen it as well.
+    /// Answers a pre-vote from a member that saw the leader exit. It can be granted only if this member saw that too.
     pub(super) fn would_follow(&self, ask: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
         let knows = self.leader_is_gone();
         if !knows {
@@ -112,7 +111,7 @@ pub(super) struct Succession {
 }
 
 impl Succession {
-    /// Looks after each connection that ends, until the store is shut down.
+    /// Checks the leader after each closed connection, until the store is shut down.
     pub(super) async fn run(self, stopped: CancellationToken) {
         // Dropping it at any await loses nothing but an election that others may begin as well.
         let looking = async {

@@ -1,4 +1,4 @@
-//! The calls that bring the log's records to the disk, in one place so that tests can have them fail.
+//! The log's disk operations, collected in one place so that tests can inject failures.
 
 use std::{fmt, fs::File, io, os::unix::fs::FileExt};
 

@@ -1,4 +1,5 @@
-//! A disk whose flushes fail now and then, under a kernel that shows what was written all the same until the power is cut.
+//! A simulated disk whose flushes sometimes fail. As with a real page cache, unflushed data stays readable until the power
+//! is cut.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,7 @@ use super::device::{Device, Kernel};
 
 const SECTOR: usize = 512;
 
-/// The files themselves hold what the kernel shows; here is what would be left of them.
+/// Tracks the durable contents of the files. The real files represent the page cache.
 #[derive(Debug)]
 pub(super) struct Faulty(Mutex<State>);
 
@@ -54,7 +55,7 @@ impl Faulty {
         self.0.lock().failing = percent;
     }
 
-    /// Leaves the files in `dir` as they are on the disk. Of what was not flushed, any part may have reached it.
+    /// Resets the files in `dir` to their durable contents. Any part of the unflushed data may survive.
     pub(super) fn cut_power(&self, dir: &Path) {
         let State { chance, files, .. } = &mut *self.0.lock();
         for (path, mut content) in std::mem::take(files) {

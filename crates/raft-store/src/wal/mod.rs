@@ -1,19 +1,19 @@
-//! The write-ahead log: entries, votes, truncations and purges, in the order they were decided.
+//! The write-ahead log. It stores entries, votes, truncations and purges in order.
 //!
 //! ```text
-//! append, vote, … ─► queue ─► writer thread ─► segment files     (one fdatasync for all that waits)
+//! append, vote, … ─► queue ─► writer thread ─► segment files     (one fdatasync per batch)
 //!        │                        │
 //!        └──────► tail ◄──────────┘ positions
 //!                  │
 //! readers ◄────────┴ memory, or the file
 //! ```
-//! What it keeps true:
-//! - Order on disk is the order of calls; whoever is told "done" finds its records after any crash.
-//! - An entry can be read from the moment it is appended, flushed or not.
-//! - Damage is found and named, never skipped. Only a write that was cut short, and so was never
-//!   reported as done, is dropped.
-//! - After the first write that fails nothing more is accepted.
-//! - Memory is bounded: a few dozen bytes for each entry, and the newest entries up to a limit.
+//!
+//! Invariants:
+//! - Records are written in call order, and a record that was reported as written survives any crash.
+//! - An entry is readable as soon as it is appended, even before it is flushed.
+//! - Damage is always reported, never skipped. Only a torn final write, which was never acknowledged, is dropped.
+//! - After the first failed write, all further writes are refused.
+//! - Memory use is bounded: a few dozen bytes per entry, plus a limited cache of the newest entries.
 
 #[cfg(test)]
 mod damage_tests;
@@ -65,20 +65,20 @@ use crate::{
 #[derive(Debug, Clone)]
 pub(crate) struct WalConfig {
     pub(crate) dir: PathBuf,
-    /// Whose log it is.
+    /// The ID of the member that owns the log.
     pub(crate) member: u64,
-    /// Size of a segment file; one that has to hold a larger record is larger. Never more than at an earlier opening: a smaller
-    /// file is taken for one whose end is missing.
+    /// The size of a segment, unless a single record needs more. Never increase it for an existing log, because a smaller
+    /// segment is treated as truncated.
     pub(crate) segment_bytes: u64,
-    /// The member has had a log before: if there is none now, it is lost.
+    /// Whether the member has had a log before. If so, a missing log is an error.
     pub(crate) has_state: bool,
     pub(crate) keys: KeyRing,
-    /// Entries are kept in memory up to this much, the newest ones.
+    /// The size of the in-memory cache for the newest entries.
     pub(crate) cache_bytes: usize,
     pub(crate) device: Arc<dyn Device>,
 }
 
-/// What an operator does about damage.
+/// The recovery instructions that are appended to errors about damage.
 pub(crate) const WAY_OUT: &str = "nothing was changed; restore the directory \"swarm\" of the data root from a \
     backup (docs/operations.md, \"Back up and restore\"), or, if there are other managers, move it away, start the \
     daemon and join again";
@@ -151,7 +151,7 @@ impl WalError {
     }
 }
 
-/// A handle on an open log. Copies share it; it is closed by [`Wal::close`], or with the last copy.
+/// A handle to an open log. Clones share the log, which is closed by [`Wal::close`] or when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Wal(Arc<Inner>);
 
@@ -174,7 +174,7 @@ impl Shared {
     }
 }
 
-/// A log that was read and found whole. Nothing is changed yet.
+/// A log that has been read and verified, but not yet modified.
 pub(crate) struct Unopened {
     config: WalConfig,
     recovered: Recovered,
@@ -197,7 +197,7 @@ impl Unopened {
         self.recovered.tail.last().or_else(|| self.purged())
     }
 
-    /// Goes on with it. Blocks on the disk.
+    /// Opens the log for writing. Blocks on the disk.
     pub(crate) fn open(self) -> Result<Wal, WalError> {
         let dir = self.config.dir.clone();
         fs::DirBuilder::new()
@@ -230,7 +230,7 @@ impl Wal {
         Unopened::read(config)?.open()
     }
 
-    /// Hands over entries that follow on the last one; `done` is told when they are on disk.
+    /// Queues entries that follow the last one. `done` is called when they are on disk.
     pub(crate) fn append(
         &self,
         items: impl IntoIterator<Item = Item>,
@@ -254,8 +254,8 @@ impl Wal {
         self.send(&mut tail, Op::Vote(vote, done))
     }
 
-    /// Notes which group this member belongs to. One that has anything of a group keeps to it: then the
-    /// answer is false, and `done` hears nothing but that it was not needed.
+    /// Records this member's group. Returns false, and writes nothing, if the member already has entries or a vote from
+    /// another group.
     pub(crate) fn join_group(&self, group: u64, done: Done) -> io::Result<bool> {
         let mut tail = self.usable()?;
         if tail.marks.group == Some(group) {
@@ -272,8 +272,8 @@ impl Wal {
         Ok(true)
     }
 
-    /// Appends the entry after which this member is the only one of a new group, votes for itself in
-    /// it, and forgets the group before, all at once.
+    /// Atomically appends the entry that makes this member the only one of a new group, votes for itself, and replaces the
+    /// group number.
     pub(crate) fn leave_alone(
         &self,
         group: u64,
@@ -296,22 +296,21 @@ impl Wal {
         self.send(&mut tail, alone)
     }
 
-    /// Keeps the entries up to and with `last`.
+    /// Deletes the entries after `last`.
     pub(crate) fn truncate_after(&self, last: Option<u64>) -> io::Result<()> {
         let mut tail = self.usable()?;
         tail.truncate_after(last);
         self.send(&mut tail, Op::TruncateAfter(last))
     }
 
-    /// Forgets the entries up to and with `upto`.
+    /// Deletes the entries up to and including `upto`.
     pub(crate) fn purge(&self, upto: Point) -> io::Result<()> {
         let mut tail = self.usable()?;
         tail.purge(upto);
         self.send(&mut tail, Op::Purge(upto))
     }
 
-    /// Notes how far the log is known to be committed. Reaches the disk with the next record, and does
-    /// not wake the writer before.
+    /// Records the commit index. It is written together with the next record, and does not wake the writer by itself.
     pub(crate) fn save_committed(&self, committed: Point) -> io::Result<()> {
         let mut tail = self.usable()?;
         tail.marks.committed = Some(committed);
@@ -329,7 +328,8 @@ impl Wal {
         tail.last().or(tail.marks.purged)
     }
 
-    /// The entries of `from..to` that there are; `Err` holds a read that has to go to the disk.
+    /// Returns the existing entries in `from..to`. If some are not cached, returns `Err` with a disk read for the caller to
+    /// run.
     pub(crate) fn read(&self, from: u64, to: u64, max_bytes: usize) -> Result<Vec<Item>, DiskRead> {
         let found = self.0.shared.tail().find(from, to, max_bytes);
         if found.iter().all(|entry| matches!(entry, Found::Memory(_))) {
@@ -343,17 +343,17 @@ impl Wal {
         }
     }
 
-    /// Why the disk has no room for another segment, if so.
+    /// Returns the error if there is no disk space for another segment.
     pub(crate) fn low_on_space(&self) -> Option<io::Error> {
         self.0.spare.failure()
     }
 
-    /// The error that ended the log, if one did.
+    /// Returns the error that stopped the log, if any.
     pub(crate) fn failure(&self) -> Option<io::Error> {
         self.0.shared.tail().poison.as_ref().map(writer::poisoned)
     }
 
-    /// Whether some of it is sealed under an older key.
+    /// Returns whether any segment is encrypted with an older key.
     pub(crate) fn needs_older_keys(&self) -> bool {
         let tail = self.0.shared.tail();
         tail.segments.values().any(|segment| !segment.is_current)
@@ -364,7 +364,7 @@ impl Wal {
         self.0.shared.flushes.load(Ordering::Relaxed)
     }
 
-    /// Writes what is queued and ends the writer; everything after it is refused. Blocks on the disk.
+    /// Writes the queued records and stops the writer. Later writes fail. Blocks on the disk.
     pub(crate) fn close(&self) {
         self.0.close();
     }
@@ -410,7 +410,7 @@ impl Drop for Inner {
     }
 }
 
-/// Entries of which some are only on disk. Reading them blocks.
+/// A read of entries that are not all cached. Running it blocks on the disk.
 pub(crate) struct DiskRead(Vec<Found>);
 
 impl DiskRead {

@@ -1,4 +1,4 @@
-//! What the log writes down.
+//! The record types of the log.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,12 +27,12 @@ pub(super) enum Record<I> {
     },
 }
 
-/// What a reader needs that may only stand in segments that are deleted by now.
+/// The first record of a segment. It repeats the state from earlier segments, which may have been deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
-    /// Whose log this is.
+    /// The ID of the member that owns the log.
     pub(super) member: u64,
-    /// How many bytes of the segment before this one are in use.
+    /// The number of bytes used in the previous segment.
     pub(super) previous_end: Option<u64>,
     pub(super) marks: Marks,
 }
@@ -42,9 +42,9 @@ pub(super) struct Head {
 pub(crate) struct Marks {
     pub(crate) vote: Option<Ballot>,
     pub(crate) purged: Option<Point>,
-    /// A lower bound: it is written along with the next record that has to be.
+    /// A lower bound for the commit index, because it is written only together with other records.
     pub(crate) committed: Option<Point>,
-    /// Members of other groups are not listened to.
+    /// This member's group. Messages from other groups are rejected.
     pub(crate) group: Option<u64>,
 }
 

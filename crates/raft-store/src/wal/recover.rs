@@ -1,11 +1,12 @@
-//! Reading the log back: everything that was ever reported as written, or an error that says which
-//! bytes are in the way. Never less, in silence. Nothing is changed here.
+//! Reads the log at startup, without modifying it. The result is every record that was acknowledged, or an error that
+//! locates the damage.
 //!
-//! What a crash can leave, and what it cannot:
-//! - The last batch of the last segment may be written in part. Whatever is behind it was never begun.
-//! - The last segment may have no head yet. It has its full size all the same: it gets its name when all of it is on disk.
-//! - A segment is cut to what it holds once the next one has a head. So the last one is never shorter than it was made, nor full
-//!   to its last byte: where it is, its end is missing or the files after it are.
+//! A crash can leave only these states:
+//! - The last batch of the last segment may be partly written. Nothing after it was started.
+//! - The last segment may have no head yet. It still has its full size, because it is named only after it is fully
+//!   allocated.
+//! - A segment is truncated to its contents only after the next one has a head. So the last segment is never shorter than
+//!   its original size, and never completely full. If it is, data or later segments are missing.
 
 use std::{
     io,
@@ -27,33 +28,33 @@ use crate::{
     stored::Item,
 };
 
-/// The log as it was found, and where its writer goes on.
+/// The recovered log, and the position at which writing resumes.
 pub(super) struct Recovered {
     pub(super) tail: Tail,
     pub(super) sealed: Vec<Sealed>,
-    /// Segments before the last that still have their full size, and what they hold.
+    /// Earlier segments that have not been truncated yet, each with its used size.
     pub(super) uncut: Vec<(Arc<Segment>, u64)>,
     /// None for a new log.
     pub(super) resume: Option<Resume>,
-    /// Greater than that of any frame in the log.
+    /// A batch number greater than that of any frame in the log.
     pub(super) batch: u64,
-    /// Files of unfinished work.
+    /// Temporary files left by interrupted operations.
     pub(super) unfinished: Vec<PathBuf>,
 }
 
-/// The segment to go on in.
+/// The segment in which writing resumes.
 pub(super) struct Resume {
     pub(super) segment: Arc<Segment>,
     pub(super) capacity: u64,
-    /// Zero for one that has no head yet.
+    /// The write offset, or zero if the segment has no head yet.
     pub(super) offset: u64,
     pub(super) previous_end: Option<u64>,
     pub(super) max_index: Option<u64>,
     pub(super) unproven: Unproven,
 }
 
-/// The last batch, and zeros over what a crash left of the one after it. After a failed flush the kernel shows what was written
-/// as if it were on disk, so it is written again before anything rests on it.
+/// The last batch, followed by zeros that overwrite any torn write. After a failed flush, the page cache can show data that
+/// is not on disk, so these bytes are written again before anything depends on them.
 #[derive(Debug, Default)]
 pub(super) struct Unproven {
     pub(super) offset: u64,

@@ -1,4 +1,4 @@
-//! Segment files: their names, their first bytes, and how they come and go.
+//! Segment files: their names, headers, creation and deletion.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -13,8 +13,8 @@ use crate::{
     seal::{SALT_BYTES, Sealer},
 };
 
-/// Bytes before the first frame: magic, format, sequence number, which data key, the salt of the
-/// segment's own key, CRC-32, padding.
+/// The size of the file header: magic, format, sequence number, data key ID, the salt of the segment's key, CRC-32 and
+/// padding.
 pub(super) const FILE_HEADER_BYTES: usize = 80;
 const KEY_AT: usize = 24;
 const SALT_AT: usize = 40;
@@ -32,9 +32,9 @@ pub(super) struct Segment {
     pub(super) sequence: u64,
     pub(super) path: PathBuf,
     pub(super) file: File,
-    /// None for one whose header is damaged.
+    /// `None` if the header is damaged.
     pub(super) sealer: Option<Sealer>,
-    /// It is sealed under the key that new segments are.
+    /// Whether the segment is encrypted with the current data key.
     pub(super) is_current: bool,
 }
 
@@ -81,12 +81,12 @@ pub(super) fn path_of(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("{sequence:016x}{SUFFIX}"))
 }
 
-/// What a directory of a log holds.
+/// The contents of a log directory.
 #[derive(Debug, Default)]
 pub(super) struct Listed {
-    /// In order.
+    /// The segments' sequence numbers, in order.
     pub(super) sequences: Vec<u64>,
-    /// Files of unfinished work.
+    /// Temporary files left by interrupted operations.
     pub(super) unfinished: Vec<PathBuf>,
 }
 
@@ -111,7 +111,7 @@ pub(super) fn list(dir: &Path) -> Result<Listed, WalError> {
     Ok(listed)
 }
 
-/// The header of a new segment, and what seals its records.
+/// Returns the header of a new segment and the cipher for its records.
 pub(super) fn new_header(sequence: u64, key: &DataKey) -> ([u8; FILE_HEADER_BYTES], Sealer) {
     let salt = random();
     let mut header = [0; FILE_HEADER_BYTES];
@@ -125,7 +125,7 @@ pub(super) fn new_header(sequence: u64, key: &DataKey) -> ([u8; FILE_HEADER_BYTE
     (header, Sealer::of_segment(key, &salt))
 }
 
-/// What opens the records of the segment of this number, or what is wrong with its header.
+/// Validates the header of the segment with this number, and returns the cipher for its records.
 pub(super) fn check_header(
     bytes: &[u8],
     sequence: u64,
@@ -161,12 +161,12 @@ pub(super) fn check_header(
     Ok(Sealer::of_segment(key, salt))
 }
 
-/// Whether a segment with this header is sealed under `key`.
+/// Returns whether a segment with this header is encrypted with `key`.
 pub(super) fn is_of_key(header: &[u8], key: &DataKey) -> bool {
     header.get(KEY_AT..SALT_AT) == Some(&key.id()[..])
 }
 
-/// The first bytes of a segment, as far as they go.
+/// Reads a segment's header. The result is shorter if the file is truncated.
 pub(super) fn read_header(path: &Path) -> io::Result<Vec<u8>> {
     let mut header = Vec::new();
     let file = File::open(path)?;
@@ -185,9 +185,8 @@ pub(super) enum HeaderError {
     OtherKey,
 }
 
-/// A new file of `bytes` zeros, which are on disk: writing over them changes no metadata, so that a
-/// flush is one write and not two (`fallocate` marks blocks as unwritten, and each first write to one
-/// costs a journal commit).
+/// Creates a file of `bytes` zeros and flushes it. Overwriting the zeros changes no metadata, so a flush needs one write
+/// instead of two. (`fallocate` marks blocks as unwritten, and the first write to each costs a journal commit.)
 pub(super) fn zeroed(path: &Path, bytes: u64) -> io::Result<File> {
     const CHUNK: usize = 1 << 20;
     let file = OpenOptions::new()
@@ -209,7 +208,7 @@ pub(super) fn zeroed(path: &Path, bytes: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// Makes creations, renames and removals in `dir` last.
+/// Makes creations, renames and removals in `dir` durable.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }

@@ -1,7 +1,7 @@
-//! The next segment, made ahead on a thread of its own so that nobody waits for it.
+//! Preallocates the next segment on a separate thread, so that writes never wait for it.
 //!
-//! When the disk is full this is the first to notice, while the current segment still has room: from
-//! then on new proposals are refused, and it keeps trying until there is space again.
+//! This detects a full disk while the current segment still has room. New proposals are then refused, and allocation is
+//! retried until there is space.
 
 use std::{
     fs::{self, File},
@@ -37,7 +37,7 @@ enum State {
     Stopped,
 }
 
-/// A look at the spare from elsewhere.
+/// A handle for reading the status of the spare segment.
 #[derive(Clone)]
 pub(super) struct SpareStatus(Arc<Shared>);
 
@@ -65,7 +65,7 @@ impl Spare {
         SpareStatus(self.shared.clone())
     }
 
-    /// Gives the spare the name `to`, once there is one, and has the next made.
+    /// Waits for the spare segment, renames it to `to`, and starts allocating the next one.
     pub(super) fn take(&self, to: &Path) -> io::Result<File> {
         let mut state = self.shared.lock();
         if matches!(*state, State::Failed(_)) {
@@ -91,7 +91,7 @@ impl Spare {
 }
 
 impl SpareStatus {
-    /// Why no spare could be made at the last attempt.
+    /// Returns the error of the last allocation attempt, if it failed.
     pub(super) fn failure(&self) -> Option<io::Error> {
         match &*self.0.lock() {
             State::Failed(error) => Some(copy_of(error)),
@@ -171,7 +171,7 @@ impl Drop for Spare {
     }
 }
 
-/// `io::Error` cannot be cloned, but several callers need to hear of one.
+/// Copies an `io::Error`, which is not `Clone`, so that it can be reported to several callers.
 pub(crate) fn copy_of(error: &io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(code) => io::Error::from_raw_os_error(code),

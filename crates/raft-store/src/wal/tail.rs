@@ -1,4 +1,4 @@
-//! Which entries the log holds, where they lie, and the newest of them in memory.
+//! The index of the log's entries, and the cache of the newest ones.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,16 +9,16 @@ use std::{
 use super::{record::Marks, segment::Segment};
 use crate::stored::{Item, Point};
 
-/// The log as readers see it. Entries are here from the moment they are handed over, flushed or not.
+/// The readers' view of the log. An entry appears here as soon as it is appended, even before it is flushed.
 pub(super) struct Tail {
     /// Index of the first slot.
     first: u64,
     slots: VecDeque<Slot>,
     pub(super) marks: Marks,
-    /// The mark of what is committed, if the writer does not have it yet.
+    /// The commit index, if it has not been passed to the writer yet.
     pub(super) committed_news: Option<Point>,
     pub(super) segments: BTreeMap<u64, Arc<Segment>>,
-    /// Set by the first write that fails: from then on nothing is accepted.
+    /// The first write error. Once it is set, all writes are refused.
     pub(super) poison: Option<io::Error>,
     next_ticket: u64,
     /// Entries below this index are only on disk.
@@ -44,7 +44,7 @@ pub(super) struct Position {
     pub(super) size: usize,
 }
 
-/// Where a reader gets an entry from.
+/// The location of an entry: in memory or on disk.
 pub(super) enum Found {
     Memory(Arc<Item>),
     Disk(Arc<Segment>, Position),
@@ -82,13 +82,13 @@ impl Tail {
         })
     }
 
-    /// Of the last entry, or of the last one purged if that is later.
+    /// Returns the index of the last entry, or of the last purged entry if that is later.
     pub(super) fn last_index(&self) -> Option<u64> {
         let [last, purged] = [self.last(), self.marks.purged].map(|at| at.map(|point| point.index));
         last.max(purged)
     }
 
-    /// Takes in the next entry and gives its ticket.
+    /// Adds the next entry and returns its ticket.
     pub(super) fn push(&mut self, item: Arc<Item>) -> io::Result<u64> {
         let index = item.at.index;
         if self.slots.is_empty() {
@@ -135,7 +135,7 @@ impl Tail {
         }
     }
 
-    /// Notes where an entry lies, unless it was truncated or purged meanwhile.
+    /// Records an entry's position on disk, unless the entry was truncated or purged meanwhile.
     pub(super) fn placed(&mut self, index: u64, ticket: u64, position: Position) {
         if let Some(slot) = self.slot_mut(index)
             && slot.ticket == ticket
@@ -144,7 +144,7 @@ impl Tail {
         }
     }
 
-    /// Drops the oldest entries from memory while they take more than their share.
+    /// Evicts the oldest entries until the cache is within its limit.
     pub(super) fn evict(&mut self) {
         while self.cached_bytes > self.cache_limit {
             let index = self.cached_from;
@@ -160,7 +160,7 @@ impl Tail {
         }
     }
 
-    /// The entries of `from..to` that there are, as far as `max_bytes` go but one at least.
+    /// Returns the existing entries in `from..to`, up to `max_bytes` but at least one.
     pub(super) fn find(&self, from: u64, to: u64, max_bytes: usize) -> Vec<Found> {
         let mut found = Vec::new();
         let mut bytes = 0;

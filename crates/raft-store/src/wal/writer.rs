@@ -1,7 +1,7 @@
-//! The one thread that writes the log.
+//! The thread that writes the log.
 //!
-//! It takes all that is queued, writes it with one call, flushes it with one `fdatasync`, and answers
-//! everyone who waits: however many proposals arrive during a flush, the next one covers them all.
+//! It takes all queued records, writes them with one call, flushes them with one `fdatasync`, and notifies all waiters.
+//! Proposals that arrive during a flush share the next one.
 
 use std::{
     collections::VecDeque,
@@ -33,7 +33,7 @@ use crate::{
 /// A batch is closed when it holds this much, so that nobody waits for a flush without end.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Whom to tell how a write went. Told exactly once, even if the writer dies.
+/// The completion callback of a write. It is called exactly once, even if the writer dies.
 pub(crate) struct Done(Option<Box<dyn FnOnce(io::Result<()>) + Send>>);
 
 impl Done {
@@ -57,9 +57,9 @@ impl Drop for Done {
     }
 }
 
-/// What is to be written next.
+/// A queued write.
 pub(super) struct Order {
-    /// Written before it: how far the log is known to be committed, if that is news.
+    /// A new commit index to write before the operation, if there is one.
     pub(super) committed: Option<Point>,
     pub(super) op: Op,
 }
@@ -84,11 +84,11 @@ pub(super) enum Op {
     Stop(Done),
 }
 
-/// A segment that is not written to any more.
+/// A segment that is no longer written to.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sealed {
     pub(super) sequence: u64,
-    /// Of the entries in it, also of truncated ones.
+    /// The highest entry index in the segment, including truncated entries.
     pub(super) max_index: Option<u64>,
 }
 
@@ -172,7 +172,7 @@ impl Active {
 }
 
 impl Writer {
-    /// Goes on where the log ends. What it finds out about the disk, it finds out here.
+    /// Starts writing at the end of the recovered log. Problems with the disk are detected here.
     pub(super) fn start(config: WalConfig, recovered: Recovered) -> io::Result<Self> {
         let Recovered {
             tail,
@@ -524,7 +524,7 @@ fn cut(file: &File, end: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// What a caller hears of the error that ended the log.
+/// Returns the error that callers get after the log has failed.
 pub(super) fn poisoned(error: &io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(_) => copy_of(error),

@@ -18,12 +18,12 @@ use crate::{
     image::{self, ImageCommand},
     login::LoginArgs,
     manifest::ManifestCommand,
-    manual::ManualArgs,
     network::NetworkCommand,
     node::NodeCommand,
     object::{ConfigCommand, SecretCommand},
     opts::ObjectFormat,
     service::ServiceCommand,
+    session::TlsFlags,
     stack::StackCommand,
     swarm::SwarmCommand,
     system::{EventsArgs, FormatArgs, SystemCommand},
@@ -31,7 +31,7 @@ use crate::{
 
 pub(crate) use self::{
     parse::parse,
-    refusal::{Refusal, nearest},
+    refusal::Refusal,
     shape::{Extension, below, ends_flags, takes_a_word},
 };
 pub use shape::{command, shape};
@@ -74,27 +74,6 @@ pub(crate) struct Global {
     /// Print version information and quit
     #[arg(short = 'v', long, action = ArgAction::Version)]
     version: (),
-}
-
-/// How to speak TLS with a daemon. The files are `ca.pem`, `cert.pem` and `key.pem` of `$DOCKER_CERT_PATH`, or else of the
-/// directory of the client's configuration.
-#[derive(Debug, Default, clap::Args)]
-pub(crate) struct TlsFlags {
-    /// Use TLS; implied by --tlsverify
-    #[arg(long = "tls")]
-    pub(crate) is_on: bool,
-    /// Trust certs signed only by this CA (default "~/.docker/ca.pem")
-    #[arg(long = "tlscacert", value_name = "string")]
-    pub(crate) ca: Option<PathBuf>,
-    /// Path to TLS certificate file (default "~/.docker/cert.pem")
-    #[arg(long = "tlscert", value_name = "string")]
-    pub(crate) cert: Option<PathBuf>,
-    /// Path to TLS key file (default "~/.docker/key.pem")
-    #[arg(long = "tlskey", value_name = "string")]
-    pub(crate) key: Option<PathBuf>,
-    /// Use TLS and verify the remote
-    #[arg(long = "tlsverify")]
-    pub(crate) verifies: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -201,7 +180,11 @@ pub(crate) enum TopCommand {
     Ps(container::ListArgs),
     /// Generate the command reference as man pages or as Markdown
     #[command(hide = true, override_usage = "shoal manual [OPTIONS]")]
-    Manual(ManualArgs),
+    Manual {
+        /// Write a page for each command into this directory, for man(1), instead of one page in Markdown
+        #[arg(long, value_name = "directory")]
+        man: Option<PathBuf>,
+    },
     /// Download an image from a registry
     #[command(override_usage = "shoal pull [OPTIONS] NAME[:TAG|@DIGEST]")]
     Pull(image::PullArgs),

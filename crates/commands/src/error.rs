@@ -8,11 +8,7 @@ use shoal_api_types::{
     wire::{ErrorBody, ErrorCode, ObjectRef, docker_phrases},
 };
 
-use crate::{
-    error_hints,
-    opts::{BadValue, list::lower_os},
-    template::TemplateError,
-};
+use crate::{error_hints, opts::BadValue, template::TemplateError};
 
 pub type Result<T = (), E = CliError> = std::result::Result<T, E>;
 
@@ -189,14 +185,6 @@ impl CliError {
         }
     }
 
-    /// Aborts a command, reporting the errors collected so far before this one.
-    pub(crate) fn after(self, errors: Vec<Self>) -> Self {
-        for error in errors {
-            crate::output::note(error.to_string());
-        }
-        self
-    }
-
     /// Fails with the collected errors, if there are any.
     pub(crate) fn all(errors: Vec<Self>) -> Result {
         if errors.is_empty() {
@@ -213,6 +201,16 @@ pub(crate) fn own_commands(message: &str) -> String {
     quotes.fold(message.to_owned(), |message, quote| {
         message.replace(&format!("{quote}docker "), &format!("{quote}shoal "))
     })
+}
+
+/// Formats an OS error in lower case and without its number, as Go does.
+pub(crate) fn lower_os(error: &io::Error) -> String {
+    let text = error.to_string();
+    if error.raw_os_error().is_none() {
+        return text;
+    }
+    let text = text.split(" (os error").next().unwrap_or("");
+    text.to_lowercase()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 mod history;
 mod list;
-mod push;
+pub(crate) mod push;
 mod search;
 
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use tokio::io::AsyncWriteExt;
 pub(crate) use self::{
     history::HistoryArgs,
     list::{COLUMNS, ListArgs, rows},
-    push::{PushArgs, push_one},
+    push::PushArgs,
     search::{SearchArgs, search},
 };
 use crate::{

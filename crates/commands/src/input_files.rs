@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use crate::error::{CliError, Result};
+use crate::error::{CliError, Result, lower_os};
 
 /// Larger than any real file. It stops a device or disk image from being read to its end.
 const LIMIT: u64 = 16 << 20;
@@ -30,7 +30,7 @@ pub(crate) fn read_file(path: &Path) -> Result<String> {
 pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>> {
     let name = path.display().to_string();
     File::open(path).and_then(bounded).map_err(|error| {
-        let why = crate::opts::list::lower_os(&error);
+        let why = lower_os(&error);
         CliError::message(format!("open {name}: {why}"))
     })
 }

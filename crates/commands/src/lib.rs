@@ -24,6 +24,7 @@ mod login;
 mod logs;
 mod manifest;
 mod manual;
+mod names;
 mod network;
 mod node;
 mod object;
@@ -31,6 +32,7 @@ pub mod opts;
 pub mod output;
 mod service;
 mod session;
+mod spelling;
 mod stack;
 mod suggest;
 mod swarm;
@@ -49,10 +51,8 @@ use session::Session;
 pub use self::{
     cli::{command, shape},
     container::terminal::RawMode,
+    system::version::COMMIT,
 };
-
-/// The commit that this program was built from; empty for a development build.
-pub const COMMIT: &str = env!("SHOAL_BUILD_COMMIT");
 
 /// Runs the command line `words`, which starts with the program's name.
 ///
@@ -95,7 +95,7 @@ fn dispatch(matches: &ArgMatches, extension: Extension) -> Result {
     let cli: Cli = typed(matches)?;
     match cli.command {
         TopCommand::Completion { shell } => output::write(complete::script(shell, extension)),
-        TopCommand::Manual(args) => manual::run(&args, extension),
+        TopCommand::Manual { man } => manual::run(man.as_deref(), extension),
         command => client(&cli.global, command),
     }
 }
@@ -164,7 +164,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Single(command) => container::run_shared(session, command).await,
         TopCommand::Rm(args) => container::run(session, ContainerCommand::Rm(args)).await,
         TopCommand::Ps(args) => container::run(session, ContainerCommand::Ls(args)).await,
-        TopCommand::Completion { .. } | TopCommand::Manual(_) => {
+        TopCommand::Completion { .. } | TopCommand::Manual { .. } => {
             unreachable!("these were handled before a daemon was looked for")
         }
     }

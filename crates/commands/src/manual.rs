@@ -1,8 +1,8 @@
 //! Generates the command reference from the clap definition, as man pages or as one Markdown page.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::Path};
 
-use clap::{Arg, ArgAction, Args, Command};
+use clap::{Arg, ArgAction, Command};
 
 use crate::{
     cli,
@@ -10,18 +10,12 @@ use crate::{
     output,
 };
 
-#[derive(Debug, Args)]
-pub(crate) struct ManualArgs {
-    /// Write a page for each command into this directory, for man(1), instead of one page in Markdown
-    #[arg(long, value_name = "directory")]
-    man: Option<PathBuf>,
-}
-
-pub(crate) fn run(args: &ManualArgs, extension: cli::Extension) -> Result {
+/// Prints the reference in Markdown, or writes man pages into the directory `man`.
+pub(crate) fn run(man: Option<&Path>, extension: cli::Extension) -> Result {
     let mut command = cli::command(extension);
     command.build();
     let pages = Page::of(&command, "shoal");
-    let Some(directory) = &args.man else {
+    let Some(directory) = man else {
         return output::write(markdown(&pages));
     };
     fs::create_dir_all(directory).map_err(CliError::file(directory.display().to_string()))?;

@@ -8,7 +8,6 @@ use std::{
 use shoal_api_types::client::{Call, Client, Endpoint, TlsFiles};
 
 use crate::{
-    cli::TlsFlags,
     config::Config,
     error::{CliError, Result},
     output,
@@ -16,6 +15,27 @@ use crate::{
 
 const SHOAL_SOCKET: &str = "/run/shoal/shoal.sock";
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
+
+/// TLS settings. The default files are `ca.pem`, `cert.pem` and `key.pem` in `$DOCKER_CERT_PATH`, or else in the client's
+/// configuration directory.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct TlsFlags {
+    /// Use TLS; implied by --tlsverify
+    #[arg(long = "tls")]
+    is_on: bool,
+    /// Trust certs signed only by this CA (default "~/.docker/ca.pem")
+    #[arg(long = "tlscacert", value_name = "string")]
+    ca: Option<PathBuf>,
+    /// Path to TLS certificate file (default "~/.docker/cert.pem")
+    #[arg(long = "tlscert", value_name = "string")]
+    cert: Option<PathBuf>,
+    /// Path to TLS key file (default "~/.docker/key.pem")
+    #[arg(long = "tlskey", value_name = "string")]
+    key: Option<PathBuf>,
+    /// Use TLS and verify the remote
+    #[arg(long = "tlsverify")]
+    verifies: bool,
+}
 
 pub(crate) struct Session {
     pub(crate) api: Client,

@@ -6,10 +6,10 @@ use shoal_api_types::{
 };
 
 use crate::{
-    cli::nearest,
-    complete::{Kind, PATIENCE, list_names},
     error::CliError,
+    names::{self, Kind, TIMEOUT},
     output::human,
+    spelling::nearest,
 };
 
 /// Kinds that people confuse: the requested kind, and the kind that may have the name instead.
@@ -28,7 +28,7 @@ pub(crate) async fn with_names(api: &Client, mut error: CliError) -> CliError {
         let hint = match &body.object {
             Some(object) => similar(api, object).await,
             None if body.code == Some(ErrorCode::InUse) => {
-                tokio::time::timeout(PATIENCE, users(api, &body.message))
+                tokio::time::timeout(TIMEOUT, users(api, &body.message))
                     .await
                     .ok()
             }
@@ -46,7 +46,7 @@ pub(crate) async fn with_names(api: &Client, mut error: CliError) -> CliError {
 async fn similar(api: &Client, missing: &ObjectRef) -> Option<String> {
     let (kind, name) = (kind_named(&missing.kind)?, missing.name.as_str());
     let names = async |kind| {
-        let known = tokio::time::timeout(PATIENCE, list_names(api, kind)).await;
+        let known = tokio::time::timeout(TIMEOUT, names::list(api, kind)).await;
         known.unwrap_or_default()
     };
     let alike = names(kind).await;
@@ -88,7 +88,7 @@ async fn users(api: &Client, error: &str) -> String {
 
 /// Adds a local image with a name similar to `name` to the error of a pull.
 pub(crate) async fn with_images(api: &Client, name: &str, error: CliError) -> CliError {
-    let known = tokio::time::timeout(PATIENCE, list_names(api, Kind::Image)).await;
+    let known = tokio::time::timeout(TIMEOUT, names::list(api, Kind::Image)).await;
     match closest(Kind::Image, name, &known.unwrap_or_default()) {
         Some(near) => error.wrap("", format!("\nDid you mean {near}, which this node has?")),
         None => error,

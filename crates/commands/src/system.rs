@@ -3,7 +3,7 @@
 mod df;
 mod info;
 mod prune;
-mod version;
+pub(crate) mod version;
 
 use clap::{Args, Subcommand};
 use futures_util::TryStreamExt;

@@ -7,7 +7,6 @@
 use serde_json::{Map, Value};
 use shoal_types::spec::ServiceSpec;
 
-use super::service_out::service_spec_out;
 use crate::wire;
 
 /// Fields that Docker shows even if the client omitted them. Its CLI cannot show a service without `Placement`.
@@ -29,11 +28,9 @@ const ALWAYS_SHOWN: &[&str] = &[
     "Type",
 ];
 
-/// Stores in `spec` how it differs from the form in which it was `sent`.
-pub(super) fn record(spec: &mut ServiceSpec, mut sent: wire::ServiceSpec) {
-    spec.labels.remove(ServiceSpec::RESERVED_LABEL);
+/// Returns how a spec that the API would show as `shown` differs from the form in which it was `sent`.
+pub(super) fn compute(shown: wire::ServiceSpec, mut sent: wire::ServiceSpec) -> Option<String> {
     sent.labels.remove(ServiceSpec::RESERVED_LABEL);
-    let shown = service_spec_out(spec, false);
     // Networks are shown by id, and only in the task template. Older clients send them at the top level.
     let task = &mut sent.task_template;
     if !task.networks.is_empty() {
@@ -52,7 +49,7 @@ pub(super) fn record(spec: &mut ServiceSpec, mut sent: wire::ServiceSpec) {
         (Ok(shown), Ok(sent)) => difference(&shown, &sent),
         _ => None,
     };
-    spec.extensions.client_diff = difference.map(|difference| difference.to_string());
+    difference.map(|difference| difference.to_string())
 }
 
 /// Returns `shown`, the API's form of `spec`, as the client sent it. With `defaults`, omitted options keep their defaults.
@@ -131,7 +128,7 @@ mod tests {
     use shoal_types::NetworkId;
 
     use super::*;
-    use crate::convert::{Resolve, service_spec};
+    use crate::convert::{Resolve, service_spec, service_spec_out};
 
     struct Anything;
 

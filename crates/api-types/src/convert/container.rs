@@ -7,7 +7,9 @@ use shoal_types::spec::{
     Ulimit,
 };
 
-use super::{Result, SpecError, duration, mount::mount, only_empty, possible};
+use super::{
+    Result, SpecError, duration, mount::mount, only_empty, possible, reference::image_reference,
+};
 use crate::wire;
 
 const FIELD: &str = "TaskTemplate.ContainerSpec";
@@ -79,89 +81,6 @@ pub fn container_spec(
     };
     possible::check(&container)?;
     Ok(container)
-}
-
-/// Checks the syntax of an image reference, following `distribution/reference`.
-pub fn image_reference(image: &str) -> Result<()> {
-    let field = format!("{FIELD}.Image");
-    if image.is_empty() {
-        return Err(SpecError::invalid(
-            field,
-            "ContainerSpec: image reference must be provided",
-        ));
-    }
-    let invalid = || {
-        let message = format!("ContainerSpec: \"{image}\" is not a valid repository/tag");
-        SpecError::invalid(&field, message)
-    };
-    let (name, digest) = match image.split_once('@') {
-        None => (image, None),
-        Some((name, digest)) => (name, Some(digest)),
-    };
-    let hex = |digits: &str| {
-        digits
-            .bytes()
-            .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
-    };
-    if let Some(digest) = digest {
-        let (algorithm, digits) = digest.split_once(':').ok_or_else(invalid)?;
-        let length = match algorithm {
-            "sha256" => 64,
-            "sha512" => 128,
-            _ => return Err(invalid()),
-        };
-        if digits.len() != length || !hex(digits) {
-            return Err(invalid());
-        }
-    }
-    let last = name.rfind('/').map_or(0, |slash| slash + 1);
-    let (path, tag) = match name[last..].split_once(':') {
-        None => (name, None),
-        Some((end, tag)) => (&name[..last + end.len()], Some(tag)),
-    };
-    if path.len() > 255 || tag.is_some_and(|tag| tag.len() > 128) {
-        let message = format!(
-            "ContainerSpec: \"{image}\" is not a valid repository/tag: a name has at most 255 characters, a tag 128"
-        );
-        return Err(SpecError::invalid(&field, message));
-    }
-    let word = |b: &u8| b.is_ascii_alphanumeric() || *b == b'_';
-    if let Some(tag) = tag {
-        let valid = tag.as_bytes().first().is_some_and(word)
-            && tag.bytes().all(|b| word(&b) || b".-".contains(&b));
-        if !valid {
-            return Err(invalid());
-        }
-    }
-    let mut components = path.split('/').peekable();
-    let first = path.split('/').next().unwrap_or_default();
-    let is_host = path.contains('/')
-        && (first.contains(['.', ':']) || first == "localhost" || first != first.to_lowercase());
-    if is_host {
-        let host = components.next().unwrap_or_default();
-        let allowed = |b: u8| b.is_ascii_alphanumeric() || b".-:[]".contains(&b);
-        if host.is_empty() || !host.bytes().all(allowed) {
-            return Err(invalid());
-        }
-    }
-    // A component is lower-case words joined by one of `.`, `_`, `__` or dashes.
-    let component = |text: &str| {
-        let edge = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_digit() || b.is_ascii_lowercase());
-        let bytes = text.as_bytes();
-        edge(bytes.first())
-            && edge(bytes.last())
-            && bytes.iter().all(|b| edge(Some(b)) || b"._-".contains(b))
-            && !["..", "___", "._", "_.", "-.", ".-", "-_", "_-"]
-                .iter()
-                .any(|s| text.contains(s))
-    };
-    // 64 hexadecimal digits would be taken for an id.
-    let ambiguous = path.len() == 64 && hex(path);
-    if components.peek().is_some() && components.all(component) && !ambiguous {
-        Ok(())
-    } else {
-        Err(invalid())
-    }
 }
 
 pub fn environment(env: Vec<String>) -> Result<Vec<String>> {
@@ -325,48 +244,4 @@ pub fn oom_score(value: i64) -> Result<i32> {
         let message = format!("invalid value {value}, range for oom score adj is [-1000, 1000]");
         SpecError::invalid(format!("{FIELD}.OomScoreAdj"), message)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn image_references_follow_dockers_grammar() {
-        let digest = "a".repeat(64);
-        for good in [
-            "nginx",
-            "nginx:1.27",
-            "a/b/c:T_g-1.0",
-            "localhost:5000/x",
-            "registry.example.com:443/a-b/c__d:x",
-            "Host/x",
-            "library/nginx:latest",
-            &format!("ghcr.io/x/y-z_1@sha256:{digest}"),
-            &format!("nginx:1.27@sha256:{digest}"),
-            &format!("n@sha256:{digest}"),
-        ] {
-            assert_eq!(image_reference(good), Ok(()), "{good}");
-        }
-        for bad in [
-            "",
-            "Nginx",
-            ":x",
-            "a//b",
-            "/a",
-            "a/",
-            "a:",
-            "a: b",
-            "-a",
-            "a..b",
-            "a@sha256:1",
-            "a@x",
-            "a@sha256:xyz",
-            "a b",
-            &digest,
-            "a:b:c",
-        ] {
-            assert!(image_reference(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -9,6 +9,7 @@ pub mod container;
 mod kept;
 mod mount;
 mod possible;
+mod reference;
 mod service;
 mod service_out;
 mod swarm;
@@ -22,7 +23,6 @@ use shoal_types::{
 
 pub use self::{
     attachment::{Resolve, service_warnings},
-    container::image_reference,
     kept::kept_spec,
     mount::{mount, tmpfs_option},
     possible::{check_container, for_container},

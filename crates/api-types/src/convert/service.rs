@@ -14,7 +14,7 @@ use shoal_types::{
 
 use super::{
     Resolve, Result, SpecError, attachment::networks, client_diff, container::container_spec,
-    dns_name, duration, only_empty,
+    dns_name, duration, only_empty, service_out::service_spec_out,
 };
 use crate::wire;
 
@@ -58,7 +58,8 @@ pub fn service_spec(
         endpoint: endpoint_spec(spec.endpoint_spec.unwrap_or_default())?,
         extensions: Default::default(),
     };
-    client_diff::record(&mut stored, sent);
+    stored.labels.remove(ServiceSpec::RESERVED_LABEL);
+    stored.extensions.client_diff = client_diff::compute(service_spec_out(&stored, false), sent);
     Ok(stored)
 }
 

@@ -16,7 +16,10 @@ use std::{
 use shoal_buildkit::{client::Selection, directory::Directory, messages::Stat};
 use shoal_image::pattern::{Ignored, Pattern};
 
-use crate::{error::CliError, input_files, opts::list::lower_os};
+use crate::{
+    error::{CliError, lower_os},
+    input_files,
+};
 
 /// The most links that are followed for one path, as in path_resolution(7).
 const LINKS_MAX: usize = 40;

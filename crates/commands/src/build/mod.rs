@@ -104,7 +104,8 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     let mut manifest = None;
     for name in args.tag.iter().filter(|_| args.push) {
         let reference = crate::opts::reference::parse(name)?.with_default_tag();
-        manifest = crate::image::push_one(session, &reference, shown == Progress::Quiet).await?;
+        manifest =
+            crate::image::push::push_one(session, &reference, shown == Progress::Quiet).await?;
     }
     if let Some(path) = &args.metadata_file {
         let all = json!({

@@ -5,7 +5,8 @@ use std::{borrow::Cow, ffi::OsString};
 
 use clap::{Arg, Command};
 
-use super::{below, nearest};
+use super::shape::below;
+use crate::spelling::nearest;
 
 /// Unknown commands, as typed after `shoal`, and what to use instead.
 const COMMANDS: &[(&str, &str)] = &[

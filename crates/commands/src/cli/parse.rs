@@ -13,7 +13,7 @@ pub(crate) fn parse(words: &[OsString], extension: Extension) -> Result<ArgMatch
     let fenced = fence(&command, words);
     command
         .try_get_matches_from(fenced)
-        .map_err(|error| Refusal::new(&error, words, extension))
+        .map_err(|error| Refusal::new(&error, words, leaf(words, extension)))
 }
 
 /// Rewrites `help run` to `run --help`, also in command groups.
@@ -70,7 +70,7 @@ fn fence(root: &Command, words: &[OsString]) -> Vec<OsString> {
 }
 
 /// Returns the command that `words` select, its path, and its usage line.
-pub(super) fn leaf(words: &[OsString], extension: Extension) -> (Command, String, String) {
+fn leaf(words: &[OsString], extension: Extension) -> (Command, String, String) {
     let mut root = command(extension);
     root.build();
     let (command, path, _) = descend(&root, words);
@@ -84,7 +84,7 @@ pub(super) fn leaf(words: &[OsString], extension: Extension) -> (Command, String
 }
 
 /// Returns the command that `words` select, its path, and the index of the next argument.
-pub(super) fn descend<'a>(root: &'a Command, words: &[OsString]) -> (&'a Command, String, usize) {
+fn descend<'a>(root: &'a Command, words: &[OsString]) -> (&'a Command, String, usize) {
     let mut current = root;
     let mut path = "shoal".to_owned();
     let mut at = 1;

@@ -7,7 +7,7 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-use super::{Extension, hints, parse::leaf};
+use super::hints;
 use crate::error::CliError;
 
 /// Why the command line was not run.
@@ -19,8 +19,13 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    pub(super) fn new(error: &clap::Error, words: &[OsString], extension: Extension) -> Self {
-        let (command, path, usage) = leaf(words, extension);
+    /// `leaf` is the command that `words` select, its path, and its usage line.
+    pub(super) fn new(
+        error: &clap::Error,
+        words: &[OsString],
+        leaf: (Command, String, String),
+    ) -> Self {
+        let (command, path, usage) = leaf;
         let see = format!("\n\nUsage:  {usage}\n\nRun '{path} --help' for more information");
         let context = |kind| match error.get(kind) {
             Some(ContextValue::String(text)) => text.clone(),
@@ -111,30 +116,6 @@ impl Refusal {
             }
         }
     }
-}
-
-/// Finds the name that differs from `typed` only in case and by one or two typos. Short words allow only one typo.
-pub(crate) fn nearest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let most = (typed.chars().count() / 2).min(2);
-    let word = typed.to_lowercase();
-    // On a tie, prefer the name with the same letters.
-    let others = |name: &str| {
-        name.chars()
-            .filter(|letter| !word.contains(*letter))
-            .count()
-    };
-    names
-        .filter(|name| *name != typed)
-        .map(|name| {
-            (
-                strsim::osa_distance(&word, &name.to_lowercase()),
-                others(name),
-                name,
-            )
-        })
-        .filter(|(distance, ..)| *distance <= most)
-        .min()
-        .map(|(.., name)| name)
 }
 
 fn plural(count: usize) -> &'static str {

@@ -4,25 +4,24 @@
 //! completed. The output has one candidate per line, with a tab before its description. It ends with the line [`FILES`] if
 //! file names are also valid.
 
-mod names;
 mod words;
 
-use std::{ffi::OsString, process::ExitCode, time::Duration};
+use std::{ffi::OsString, process::ExitCode};
 
 use clap_complete::Shell;
 
-pub(crate) use names::{Kind, list as list_names};
-
-use crate::{cli, config::Config, output, session::Session};
+use crate::{
+    cli,
+    config::Config,
+    names, output,
+    session::{Session, TlsFlags},
+};
 
 /// The hidden command that the scripts call.
 pub(crate) const COMMAND: &str = "__complete";
 
 /// The last line of the output if the shell should also complete file names.
 const FILES: &str = ":files";
-
-/// How long to wait for the daemon before completing without names.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Returns the script that the user's shell sources.
 pub(crate) fn script(shell: Shell, extension: cli::Extension) -> Vec<u8> {
@@ -82,7 +81,7 @@ pub(crate) fn answer(words: &[OsString], extension: cli::Extension) -> ExitCode 
 }
 
 fn look_up(kind: names::Kind, host: Option<&str>) -> Vec<String> {
-    let Ok(session) = Session::of(host, Config::default(), &cli::TlsFlags::default()) else {
+    let Ok(session) = Session::of(host, Config::default(), &TlsFlags::default()) else {
         return Vec::new();
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -92,7 +91,7 @@ fn look_up(kind: names::Kind, host: Option<&str>) -> Vec<String> {
         return Vec::new();
     };
     runtime.block_on(async {
-        tokio::time::timeout(PATIENCE, names::list(&session.api, kind))
+        tokio::time::timeout(names::TIMEOUT, names::list(&session.api, kind))
             .await
             .unwrap_or_default()
     })

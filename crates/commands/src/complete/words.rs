@@ -2,8 +2,10 @@
 
 use clap::{Arg, ArgAction, Command};
 
-use super::names::Kind;
-use crate::cli::{ends_flags, takes_a_word};
+use crate::{
+    cli::{ends_flags, takes_a_word},
+    names::Kind,
+};
 
 /// The completions for one position on the command line.
 #[derive(Debug, Default, PartialEq, Eq)]

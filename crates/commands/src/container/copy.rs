@@ -28,8 +28,7 @@ use tokio_util::io::StreamReader;
 
 use super::{find, relay::Output};
 use crate::{
-    error::{CliError, Result},
-    opts::list::lower_os,
+    error::{CliError, Result, lower_os},
     output::{self, human},
     session::Session,
 };

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::BadValue;
-use crate::error_hints::SECURITY_OPTION;
+use crate::{error::lower_os, error_hints::SECURITY_OPTION};
 
 /// The combined `--security-opt` flags of a command.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(crate) fn security(options: &[String]) -> Result<Security, BadValue> {
 
 fn seccomp_profile(path: &str) -> Result<Value, BadValue> {
     let text = std::fs::read(path).map_err(|error| {
-        let why = super::list::lower_os(&error);
+        let why = lower_os(&error);
         BadValue::new(format!(
             "opening seccomp profile ({path}) failed: open {path}: {why}"
         ))

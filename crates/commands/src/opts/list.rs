@@ -238,16 +238,6 @@ fn pairs_file(path: &Path, bare: impl Fn(&str) -> Option<String>) -> Result<Vec<
     Ok(variables)
 }
 
-/// Formats an OS error in lower case and without its number, as Go does.
-pub(crate) fn lower_os(error: &std::io::Error) -> String {
-    let text = error.to_string();
-    if error.raw_os_error().is_none() {
-        return text;
-    }
-    let text = text.split(" (os error").next().unwrap_or("");
-    text.to_lowercase()
-}
-
 /// Keeps the last value of each variable.
 pub fn merge_env(variables: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut merged: Vec<String> = Vec::new();

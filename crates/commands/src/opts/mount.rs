@@ -80,7 +80,7 @@ impl FromStr for Mount {
                 }
                 _ => {
                     let keys = ["type", "source", "target", "destination", "readonly"];
-                    let meant = crate::cli::nearest(&key, keys.into_iter());
+                    let meant = crate::spelling::nearest(&key, keys.into_iter());
                     let meant =
                         meant.map_or_else(String::new, |key| format!(": did you mean {key}?"));
                     return Err(BadValue::new(format!(

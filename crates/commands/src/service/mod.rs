@@ -240,7 +240,12 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
         for service in scaled {
             match wait(&session.api, service, args.quiet, Asked::Rollout).await {
                 Ok(()) => {}
-                Err(error) if error.is_silent() => return Err(error.after(errors)),
+                Err(error) if error.is_silent() => {
+                    for earlier in errors {
+                        output::note(earlier.to_string());
+                    }
+                    return Err(error);
+                }
                 Err(error) => errors.push(failed(service, error)),
             }
         }

@@ -7,11 +7,11 @@ use shoal_api_types::{
 
 use super::{
     compose::{Loaded, Project},
-    convert::{NAMESPACE, Stack},
+    convert::Stack,
     plan::Existing,
     wanted::{Wanted, key_of},
 };
-use crate::error::Result;
+use crate::{error::Result, names::NAMESPACE};
 
 /// Fails with everything that the daemon would refuse, each with its line in the Compose file.
 pub(super) async fn check(

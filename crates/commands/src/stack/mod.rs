@@ -19,13 +19,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use shoal_api_types::client::{Client, DataKind, Filters};
 
-pub(crate) use self::convert::NAMESPACE;
 use self::{
     convert::Stack,
     objects::{Kind, remove},
 };
 use crate::{
     error::{CliError, Result},
+    names::NAMESPACE,
     opts::{self, ListArgs, TableFormat},
     output::{self, Columns, Row, human, progress, table},
     service::{self, TaskListArgs},

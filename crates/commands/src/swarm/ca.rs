@@ -7,8 +7,8 @@ use shoal_api_types::{
 };
 
 use crate::{
-    error::{CliError, Result},
-    opts::{BadValue, GoDuration, assign, csv, list},
+    error::{CliError, Result, lower_os},
+    opts::{BadValue, GoDuration, assign, csv},
     output::{
         self,
         progress::{Board, Fraction, POLL},
@@ -54,8 +54,8 @@ fn pem(text: &[u8]) -> bool {
 }
 
 fn pem_file(path: &str) -> Result<String, BadValue> {
-    let contents = std::fs::read(path)
-        .map_err(|e| BadValue::new(format!("open {path}: {}", list::lower_os(&e))))?;
+    let contents =
+        std::fs::read(path).map_err(|e| BadValue::new(format!("open {path}: {}", lower_os(&e))))?;
     if pem(&contents) {
         Ok(String::from_utf8_lossy(&contents).into_owned())
     } else {

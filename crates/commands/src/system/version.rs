@@ -9,6 +9,9 @@ use shoal_api_types::{
 
 use crate::{error::Result, inspect, output, session::Session};
 
+/// The commit that this program was built from; empty for a development build.
+pub const COMMIT: &str = env!("SHOAL_BUILD_COMMIT");
+
 /// Whether the program was started through a link named `docker`. Scripts then compare its version with Docker's releases.
 fn is_docker() -> bool {
     let program = std::env::args_os().next().unwrap_or_default();
@@ -20,7 +23,7 @@ fn is_docker() -> bool {
 /// Returns the answer to `docker --version`, in the form that scripts parse.
 pub(crate) fn docker_version_line(words: &[std::ffi::OsString]) -> Option<String> {
     let is_asked = matches!(words, [_, flag] if flag == "--version" || flag == "-v");
-    let build = Some(crate::COMMIT)
+    let build = Some(COMMIT)
         .filter(|commit| !commit.is_empty())
         .unwrap_or("unknown");
     (is_asked && is_docker()).then(|| format!("Docker version {DOCKER_VERSION}, build {build}"))
@@ -40,7 +43,7 @@ pub(super) fn client_version() -> Value {
         "Version": own_version(),
         "ApiVersion": API_VERSION,
         "DefaultAPIVersion": API_VERSION,
-        "GitCommit": crate::COMMIT,
+        "GitCommit": COMMIT,
         "Os": std::env::consts::OS,
         "Arch": architecture(),
         "Context": "default",
@@ -113,7 +116,7 @@ fn client_page() -> String {
     let fields = [
         ("Version:", own_version()),
         ("API version:", API_VERSION),
-        ("Git commit:", crate::COMMIT),
+        ("Git commit:", COMMIT),
         ("OS/Arch:", &platform),
         ("Context:", "default"),
     ];

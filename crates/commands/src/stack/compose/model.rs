@@ -165,12 +165,6 @@ sections! {
 
     Preference { spread: String = "spread"; }
 
-    ServiceNetwork {
-        aliases: Vec<String> = "aliases";
-        driver_opts: Options = "driver_opts";
-        ipv4_address: Idle<String> = "ipv4_address";
-        ipv6_address: Idle<String> = "ipv6_address";
-    }
 
     Network: nullable extensions {
         name: String = "name";

@@ -4,14 +4,21 @@ use std::collections::BTreeMap;
 
 use super::{
     fault::Faults,
-    field::{Field, Named, sections, sorted},
-    model::ServiceNetwork,
+    field::{Field, Idle, Named, sections, sorted},
     node::{Data, Entry, Node},
     values::{Options, Pairs, Size},
 };
 use crate::opts::port;
 
 sections! {
+    /// A service's settings for one network.
+    ServiceNetwork {
+        aliases: Vec<String> = "aliases";
+        driver_opts: Options = "driver_opts";
+        ipv4_address: Idle<String> = "ipv4_address";
+        ipv6_address: Idle<String> = "ipv6_address";
+    }
+
     /// One port of a service.
     Port {
         mode: String = "mode";

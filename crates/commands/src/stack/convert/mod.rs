@@ -15,10 +15,8 @@ use shoal_api_types::{
 };
 
 use super::compose::{FileObject, FileUse, Network, Project, Service};
-use crate::{error::CliError, opts::FileReference};
+use crate::{error::CliError, names::NAMESPACE, opts::FileReference};
 
-/// The label with the stack's name, on all of its objects.
-pub(crate) const NAMESPACE: &str = "com.docker.stack.namespace";
 /// The label with a service's image as written in the Compose file.
 pub(super) const IMAGE: &str = "com.docker.stack.image";
 /// The network of services that list no networks.
@@ -271,7 +269,7 @@ impl<'a> Stack<'a> {
 }
 
 fn undefined<T>(kind: &str, name: &str, defined: &BTreeMap<String, T>) -> String {
-    let meant = crate::cli::nearest(name, defined.keys().map(String::as_str));
+    let meant = crate::spelling::nearest(name, defined.keys().map(String::as_str));
     let hint = meant.map_or_else(
         || format!("; define it in the top-level {kind}s section"),
         |meant| format!("; did you mean {meant}?"),

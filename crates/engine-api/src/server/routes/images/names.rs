@@ -4,7 +4,6 @@ use http::StatusCode;
 use shoal_engine::image::{ParsePlatformError, ParseReferenceError, Platform, Reference};
 
 use crate::{
-    convert,
     server::{
         Engine,
         error::{ApiError, ApiResult},
@@ -15,16 +14,14 @@ use crate::{
 
 /// Refuses a malformed reference. If it is too long, the error states the limit.
 pub(super) fn check_reference(text: &str) -> ApiResult<()> {
-    if convert::image_reference(text).is_ok() {
-        return Ok(());
-    }
-    Err(ApiError::bad_request(match Reference::parse(text) {
+    let message = match Reference::parse(text) {
+        Ok(_) => return Ok(()),
         Err(error @ (ParseReferenceError::TooLong | ParseReferenceError::TagTooLong)) => {
             error.to_string()
         }
-        _ => format!("invalid reference format: {text:?}"),
-    })
-    .with_code(wire::ErrorCode::InvalidReference))
+        Err(_) => format!("invalid reference format: {text:?}"),
+    };
+    Err(ApiError::bad_request(message).with_code(wire::ErrorCode::InvalidReference))
 }
 
 /// Refuses a name that cannot be given to an image.

@@ -1,10 +1,14 @@
 //! Lists object names, for completion and for suggestions.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use shoal_api_types::client::{Client, ClientError, DataKind, Filters};
 
-use crate::stack::NAMESPACE;
+/// The label with the stack's name, on all of its objects.
+pub(crate) const NAMESPACE: &str = "com.docker.stack.namespace";
+
+/// How long to wait for the daemon before continuing without names.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The kind of object that an argument names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,25 @@
+//! Finds the name that a misspelled word was meant to be.
+
+/// Finds the name that differs from `typed` only in case and by one or two typos. Short words allow only one typo.
+pub(crate) fn nearest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let most = (typed.chars().count() / 2).min(2);
+    let word = typed.to_lowercase();
+    // On a tie, prefer the name with the same letters.
+    let others = |name: &str| {
+        name.chars()
+            .filter(|letter| !word.contains(*letter))
+            .count()
+    };
+    names
+        .filter(|name| *name != typed)
+        .map(|name| {
+            (
+                strsim::osa_distance(&word, &name.to_lowercase()),
+                others(name),
+                name,
+            )
+        })
+        .filter(|(distance, ..)| *distance <= most)
+        .min()
+        .map(|(.., name)| name)
+}

@@ -76,9 +76,11 @@ impl From<LookupError> for ApiError {
 
 pub(super) fn pull_error(reference: &str, error: PullError) -> ApiError {
     match error {
-        PullError::Reference(error) => ApiError::bad_request(error.to_string()),
+        PullError::Reference(error) => {
+            ApiError::bad_request(error.to_string()).with_code(ErrorCode::InvalidReference)
+        }
         PullError::Registry(error) => registry_error(reference, &error),
-        error => failed(&format!("pull {reference}"), &error),
+        error => ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error_chain(&error)),
     }
 }
 
@@ -111,19 +113,19 @@ pub(super) fn tag_error(reference: &str, error: TagError) -> ApiError {
         TagError::Lookup(error) => error.into(),
         TagError::Reference(error) => ApiError::bad_request(error.to_string()),
         TagError::Digest => ApiError::bad_request(error.to_string()),
-        TagError::Index(_) => failed(&format!("tag {reference}"), &error),
+        TagError::Index(error) => failed(&format!("tag {reference}"), &error),
     }
 }
 
 pub(super) fn remove_error(reference: &str, error: RemoveError) -> ApiError {
     match error {
         RemoveError::Lookup(error) => error.into(),
-        RemoveError::Index(_) => failed(&format!("remove {reference}"), &error),
+        RemoveError::Index(error) => failed(&format!("remove {reference}"), &error),
         conflict => ApiError::new(StatusCode::CONFLICT, conflict.to_string()),
     }
 }
 
 pub(super) fn failed(action: &str, cause: &dyn std::error::Error) -> ApiError {
-    let message = format!("{action}: {}", error_chain(cause));
+    let message = format!("failed to {action}: {}", error_chain(cause));
     ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
 }

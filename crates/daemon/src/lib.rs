@@ -154,9 +154,9 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     }
 
     let membership = Arc::new(SwarmMembership { node: node.clone() });
-    let engine = api::Engine::new(node.agent().engine().clone(), membership, info.subscribe());
-    for_managers.get_or_init(|| api::Api::for_managers(engine.clone()));
-    let api = api::Api::new(engine);
+    let backend = api::Backend::new(node.agent().engine().clone(), membership, info.subscribe());
+    for_managers.get_or_init(|| api::Api::for_managers(backend.clone()));
+    let api = api::Api::new(backend);
     let mut serving = JoinSet::new();
     for listener in listeners {
         info!(address = %listener, "the API listens");

@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use shoal_api_types::wire::{Diagnosis, ErrorCode};
-use shoal_engine_api::engine::{
-    ActiveSwarm, BoxDuplex, Control, ControlError, EngineError, Forward, InitRequest, JoinRequest,
-    LocalEngine, LogRecords, Result, SwarmState, Tokens,
+use shoal_engine_api::swarm::{
+    ActiveSwarm, BoxDuplex, Control, ControlError, Forward, InitRequest, JoinRequest, LogRecords,
+    Membership, Result, SwarmError, SwarmState, Tokens,
 };
 use shoal_manager::{InitOptions, Leader, new_unlock_key};
 use shoal_node_agent::container_id;
@@ -31,7 +31,7 @@ pub(crate) struct SwarmMembership {
     pub(crate) node: Arc<Node>,
 }
 
-impl LocalEngine for SwarmMembership {
+impl Membership for SwarmMembership {
     fn swarm(&self) -> SwarmState {
         self.swarm_state()
     }
@@ -68,7 +68,7 @@ impl LocalEngine for SwarmMembership {
                 Ok(None) => Ok(Forward::Here),
                 Ok(Some(stream)) => Ok(Forward::To(Box::new(stream))),
                 Err(MemberError::NoLeader) => Err(no_leader()),
-                Err(error) => Err(EngineError::Unavailable(error_chain(&error))),
+                Err(error) => Err(SwarmError::Unavailable(error_chain(&error))),
             }
         })
     }
@@ -78,7 +78,7 @@ impl LocalEngine for SwarmMembership {
             let manager = self.node.member().and_then(|member| member.manager());
             match manager.ok_or_else(no_leader)?.containers_of(node).await {
                 Ok(stream) => Ok(Box::new(stream) as BoxDuplex),
-                Err(error) => Err(EngineError::Unavailable(error.to_string())),
+                Err(error) => Err(SwarmError::Unavailable(error.to_string())),
             }
         })
     }
@@ -206,7 +206,7 @@ impl SwarmMembership {
                 InitError::Member(MemberError::Address(error)) => address_error(&error),
                 InitError::NoSwarm
                 | InitError::Member(MemberError::NoManager | MemberError::Local) => {
-                    EngineError::Unavailable(error.to_string())
+                    SwarmError::Unavailable(error.to_string())
                 }
                 InitError::Member(error) => member_error("force a new cluster", error),
                 other => failed("force a new cluster")(other),
@@ -232,13 +232,13 @@ impl SwarmMembership {
         let initialised = tokio::spawn(async move { node.init(addresses, edit).await });
         let initialised = initialised.await.map_err(failed("initialise the swarm"))?;
         initialised.map_err(|error| match error {
-            InitError::AlreadyMember => EngineError::Unavailable(error.to_string()),
+            InitError::AlreadyMember => SwarmError::Unavailable(error.to_string()),
             InitError::Address(error) => address_error(&error),
             InitError::Member(error @ MemberError::InMemory) => {
-                EngineError::Invalid(error.to_string())
+                SwarmError::Invalid(error.to_string())
             }
             InitError::Init(error @ shoal_manager::InitError::Invalid { .. }) => {
-                EngineError::Invalid(error.to_string())
+                SwarmError::Invalid(error.to_string())
             }
             InitError::Member(error) => member_error("initialise the swarm", error),
             other => failed("initialise the swarm")(other),
@@ -254,7 +254,7 @@ impl SwarmMembership {
                 data_path: request.data_path,
             },
             remotes: request.remotes,
-            token: token.map_err(|error| EngineError::Invalid(error.to_string()))?,
+            token: token.map_err(|error| SwarmError::Invalid(error.to_string()))?,
             availability: request.availability,
         };
         let node = self.node.clone();
@@ -265,13 +265,13 @@ impl SwarmMembership {
             JoinError::AlreadyMember
             | JoinError::Failed(_)
             | JoinError::Unreachable(_)
-            | JoinError::Pending(_) => EngineError::Unavailable(error.to_string()),
-            JoinError::Address(_) => EngineError::Invalid(error.to_string()),
+            | JoinError::Pending(_) => SwarmError::Unavailable(error.to_string()),
+            JoinError::Address(_) => SwarmError::Invalid(error.to_string()),
             JoinError::Refused(reason) | JoinError::Member(MemberError::Refused(reason)) => {
                 join_refused(reason)
             }
             JoinError::Member(error @ MemberError::InMemory) => {
-                EngineError::Invalid(error.to_string())
+                SwarmError::Invalid(error.to_string())
             }
             JoinError::Member(error) => member_error("join the swarm", error),
             JoinError::Directory(_) => failed("join the swarm")(error),
@@ -288,7 +288,7 @@ impl SwarmMembership {
         }
         // Docker's message.
         let reason = "swarm could not be unlocked: invalid key provided".to_owned();
-        Err(EngineError::Unauthorized(reason))
+        Err(SwarmError::Unauthorized(reason))
     }
 
     async fn leave_swarm(&self, force: bool) -> Result<()> {
@@ -298,15 +298,15 @@ impl SwarmMembership {
         let left = left.await.map_err(failed("leave the swarm"))?;
         left.map_err(|error| match error {
             LeaveError::NotMember | LeaveError::Manager { .. } => {
-                EngineError::Unavailable(error.to_string())
+                SwarmError::Unavailable(error.to_string())
             }
             LeaveError::Directory(_) => failed("leave the swarm")(error),
         })
     }
 }
 
-fn address_error(error: &address::AddressError) -> EngineError {
-    let invalid = EngineError::Invalid(error.to_string());
+fn address_error(error: &address::AddressError) -> SwarmError {
+    let invalid = SwarmError::Invalid(error.to_string());
     match error {
         address::AddressError::None | address::AddressError::Several { .. } => {
             invalid.with_code(ErrorCode::AdvertiseAddressRequired)
@@ -315,7 +315,7 @@ fn address_error(error: &address::AddressError) -> EngineError {
     }
 }
 
-fn member_error(action: &'static str, error: MemberError) -> EngineError {
+fn member_error(action: &'static str, error: MemberError) -> SwarmError {
     match &error {
         MemberError::Listen { source, .. } if source.kind() == std::io::ErrorKind::AddrInUse => {
             failed(action)(error).with_code(ErrorCode::ListenAddressInUse)
@@ -324,27 +324,27 @@ fn member_error(action: &'static str, error: MemberError) -> EngineError {
     }
 }
 
-fn join_refused(reason: String) -> EngineError {
+fn join_refused(reason: String) -> SwarmError {
     if reason == shoal_types::wire::INVALID_JOIN_TOKEN {
-        return EngineError::Invalid(reason).with_code(ErrorCode::InvalidJoinToken);
+        return SwarmError::Invalid(reason).with_code(ErrorCode::InvalidJoinToken);
     }
-    EngineError::Invalid(reason)
+    SwarmError::Invalid(reason)
 }
 
 fn listening(text: Option<&str>) -> Result<SocketAddr> {
     let found = text.map_or(Ok(address::DEFAULT_LISTEN), address::listening);
-    found.map_err(|error| EngineError::Invalid(error.to_string()))
+    found.map_err(|error| SwarmError::Invalid(error.to_string()))
 }
 
-fn no_leader() -> EngineError {
-    EngineError::Unavailable(ControlError::NoLeader { leader: None }.to_string())
+fn no_leader() -> SwarmError {
+    SwarmError::Unavailable(ControlError::NoLeader { leader: None }.to_string())
 }
 
-fn failed<E>(action: &'static str) -> impl FnOnce(E) -> EngineError
+fn failed<E>(action: &'static str) -> impl FnOnce(E) -> SwarmError
 where
     E: std::error::Error + Send + Sync + 'static,
 {
-    move |source| EngineError::Failed {
+    move |source| SwarmError::Failed {
         what: action.to_owned(),
         source: Box::new(source),
     }

@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::stream;
 use shoal_engine::{LogRecord, runtime::Stream as OutputStream};
-use shoal_engine_api::engine::{EngineError, LogRecords, Result, Tokens};
+use shoal_engine_api::swarm::{LogRecords, Result, SwarmError, Tokens};
 use shoal_manager::{LogsError, Manager};
 use shoal_transport::{ca, session, token::JoinToken};
 use shoal_types::{
@@ -62,10 +62,10 @@ pub(crate) async fn task_logs(
         Ok(stream) => stream,
         Err(LogsError::NotPlaced { .. }) => return nothing(),
         Err(error @ LogsError::NoTask { .. }) => {
-            return Err(EngineError::Missing(error.to_string()));
+            return Err(SwarmError::Missing(error.to_string()));
         }
         Err(error @ LogsError::Silent { .. }) => {
-            return Err(EngineError::Unavailable(error.to_string()));
+            return Err(SwarmError::Unavailable(error.to_string()));
         }
     };
     let (to_agent, from_agent) = session::open::<LogFrame, LogFrame, _>(stream);
@@ -84,10 +84,10 @@ pub(crate) async fn task_logs(
                 },
                 bytes: Bytes::from(bytes),
             }),
-            Ok(Some(LogFrame::Failed { reason })) => Err(EngineError::Unavailable(format!(
+            Ok(Some(LogFrame::Failed { reason })) => Err(SwarmError::Unavailable(format!(
                 "the output of task {task} cannot be read any further: {reason}"
             ))),
-            Err(error) => Err(EngineError::Failed {
+            Err(error) => Err(SwarmError::Failed {
                 what: format!("read the output of task {task} from its node"),
                 source: Box::new(error),
             }),

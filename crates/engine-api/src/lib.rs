@@ -12,11 +12,11 @@
 )]
 
 mod convert;
-pub mod engine;
 mod node_info;
 mod server;
+pub mod swarm;
 
 use shoal_api_types::wire;
 
 pub use node_info::NodeInfo;
-pub use server::{Api, Engine, Listener, Permission, serve, serve_stream};
+pub use server::{Api, Backend, Listener, Permission, serve, serve_stream};

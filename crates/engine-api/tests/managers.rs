@@ -23,9 +23,8 @@ use shoal_api_types::{
     wire,
 };
 use shoal_engine_api::{
-    Api,
-    engine::{BoxDuplex, EngineError, Forward},
-    serve_stream,
+    Api, serve_stream,
+    swarm::{BoxDuplex, Forward, SwarmError},
 };
 use shoal_types::NodeId;
 use tokio::{
@@ -327,7 +326,7 @@ fn manager() -> Arc<MemoryNode> {
 async fn a_cluster_without_a_leader_is_said_to_have_none_after_ten_seconds() {
     let node = manager();
     node.guided(|| {
-        Err(EngineError::Unavailable(
+        Err(SwarmError::Unavailable(
             "the managers cannot be reached".into(),
         ))
     });
@@ -374,7 +373,7 @@ async fn without_enough_managers_changes_are_refused_at_once_and_what_was_agreed
 #[tokio::test]
 async fn other_errors_of_finding_the_leader_are_told_at_once() {
     let node = manager();
-    node.guided(|| Err(EngineError::Invalid("that leader".into())));
+    node.guided(|| Err(SwarmError::Invalid("that leader".into())));
     let (status, _, body) = ask(node, create_request()).await;
     assert_eq!((status, message(&body)), (400, "that leader".into()));
 }

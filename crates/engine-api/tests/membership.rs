@@ -5,7 +5,7 @@ use crate::common;
 use common::{TRUST_ROOT, TestServer, docker, docker_error, raw, try_docker, worker};
 use rand::random;
 use shoal_api_types::wire;
-use shoal_engine_api::engine::{EngineError, SwarmState};
+use shoal_engine_api::swarm::{SwarmError, SwarmState};
 use shoal_types::{NetworkId, NodeId, spec::Availability};
 
 const JSON: &str = "application/json";
@@ -155,11 +155,11 @@ async fn joins_that_cannot_work_are_refused_before_anything_is_tried() {
 
     for (error, expected) in [
         (
-            EngineError::Invalid("the token is of another cluster".into()),
+            SwarmError::Invalid("the token is of another cluster".into()),
             400,
         ),
         (
-            EngineError::Unavailable("Timeout was reached before node joined.".into()),
+            SwarmError::Unavailable("Timeout was reached before node joined.".into()),
             503,
         ),
     ] {

@@ -8,7 +8,7 @@ use shoal_types::{
     spec::{Availability, NodeSpec, Role},
 };
 
-use crate::{engine::ActiveSwarm, wire};
+use crate::{swarm::ActiveSwarm, wire};
 
 pub(crate) fn node_spec(spec: wire::NodeSpec) -> Result<NodeSpec> {
     Ok(NodeSpec {

@@ -13,34 +13,34 @@ use super::{
 use crate::{
     NodeInfo,
     convert::check_build_limits,
-    engine::{ActiveSwarm, Control, LocalEngine, SwarmState},
+    swarm::{ActiveSwarm, Control, Membership, SwarmState},
 };
 
 /// The parts of a node that serve the API. Cheap to clone.
 #[derive(Clone)]
-pub struct Engine {
+pub struct Backend {
     pub(crate) engine: shoal_engine::Engine,
-    pub(crate) local: Arc<dyn LocalEngine>,
+    pub(crate) membership: Arc<dyn Membership>,
     pub(crate) info: watch::Receiver<NodeInfo>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) buildkit: Server,
 }
 
-impl Engine {
+impl Backend {
     /// Spawns the task that records events. Each change of `info` is reported as a reload of the daemon.
     pub fn new(
         engine: shoal_engine::Engine,
-        local: Arc<dyn LocalEngine>,
+        membership: Arc<dyn Membership>,
         info: watch::Receiver<NodeInfo>,
     ) -> Self {
         let journal = Journal::start(
-            &local,
+            &membership,
             super::container_events::stream(&engine, info.clone()),
         );
         Self {
             buildkit: Server::new(engine.clone(), journal.clone(), check_build_limits),
             engine,
-            local,
+            membership,
             info,
             journal,
         }
@@ -64,7 +64,10 @@ impl Engine {
     }
 
     /// Returns the engine for a command that only standalone containers accept.
-    pub(crate) async fn changing(&self, reference: &str) -> ApiResult<shoal_engine::Engine> {
+    pub(crate) async fn require_standalone(
+        &self,
+        reference: &str,
+    ) -> ApiResult<shoal_engine::Engine> {
         let container = self.engine.inspect(reference).await?;
         if !container.is_managed {
             return Ok(self.engine.clone());
@@ -83,7 +86,7 @@ impl Engine {
 
     /// Returns this node's manager, or Docker's error for a node that is not a manager.
     pub(crate) fn manager(&self) -> Result<Manager, ApiError> {
-        let control = if let Some(control) = self.local.control() {
+        let control = if let Some(control) = self.membership.control() {
             control
         } else {
             let swarm = self.managed_swarm()?;
@@ -94,7 +97,7 @@ impl Engine {
 
     /// Returns the state of the swarm that this node manages.
     pub(crate) fn managed_swarm(&self) -> Result<ActiveSwarm, ApiError> {
-        match self.local.swarm() {
+        match self.membership.swarm() {
             SwarmState::Active(swarm) if swarm.control.is_some() => Ok(*swarm),
             SwarmState::Active(_) => Err(ApiError::not_a_manager()),
             SwarmState::Inactive => Err(ApiError::no_swarm()),
@@ -105,9 +108,9 @@ impl Engine {
     }
 }
 
-impl std::fmt::Debug for Engine {
+impl std::fmt::Debug for Backend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Engine")
+        f.write_str("Backend")
     }
 }
 

@@ -9,7 +9,7 @@ use shoal_types::{
 
 use crate::{
     convert::SpecError,
-    engine::{ControlError, EngineError},
+    swarm::{ControlError, SwarmError},
     wire::{ErrorBody, ErrorCode, ObjectRef, docker_phrases, json},
 };
 
@@ -241,15 +241,15 @@ impl From<ControlError> for ApiError {
     }
 }
 
-impl From<EngineError> for ApiError {
-    fn from(error: EngineError) -> Self {
+impl From<SwarmError> for ApiError {
+    fn from(error: SwarmError) -> Self {
         let status = match error {
-            EngineError::Coded { code, error } => return Self::from(*error).with_code(code),
-            EngineError::Missing(_) => StatusCode::NOT_FOUND,
-            EngineError::Invalid(_) => StatusCode::BAD_REQUEST,
-            EngineError::Unauthorized(_) => StatusCode::UNAUTHORIZED,
-            EngineError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
-            EngineError::Failed { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+            SwarmError::Coded { code, error } => return Self::from(*error).with_code(code),
+            SwarmError::Missing(_) => StatusCode::NOT_FOUND,
+            SwarmError::Invalid(_) => StatusCode::BAD_REQUEST,
+            SwarmError::Unauthorized(_) => StatusCode::UNAUTHORIZED,
+            SwarmError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            SwarmError::Failed { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, error_chain(&error))
     }

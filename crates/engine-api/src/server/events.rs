@@ -15,7 +15,7 @@ use tokio::time::{Duration, sleep};
 use tokio_stream::wrappers::BroadcastStream;
 
 use super::{
-    Engine,
+    Backend,
     error::{ApiError, ApiResult},
     filters::Filters,
     query::Query,
@@ -24,7 +24,7 @@ use super::{
     version::ApiVersion,
 };
 use crate::{
-    engine::Change,
+    swarm::Change,
     wire::{Actor, Event, Map},
 };
 
@@ -49,7 +49,7 @@ const FILTERS: &[&str] = &[
 /// Streams the stored events from `since`, then new events until `until`. As in Docker, `until` alone includes all stored events,
 /// and a request with neither includes none.
 pub(crate) async fn events(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     version: Option<Extension<ApiVersion>>,
     query: Query,
 ) -> ApiResult<Response> {
@@ -66,9 +66,9 @@ pub(crate) async fn events(
     }
     // Builds have sent `image create` since API 1.46.
     let is_old = version.is_some_and(|version| version.minor < 46);
-    engine.journal.catch_up().await;
+    backend.journal.catch_up().await;
     let nothing = end.map_or(Timestamp(i64::MAX), |_| Timestamp::EPOCH);
-    let (past, live) = engine.journal.read(since.unwrap_or(nothing));
+    let (past, live) = backend.journal.read(since.unwrap_or(nothing));
     // Events that a slow reader missed are lost, as in Docker.
     let live = BroadcastStream::new(live).filter_map(|event| future::ready(event.ok()));
     // The response head is sent at once, because the first event may be hours away.

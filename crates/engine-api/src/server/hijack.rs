@@ -19,7 +19,7 @@ use shoal_api_types::DetachKeys;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::taken::taken;
-use crate::engine::BoxDuplex;
+use crate::swarm::BoxDuplex;
 
 const RAW: HeaderValue = HeaderValue::from_static("application/vnd.docker.raw-stream");
 const MULTIPLEXED: HeaderValue =

@@ -22,7 +22,7 @@ use tokio::{
 
 use super::events::{leader_changed, local_event, of_change};
 use crate::{
-    engine::{Changes, LocalEngine, SwarmState},
+    swarm::{Changes, Membership, SwarmState},
     wire::Event,
 };
 
@@ -41,9 +41,9 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Starts recording the events of `local` until it is dropped.
+    /// Starts recording the events of `membership` until it is dropped.
     pub(super) fn start(
-        local: &Arc<dyn LocalEngine>,
+        membership: &Arc<dyn Membership>,
         events: BoxStream<'static, Event>,
     ) -> Arc<Self> {
         let (asked, asks) = mpsc::channel(16);
@@ -53,7 +53,7 @@ impl Journal {
             asked,
         });
         let recorder = Recorder {
-            local: Arc::downgrade(local),
+            membership: Arc::downgrade(membership),
             journal: Arc::downgrade(&journal),
             began: now(),
             swarm: None,
@@ -132,7 +132,7 @@ impl shoal_buildkit::server::Events for Journal {
 }
 
 struct Recorder {
-    local: Weak<dyn LocalEngine>,
+    membership: Weak<dyn Membership>,
     journal: Weak<Journal>,
     /// A manager that starts replays its commits, which must not produce events.
     began: Timestamp,
@@ -174,7 +174,7 @@ impl Recorder {
                 }
                 () = sleep(SWARM_PERIOD), if self.swarm.is_none() => {}
             }
-            if self.local.strong_count() == 0 {
+            if self.membership.strong_count() == 0 {
                 return;
             }
         }
@@ -189,8 +189,8 @@ impl Recorder {
     /// Subscribes to the swarm's changes if the node is a manager.
     fn follow_swarm(&mut self) {
         if self.swarm.is_none()
-            && let Some(local) = self.local.upgrade()
-            && let SwarmState::Active(swarm) = local.swarm()
+            && let Some(membership) = self.membership.upgrade()
+            && let SwarmState::Active(swarm) = membership.swarm()
             && let Some(control) = swarm.control
         {
             self.swarm = Some(control.changes());
@@ -200,10 +200,10 @@ impl Recorder {
 
     /// The first known leader produces no event.
     fn look_who_leads(&mut self) {
-        let Some(local) = self.local.upgrade() else {
+        let Some(membership) = self.membership.upgrade() else {
             return;
         };
-        if let SwarmState::Active(swarm) = local.swarm()
+        if let SwarmState::Active(swarm) = membership.swarm()
             && let (Some(leader), Some(control)) = (swarm.leader, &swarm.control)
             && let Some(before) = self.leader.replace(leader)
             && before != leader
@@ -218,7 +218,7 @@ impl Recorder {
     }
 }
 
-async fn next(changes: &mut Option<Changes>) -> Option<crate::engine::Change> {
+async fn next(changes: &mut Option<Changes>) -> Option<crate::swarm::Change> {
     match changes {
         Some(changes) => changes.next().await,
         None => std::future::pending().await,

@@ -26,13 +26,13 @@ use tokio::time::{Duration, Instant, sleep, timeout};
 use tokio_util::io::InspectWriter;
 
 use super::{
-    Engine,
+    Backend,
     body::{BODY_LIMIT, read},
     error::{ApiError, ApiResult, NotLeader},
     proxy,
     route::{Handler, Route, Scope},
 };
-use crate::engine::{BoxDuplex, ControlError, EngineError, Forward};
+use crate::swarm::{BoxDuplex, ControlError, Forward, SwarmError};
 
 /// A response header: this manager is not the leader, and the request had no effect.
 const NOT_LEADER: HeaderName = HeaderName::from_static("x-shoal-not-leader");
@@ -48,7 +48,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A client's request for the leader, buffered so that it can be retried.
 #[derive(Clone)]
 pub(crate) struct LeaderRequest {
-    engine: Engine,
+    backend: Backend,
     /// Serves the request if this node is the leader, or is not a manager.
     handler: Handler,
     parts: Parts,
@@ -70,10 +70,14 @@ impl Attempt {
 }
 
 impl LeaderRequest {
-    pub(super) async fn read(engine: &Engine, route: &Route, request: Request) -> ApiResult<Self> {
+    pub(super) async fn read(
+        backend: &Backend,
+        route: &Route,
+        request: Request,
+    ) -> ApiResult<Self> {
         let (parts, body) = request.into_parts();
         Ok(Self {
-            engine: engine.clone(),
+            backend: backend.clone(),
             handler: route.handler.clone(),
             parts,
             body: read(body).await?,
@@ -122,10 +126,10 @@ impl LeaderRequest {
 
     async fn attempt(&self) -> Attempt {
         // On a node that is not a manager, the handler returns Docker's error message.
-        if self.engine.local.control().is_none() {
+        if self.backend.membership.control().is_none() {
             return self.serve_locally().await;
         }
-        match self.engine.local.forward().await {
+        match self.backend.membership.forward().await {
             Ok(Forward::Here) => self.serve_locally().await,
             Ok(Forward::To(leader)) => self.forward(leader).await,
             Ok(Forward::Nobody(reason)) if self.allows_stale_read => {
@@ -136,13 +140,13 @@ impl LeaderRequest {
                 attempt
             }
             Ok(Forward::Nobody(reason)) => Attempt::Done(Err(ApiError::unavailable(reason))),
-            Err(error @ EngineError::Unavailable(_)) => Attempt::Retry(error.into()),
+            Err(error @ SwarmError::Unavailable(_)) => Attempt::Retry(error.into()),
             Err(error) => Attempt::Done(Err(error.into())),
         }
     }
 
     async fn serve_locally(&self) -> Attempt {
-        let response = self.handler.call(&self.engine, self.request()).await;
+        let response = self.handler.call(&self.backend, self.request()).await;
         match response.extensions().get::<NotLeader>() {
             Some(_) => Attempt::no_leader(),
             None => Attempt::Done(Ok(response)),
@@ -187,12 +191,12 @@ impl LeaderRequest {
 
 /// Serves a cluster request that another manager has forwarded. Sets [`NOT_LEADER`] if that manager should retry.
 pub(super) async fn serve_forwarded(
-    engine: &Engine,
+    backend: &Backend,
     handler: &Handler,
     request: Request,
 ) -> Response {
-    let mut response = match engine.local.control() {
-        Some(_) => handler.call(engine, request).await,
+    let mut response = match backend.membership.control() {
+        Some(_) => handler.call(backend, request).await,
         // This node was demoted or removed after the sender chose it.
         None => ApiError::not_the_leader().into_response(),
     };

@@ -31,7 +31,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use self::merge::{Merge, follow, in_order};
 use super::{
-    Engine,
+    Backend,
     error::{ApiError, ApiResult},
     find,
     query::Query,
@@ -39,7 +39,7 @@ use super::{
     stream::response,
 };
 use crate::{
-    engine::{EngineError, LogRecords, Result},
+    swarm::{LogRecords, Result, SwarmError},
     wire::{LogFrame, LogStream},
 };
 
@@ -68,12 +68,12 @@ struct Line {
 type Lines = Pin<Box<dyn Stream<Item = Result<Line>> + Send>>;
 
 pub(crate) async fn container(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
     let (mut request, format) = options(&query)?;
-    let container = engine.engine.inspect(&id).await?;
+    let container = backend.engine.inspect(&id).await?;
     // A container that was never started has nothing to follow.
     request.follow &= container.status() != Status::Created;
     readable(container.log.keeps_output())?;
@@ -81,7 +81,7 @@ pub(crate) async fn container(
         tty: container.spec().tty,
         ..format
     };
-    let records = engine
+    let records = backend
         .engine
         .logs(container.id(), request)
         .err_into()
@@ -94,7 +94,7 @@ pub(crate) async fn container(
 
 /// Returns a container's output so far, in the format for an attached client.
 pub(super) fn past(
-    engine: &Engine,
+    backend: &Backend,
     container: &Snapshot,
     stdout: bool,
     stderr: bool,
@@ -112,7 +112,7 @@ pub(super) fn past(
         details: false,
         tty: container.spec().tty,
     };
-    let records = engine
+    let records = backend
         .engine
         .logs(container.id(), request)
         .err_into()
@@ -134,12 +134,12 @@ pub(super) async fn write_all(
 }
 
 pub(crate) async fn task(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
     let (request, format) = options(&query)?;
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let state = manager.control.state().await?;
     let task = find::task(&state, &id)?;
     readable(keeps_output(&task.spec))?;
@@ -149,7 +149,7 @@ pub(crate) async fn task(
     };
     let lines: Lines = match task.node {
         Some(node) => {
-            let records = engine.local.task_logs(task.id, request).await?;
+            let records = backend.membership.task_logs(task.id, request).await?;
             Box::pin(lines(records, details::of_task(task, node)))
         }
         None => Box::pin(stream::empty()),
@@ -158,12 +158,12 @@ pub(crate) async fn task(
 }
 
 pub(crate) async fn service(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
     let (request, format) = options(&query)?;
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     // Subscribes before listing, so that no task is missed.
     let changes = manager.control.changes();
     let state = manager.control.state().await?;
@@ -176,7 +176,7 @@ pub(crate) async fn service(
         ..format
     };
     let mut merge = Merge {
-        local: engine.local.clone(),
+        membership: backend.membership.clone(),
         request,
         service: service.id,
         open: SelectAll::new(),
@@ -350,7 +350,7 @@ fn fixed_time(at: Timestamp) -> String {
     format!("{:.9}", shoal_engine::clock::to_jiff(at))
 }
 
-fn grabbing_failed(error: &EngineError) -> Bytes {
+fn grabbing_failed(error: &SwarmError) -> Bytes {
     let text = shoal_types::text::error_chain(error);
     Bytes::from(format!("Error grabbing logs: {text}\n"))
 }
@@ -418,7 +418,7 @@ mod tests {
 
     #[tokio::test]
     async fn lines_of_several_tasks_come_in_order_of_time_and_errors_last() {
-        let broken = EngineError::Unavailable("node is down".into());
+        let broken = SwarmError::Unavailable("node is down".into());
         let a = of(
             "a",
             vec![Ok(record(1, "1")), Err(broken), Ok(record(4, "4"))],

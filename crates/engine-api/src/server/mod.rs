@@ -36,7 +36,7 @@ use axum::{extract::Request, response::Response};
 
 pub use self::{
     auth::Permission,
-    backend::Engine,
+    backend::Backend,
     listen::{Listener, serve, serve_stream},
 };
 use self::{
@@ -54,14 +54,14 @@ pub struct Api {
 
 impl Api {
     /// The API for clients. Requests about the cluster are forwarded to the leader.
-    pub fn new(engine: Engine) -> Self {
-        Self::for_origin(&engine, Origin::Client)
+    pub fn new(backend: Backend) -> Self {
+        Self::for_origin(&backend, Origin::Client)
     }
 
     /// The API for requests that other managers forward. If a request needs the leader and this node is not the leader, it has
     /// no effect and fails with 503 and the header `X-Shoal-Not-Leader: 1`.
-    pub fn for_managers(engine: Engine) -> Self {
-        Self::for_origin(&engine, Origin::Manager)
+    pub fn for_managers(backend: Backend) -> Self {
+        Self::for_origin(&backend, Origin::Manager)
     }
 
     /// Rejects, with 403, the requests that need more than `granted`.
@@ -71,10 +71,10 @@ impl Api {
         self
     }
 
-    fn for_origin(engine: &Engine, origin: Origin) -> Self {
+    fn for_origin(backend: &Backend, origin: Origin) -> Self {
         let granted = Permission::Admin;
         Self {
-            router: Router::new(engine, routes::table::routes()),
+            router: Router::new(backend, routes::table::routes()),
             caller: Caller { origin, granted },
         }
     }

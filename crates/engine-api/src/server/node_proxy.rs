@@ -12,11 +12,11 @@ use shoal_types::{
 };
 
 use super::{
-    Engine,
+    Backend,
     error::{ApiError, ApiResult},
     proxy::{self, ON_NODE},
 };
-use crate::engine::{BoxDuplex, Forward, SwarmState};
+use crate::swarm::{BoxDuplex, Forward, SwarmState};
 
 /// An exec ID starts with this many characters of its container's ID.
 const EXEC_ID_PREFIX: usize = 32;
@@ -29,24 +29,24 @@ pub(super) struct Location {
 }
 
 /// Finds a task's container on another node. Returns `None` if this node should serve the request.
-pub(super) async fn locate(engine: &Engine, reference: &str) -> Option<Location> {
-    if engine.engine.find_standalone(reference).is_ok() {
+pub(super) async fn locate(backend: &Backend, reference: &str) -> Option<Location> {
+    if backend.engine.find_standalone(reference).is_ok() {
         return None;
     }
-    let control = engine.local.control()?;
+    let control = backend.membership.control()?;
     let location = find_task(&control.local_state(), reference)?;
     let is_exact =
         |c: shoal_engine::Snapshot| c.name() == reference || c.id().as_str() == reference;
-    let is_here = engine.engine.inspect(location.container.as_str()).await.is_ok()
-        || engine.engine.inspect(reference).await.is_ok_and(is_exact)
+    let is_here = backend.engine.inspect(location.container.as_str()).await.is_ok()
+        || backend.engine.inspect(reference).await.is_ok_and(is_exact)
         // A user has removed the container, and the task still names it.
-        || matches!(engine.local.swarm(), SwarmState::Active(swarm) if swarm.node == location.node);
+        || matches!(backend.membership.swarm(), SwarmState::Active(swarm) if swarm.node == location.node);
     (!is_here).then_some(location)
 }
 
 /// Like [`locate`], for the container of an exec process.
-pub(super) async fn locate_exec(engine: &Engine, id: &str) -> Option<Location> {
-    locate(engine, id.get(..EXEC_ID_PREFIX)?).await
+pub(super) async fn locate_exec(backend: &Backend, id: &str) -> Option<Location> {
+    locate(backend, id.get(..EXEC_ID_PREFIX)?).await
 }
 
 /// Finds a task's container by name, `SERVICE.SLOT`, ID or ID prefix. Prefers the running task of a slot, then the newest.
@@ -80,12 +80,12 @@ fn is_named(task: &Task, reference: &str) -> bool {
 
 /// Forwards a client's request to `node`, through the leader.
 pub(super) async fn forward(
-    engine: &Engine,
+    backend: &Backend,
     node: NodeId,
     request: Request,
 ) -> ApiResult<Response> {
-    match engine.local.forward().await? {
-        Forward::Here => send_to_node(engine, node, request).await,
+    match backend.membership.forward().await? {
+        Forward::Here => send_to_node(backend, node, request).await,
         Forward::To(leader) => send(leader, request, Some(node)).await,
         Forward::Nobody(reason) => Err(ApiError::unavailable(reason)),
     }
@@ -98,11 +98,11 @@ pub(super) fn target(headers: &HeaderMap) -> Option<NodeId> {
 
 /// Forwards a request from the leader to `node`.
 pub(super) async fn send_to_node(
-    engine: &Engine,
+    backend: &Backend,
     node: NodeId,
     request: Request,
 ) -> ApiResult<Response> {
-    send(engine.local.containers_of(node).await?, request, None).await
+    send(backend.membership.containers_of(node).await?, request, None).await
 }
 
 async fn send(stream: BoxDuplex, request: Request, on_node: Option<NodeId>) -> ApiResult<Response> {

@@ -6,7 +6,7 @@ use axum::{extract::Request, response::Response};
 use futures_util::future::BoxFuture;
 use http::Method;
 
-use super::{Engine, auth::Permission};
+use super::{Backend, auth::Permission};
 
 /// Selects the node that serves a client's request.
 pub(super) enum Scope {
@@ -42,7 +42,7 @@ impl Route {
         path: &'static str,
         scope: Scope,
         permission: Permission,
-        handler: impl axum::handler::Handler<T, Engine>,
+        handler: impl axum::handler::Handler<T, Backend>,
     ) -> Self {
         Self {
             method,
@@ -58,16 +58,16 @@ impl Route {
 #[derive(Clone)]
 pub(super) struct Handler(Arc<HandlerFn>);
 
-type HandlerFn = dyn Fn(Engine, Request) -> BoxFuture<'static, Response> + Send + Sync;
+type HandlerFn = dyn Fn(Backend, Request) -> BoxFuture<'static, Response> + Send + Sync;
 
 impl Handler {
-    pub(super) fn new<T: 'static>(handler: impl axum::handler::Handler<T, Engine>) -> Self {
-        Self(Arc::new(move |engine, request| {
-            Box::pin(handler.clone().call(request, engine))
+    pub(super) fn new<T: 'static>(handler: impl axum::handler::Handler<T, Backend>) -> Self {
+        Self(Arc::new(move |backend, request| {
+            Box::pin(handler.clone().call(request, backend))
         }))
     }
 
-    pub(super) fn call(&self, engine: &Engine, request: Request) -> BoxFuture<'static, Response> {
-        (self.0)(engine.clone(), request)
+    pub(super) fn call(&self, backend: &Backend, request: Request) -> BoxFuture<'static, Response> {
+        (self.0)(backend.clone(), request)
     }
 }

@@ -15,7 +15,7 @@ use shoal_types::NodeId;
 use tower::ServiceExt;
 
 use super::{
-    Engine,
+    Backend,
     auth::{Caller, Origin},
     error::{ApiError, ApiResult},
     leader_proxy::{self, LeaderRequest},
@@ -35,7 +35,7 @@ struct Matchers {
 }
 
 impl Router {
-    pub(super) fn new(engine: &Engine, routes: Vec<Route>) -> Self {
+    pub(super) fn new(backend: &Backend, routes: Vec<Route>) -> Self {
         let mut by_method = HashMap::<Method, axum::Router>::new();
         let mut wildcards = Vec::new();
         for route in routes.into_iter().map(Arc::new) {
@@ -44,9 +44,9 @@ impl Router {
             }
             let path = route.path.replace("{*", "{");
             let matcher = by_method.entry(route.method.clone()).or_default();
-            let engine = engine.clone();
+            let backend = backend.clone();
             let handler = move |Extension(caller): Extension<Caller>, request: Request| async move {
-                dispatch(&engine, &route, caller, request).await
+                dispatch(&backend, &route, caller, request).await
             };
             *matcher = std::mem::take(matcher).route(&path, any(handler));
         }
@@ -85,53 +85,57 @@ impl Router {
 }
 
 async fn dispatch(
-    engine: &Engine,
+    backend: &Backend,
     route: &Route,
     caller: Caller,
     request: Request,
 ) -> ApiResult<Response> {
     caller.authorize(route.permission)?;
     match caller.origin {
-        Origin::Client => serve_client(engine, route, request).await,
-        Origin::Manager => serve_manager(engine, route, request).await,
+        Origin::Client => serve_client(backend, route, request).await,
+        Origin::Manager => serve_manager(backend, route, request).await,
     }
 }
 
-async fn serve_client(engine: &Engine, route: &Route, mut request: Request) -> ApiResult<Response> {
+async fn serve_client(
+    backend: &Backend,
+    route: &Route,
+    mut request: Request,
+) -> ApiResult<Response> {
     match &route.scope {
         Scope::Node => {}
         Scope::Container | Scope::ExecProcess => {
-            if let Some(node) = locate(engine, route, &mut request).await {
-                return node_proxy::forward(engine, node, request).await;
+            if let Some(node) = locate(backend, route, &mut request).await {
+                return node_proxy::forward(backend, node, request).await;
             }
         }
         Scope::Cluster | Scope::Leader => {
-            return LeaderRequest::read(engine, route, request)
+            return LeaderRequest::read(backend, route, request)
                 .await?
                 .send()
                 .await;
         }
         Scope::NodeAndCluster(on_node) => {
-            let leader = LeaderRequest::read(engine, route, request).await?;
+            let leader = LeaderRequest::read(backend, route, request).await?;
             let mut request = leader.request();
             request.extensions_mut().insert(leader);
-            return Ok(on_node.call(engine, request).await);
+            return Ok(on_node.call(backend, request).await);
         }
     }
-    Ok(route.handler.call(engine, request).await)
+    Ok(route.handler.call(backend, request).await)
 }
 
 /// Serves a request that a manager has forwarded. It is never forwarded to the leader again, so it cannot loop.
-async fn serve_manager(engine: &Engine, route: &Route, request: Request) -> ApiResult<Response> {
+async fn serve_manager(backend: &Backend, route: &Route, request: Request) -> ApiResult<Response> {
     if let Some(node) = node_proxy::target(request.headers()) {
-        return node_proxy::send_to_node(engine, node, request).await;
+        return node_proxy::send_to_node(backend, node, request).await;
     }
     Ok(match route.scope {
         Scope::Node | Scope::Container | Scope::ExecProcess => {
-            route.handler.call(engine, request).await
+            route.handler.call(backend, request).await
         }
         Scope::Cluster | Scope::Leader | Scope::NodeAndCluster(_) => {
-            leader_proxy::serve_forwarded(engine, &route.handler, request).await
+            leader_proxy::serve_forwarded(backend, &route.handler, request).await
         }
     })
 }
@@ -139,14 +143,14 @@ async fn serve_manager(engine: &Engine, route: &Route, request: Request) -> ApiR
 /// Returns the other node that has the container or exec process named by `{id}`.
 ///
 /// A container's name is replaced with its ID: `SERVICE.SLOT` names another container once the task is replaced.
-async fn locate(engine: &Engine, route: &Route, request: &mut Request) -> Option<NodeId> {
+async fn locate(backend: &Backend, route: &Route, request: &mut Request) -> Option<NodeId> {
     let position = route.path.split('/').position(|part| part == "{id}")?;
     let mut segments: Vec<&str> = request.uri().path().split('/').collect();
     let id = segments.get_mut(position)?;
     if matches!(route.scope, Scope::ExecProcess) {
-        return Some(node_proxy::locate_exec(engine, id).await?.node);
+        return Some(node_proxy::locate_exec(backend, id).await?.node);
     }
-    let location = node_proxy::locate(engine, id).await?;
+    let location = node_proxy::locate(backend, id).await?;
     *id = location.container.as_str();
     *request.uri_mut() = proxy::with_path(request.uri(), &segments.join("/"));
     Some(location.node)

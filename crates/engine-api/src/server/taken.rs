@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::first_line::FirstLine;
-use crate::engine::BoxDuplex;
+use crate::swarm::BoxDuplex;
 
 /// How long to wait for the client to read the head.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use rand::random;
-use shoal_engine_api::engine::{
+use shoal_engine_api::swarm::{
     Change as Commit, Changes, ClusterSettings, Control, ControlError, ControlResult, Rotation,
 };
 use shoal_raft_store::{Change, Command, State};

@@ -18,9 +18,8 @@ use std::{path::PathBuf, process::Output, sync::Arc};
 use rand::random;
 use shoal_api_types::client::Client;
 use shoal_engine_api::{
-    Api,
-    engine::{BoxDuplex, EngineError, Forward},
-    serve, serve_stream,
+    Api, serve, serve_stream,
+    swarm::{BoxDuplex, Forward, SwarmError},
 };
 use shoal_types::NodeId;
 use tokio::{
@@ -124,7 +123,7 @@ pub async fn two_managers() -> (TestServer, TestServer) {
         let peers = nodes.each_ref().map(Arc::downgrade);
         node.guided(move || {
             let Some(leader) = own.leader() else {
-                return Err(EngineError::Unavailable("no leader is known".into()));
+                return Err(SwarmError::Unavailable("no leader is known".into()));
             };
             if leader == own.node {
                 return Ok(Forward::Here);

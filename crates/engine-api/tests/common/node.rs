@@ -14,10 +14,10 @@ use rand::random;
 use shoal_api_types::wire::Diagnosis;
 use shoal_engine::{LogRecord, Registration, runtime::Stream as OutputStream};
 use shoal_engine_api::{
-    Engine, NodeInfo,
-    engine::{
-        ActiveSwarm, BoxDuplex, Control, EngineError, Forward, InitRequest, JoinRequest,
-        LocalEngine, LogRecords, Result, SwarmState, Tokens,
+    Backend, NodeInfo,
+    swarm::{
+        ActiveSwarm, BoxDuplex, Control, Forward, InitRequest, JoinRequest, LogRecords, Membership,
+        Result, SwarmError, SwarmState, Tokens,
     },
 };
 use shoal_types::{
@@ -47,7 +47,7 @@ pub struct MemoryNode {
     pub networks: Mutex<Vec<Arc<NetworkAssignment>>>,
     /// What the node was asked to join, and what it says to that.
     pub joins: Mutex<Vec<JoinRequest>>,
-    pub join_error: Mutex<Option<EngineError>>,
+    pub join_error: Mutex<Option<SwarmError>>,
 }
 
 pub type Guide = Box<dyn Fn() -> Result<Forward> + Send + Sync>;
@@ -131,7 +131,7 @@ impl MemoryNode {
         );
     }
 
-    pub fn backend(self: &Arc<Self>) -> Engine {
+    pub fn backend(self: &Arc<Self>) -> Backend {
         let info = NodeInfo {
             id: "engine-1".into(),
             hostname: "reef".into(),
@@ -145,7 +145,7 @@ impl MemoryNode {
             commit: "abcdef".into(),
             ..NodeInfo::default()
         };
-        Engine::new(self.engine.clone(), self.clone(), watch::channel(info).1)
+        Backend::new(self.engine.clone(), self.clone(), watch::channel(info).1)
     }
 
     pub fn guided(&self, guide: impl Fn() -> Result<Forward> + Send + Sync + 'static) {
@@ -194,7 +194,7 @@ impl MemoryNode {
     }
 }
 
-impl LocalEngine for MemoryNode {
+impl Membership for MemoryNode {
     fn doctor(&self) -> BoxFuture<'_, Diagnosis> {
         let diagnosis = Diagnosis {
             findings: vec!["network n: route to 10.0.1.0/24 is missing".into()],
@@ -251,7 +251,7 @@ impl LocalEngine for MemoryNode {
             if matches!(self.swarm(), SwarmState::Active(_)) {
                 let taken = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join \
                              another one.";
-                return Err(EngineError::Unavailable(taken.to_owned()));
+                return Err(SwarmError::Unavailable(taken.to_owned()));
             }
             let (managers, node) = (request.remotes.clone(), NodeId::from_random(random()));
             self.joins.lock().unwrap().push(request);
@@ -279,7 +279,7 @@ impl LocalEngine for MemoryNode {
         async move {
             let worker = self.place.lock().unwrap().take().is_some();
             if !force && !worker {
-                return Err(EngineError::Unavailable(
+                return Err(SwarmError::Unavailable(
                     "You are attempting to leave the swarm on a node that is participating as a \
                      manager. Removing the last manager erases all current state of the swarm. Use \
                      `--force` to ignore this message. "
@@ -300,14 +300,11 @@ impl LocalEngine for MemoryNode {
     }
 
     fn unlock(&self, _: UnlockKey) -> BoxFuture<'_, Result<()>> {
-        std::future::ready(Err(EngineError::Unauthorized("wrong key".into()))).boxed()
+        std::future::ready(Err(SwarmError::Unauthorized("wrong key".into()))).boxed()
     }
 
     fn containers_of(&self, _: NodeId) -> BoxFuture<'_, Result<BoxDuplex>> {
-        std::future::ready(Err(EngineError::Unavailable(
-            "no agent is connected".into(),
-        )))
-        .boxed()
+        std::future::ready(Err(SwarmError::Unavailable("no agent is connected".into()))).boxed()
     }
 
     fn task_logs(&self, _task: TaskId, request: LogOptions) -> BoxFuture<'_, Result<LogRecords>> {

@@ -13,11 +13,11 @@ use shoal_engine::{LogRecord, runtime::Stream as OutputStream};
 use shoal_types::{ServiceId, TaskId, object::Task, wire::LogOptions};
 
 use super::{Line, Lines, details, grabbing_failed, lines, now, resume, with_output};
-use crate::engine::{Changes, Control, EngineError, LocalEngine, Result};
+use crate::swarm::{Changes, Control, Membership, Result, SwarmError};
 
 /// The tasks of a service, each opened once.
 pub(super) struct Merge {
-    pub(super) local: Arc<dyn LocalEngine>,
+    pub(super) membership: Arc<dyn Membership>,
     pub(super) request: LogOptions,
     pub(super) service: ServiceId,
     pub(super) open: SelectAll<Lines>,
@@ -33,16 +33,16 @@ impl Merge {
         }
         let origin = details::of_task(task, node);
         let asked_at = now();
-        let opened = self.local.task_logs(task.id, self.request).await;
+        let opened = self.membership.task_logs(task.id, self.request).await;
         let began = opened.is_ok().then_some(asked_at);
         let records = opened.unwrap_or_else(|error| Box::pin(stream::iter([Err(error)])));
         if !self.request.follow {
             return Some(Box::pin(lines(records, origin)));
         }
-        let (local, task) = (self.local.clone(), task.id);
+        let (membership, task) = (self.membership.clone(), task.id);
         let records = resume::resumed(records, self.request, began, move |request| {
-            let local = local.clone();
-            async move { local.task_logs(task, request).await }
+            let membership = membership.clone();
+            async move { membership.task_logs(task, request).await }
         });
         let lines = lines(records, origin.clone());
         // An error would end Docker's client, which may be following other tasks.
@@ -53,7 +53,7 @@ impl Merge {
 }
 
 /// Formats an error as a log line of the task that cannot be read.
-fn told(error: &EngineError, origin: Arc<str>) -> Line {
+fn told(error: &SwarmError, origin: Arc<str>) -> Line {
     Line {
         record: LogRecord {
             at: now(),
@@ -69,7 +69,7 @@ fn told(error: &EngineError, origin: Arc<str>) -> Line {
 /// the first one.
 pub(super) fn in_order(streams: Vec<Lines>) -> impl Stream<Item = Result<Line>> + Send {
     let waiting: Vec<(Option<Line>, Lines)> = streams.into_iter().map(|s| (None, s)).collect();
-    let errors: VecDeque<EngineError> = VecDeque::new();
+    let errors: VecDeque<SwarmError> = VecDeque::new();
     stream::unfold((waiting, errors), |(mut waiting, mut errors)| async move {
         let mut n = 0;
         while n < waiting.len() {
@@ -145,6 +145,6 @@ pub(super) fn follow(
     )
 }
 
-async fn next_change(changes: &mut Option<Changes>) -> Option<crate::engine::Change> {
+async fn next_change(changes: &mut Option<Changes>) -> Option<crate::swarm::Change> {
     changes.as_mut()?.next().await
 }

@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use shoal_types::{Timestamp, wire::LogOptions};
 use tokio::time::Instant;
 
-use crate::engine::{EngineError, LogRecords, Result};
+use crate::swarm::{LogRecords, Result, SwarmError};
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// Longer than a node can be unreachable and keep its tasks.
@@ -59,7 +59,7 @@ where
                 let opening = (reading.open)(reading.request);
                 match opening.await {
                     Ok(records) => reading.records = Some(records),
-                    Err(EngineError::Missing(_)) => return None,
+                    Err(SwarmError::Missing(_)) => return None,
                     Err(_) => {}
                 }
                 continue;
@@ -112,8 +112,8 @@ mod tests {
         tail: Some(1),
     };
 
-    fn away() -> EngineError {
-        EngineError::Unavailable("away".to_owned())
+    fn away() -> SwarmError {
+        SwarmError::Unavailable("away".to_owned())
     }
 
     fn line(at: i64) -> LogRecord {

@@ -14,7 +14,7 @@ use super::{named::new_object, secrets::FileKind, services::Resolve};
 use crate::{
     convert,
     server::{
-        Engine,
+        Backend,
         body::{Document, Json},
         error::{ApiError, ApiResult},
         find,
@@ -25,10 +25,10 @@ use crate::{
 type Check = fn(&mut DryRun, &Value) -> ApiResult<()>;
 
 pub(super) async fn check(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Document(request): Document,
 ) -> ApiResult<Json<Vec<Value>>> {
-    let state = engine.manager()?.control.basis().await?;
+    let state = backend.manager()?.control.basis().await?;
     let mut run = DryRun::new(&state);
     let request = request.to_value();
     let list = |key: &str| request[key].as_array().into_iter().flatten();

@@ -10,7 +10,7 @@ use shoal_types::{
 
 use crate::{
     convert::SpecError,
-    server::{Engine, body::Json, error::ApiResult, find, query::Query},
+    server::{Backend, body::Json, error::ApiResult, find, query::Query},
     wire,
 };
 
@@ -29,10 +29,10 @@ pub(crate) trait Resource: NamedKind {
 }
 
 pub(crate) async fn list<K: Resource>(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<Vec<K::Inspect>>> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let filters = query.filters(K::FILTERS)?;
     let state = manager.control.state().await?;
     let objects = state.list::<K>().filter(|object| {
@@ -45,18 +45,18 @@ pub(crate) async fn list<K: Resource>(
 }
 
 pub(crate) async fn inspect<K: Resource>(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<K::Inspect>> {
-    let state = engine.manager()?.control.state().await?;
+    let state = backend.manager()?.control.state().await?;
     Ok(Json(K::inspect(find::named::<K>(&state, &id)?)))
 }
 
 pub(crate) async fn create<K: Resource>(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Json(spec): Json<K::Spec>,
 ) -> ApiResult<(StatusCode, Json<wire::Created>)> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let object = new_object::<K>(spec)?;
     let id = object.id().to_string();
     manager.control.create_named(object).await?;
@@ -72,12 +72,12 @@ pub(super) fn new_object<K: Resource>(spec: K::Spec) -> ApiResult<AnyNamed> {
 }
 
 pub(crate) async fn update<K: Resource>(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
     Json(spec): Json<K::Spec>,
 ) -> ApiResult<()> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let version = query.version(K::KIND.as_str())?;
     let state = manager.control.basis().await?;
     let mut object = Named::clone(find::named::<K>(&state, &id)?);
@@ -86,10 +86,10 @@ pub(crate) async fn update<K: Resource>(
 }
 
 pub(crate) async fn remove<K: Resource>(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let state = manager.control.basis().await?;
     let object = K::erase(find::named::<K>(&state, &id)?.clone());
     manager.control.remove_named(object).await?;

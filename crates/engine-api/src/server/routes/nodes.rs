@@ -4,17 +4,17 @@ use axum::extract::{Path, State};
 
 use crate::{
     convert,
-    server::{Engine, body::Json, error::ApiResult, find, query::Query},
+    server::{Backend, body::Json, error::ApiResult, find, query::Query},
     wire,
 };
 
 const FILTERS: &[&str] = &["id", "label", "membership", "name", "node.label", "role"];
 
 pub(crate) async fn list(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::Node>>> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
     filters.one_of("role", &["worker", "manager"])?;
     filters.one_of("membership", &["accepted", "pending"])?;
@@ -28,29 +28,29 @@ pub(crate) async fn list(
             && filters.labels("label", &description.engine_labels)
             && filters.labels("node.label", &spec.labels)
     });
-    let swarm = engine.managed_swarm()?;
+    let swarm = backend.managed_swarm()?;
     Ok(Json(
         nodes.map(|node| convert::node(node, &swarm)).collect(),
     ))
 }
 
 pub(crate) async fn inspect(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::Node>> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let state = manager.control.state().await?;
     let node = find::node(&state, &id)?;
-    Ok(Json(convert::node(node, &engine.managed_swarm()?)))
+    Ok(Json(convert::node(node, &backend.managed_swarm()?)))
 }
 
 pub(crate) async fn update(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
     Json(spec): Json<wire::NodeSpec>,
 ) -> ApiResult<()> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let version = query.version("node")?;
     let spec = convert::node_spec(spec)?;
     let state = manager.control.basis().await?;
@@ -60,11 +60,11 @@ pub(crate) async fn update(
 }
 
 pub(crate) async fn remove(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<()> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let state = manager.control.basis().await?;
     let node = find::node(&state, &id)?.id;
     manager

@@ -15,7 +15,7 @@ use shoal_types::{
 use crate::{
     convert,
     server::{
-        Engine,
+        Backend,
         body::{Json, registry_auth},
         error::{ApiError, ApiResult},
         find, names,
@@ -40,10 +40,10 @@ impl convert::Resolve for Resolve<'_> {
 }
 
 pub(crate) async fn list(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::Service>>> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
     filters.one_of(
         "mode",
@@ -130,22 +130,22 @@ fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus {
 }
 
 pub(crate) async fn inspect(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::Service>> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let state = manager.control.state().await?;
     let service = find::service(&state, &id)?;
     Ok(Json(show(&state, service, query.flag("insertDefaults"))))
 }
 
 pub(crate) async fn create(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     headers: HeaderMap,
     Json(spec): Json<wire::ServiceSpec>,
 ) -> ApiResult<Response> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let state = manager.control.basis().await?;
     let warnings = convert::service_warnings(&spec);
     let mut spec = convert::service_spec(spec, registry_auth(&headers), &Resolve(&state))?;
@@ -161,13 +161,13 @@ pub(crate) async fn create(
 }
 
 pub(crate) async fn update(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
     headers: HeaderMap,
     Json(spec): Json<wire::ServiceSpec>,
 ) -> ApiResult<Json<wire::ServiceUpdated>> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let version = query.version("service")?;
     let rollback = match query.text("rollback") {
         "" | "none" => false,
@@ -220,8 +220,11 @@ fn kept_auth(service: &Service, from: &str) -> ApiResult<Option<String>> {
     }
 }
 
-pub(crate) async fn remove(State(engine): State<Engine>, Path(id): Path<String>) -> ApiResult<()> {
-    let manager = engine.manager()?;
+pub(crate) async fn remove(
+    State(backend): State<Backend>,
+    Path(id): Path<String>,
+) -> ApiResult<()> {
+    let manager = backend.manager()?;
     let state = manager.control.basis().await?;
     let service = find::service(&state, &id)?.id;
     manager.control.remove_service(service).await?;

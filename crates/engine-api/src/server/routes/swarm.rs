@@ -5,21 +5,21 @@ use axum::extract::State;
 use super::swarm_input::{init_request, join_request, settings};
 use crate::{
     convert,
-    engine::{ControlError, Rotation, SwarmState},
     server::{
-        Engine,
+        Backend,
         body::Json,
         error::{ApiError, ApiResult},
         query::Query,
     },
+    swarm::{ControlError, Rotation, SwarmState},
     wire,
 };
 
-pub(crate) async fn inspect(State(engine): State<Engine>) -> ApiResult<Json<wire::Swarm>> {
-    let manager = engine.manager()?;
+pub(crate) async fn inspect(State(backend): State<Backend>) -> ApiResult<Json<wire::Swarm>> {
+    let manager = backend.manager()?;
     let state = manager.control.state().await?;
     let cluster = state.cluster().ok_or_else(ApiError::no_swarm)?;
-    let swarm = engine.managed_swarm()?;
+    let swarm = backend.managed_swarm()?;
     let shown = |token: String| {
         if token.is_empty() {
             wire::NO_JOIN_TOKEN.to_owned()
@@ -35,37 +35,37 @@ pub(crate) async fn inspect(State(engine): State<Engine>) -> ApiResult<Json<wire
 }
 
 pub(crate) async fn init(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Json(request): Json<wire::InitRequest>,
 ) -> ApiResult<Json<String>> {
     if !request.force_new_cluster {
-        outside(&engine)?;
-    } else if matches!(engine.local.swarm(), SwarmState::Locked) {
+        outside(&backend)?;
+    } else if matches!(backend.membership.swarm(), SwarmState::Locked) {
         return Err(ApiError::locked());
     }
-    let node = engine.local.init(init_request(request)?).await?;
-    engine.journal.catch_up().await;
+    let node = backend.membership.init(init_request(request)?).await?;
+    backend.journal.catch_up().await;
     Ok(Json(node.to_string()))
 }
 
 pub(crate) async fn join(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Json(request): Json<wire::JoinRequest>,
 ) -> ApiResult<()> {
     // The node itself knows whether a worker needs other managers than those it had, or is joining already.
-    match engine.local.swarm() {
+    match backend.membership.swarm() {
         SwarmState::Active(swarm) if swarm.control.is_some() => return Err(already_member()),
         SwarmState::Locked => return Err(already_member()),
         _ => {}
     }
-    engine.local.join(join_request(request)?).await?;
-    engine.journal.catch_up().await;
+    backend.membership.join(join_request(request)?).await?;
+    backend.journal.catch_up().await;
     Ok(())
 }
 
 /// A node that could not take part in its swarm must leave it all the same before it is in another.
-fn outside(engine: &Engine) -> ApiResult<()> {
-    if matches!(engine.local.swarm(), SwarmState::Inactive) {
+fn outside(backend: &Backend) -> ApiResult<()> {
+    if matches!(backend.membership.swarm(), SwarmState::Inactive) {
         return Ok(());
     }
     Err(already_member())
@@ -78,9 +78,9 @@ fn already_member() -> ApiError {
     )
 }
 
-pub(crate) async fn leave(State(engine): State<Engine>, query: Query) -> ApiResult<()> {
+pub(crate) async fn leave(State(backend): State<Backend>, query: Query) -> ApiResult<()> {
     let force = query.flag("force");
-    match engine.local.swarm() {
+    match backend.membership.swarm() {
         SwarmState::Inactive => {
             return Err(ApiError::unavailable("This node is not part of a swarm"));
         }
@@ -92,16 +92,16 @@ pub(crate) async fn leave(State(engine): State<Engine>, query: Query) -> ApiResu
         }
         _ => {}
     }
-    engine.local.leave(force).await?;
+    backend.membership.leave(force).await?;
     Ok(())
 }
 
 pub(crate) async fn update(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
     Json(spec): Json<wire::SwarmSpec>,
 ) -> ApiResult<()> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let version = query.version("swarm")?;
     let which = Rotation {
         worker: query.flag("rotateWorkerToken"),
@@ -142,8 +142,8 @@ pub(crate) async fn update(
 }
 
 /// Empty for a swarm that is not to be locked.
-pub(crate) async fn unlock_key(State(engine): State<Engine>) -> ApiResult<Json<wire::UnlockKey>> {
-    let state = engine.manager()?.control.state().await?;
+pub(crate) async fn unlock_key(State(backend): State<Backend>) -> ApiResult<Json<wire::UnlockKey>> {
+    let state = backend.manager()?.control.state().await?;
     let cluster = state.cluster().ok_or_else(ApiError::no_swarm)?;
     let key = cluster.unlock_key.as_ref();
     let unlock_key = key.map_or_else(String::new, convert::unlock_key);
@@ -151,11 +151,11 @@ pub(crate) async fn unlock_key(State(engine): State<Engine>) -> ApiResult<Json<w
 }
 
 pub(crate) async fn unlock(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Json(request): Json<wire::UnlockKey>,
 ) -> ApiResult<()> {
-    if !matches!(engine.local.swarm(), SwarmState::Locked) {
-        engine.manager()?;
+    if !matches!(backend.membership.swarm(), SwarmState::Locked) {
+        backend.manager()?;
         let message = "swarm is not locked";
         return Err(ApiError::new(http::StatusCode::CONFLICT, message));
     }
@@ -164,7 +164,7 @@ pub(crate) async fn unlock(
         let message = "swarm could not be unlocked: invalid key provided";
         ApiError::new(http::StatusCode::UNAUTHORIZED, message)
     })?;
-    engine.local.unlock(key).await?;
-    engine.journal.catch_up().await;
+    backend.membership.unlock(key).await?;
+    backend.journal.catch_up().await;
     Ok(())
 }

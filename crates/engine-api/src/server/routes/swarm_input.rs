@@ -13,8 +13,8 @@ use shoal_types::{
 
 use crate::{
     convert,
-    engine::{ClusterSettings, ControlError, InitRequest, JoinRequest},
     server::error::{ApiError, ApiResult},
+    swarm::{ClusterSettings, ControlError, InitRequest, JoinRequest},
     wire,
 };
 

@@ -14,20 +14,20 @@ use shoal_types::spec::LogDriver;
 use super::{containers, images, volumes};
 use crate::{
     NodeInfo, convert,
-    engine::{ActiveSwarm, ControlError, SwarmState},
     server::{
-        Engine,
+        Backend,
         body::Json,
         engine_errors::resolve_error,
         error::ApiResult,
         query::Query,
         version::{MAX, MIN},
     },
+    swarm::{ActiveSwarm, ControlError, SwarmState},
     wire,
 };
 
-pub(crate) async fn ping(State(engine): State<Engine>) -> Response {
-    let swarm = match engine.local.swarm() {
+pub(crate) async fn ping(State(backend): State<Backend>) -> Response {
+    let swarm = match backend.membership.swarm() {
         SwarmState::Inactive => "inactive",
         SwarmState::Pending(_) => "pending",
         SwarmState::Error(_) => "error",
@@ -60,14 +60,14 @@ pub(crate) async fn ping(State(engine): State<Engine>) -> Response {
 
 /// Checks credentials against their registry, for `docker login`.
 pub(crate) async fn login(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Json(auth): Json<wire::RegistryAuth>,
 ) -> ApiResult<Json<wire::LoggedIn>> {
     let mut credentials = RegistryAuth::basic(auth.username, auth.password);
     credentials.identity_token = auth.identity_token;
     credentials.registry_token = auth.registry_token;
     credentials.server_address.clone_from(&auth.server_address);
-    let checked = engine.engine.images().login(credentials).await;
+    let checked = backend.engine.images().login(credentials).await;
     checked.map_err(|error| resolve_error(&auth.server_address, error))?;
     Ok(Json(wire::LoggedIn {
         status: "Login Succeeded".to_owned(),
@@ -75,8 +75,8 @@ pub(crate) async fn login(
     }))
 }
 
-pub(crate) async fn version(State(engine): State<Engine>) -> ApiResult<Json<wire::VersionInfo>> {
-    let info = engine.info.borrow().clone();
+pub(crate) async fn version(State(backend): State<Backend>) -> ApiResult<Json<wire::VersionInfo>> {
+    let info = backend.info.borrow().clone();
     let details = [
         ("ApiVersion", MAX.to_string()),
         ("MinAPIVersion", MIN.to_string()),
@@ -132,11 +132,11 @@ pub(crate) fn architecture(machine: &str) -> &str {
     }
 }
 
-pub(crate) async fn info(State(engine): State<Engine>) -> ApiResult<Json<wire::Info>> {
-    let mut node = engine.info.borrow().clone();
+pub(crate) async fn info(State(backend): State<Backend>) -> ApiResult<Json<wire::Info>> {
+    let mut node = backend.info.borrow().clone();
     node.warnings.extend(disk::warning(&node.data_root));
-    let containers = engine.engine.statuses().await?;
-    let images = engine.engine.list_images().len() as u64;
+    let containers = backend.engine.statuses().await?;
+    let images = backend.engine.list_images().len() as u64;
     let count = |state| containers.iter().filter(|c| **c == state).count() as u64;
     let running = count(Status::Running);
     let paused = count(Status::Paused);
@@ -147,7 +147,7 @@ pub(crate) async fn info(State(engine): State<Engine>) -> ApiResult<Json<wire::I
         paused,
         images,
     };
-    let swarm = swarm_info(engine.local.swarm());
+    let swarm = swarm_info(backend.membership.swarm());
     Ok(Json(describe(node, counts, swarm)))
 }
 
@@ -352,31 +352,31 @@ fn active(swarm: ActiveSwarm, base: wire::SwarmInfo) -> wire::SwarmInfo {
 }
 
 /// Serves `shoal doctor`. Docker has no such route.
-pub(crate) async fn doctor(State(engine): State<Engine>) -> ApiResult<Json<wire::Diagnosis>> {
-    Ok(Json(engine.local.doctor().await))
+pub(crate) async fn doctor(State(backend): State<Backend>) -> ApiResult<Json<wire::Diagnosis>> {
+    Ok(Json(backend.membership.doctor().await))
 }
 
 pub(crate) async fn disk_usage(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<wire::DiskUsage>> {
     let kinds: Vec<&str> = query.all("type").collect();
     let wanted = |kind: &str| kinds.is_empty() || kinds.contains(&kind);
     let mut usage = wire::DiskUsage::default();
     if wanted("image") {
-        let (images, bytes) = images::usage(&engine);
+        let (images, bytes) = images::usage(&backend);
         usage.images = Some(images);
         usage.layers_size = bytes;
     }
     if wanted("container") {
-        let containers = engine.engine.containers(Selection::All).await?;
-        usage.containers = Some(containers::summaries(&engine, &containers, true).await);
+        let containers = backend.engine.containers(Selection::All).await?;
+        usage.containers = Some(containers::summaries(&backend, &containers, true).await);
     }
     if wanted("volume") {
-        usage.volumes = Some(volumes::usage(&engine).await?);
+        usage.volumes = Some(volumes::usage(&backend).await?);
     }
     if wanted("build-cache") {
-        usage.build_cache = Some(super::build::usage(&engine).await);
+        usage.build_cache = Some(super::build::usage(&backend).await);
     }
     Ok(Json(usage))
 }

@@ -11,7 +11,7 @@ use super::{
     named, networks, nodes, services, swarm, system, tasks, volumes,
 };
 use crate::server::{
-    Engine,
+    Backend,
     auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
     error::ApiError,
     events, logs,
@@ -27,7 +27,7 @@ macro_rules! routes {
     };
 }
 
-fn both<T: 'static>(on_node: impl axum::handler::Handler<T, Engine>) -> Scope {
+fn both<T: 'static>(on_node: impl axum::handler::Handler<T, Backend>) -> Scope {
     NodeAndCluster(Handler::new(on_node))
 }
 

@@ -11,7 +11,7 @@ use shoal_types::{
 
 use crate::{
     convert,
-    server::{Engine, body::Json, error::ApiResult, filters::Filters, find, query::Query},
+    server::{Backend, body::Json, error::ApiResult, filters::Filters, find, query::Query},
     wire,
 };
 
@@ -27,10 +27,10 @@ const FILTERS: &[&str] = &[
 ];
 
 pub(crate) async fn list(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::Task>>> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
     let known = [
         "ready", "running", "complete", "shutdown", "accepted", "remove",
@@ -128,10 +128,10 @@ fn show(state: &Cluster, task: &Task) -> wire::Task {
 }
 
 pub(crate) async fn inspect(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::Task>> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let state = manager.control.state().await?;
     Ok(Json(show(&state, find::task(&state, &id)?)))
 }

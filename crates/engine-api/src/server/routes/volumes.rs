@@ -16,7 +16,7 @@ use shoal_types::ContainerId;
 
 use crate::{
     server::{
-        Engine,
+        Backend,
         body::Json,
         error::{ApiError, ApiResult},
         filters::{Filters, matches},
@@ -27,14 +27,14 @@ use crate::{
 };
 
 pub(crate) async fn list(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<wire::VolumeList>> {
     let filters = query.filters(&["dangling", "driver", "label", "name"])?;
     let dangling = filters.flag("dangling")?;
-    let volumes = engine.engine.list_volumes().await?;
+    let volumes = backend.engine.list_volumes().await?;
     let users = match dangling {
-        Some(_) => users(&engine).await?,
+        Some(_) => users(&backend).await?,
         None => BTreeMap::new(),
     };
     let wanted = |volume: &Volume| {
@@ -51,10 +51,10 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn inspect(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(name): Path<String>,
 ) -> ApiResult<Json<wire::Volume>> {
-    let volume = engine.engine.inspect_volume(&name).await;
+    let volume = backend.engine.inspect_volume(&name).await;
     Ok(Json(shown(volume.map_err(|error| about(&name, error))?)))
 }
 
@@ -68,7 +68,7 @@ fn about(name: &str, error: EngineError) -> ApiError {
 }
 
 pub(crate) async fn create(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Json(mut request): Json<wire::VolumeCreate>,
 ) -> ApiResult<Response> {
     if request.cluster.is_some() {
@@ -88,42 +88,42 @@ pub(crate) async fn create(
             .labels
             .insert(ANONYMOUS_LABEL.to_owned(), String::new());
     }
-    let is_new = engine.engine.inspect_volume(&request.name).await.is_err();
-    let volume = engine
+    let is_new = backend.engine.inspect_volume(&request.name).await.is_err();
+    let volume = backend
         .engine
         .create_volume(&request.name, request.labels, request.options)
         .await?;
     if is_new {
-        note(&engine, "create", &volume.name);
+        note(&backend, "create", &volume.name);
     }
     Ok((StatusCode::CREATED, Json(shown(volume))).into_response())
 }
 
 pub(crate) async fn remove(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    match engine.engine.remove_volume(&name).await {
+    match backend.engine.remove_volume(&name).await {
         // As in Docker, `force` ignores a missing volume but does not remove one that is in use.
         Err(EngineError::Missing(_)) if query.flag("force") => {}
         other => {
             other.map_err(|error| about(&name, error))?;
-            note(&engine, "destroy", &name);
+            note(&backend, "destroy", &name);
         }
     }
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn note(engine: &Engine, action: &str, name: &str) {
-    engine
+fn note(backend: &Backend, action: &str, name: &str) {
+    backend
         .journal
         .note("volume", action, name, [("driver", "local")]);
 }
 
 /// Removes unused volumes: the anonymous ones, or all with the filter `all`.
 pub(crate) async fn prune(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     version: Option<Extension<ApiVersion>>,
     query: Query,
 ) -> ApiResult<Json<wire::VolumesPruned>> {
@@ -135,20 +135,20 @@ pub(crate) async fn prune(
         deleted: Some(Vec::new()),
         ..wire::VolumesPruned::default()
     };
-    for volume in engine.engine.list_volumes().await? {
+    for volume in backend.engine.list_volumes().await? {
         if !(all || volume.is_anonymous()) || !is_pruned(&filters, &volume) {
             continue;
         }
         let name = volume.name;
         // Removing a volume with options frees no local space.
         let size = if volume.options.is_empty() {
-            engine.engine.volume_size(&name).await.unwrap_or(0)
+            backend.engine.volume_size(&name).await.unwrap_or(0)
         } else {
             0
         };
-        match engine.engine.remove_volume(&name).await {
+        match backend.engine.remove_volume(&name).await {
             Ok(()) => {
-                note(&engine, "destroy", &name);
+                note(&backend, "destroy", &name);
                 pruned.reclaimed += size;
                 pruned.deleted.get_or_insert_default().push(name);
             }
@@ -156,7 +156,7 @@ pub(crate) async fn prune(
             Err(error) => return Err(error.into()),
         }
     }
-    engine.journal.note_pruned("volume", pruned.reclaimed);
+    backend.journal.note_pruned("volume", pruned.reclaimed);
     Ok(Json(pruned))
 }
 
@@ -165,13 +165,13 @@ fn is_pruned(filters: &Filters, volume: &Volume) -> bool {
 }
 
 /// Lists the volumes with their sizes and reference counts, for `docker system df`.
-pub(super) async fn usage(engine: &Engine) -> ApiResult<Vec<wire::Volume>> {
-    let users = users(engine).await?;
+pub(super) async fn usage(backend: &Backend) -> ApiResult<Vec<wire::Volume>> {
+    let users = users(backend).await?;
     let mut volumes = Vec::new();
-    for volume in engine.engine.list_volumes().await? {
+    for volume in backend.engine.list_volumes().await? {
         // A volume with options may be remote, and too slow to measure.
         let size = if volume.options.is_empty() {
-            engine.engine.volume_size(&volume.name).await.ok()
+            backend.engine.volume_size(&volume.name).await.ok()
         } else {
             None
         };
@@ -189,8 +189,8 @@ pub(super) async fn usage(engine: &Engine) -> ApiResult<Vec<wire::Volume>> {
 }
 
 /// Counts the mounts of each volume.
-async fn users(engine: &Engine) -> ApiResult<BTreeMap<String, i64>> {
-    let containers = engine.engine.containers(Selection::All).await?;
+async fn users(backend: &Backend) -> ApiResult<BTreeMap<String, i64>> {
+    let containers = backend.engine.containers(Selection::All).await?;
     let mut users = BTreeMap::new();
     for volume in containers
         .iter()

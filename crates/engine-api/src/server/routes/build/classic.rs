@@ -20,7 +20,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use super::{request, version2};
 use crate::server::{
-    Engine,
+    Backend,
     body::reader,
     error::{ApiError, ApiResult},
     query::Query,
@@ -31,12 +31,12 @@ use crate::server::{
 const HUB: &str = "https://index.docker.io/v1/";
 
 pub(crate) async fn build(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
     headers: HeaderMap,
     body: Body,
 ) -> ApiResult<Response> {
-    let server = engine.require_builder()?;
+    let server = backend.require_builder()?;
     if query.text("version") == "2" {
         return version2::build(server, &query, body).await;
     }
@@ -48,7 +48,7 @@ pub(crate) async fn build(
         name => name.to_owned(),
     };
     let credentials: Arc<dyn Credentials> = Arc::new(Logins::from_headers(&headers));
-    let images = engine.engine.images();
+    let images = backend.engine.images();
     let files = match query.text("remote") {
         "" => shoal_build::receive_context(images, reader(body)).await?,
         url => {
@@ -65,9 +65,9 @@ pub(crate) async fn build(
         pending_id: Mutex::default(),
     });
     let work = async move {
-        let built = shoal_build::build(&engine.engine, request, client, credentials).await?;
+        let built = shoal_build::build(&backend.engine, request, client, credentials).await?;
         built.store(&names).await?;
-        engine.journal.image_stored(built.id.as_str(), &names);
+        backend.journal.image_stored(built.id.as_str(), &names);
         report_result(&lines, &built, &names, is_quiet);
         Ok(())
     };

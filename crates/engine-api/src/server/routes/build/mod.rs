@@ -13,7 +13,7 @@ use shoal_buildkit::{metadata, protocol, server::Events as _};
 
 use crate::{
     server::{
-        Engine,
+        Backend,
         body::Json,
         error::{ApiError, ApiResult},
         hijack::hijack,
@@ -27,19 +27,22 @@ const PRUNE_FILTERS: &[&str] = &["id", "type", "type!", "until", "unused-for"];
 
 /// `POST /grpc`: upgrades to a gRPC connection on which the client calls the daemon.
 pub(crate) async fn grpc(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     mut request: Request,
 ) -> ApiResult<Response> {
-    let server = engine.require_builder()?.clone();
+    let server = backend.require_builder()?.clone();
     hijack(&mut request, false, |client| server.serve(client)).ok_or_else(not_upgraded)
 }
 
 /// `POST /session`: upgrades to a gRPC connection on which the daemon calls the client.
 pub(crate) async fn session(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     mut request: Request,
 ) -> ApiResult<Response> {
-    let (server, headers) = (engine.require_builder()?.clone(), request.headers().clone());
+    let (server, headers) = (
+        backend.require_builder()?.clone(),
+        request.headers().clone(),
+    );
     if metadata::get(&headers, protocol::SESSION_ID).is_empty() {
         return Err(ApiError::bad_request("a session needs an id"));
     }
@@ -52,12 +55,12 @@ fn not_upgraded() -> ApiError {
 }
 
 /// Cancels a build that was started with `POST /build?version=2`. Succeeds if there is no such build.
-pub(crate) async fn cancel(State(engine): State<Engine>, query: Query) {
-    engine.buildkit.cancel(query.text("id"));
+pub(crate) async fn cancel(State(backend): State<Backend>, query: Query) {
+    backend.buildkit.cancel(query.text("id"));
 }
 
 /// Lists the build cache for `system df`.
-pub(super) async fn usage(engine: &Engine) -> Vec<wire::BuildCacheUsage> {
+pub(super) async fn usage(backend: &Backend) -> Vec<wire::BuildCacheUsage> {
     let view = |entry: CacheEntry| wire::BuildCacheUsage {
         id: entry.id,
         kind: entry.kind.to_owned(),
@@ -68,15 +71,15 @@ pub(super) async fn usage(engine: &Engine) -> Vec<wire::BuildCacheUsage> {
         usage_count: 0,
         size: i64::try_from(entry.bytes).unwrap_or(i64::MAX),
     };
-    let entries = shoal_build::cache_entries(&engine.engine).await;
+    let entries = shoal_build::cache_entries(&backend.engine).await;
     entries.into_iter().map(view).collect()
 }
 
 pub(crate) async fn prune(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<wire::BuildsPruned>> {
-    engine.require_builder()?;
+    backend.require_builder()?;
     let filters = query.filters(PRUNE_FILTERS)?;
     let before = filters.until(now())?;
     let before = before.and_then(|at| jiff::Timestamp::from_nanosecond(at.0.into()).ok());
@@ -101,8 +104,8 @@ pub(crate) async fn prune(
             min_free: bytes("min-free-space")?,
         },
     };
-    let pruned = shoal_build::prune(&engine.engine, filter).await?;
-    engine.journal.cache_pruned(pruned.bytes);
+    let pruned = shoal_build::prune(&backend.engine, filter).await?;
+    backend.journal.cache_pruned(pruned.bytes);
     Ok(Json(wire::BuildsPruned {
         deleted: Some(pruned.steps).filter(|steps| !steps.is_empty()),
         reclaimed: pruned.bytes,

@@ -11,12 +11,12 @@ use shoal_engine::{
 use shoal_types::NetworkId;
 
 use crate::{
-    server::{Engine, error::ApiResult},
+    server::{Backend, error::ApiResult},
     wire::{self, EndpointSettings},
 };
 
 /// Returns the container's endpoints by network name, in the order in which it was connected.
-pub(super) fn networks(engine: &Engine, container: &Snapshot) -> Vec<(String, EndpointSettings)> {
+pub(super) fn networks(backend: &Backend, container: &Snapshot) -> Vec<(String, EndpointSettings)> {
     let bare = |name: &str, network_id| {
         vec![(
             name.to_owned(),
@@ -34,7 +34,7 @@ pub(super) fn networks(engine: &Engine, container: &Snapshot) -> Vec<(String, En
         NetworkMode::Own => {
             let memberships = container.desired.networks.iter();
             memberships
-                .map(|membership| endpoint(engine, container, membership))
+                .map(|membership| endpoint(backend, container, membership))
                 .collect()
         }
     };
@@ -57,19 +57,19 @@ pub(super) fn networks(engine: &Engine, container: &Snapshot) -> Vec<(String, En
 }
 
 fn endpoint(
-    engine: &Engine,
+    backend: &Backend,
     container: &Snapshot,
     membership: &Membership,
 ) -> (String, EndpointSettings) {
     let observed = &container.observed;
     let attached = observed.run.place(membership).filter(|_| observed.pid != 0);
     let id = attached.map_or(&membership.network, |attached| &attached.network);
-    let network = known_network(engine, id);
+    let network = known_network(backend, id);
     let name = network
         .as_ref()
         .map_or(&membership.network, |network| &network.name);
     let mut endpoint = EndpointSettings {
-        network_id: bridge_id(engine, name).unwrap_or_else(|| id.clone()),
+        network_id: bridge_id(backend, name).unwrap_or_else(|| id.clone()),
         dns_names: dns_names(container, name, &membership.aliases),
         aliases: Some(membership.aliases.clone()).filter(|all| !all.is_empty()),
         ..EndpointSettings::default()
@@ -99,9 +99,9 @@ fn endpoint(
 }
 
 /// Looks up a network on the node. A manager also knows the cluster networks that the node no longer has.
-fn known_network(engine: &Engine, id: &str) -> Option<KnownNetwork> {
-    engine.engine.networks().known(id).or_else(|| {
-        let state = engine.local.control()?.local_state();
+fn known_network(backend: &Backend, id: &str) -> Option<KnownNetwork> {
+    backend.engine.networks().known(id).or_else(|| {
+        let state = backend.membership.control()?.local_state();
         let network = state.network(&id.parse().ok()?)?;
         Some(KnownNetwork {
             name: network.spec.name.clone(),
@@ -114,13 +114,16 @@ fn known_network(engine: &Engine, id: &str) -> Option<KnownNetwork> {
 }
 
 /// For `bridge`, returns the ID under which it is listed: the swarm's on a manager, otherwise the node's own.
-fn bridge_id(engine: &Engine, name: &str) -> Option<String> {
+fn bridge_id(backend: &Backend, name: &str) -> Option<String> {
     if name != BRIDGE {
         return None;
     }
-    let state = engine.local.control().map(|control| control.local_state());
+    let state = backend
+        .membership
+        .control()
+        .map(|control| control.local_state());
     let of_swarm = state.and_then(|state| Some(state.network_named(BRIDGE)?.id.to_string()));
-    of_swarm.or_else(|| Some(engine.engine.networks().find(BRIDGE)?.id.clone()))
+    of_swarm.or_else(|| Some(backend.engine.networks().find(BRIDGE)?.id.clone()))
 }
 
 /// Formats the requested MAC address, or the one derived from the IP address.
@@ -147,7 +150,7 @@ pub(super) fn network_mode(
 
 /// Returns the containers of this node that are connected to a network, by container ID.
 pub(crate) async fn network_members(
-    engine: &Engine,
+    backend: &Backend,
     network: &str,
 ) -> ApiResult<BTreeMap<String, wire::NetworkContainer>> {
     let cidr = |addr: String, prefix| {
@@ -158,7 +161,7 @@ pub(crate) async fn network_members(
         }
     };
     let member = |container: &Snapshot| {
-        let mut endpoints = networks(engine, container).into_iter();
+        let mut endpoints = networks(backend, container).into_iter();
         let (_, endpoint) = endpoints.find(|(_, endpoint)| endpoint.network_id == network)?;
         let member = wire::NetworkContainer {
             name: container.name().to_owned(),
@@ -176,7 +179,7 @@ pub(crate) async fn network_members(
         };
         Some((container.id().to_string(), member))
     };
-    let containers = engine.engine.containers(Selection::All).await?;
+    let containers = backend.engine.containers(Selection::All).await?;
     let living = containers
         .iter()
         .filter(|container| container.status() != Status::Exited);

@@ -11,7 +11,7 @@ use shoal_engine::{Snapshot, runtime::ExecStart, standalone::Status};
 use super::streams::console_size;
 use crate::{
     server::{
-        Engine,
+        Backend,
         body::Json,
         error::{ApiError, ApiResult},
     },
@@ -19,11 +19,11 @@ use crate::{
 };
 
 pub(crate) async fn create_exec(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     Json(request): Json<wire::ExecCreate>,
 ) -> ApiResult<Response> {
-    let container = engine.engine.inspect(&id).await?;
+    let container = backend.engine.inspect(&id).await?;
     match container.status() {
         Status::Running => {}
         Status::Paused => {
@@ -44,7 +44,7 @@ pub(crate) async fn create_exec(
         return Err(ApiError::bad_request(message));
     }
     if !request.user.is_empty() {
-        let files = engine.engine.files(&container, container.id().as_str());
+        let files = backend.engine.files(&container, container.id().as_str());
         files.check_user(&request.user).await?;
     }
     let term = term(&container, request.tty).map(str::to_owned);
@@ -60,7 +60,7 @@ pub(crate) async fn create_exec(
         stdout: request.attach_stdout,
         stderr: request.attach_stderr,
     };
-    let id = engine
+    let id = backend
         .engine
         .create_exec(container.subject(), start, keys)?;
     Ok((StatusCode::CREATED, Json(wire::ExecCreated { id })).into_response())
@@ -82,10 +82,10 @@ fn term(container: &Snapshot, has_terminal: bool) -> Option<&'static str> {
 }
 
 pub(crate) async fn inspect_exec(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::ExecInspect>> {
-    let exec = engine.engine.inspect_exec(&id)?;
+    let exec = backend.engine.inspect_exec(&id)?;
     let (program, arguments) = exec.start.args.split_first().map_or_else(
         || (String::new(), Vec::new()),
         |(program, arguments)| (program.clone(), arguments.to_vec()),

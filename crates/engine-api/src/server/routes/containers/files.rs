@@ -13,7 +13,7 @@ use shoal_engine::{Archive, CopyRules, Files, NewImage, PathStat, Snapshot};
 use super::{inspect::details, request::with_request};
 use crate::{
     server::{
-        Engine,
+        Backend,
         body::{Document, Json, reader},
         error::{ApiError, ApiResult},
         query::Query,
@@ -23,9 +23,9 @@ use crate::{
 
 const STAT: HeaderName = HeaderName::from_static("x-docker-container-path-stat");
 
-async fn files(engine: &Engine, reference: &str) -> ApiResult<Files> {
-    let container = engine.engine.inspect(reference).await?;
-    Ok(engine.engine.files(&container, reference))
+async fn files(backend: &Backend, reference: &str) -> ApiResult<Files> {
+    let container = backend.engine.inspect(reference).await?;
+    Ok(backend.engine.files(&container, reference))
 }
 
 fn path(query: &Query) -> ApiResult<&str> {
@@ -34,29 +34,29 @@ fn path(query: &Query) -> ApiResult<&str> {
 }
 
 pub(crate) async fn stat(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
     let path = path(&query)?;
-    let stat = files(&engine, &id).await?.stat(path).await?;
+    let stat = files(&backend, &id).await?.stat(path).await?;
     Ok([(STAT, stat_header(stat))].into_response())
 }
 
 pub(crate) async fn copy_out(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
     let path = path(&query)?;
-    let (stat, archive) = files(&engine, &id).await?.copy_out(path).await?;
+    let (stat, archive) = files(&backend, &id).await?.copy_out(path).await?;
     let mut response = archived(archive);
     response.headers_mut().insert(STAT, stat_header(stat));
     Ok(response)
 }
 
 pub(crate) async fn copy_in(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
     body: Body,
@@ -66,16 +66,16 @@ pub(crate) async fn copy_in(
         to_user: query.flag("copyUIDGID"),
         keep_kinds: query.flag("noOverwriteDirNonDir"),
     };
-    let files = files(&engine, &id).await?;
+    let files = files(&backend, &id).await?;
     files.copy_in(path, rules, reader(body)).await?;
     Ok(StatusCode::OK)
 }
 
 pub(crate) async fn export(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<Response> {
-    let mut response = archived(files(&engine, &id).await?.export().await?);
+    let mut response = archived(files(&backend, &id).await?.export().await?);
     let kind = HeaderValue::from_static("application/octet-stream");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     Ok(response)
@@ -89,10 +89,10 @@ fn archived(archive: Archive) -> Response {
 
 /// As in Docker, an empty list is `null`.
 pub(crate) async fn changes(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<Option<Vec<wire::FilesystemChange>>>> {
-    let changes = files(&engine, &id).await?.changes().await?;
+    let changes = files(&backend, &id).await?.changes().await?;
     let shown = changes.into_iter().map(|change| wire::FilesystemChange {
         path: change.path,
         kind: change.kind as u8,
@@ -131,19 +131,19 @@ fn go_mode(mode: u32) -> u32 {
 }
 
 pub(crate) async fn commit(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
     Document(sent): Document,
 ) -> ApiResult<Response> {
-    let container = engine.engine.inspect(query.text("container")).await?;
-    let files = engine.engine.files(&container, query.text("container"));
+    let container = backend.engine.inspect(query.text("container")).await?;
+    let files = backend.engine.files(&container, query.text("container"));
     let (repository, tag) = (query.text("repo"), query.text("tag"));
     let reference = match (repository, tag) {
         ("", _) => None,
         (name, "") => Some(name.to_owned()),
         (name, tag) => Some(format!("{name}:{tag}")),
     };
-    let config = configuration(&engine, &container);
+    let config = configuration(&backend, &container);
     let words = config.get("Cmd").and_then(Value::as_array);
     let words = words.into_iter().flatten().filter_map(Value::as_str);
     let command = words.collect::<Vec<_>>().join(" ");
@@ -159,7 +159,7 @@ pub(crate) async fn commit(
         })
         .await?;
     if let Some(name) = &reference {
-        engine
+        backend
             .journal
             .note("image", "tag", &id, [("name", name.as_str())]);
     }
@@ -167,7 +167,7 @@ pub(crate) async fn commit(
 }
 
 /// Returns the configuration for an image committed from the container.
-fn configuration(engine: &Engine, container: &Snapshot) -> Map<String, Value> {
+fn configuration(backend: &Backend, container: &Snapshot) -> Map<String, Value> {
     const KEPT: [&str; 11] = [
         "Cmd",
         "Entrypoint",
@@ -181,7 +181,7 @@ fn configuration(engine: &Engine, container: &Snapshot) -> Map<String, Value> {
         "Volumes",
         "WorkingDir",
     ];
-    let mut shown = with_request(details(engine, container), container);
+    let mut shown = with_request(details(backend, container), container);
     let mut config = Map::new();
     for key in KEPT {
         let value = shown["Config"][key].take();

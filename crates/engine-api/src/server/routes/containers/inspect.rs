@@ -23,57 +23,58 @@ use super::{
 use crate::{
     convert,
     server::{
-        Engine, body::Json, error::ApiResult, query::Query, routes::set, version::ApiVersion,
+        Backend, body::Json, error::ApiResult, query::Query, routes::set, version::ApiVersion,
     },
     wire,
 };
 
 pub(crate) async fn inspect(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     version: Option<Extension<ApiVersion>>,
     query: Query,
 ) -> ApiResult<Json<serde_json::Value>> {
-    let container = &engine.engine.inspect(&id).await?;
-    let mut shown = details(&engine, container);
+    let container = &backend.engine.inspect(&id).await?;
+    let mut shown = details(&backend, container);
     if version.is_some_and(|version| version.minor < 45) {
         add_legacy_aliases(&mut shown.network_settings.networks, container);
     }
     if query.flag("size") {
-        let (layer, total) = sizes(&engine, container).await?;
+        let (layer, total) = sizes(&backend, container).await?;
         (shown.size_rw, shown.size_root_fs) = (Some(layer), Some(total));
     }
-    show_files(&mut shown, &engine, container);
-    shown.exec_ids = Some(engine.engine.execs_of(container.id())).filter(|execs| !execs.is_empty());
+    show_files(&mut shown, &backend, container);
+    shown.exec_ids =
+        Some(backend.engine.execs_of(container.id())).filter(|execs| !execs.is_empty());
     Ok(Json(with_request(shown, container)))
 }
 
 /// Inspects a linked container by the name `CONTAINER/ALIAS`.
 pub(crate) async fn inspect_link(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path((owner, alias)): Path<(String, String)>,
     version: Option<Extension<ApiVersion>>,
     query: Query,
 ) -> ApiResult<Json<serde_json::Value>> {
-    let containers = engine.engine.containers(Selection::Active).await?;
+    let containers = backend.engine.containers(Selection::Active).await?;
     let name = format!("/{owner}/{alias}");
-    let mut linked = links::names(&engine, &containers).into_iter();
+    let mut linked = links::names(&backend, &containers).into_iter();
     let linked = linked.find(|(_, names)| names.contains(&name));
     let (id, _) = linked.ok_or_else(|| EngineError::NotFound(format!("{owner}/{alias}")))?;
-    inspect(State(engine), Path(id), version, query).await
+    inspect(State(backend), Path(id), version, query).await
 }
 
 /// Fills in the host paths of the container's files.
-fn show_files(shown: &mut wire::ContainerInspect, engine: &Engine, container: &Snapshot) {
+fn show_files(shown: &mut wire::ContainerInspect, backend: &Backend, container: &Snapshot) {
     let text = |path: &std::path::Path| path.to_string_lossy().into_owned();
-    let places = engine.engine.runtime().places(container.id().as_str());
+    let places = backend.engine.runtime().places(container.id().as_str());
     if places.log.exists() {
         shown.log_path = text(&places.log);
     }
     shown.hostname_path = text(&places.etc.join("hostname"));
     shown.hosts_path = text(&places.etc.join("hosts"));
     shown.resolv_conf_path = text(&places.etc.join("resolv.conf"));
-    let layers = engine.engine.images().layers_dir();
+    let layers = backend.engine.images().layers_dir();
     let lower = container.image.iter().flat_map(|image| &image.lower);
     let lower: Vec<String> = lower.map(|layer| text(&layers.join(layer))).collect();
     let mut data = BTreeMap::from([
@@ -94,13 +95,13 @@ fn show_files(shown: &mut wire::ContainerInspect, engine: &Engine, container: &S
     shown.graph_driver.data = Some(data);
 }
 
-pub(super) fn details(engine: &Engine, container: &Snapshot) -> wire::ContainerInspect {
+pub(super) fn details(backend: &Backend, container: &Snapshot) -> wire::ContainerInspect {
     let mut command = container.command().into_iter();
     let (path, args) = (command.next().unwrap_or_default(), command.collect());
     let some = |list: &[String]| Some(list.to_vec()).filter(|l| !l.is_empty());
     let (spec, defaults) = (container.spec(), container.image_config());
     let limits = &container.desired.blueprint.limits;
-    let networks = networks(engine, container);
+    let networks = networks(backend, container);
     let linux = default_spec()
         .linux()
         .clone()
@@ -164,7 +165,7 @@ pub(super) fn details(engine: &Engine, container: &Snapshot) -> wire::ContainerI
             data: None,
             name: "overlay2".to_owned(),
         },
-        mounts: mounts(engine, container),
+        mounts: mounts(backend, container),
         config: wire::ContainerConfig {
             hostname: container.hostname.clone(),
             user: container.user(),

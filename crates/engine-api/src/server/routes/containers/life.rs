@@ -16,7 +16,7 @@ use shoal_engine::{
 use crate::{
     convert,
     server::{
-        Engine,
+        Backend,
         body::{Document, Json},
         error::{ApiError, ApiResult},
         query::Query,
@@ -28,12 +28,12 @@ use crate::{
 };
 
 pub(crate) async fn create(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     version: Option<Extension<ApiVersion>>,
     query: Query,
     Document(request): Document,
 ) -> ApiResult<Response> {
-    let own = engine.require_real_engine()?;
+    let engine = backend.require_real_engine()?;
     if request.is_null() {
         return Err(ApiError::bad_request(
             "config cannot be empty in order to create a container",
@@ -45,13 +45,13 @@ pub(crate) async fn create(
     if is_before_private_ipc && more.host_config.ipc_mode.is_empty() {
         "shareable".clone_into(&mut more.host_config.ipc_mode);
     }
-    convert::fill_defaults(&mut more.host_config, &own.defaults());
-    of_platform(&own, &config.image, query.text("platform"))?;
+    convert::fill_defaults(&mut more.host_config, &engine.defaults());
+    of_platform(&engine, &config.image, query.text("platform"))?;
     let warnings = convert::warnings(&more.host_config);
     let mut new = convert::new_container(query.text("name"), config, more)?;
     if let NetworkChoice::Own(wishes) = &mut new.network {
         for wish in wishes {
-            match locate(&engine, wish).await {
+            match locate(&backend, wish).await {
                 Err(error) if error.status == StatusCode::NOT_FOUND => wish.is_missing = true,
                 found => found?,
             }
@@ -69,20 +69,20 @@ pub(crate) async fn create(
     ];
     for other in joined.into_iter().flatten() {
         // Creation resolves the names of standalone containers only.
-        if let Ok(found) = own.inspect(other).await
+        if let Ok(found) = engine.inspect(other).await
             && found.is_managed
         {
             *other = found.id().to_string();
         }
     }
     for from in &mut new.volumes_from {
-        if let Ok(found) = own.inspect(&from.container).await
+        if let Ok(found) = engine.inspect(&from.container).await
             && found.is_managed
         {
             from.mounts = Some(borrowed_mounts(&found));
         }
     }
-    let id = match own.create(new).await {
+    let id = match engine.create(new).await {
         Err(error @ EngineError::NoImage(_)) => return Err(error.into()),
         Err(error) => return Err(unless_image(error.into())),
         Ok(id) => id,
@@ -106,8 +106,8 @@ fn borrowed_mounts(task: &Snapshot) -> Vec<MountPoint> {
 }
 
 /// Reports an image for another platform as missing, so that the client pulls the right one.
-fn of_platform(own: &shoal_engine::Engine, image: &str, platform: &str) -> ApiResult<()> {
-    let Ok(found) = own.images().get(image) else {
+fn of_platform(engine: &shoal_engine::Engine, image: &str, platform: &str) -> ApiResult<()> {
+    let Ok(found) = engine.images().get(image) else {
         return Ok(());
     };
     let config = found.config.oci();
@@ -140,28 +140,28 @@ fn unless_image(error: ApiError) -> ApiError {
 }
 
 pub(crate) async fn start(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    run(&engine, &id, Command::Start).await
+    run(&backend, &id, Command::Start).await
 }
 
 pub(crate) async fn stop(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
     let (signal, timeout) = stop_options(&query)?;
-    run(&engine, &id, Command::Stop { signal, timeout }).await
+    run(&backend, &id, Command::Stop { signal, timeout }).await
 }
 
 pub(crate) async fn restart(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
     let (signal, timeout) = stop_options(&query)?;
-    run(&engine, &id, Command::Restart { signal, timeout }).await
+    run(&backend, &id, Command::Restart { signal, timeout }).await
 }
 
 fn stop_options(query: &Query) -> ApiResult<(Option<String>, Option<i64>)> {
@@ -176,9 +176,9 @@ fn stop_options(query: &Query) -> ApiResult<(Option<String>, Option<i64>)> {
     Ok((signal, grace))
 }
 
-async fn run(engine: &Engine, reference: &str, command: Command) -> ApiResult<StatusCode> {
-    let container = engine.engine.inspect(reference).await?;
-    done(engine.engine.execute(container.id(), command).await)
+async fn run(backend: &Backend, reference: &str, command: Command) -> ApiResult<StatusCode> {
+    let container = backend.engine.inspect(reference).await?;
+    done(backend.engine.execute(container.id(), command).await)
 }
 
 /// Answers 304 if the container is already in the requested state.
@@ -191,39 +191,39 @@ fn done(result: Result<(), EngineError>) -> ApiResult<StatusCode> {
 }
 
 pub(crate) async fn kill(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
     let signal = query.text("signal").to_owned();
-    run(&engine, &id, Command::Kill { signal }).await
+    run(&backend, &id, Command::Kill { signal }).await
 }
 
 pub(crate) async fn pause(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    run(&engine, &id, Command::Pause).await
+    run(&backend, &id, Command::Pause).await
 }
 
 pub(crate) async fn unpause(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    run(&engine, &id, Command::Unpause).await
+    run(&backend, &id, Command::Unpause).await
 }
 
 pub(crate) async fn rename(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    let own = engine.changing(&id).await?;
-    done(own.rename(&id, query.text("name")).await)
+    let engine = backend.require_standalone(&id).await?;
+    done(engine.rename(&id, query.text("name")).await)
 }
 
 pub(crate) async fn remove(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -232,28 +232,28 @@ pub(crate) async fn remove(
         return Err(ApiError::bad_request(message));
     }
     let (force, volumes) = (query.flag("force"), query.flag("v"));
-    run(&engine, &id, Command::Remove { force, volumes }).await
+    run(&backend, &id, Command::Remove { force, volumes }).await
 }
 
 pub(crate) async fn unlink(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path((id, link)): Path<(String, String)>,
     query: Query,
 ) -> ApiResult<StatusCode> {
     if !query.flag("link") {
         return Err(ApiError::new(StatusCode::NOT_FOUND, "page not found"));
     }
-    let own = engine.changing(&id).await?;
-    done(own.unlink(&id, &link).await)
+    let engine = backend.require_standalone(&id).await?;
+    done(engine.unlink(&id, &link).await)
 }
 
 pub(crate) async fn update(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     version: Option<Extension<ApiVersion>>,
     Document(request): Document,
 ) -> ApiResult<Json<wire::ContainerUpdated>> {
-    let container = engine.engine.inspect(&id).await?;
+    let container = backend.engine.inspect(&id).await?;
     let known = &container.desired.request["HostConfig"];
     // Fields that are missing or zero keep their values.
     let host: wire::HostConfig = request.read()?;
@@ -289,10 +289,10 @@ pub(crate) async fn update(
         .is_some_and(|policy| policy != RestartPolicy::No)
     {
         // Only the orchestrator restarts tasks.
-        engine.changing(&id).await?;
+        backend.require_standalone(&id).await?;
     }
     let command = Command::Update(Box::new(update));
-    done(engine.engine.execute(container.id(), command).await)?;
+    done(backend.engine.execute(container.id(), command).await)?;
     let warnings = convert::warnings(&host);
     Ok(Json(wire::ContainerUpdated { warnings }))
 }
@@ -318,7 +318,7 @@ pub(super) fn is_nothing(value: &serde_json::Value) -> bool {
 
 /// Sends the response headers immediately, because clients wait for them before they start the container.
 pub(crate) async fn wait(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
@@ -331,8 +331,8 @@ pub(crate) async fn wait(
             return Err(ApiError::bad_request(message));
         }
     };
-    let container = engine.engine.inspect(&id).await?;
-    let ended = engine.engine.wait_for(container.id(), condition)?;
+    let container = backend.engine.inspect(&id).await?;
+    let ended = backend.engine.wait_for(container.id(), condition)?;
     let answer = async move {
         let ended = ended.await;
         let message = Some(ended.error).filter(|error| !error.is_empty());
@@ -345,7 +345,7 @@ pub(crate) async fn wait(
 }
 
 pub(crate) async fn prune(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<wire::ContainersPruned>> {
     let filters = query.filters(&["label", "label!", "until"])?;
@@ -356,24 +356,24 @@ pub(crate) async fn prune(
             && !filters.spares("label!", labels)
             && until.is_none_or(|until| record.created <= until)
     };
-    let (removed, reclaimed) = engine.engine.prune(filter).await;
+    let (removed, reclaimed) = backend.engine.prune(filter).await;
     let ids: Vec<String> = removed.iter().map(ToString::to_string).collect();
     let pruned = wire::ContainersPruned {
         deleted: Some(ids).filter(|ids| !ids.is_empty()),
         reclaimed,
     };
-    engine.journal.note_pruned("container", pruned.reclaimed);
+    backend.journal.note_pruned("container", pruned.reclaimed);
     Ok(Json(pruned))
 }
 
 /// Runs the host's `ps` and keeps the container's processes.
 pub(crate) async fn top(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::TopList>> {
-    let container = engine.engine.inspect(&id).await?;
-    let listed = engine
+    let container = backend.engine.inspect(&id).await?;
+    let listed = backend
         .engine
         .top(container.id(), query.text("ps_args"))
         .await?;

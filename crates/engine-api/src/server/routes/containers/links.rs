@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_engine::Snapshot;
 
 use super::endpoints::{network_mode, networks};
-use crate::server::Engine;
+use crate::server::Backend;
 
 /// Splits `CONTAINER[:ALIAS]` into the target and its alias.
 fn parts(link: &str) -> [&str; 2] {
@@ -21,16 +21,16 @@ pub(super) fn shown(link: &str, own: &str) -> String {
 }
 
 /// Maps the ID of each linked container to its additional names, `/OTHER/ALIAS`.
-pub(super) fn names(engine: &Engine, containers: &[Snapshot]) -> BTreeMap<String, Vec<String>> {
+pub(super) fn names(backend: &Backend, containers: &[Snapshot]) -> BTreeMap<String, Vec<String>> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
     for container in containers {
         let links = container.desired.request["HostConfig"]["Links"].as_array();
-        let is_in_bridge = || network_mode(container, &networks(engine, container)) == "bridge";
+        let is_in_bridge = || network_mode(container, &networks(backend, container)) == "bridge";
         let Some(links) = links.filter(|links| !links.is_empty() && is_in_bridge()) else {
             continue;
         };
         for [other, alias] in links.iter().filter_map(|link| link.as_str()).map(parts) {
-            if let Ok(other) = engine.engine.find_standalone(other) {
+            if let Ok(other) = backend.engine.find_standalone(other) {
                 let found = names.entry(other.to_string()).or_default();
                 found.push(format!("/{}/{alias}", container.name()));
             }

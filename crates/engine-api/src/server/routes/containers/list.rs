@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     server::{
-        Engine,
+        Backend,
         body::Json,
         error::{ApiError, ApiResult},
         filters::{Filters, matches},
@@ -44,7 +44,7 @@ const FILTERS: &[&str] = &[
 ];
 
 pub(crate) async fn list(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::ContainerSummary>>> {
     let filters = query.filters(FILTERS)?;
@@ -88,10 +88,10 @@ pub(crate) async fn list(
     } else {
         Selection::Active
     };
-    let before = created(&engine, &filters, "before").await?;
-    let since = created(&engine, &filters, "since").await?;
-    let mut containers = engine.engine.containers(selection).await?;
-    let linked = links::names(&engine, &containers);
+    let before = created(&backend, &filters, "before").await?;
+    let since = created(&backend, &filters, "since").await?;
+    let mut containers = backend.engine.containers(selection).await?;
+    let linked = links::names(&backend, &containers);
     containers.retain(|container| {
         let has = |(range, protocol): &(RangeInclusive<u16>, Protocol), is_published: bool| {
             ports::ports(container).iter().any(|port| {
@@ -109,11 +109,11 @@ pub(crate) async fn list(
             && (exposed.is_empty() || exposed.iter().any(|ports| has(ports, false)))
             && (any_state || container.status().is_active())
             && is_task.is_none_or(|wanted| wanted == container.is_managed)
-            && is_selected(&engine, &filters, container)
+            && is_selected(&backend, &filters, container)
     });
     containers.sort_by_key(|container| std::cmp::Reverse(container.desired.created));
     containers.truncate(limit.unwrap_or(usize::MAX));
-    let mut shown = summaries(&engine, &containers, query.flag("size")).await;
+    let mut shown = summaries(&backend, &containers, query.flag("size")).await;
     for container in &mut shown {
         let names = linked.get(&container.id);
         container.names.extend(names.into_iter().flatten().cloned());
@@ -123,15 +123,15 @@ pub(crate) async fn list(
 
 /// Converts containers for a list, optionally with their disk usage.
 pub(crate) async fn summaries(
-    engine: &Engine,
+    backend: &Backend,
     containers: &[Snapshot],
     with_sizes: bool,
 ) -> Vec<wire::ContainerSummary> {
     let mut all = Vec::new();
     for container in containers {
-        let mut shown = summary(engine, container);
+        let mut shown = summary(backend, container);
         // A container that was just removed has no files to measure.
-        if with_sizes && let Ok(sizes) = sizes(engine, container).await {
+        if with_sizes && let Ok(sizes) = sizes(backend, container).await {
             (shown.size_rw, shown.size_root_fs) = sizes;
         }
         all.push(shown);
@@ -140,8 +140,8 @@ pub(crate) async fn summaries(
 }
 
 /// Returns the size of the writable layer, and that size plus the image's.
-pub(super) async fn sizes(engine: &Engine, container: &Snapshot) -> ApiResult<(i64, i64)> {
-    let layer = engine.engine.layer_size(container.id()).await?;
+pub(super) async fn sizes(backend: &Backend, container: &Snapshot) -> ApiResult<(i64, i64)> {
+    let layer = backend.engine.layer_size(container.id()).await?;
     let image = container.image.as_ref().map_or(0, |image| image.size);
     Ok((signed(layer), signed(layer + image)))
 }
@@ -180,15 +180,15 @@ fn port_range(text: &str) -> ApiResult<(RangeInclusive<u16>, Protocol)> {
 }
 
 /// Returns the creation time of the container that the filter `key` names.
-async fn created(engine: &Engine, filters: &Filters, key: &str) -> ApiResult<Option<Timestamp>> {
+async fn created(backend: &Backend, filters: &Filters, key: &str) -> ApiResult<Option<Timestamp>> {
     match filters.get(key) {
         [] => Ok(None),
-        [name] => Ok(Some(engine.engine.inspect(name).await?.desired.created)),
+        [name] => Ok(Some(backend.engine.inspect(name).await?.desired.created)),
         [..] => Err(ApiError::bad_request(format!("invalid filter '{key}'"))),
     }
 }
 
-fn is_selected(engine: &Engine, filters: &Filters, container: &Snapshot) -> bool {
+fn is_selected(backend: &Backend, filters: &Filters, container: &Snapshot) -> bool {
     let health = container.health_status();
     filters.any("id", |id| container.id().as_str().starts_with(id))
         && filters.any("name", |name| {
@@ -208,7 +208,7 @@ fn is_selected(engine: &Engine, filters: &Filters, container: &Snapshot) -> bool
             })
         })
         && filters.any("network", |network| {
-            let mut networks = networks(engine, container).into_iter();
+            let mut networks = networks(backend, container).into_iter();
             networks
                 .any(|(name, endpoint)| name == network || endpoint.network_id.starts_with(network))
         })
@@ -225,10 +225,10 @@ fn is_selected(engine: &Engine, filters: &Filters, container: &Snapshot) -> bool
         })
 }
 
-fn summary(engine: &Engine, container: &Snapshot) -> wire::ContainerSummary {
+fn summary(backend: &Backend, container: &Snapshot) -> wire::ContainerSummary {
     let runs = matches!(container.status(), Status::Running | Status::Paused);
     let annotations = container.desired.request["HostConfig"]["Annotations"].clone();
-    let networks = networks(engine, container);
+    let networks = networks(backend, container);
     wire::ContainerSummary {
         id: container.id().to_string(),
         names: vec![format!("/{}", container.name())],
@@ -251,7 +251,7 @@ fn summary(engine: &Engine, container: &Snapshot) -> wire::ContainerSummary {
         network_settings: wire::SummaryNetworks {
             networks: networks.into_iter().collect(),
         },
-        mounts: mounts(engine, container),
+        mounts: mounts(backend, container),
         ..wire::ContainerSummary::default()
     }
 }

@@ -9,10 +9,10 @@ use shoal_engine::{
     clean_path,
 };
 
-use crate::{server::Engine, wire};
+use crate::{server::Backend, wire};
 
 /// Lists the mounts. As in Docker, those of `--tmpfs` only appear in `HostConfig.Tmpfs`.
-pub(super) fn mounts(engine: &Engine, container: &Snapshot) -> Vec<wire::MountPoint> {
+pub(super) fn mounts(backend: &Backend, container: &Snapshot) -> Vec<wire::MountPoint> {
     let host = &container.desired.request["HostConfig"];
     let is_listed = |mount: &&MountPoint| {
         let mut tmpfs = host["Tmpfs"].as_object().into_iter().flatten();
@@ -26,7 +26,7 @@ pub(super) fn mounts(engine: &Engine, container: &Snapshot) -> Vec<wire::MountPo
             MountSource::Tmpfs(_) => ("tmpfs", "", ""),
             MountSource::Image(_) => ("image", "", ""),
         };
-        let source = engine.engine.volumes().source_of(mount);
+        let source = backend.engine.volumes().source_of(mount);
         wire::MountPoint {
             kind: kind.to_owned(),
             name: mount.volume_name().unwrap_or_default().to_owned(),

@@ -13,7 +13,7 @@ use tokio::time::{self, MissedTickBehavior};
 
 use crate::{
     server::{
-        Engine,
+        Backend,
         body::Json,
         error::{ApiError, ApiResult},
         query::Query,
@@ -25,7 +25,7 @@ use crate::{
 const PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) async fn stats(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
@@ -36,9 +36,9 @@ pub(crate) async fn stats(
             "cannot have stream=true and one-shot=true",
         ));
     }
-    let container = engine.engine.inspect(&id).await?;
+    let container = backend.engine.inspect(&id).await?;
     let mut watch = Watch {
-        engine,
+        backend,
         id: container.id(),
         name: format!("/{}", container.name()),
         last: wire::Stats::default(),
@@ -65,7 +65,7 @@ pub(crate) async fn stats(
 }
 
 struct Watch {
-    engine: Engine,
+    backend: Backend,
     id: ContainerId,
     name: String,
     last: wire::Stats,
@@ -74,7 +74,7 @@ struct Watch {
 impl Watch {
     /// Takes a sample. All values are zero while the container is not running.
     async fn next(&mut self) -> ApiResult<wire::Stats> {
-        let usage = self.engine.engine.usage(self.id).await?;
+        let usage = self.backend.engine.usage(self.id).await?;
         let mut now = usage.map(shown).unwrap_or_default();
         now.name.clone_from(&self.name);
         now.id = self.id.to_string();
@@ -86,7 +86,7 @@ impl Watch {
     }
 
     async fn exists(&self) -> bool {
-        self.engine.engine.inspect(self.id.as_str()).await.is_ok()
+        self.backend.engine.inspect(self.id.as_str()).await.is_ok()
     }
 }
 

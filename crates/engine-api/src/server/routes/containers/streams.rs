@@ -23,7 +23,7 @@ use tokio_util::io::ReaderStream;
 use super::exec_drain::until;
 use crate::{
     server::{
-        Engine,
+        Backend,
         body::read,
         error::{ApiError, ApiResult},
         hijack::{Client, PIECE, Shared, feed, frame, hijack, kind, multiplex, pour},
@@ -37,12 +37,12 @@ use crate::{
 const ERROR_STREAM: u8 = 3;
 
 pub(crate) async fn attach(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
     mut request: Request<Body>,
 ) -> ApiResult<Response> {
-    let session = AttachSession::open(&engine, &id, &query).await?;
+    let session = AttachSession::open(&backend, &id, &query).await?;
     let is_framed = session.is_framed;
     if !request.headers().contains_key(header::UPGRADE) {
         // Without an upgrade, the client can only read.
@@ -68,8 +68,8 @@ pub(super) struct AttachSession {
 
 impl AttachSession {
     /// Parses the request and opens the container's streams.
-    pub(super) async fn open(engine: &Engine, id: &str, query: &Query) -> ApiResult<Self> {
-        let container = engine.engine.inspect(id).await?;
+    pub(super) async fn open(backend: &Backend, id: &str, query: &Query) -> ApiResult<Self> {
+        let container = backend.engine.inspect(id).await?;
         if container.status() == Status::Paused {
             let message = format!(
                 "container {} is paused, unpause the container before attach",
@@ -84,14 +84,14 @@ impl AttachSession {
             stderr: query.flag("stderr"),
         };
         let past = if query.flag("logs") && container.log.keeps_output() {
-            let past = logs::past(engine, &container, requested.stdout, requested.stderr);
+            let past = logs::past(backend, &container, requested.stdout, requested.stderr);
             Some(past.boxed())
         } else {
             None
         };
         let attachment = if query.flag("stream") {
             Some(
-                engine
+                backend
                     .engine
                     .attach(container.id().as_str(), requested)
                     .await?,
@@ -213,12 +213,16 @@ fn detach_keys(query: &Query, has_terminal: bool) -> ApiResult<DetachKeys> {
 }
 
 pub(crate) async fn resize(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
     let size = size(&query)?;
-    engine.changing(&id).await?.resize(&id, size).await?;
+    backend
+        .require_standalone(&id)
+        .await?
+        .resize(&id, size)
+        .await?;
     Ok(StatusCode::OK)
 }
 
@@ -240,17 +244,17 @@ pub(super) fn console_size(size: Option<[u16; 2]>) -> Option<TerminalSize> {
 }
 
 pub(crate) async fn start_exec(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     mut request: Request<Body>,
 ) -> ApiResult<Response> {
     let body = read(std::mem::take(request.body_mut())).await?;
     let asked: wire::ExecStart = json::from_slice(&body)?;
-    let own = engine.engine;
-    let exec = own.exec(&id)?;
+    let engine = backend.engine;
+    let exec = engine.exec(&id)?;
     // The client's `Tty` field selects the format, even if the process was created differently.
     let is_framed = !asked.tty;
-    let started = own
+    let started = engine
         .start_exec(&id, console_size(asked.console_size), asked.detach)
         .await;
     let streams = match started {
@@ -269,10 +273,10 @@ pub(crate) async fn start_exec(
         DetachKeys::none()
     };
     if !request.headers().contains_key(header::UPGRADE) {
-        return Ok(output_of(own, id, streams, is_framed));
+        return Ok(output_of(engine, id, streams, is_framed));
     }
     let serve =
-        async move |client: Client| serve_exec(own, id, client, streams, &keys, is_framed).await;
+        async move |client: Client| serve_exec(engine, id, client, streams, &keys, is_framed).await;
     let answer = hijack(&mut request, is_framed, serve);
     answer.ok_or_else(|| ApiError::bad_request("this connection cannot be upgraded"))
 }
@@ -297,7 +301,7 @@ fn failed_exec(request: &mut Request<Body>, why: &str, is_framed: bool) -> Respo
 }
 
 async fn serve_exec(
-    own: shoal_engine::Engine,
+    engine: shoal_engine::Engine,
     id: String,
     client: Client,
     streams: ExecStreams,
@@ -314,7 +318,7 @@ async fn serve_exec(
                 }
             };
             tokio::select! {
-                () = show(until(output, ended(&own, &id)), &mut writer, is_framed) => {}
+                () = show(until(output, ended(&engine, &id)), &mut writer, is_framed) => {}
                 () = incoming => return,
             }
         }
@@ -331,7 +335,7 @@ async fn serve_exec(
                 std::future::pending::<()>().await;
             };
             let [stdout, stderr] =
-                [stdout, stderr].map(|pipe| Some(until(pipe?, ended(&own, &id))));
+                [stdout, stderr].map(|pipe| Some(until(pipe?, ended(&engine, &id))));
             tokio::select! {
                 _end = multiplex(stdout, stderr, &mut writer) => {}
                 () = incoming => {}
@@ -339,13 +343,13 @@ async fn serve_exec(
         }
     }
     // Clients ask for the exit code right after the end of the stream.
-    own.wait_exec(&id).await;
+    engine.wait_exec(&id).await;
     close(reader, writer).await;
 }
 
-fn ended(own: &shoal_engine::Engine, exec: &str) -> impl Future<Output = ()> + use<> {
-    let (own, exec) = (own.clone(), exec.to_owned());
-    async move { own.wait_exec(&exec).await }
+fn ended(engine: &shoal_engine::Engine, exec: &str) -> impl Future<Output = ()> + use<> {
+    let (engine, exec) = (engine.clone(), exec.to_owned());
+    async move { engine.wait_exec(&exec).await }
 }
 
 /// Copies a terminal's output until the terminal or the client closes.
@@ -363,7 +367,7 @@ async fn show(
 
 /// Streams only the output, for a client that does not upgrade the connection.
 fn output_of(
-    own: shoal_engine::Engine,
+    engine: shoal_engine::Engine,
     id: String,
     streams: ExecStreams,
     is_framed: bool,
@@ -372,15 +376,15 @@ fn output_of(
     tokio::spawn(async move {
         match streams {
             ExecStreams::Terminal(terminal) => {
-                show(until(terminal, ended(&own, &id)), &mut writer, is_framed).await;
+                show(until(terminal, ended(&engine, &id)), &mut writer, is_framed).await;
             }
             ExecStreams::Pipes { stdout, stderr, .. } => {
                 let [stdout, stderr] =
-                    [stdout, stderr].map(|pipe| Some(until(pipe?, ended(&own, &id))));
+                    [stdout, stderr].map(|pipe| Some(until(pipe?, ended(&engine, &id))));
                 let _ = multiplex(stdout, stderr, &mut writer).await;
             }
         }
-        own.wait_exec(&id).await;
+        engine.wait_exec(&id).await;
     });
     let mut response = Response::new(Body::from_stream(ReaderStream::with_capacity(
         reader, PIECE,
@@ -392,10 +396,10 @@ fn output_of(
 }
 
 pub(crate) async fn resize_exec(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    engine.engine.resize_exec(&id, size(&query)?)?;
+    backend.engine.resize_exec(&id, size(&query)?)?;
     Ok(StatusCode::OK)
 }

@@ -19,7 +19,7 @@ use tokio_tungstenite::{
 
 use super::streams::AttachSession;
 use crate::server::{
-    Engine,
+    Backend,
     error::{ApiError, ApiResult},
     hijack::PIECE,
     query::Query,
@@ -29,12 +29,12 @@ use crate::server::{
 const FRAME_HEAD: usize = 8;
 
 pub(crate) async fn attach(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
     mut request: Request<Body>,
 ) -> ApiResult<Response> {
-    let session = AttachSession::open(&engine, &id, &query).await?;
+    let session = AttachSession::open(&backend, &id, &query).await?;
     let key = request.headers().get(header::SEC_WEBSOCKET_KEY);
     let accept = key.map(|key| derive_accept_key(key.as_bytes()));
     let accept = accept.and_then(|accept| HeaderValue::from_str(&accept).ok());

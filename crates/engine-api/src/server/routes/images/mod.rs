@@ -22,7 +22,7 @@ pub(crate) use self::{names::repository, search::search};
 use crate::{
     convert,
     server::{
-        Engine,
+        Backend,
         body::Json,
         engine_errors::{remove_error, tag_error},
         error::{ApiError, ApiResult},
@@ -45,16 +45,16 @@ const FILTERS: &[&str] = &[
 ];
 
 pub(crate) async fn list(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     version: Option<Extension<ApiVersion>>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::ImageSummary>>> {
     let filters = query.filters(FILTERS)?;
     let until = filters.earliest_until(now())?;
-    let before = created(&engine, &filters, "before")?.into_iter().min();
-    let since = created(&engine, &filters, "since")?.into_iter().max();
+    let before = created(&backend, &filters, "before")?.into_iter().min();
+    let since = created(&backend, &filters, "since")?.into_iter().max();
     let dangling = filters.flag("dangling")?;
-    let mut images = engine.engine.list_images();
+    let mut images = backend.engine.list_images();
     images.retain(|(image, _)| {
         let (created, labels) = (convert::image_created(image), image_labels(Some(image)));
         until.is_none_or(|until| created <= until)
@@ -84,11 +84,11 @@ fn has_virtual_size(version: Option<Extension<ApiVersion>>) -> bool {
 }
 
 /// The creation times of the images that the filter `key` names.
-fn created(engine: &Engine, filters: &Filters, key: &str) -> ApiResult<Vec<Timestamp>> {
+fn created(backend: &Backend, filters: &Filters, key: &str) -> ApiResult<Vec<Timestamp>> {
     let mut times = Vec::new();
     for image in filters.get(key) {
         times.push(convert::image_created(
-            &*engine.engine.inspect_image(image)?,
+            &*backend.engine.inspect_image(image)?,
         ));
     }
     Ok(times)
@@ -144,8 +144,8 @@ fn layers(image: &Image) -> BTreeMap<Digest, u64> {
 }
 
 /// Returns the disk usage of each image and the total, which counts shared layers once.
-pub(crate) fn usage(engine: &Engine) -> (Vec<wire::ImageSummary>, i64) {
-    let mut images = engine.engine.list_images();
+pub(crate) fn usage(backend: &Backend) -> (Vec<wire::ImageSummary>, i64) {
+    let mut images = backend.engine.list_images();
     images.retain(|(image, containers)| !is_idle_builtin(image, *containers));
     let (mut all, mut shared) = (BTreeMap::new(), BTreeMap::new());
     for (digest, size) in images.iter().flat_map(|(image, _)| layers(image)) {
@@ -167,13 +167,13 @@ pub(crate) fn usage(engine: &Engine) -> (Vec<wire::ImageSummary>, i64) {
 }
 
 pub(crate) async fn inspect(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     version: Option<Extension<ApiVersion>>,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::ImageInspect>> {
-    check_platform(&engine, &name, &query)?;
-    let mut image = convert::image_inspect(&*engine.engine.inspect_image(&name)?);
+    check_platform(&backend, &name, &query)?;
+    let mut image = convert::image_inspect(&*backend.engine.inspect_image(&name)?);
     if has_virtual_size(version) {
         image.virtual_size = image.size;
     }
@@ -181,18 +181,18 @@ pub(crate) async fn inspect(
 }
 
 pub(crate) async fn history(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::History>>> {
-    check_platform(&engine, &name, &query)?;
+    check_platform(&backend, &name, &query)?;
     Ok(Json(convert::image_history(
-        &*engine.engine.inspect_image(&name)?,
+        &*backend.engine.inspect_image(&name)?,
     )))
 }
 
 pub(crate) async fn tag(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -205,30 +205,30 @@ pub(crate) async fn tag(
         );
     }
     check_target(&target)?;
-    let tagged = engine.engine.images().tag(&name, &target).await;
+    let tagged = backend.engine.images().tag(&name, &target).await;
     tagged.map_err(|error| tag_error(&name, error))?;
-    let id = engine.engine.inspect_image(&target)?.id.to_string();
+    let id = backend.engine.inspect_image(&target)?.id.to_string();
     let attributes = [("name", familiar(&target))];
-    engine.journal.note("image", "tag", &id, attributes);
+    backend.journal.note("image", "tag", &id, attributes);
     Ok(StatusCode::CREATED)
 }
 
 pub(crate) async fn remove(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::DeleteItem>>> {
     if query.has("platforms") {
         return Err(ApiError::not_yet("removing single platforms of an image"));
     }
-    let id = engine.engine.inspect_image(&name)?.id.clone();
+    let id = backend.engine.inspect_image(&name)?.id.clone();
     let removal = Removal {
         force: query.flag("force"),
         keep_parents: query.flag("noprune"),
     };
-    let removed = engine.engine.remove_image(&name, removal).await;
+    let removed = backend.engine.remove_image(&name, removal).await;
     let removed = removed.map_err(|error| remove_error(&name, error))?;
-    note_removed(&engine, &id, &removed);
+    note_removed(&backend, &id, &removed);
     Ok(Json(removed.into_iter().map(deleted_item).collect()))
 }
 
@@ -245,14 +245,14 @@ fn deleted_item(removed: Removed) -> wire::DeleteItem {
     }
 }
 
-fn note_removed(engine: &Engine, id: &ImageId, removed: &[Removed]) {
+fn note_removed(backend: &Backend, id: &ImageId, removed: &[Removed]) {
     for step in removed {
         let action = match step {
             Removed::Untagged(_) => "untag",
             Removed::Deleted(deleted) if deleted == id => "delete",
             Removed::Deleted(_) => continue,
         };
-        engine
+        backend
             .journal
             .note("image", action, id.as_str(), [("name", id.as_str())]);
     }
@@ -260,7 +260,7 @@ fn note_removed(engine: &Engine, id: &ImageId, removed: &[Removed]) {
 
 /// Removes unused images: the untagged ones, or all with `dangling=false`.
 pub(crate) async fn prune(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<wire::ImagesPruned>> {
     let filters = query.filters(&["dangling", "label", "label!", "until"])?;
@@ -268,7 +268,7 @@ pub(crate) async fn prune(
     let dangling = filters.flag("dangling")?.unwrap_or(true);
     let mut pruned = wire::ImagesPruned::default();
     let mut freed = BTreeMap::new();
-    for (image, containers) in engine.engine.list_images() {
+    for (image, containers) in backend.engine.list_images() {
         let labels = image_labels(Some(&image));
         // This includes images that services pulled by digest, which nothing else removes.
         let is_dangling = image.repo_tags.is_empty();
@@ -291,10 +291,10 @@ pub(crate) async fn prune(
                 force: false,
                 keep_parents: false,
             };
-            let removed = engine.engine.remove_image(&name, removal).await;
+            let removed = backend.engine.remove_image(&name, removal).await;
             match removed.map_err(|error| remove_error(&name, error)) {
                 Ok(removed) => {
-                    note_removed(&engine, &image.id, &removed);
+                    note_removed(&backend, &image.id, &removed);
                     let is_gone = |step: &Removed| *step == Removed::Deleted(image.id.clone());
                     if removed.iter().any(is_gone) {
                         freed.extend(layers(&image));
@@ -310,13 +310,13 @@ pub(crate) async fn prune(
         }
     }
     // Layers that other images use were not freed.
-    for (image, _) in engine.engine.list_images() {
+    for (image, _) in backend.engine.list_images() {
         for digest in image.diff_ids() {
             freed.remove(digest);
         }
     }
     pruned.reclaimed = freed.values().sum();
-    engine.journal.note_pruned("image", pruned.reclaimed);
+    backend.journal.note_pruned("image", pruned.reclaimed);
     Ok(Json(pruned))
 }
 

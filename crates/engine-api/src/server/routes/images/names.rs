@@ -5,7 +5,7 @@ use shoal_engine::image::{ParsePlatformError, ParseReferenceError, Platform, Ref
 
 use crate::{
     server::{
-        Engine,
+        Backend,
         error::{ApiError, ApiResult},
         query::Query,
     },
@@ -34,11 +34,11 @@ pub(super) fn check_target(text: &str) -> ApiResult<()> {
 }
 
 /// Fails if the request names a platform that the image is not built for.
-pub(super) fn check_platform(engine: &Engine, name: &str, query: &Query) -> ApiResult<()> {
+pub(super) fn check_platform(backend: &Backend, name: &str, query: &Query) -> ApiResult<()> {
     let Some(wanted) = platform(query)? else {
         return Ok(());
     };
-    let image = engine.engine.inspect_image(name)?;
+    let image = backend.engine.inspect_image(name)?;
     let config = image.config.oci();
     let variant = config
         .variant()

@@ -6,7 +6,7 @@ use shoal_types::text::error_chain;
 
 use crate::{
     server::{
-        Engine,
+        Backend,
         body::Json,
         error::{ApiError, ApiResult},
         query::Query,
@@ -19,7 +19,7 @@ const LIMIT: usize = 25;
 const LIMIT_MAX: usize = 100;
 
 pub(crate) async fn search(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::SearchResult>>> {
     let term = query.text("term");
@@ -45,7 +45,7 @@ pub(crate) async fn search(
             .map_err(|_| ApiError::bad_request(format!("invalid filter 'stars={text}'")))?;
         stars = stars.max(least);
     }
-    let images = engine.engine.images();
+    let images = backend.engine.images();
     let found = images.search(term, limit).await;
     let found = found.map_err(|error| {
         ApiError::new(http::StatusCode::SERVICE_UNAVAILABLE, error_chain(&error))

@@ -16,7 +16,7 @@ use super::names::{
 };
 use crate::{
     server::{
-        Engine,
+        Backend,
         body::{Json, reader, registry_auth},
         engine_errors::{failed, pull_error, resolve_error},
         error::{ApiError, ApiResult},
@@ -32,20 +32,20 @@ const PIPE_BYTES: usize = 256 << 10;
 
 /// Pulls or imports an image.
 pub(crate) async fn create(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
     headers: HeaderMap,
     body: Body,
 ) -> ApiResult<Response> {
     match (query.text("fromImage"), query.text("fromSrc")) {
         ("", "") => Err(ApiError::bad_request("fromImage or fromSrc must be given")),
-        ("", _) => import(engine, &query, body).await,
-        (image, _) => pull(engine, image, &query, &headers).await,
+        ("", _) => import(backend, &query, body).await,
+        (image, _) => pull(backend, image, &query, &headers).await,
     }
 }
 
 async fn pull(
-    engine: Engine,
+    backend: Backend,
     image: &str,
     query: &Query,
     headers: &HeaderMap,
@@ -59,7 +59,7 @@ async fn pull(
     let foreign = platform(query)?.filter(|platform| !platform.fits(&Platform::host()));
     let (sink, lines) = progress();
     let work = async move {
-        let images = engine.engine.images();
+        let images = backend.engine.images();
         let references = match all_tags_of {
             None => vec![reference],
             Some(repository) => {
@@ -78,7 +78,7 @@ async fn pull(
                 None => pull_error(&reference, error),
             })?;
             let familiar = familiar(&reference);
-            engine
+            backend
                 .journal
                 .note("image", "pull", familiar, [("name", name_of(familiar))]);
         }
@@ -87,7 +87,7 @@ async fn pull(
     stream::with_progress(lines, work).await
 }
 
-async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response> {
+async fn import(backend: Backend, query: &Query, body: Body) -> ApiResult<Response> {
     let repository = query.text("repo");
     let reference = if repository.is_empty() {
         String::new()
@@ -103,7 +103,7 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
     let archive = match query.text("fromSrc") {
         "-" => reader(body),
         url => {
-            let file = engine.engine.images().download(url).await;
+            let file = backend.engine.images().download(url).await;
             let file = file.map_err(|error| {
                 let text = format!("fromSrc {url}: {}", error_chain(&error));
                 ApiError::bad_request(shoal_build::without_login(&text))
@@ -113,7 +113,7 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
     };
     let work = async move {
         let name = Some(reference.as_str()).filter(|name| !name.is_empty());
-        let imported = engine
+        let imported = backend
             .engine
             .images()
             .import_for(archive, platform, name, &message, &changes)
@@ -122,9 +122,9 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
         let id = image.id.to_string();
         if let Some(name) = name {
             let name = [("name", familiar(name))];
-            engine.journal.note("image", "tag", &id, name);
+            backend.journal.note("image", "tag", &id, name);
         }
-        engine
+        backend
             .journal
             .note("image", "import", &id, [("name", &*id)]);
         Ok(vec![wire::Progress {
@@ -136,7 +136,7 @@ async fn import(engine: Engine, query: &Query, body: Body) -> ApiResult<Response
 }
 
 pub(crate) async fn load(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
     body: Body,
 ) -> ApiResult<Response> {
@@ -150,7 +150,7 @@ pub(crate) async fn load(
     };
     let archive = reader(body);
     let work = async move {
-        let loaded = engine
+        let loaded = backend
             .engine
             .images()
             .load_for(archive, platform, sink)
@@ -161,9 +161,9 @@ pub(crate) async fn load(
             Err(error) => return Ok(vec![wire::Progress::failure(error_chain(&error))]),
         };
         for name in &loaded {
-            if let Ok(image) = engine.engine.inspect_image(name) {
+            if let Ok(image) = backend.engine.inspect_image(name) {
                 let id = image.id.as_str();
-                engine.journal.note("image", "load", id, [("name", id)]);
+                backend.journal.note("image", "load", id, [("name", id)]);
             }
         }
         let line = |name: String| {
@@ -183,49 +183,49 @@ pub(crate) async fn load(
 }
 
 pub(crate) async fn save_one(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
-    check_platform(&engine, &name, &query)?;
-    save(&engine, &[name])
+    check_platform(&backend, &name, &query)?;
+    save(&backend, &[name])
 }
 
-pub(crate) async fn save_many(State(engine): State<Engine>, query: Query) -> ApiResult<Response> {
+pub(crate) async fn save_many(State(backend): State<Backend>, query: Query) -> ApiResult<Response> {
     let names: Vec<String> = query.all("names").map(str::to_owned).collect();
     if names.is_empty() {
         return Err(ApiError::bad_request(
             "at least one image name is required (names)",
         ));
     }
-    for name in names.iter().flat_map(|name| all_tags(&engine, name)) {
-        check_platform(&engine, &name, &query)?;
+    for name in names.iter().flat_map(|name| all_tags(&backend, name)) {
+        check_platform(&backend, &name, &query)?;
     }
-    save(&engine, &names)
+    save(&backend, &names)
 }
 
 /// Expands a repository name without a tag to all of its local tags.
-fn all_tags(engine: &Engine, name: &str) -> Vec<String> {
+fn all_tags(backend: &Backend, name: &str) -> Vec<String> {
     let is_bare = !name.rsplit('/').next().unwrap_or(name).contains([':', '@']);
-    let tags = is_bare.then(|| engine.engine.images().local_tags(name).ok());
+    let tags = is_bare.then(|| backend.engine.images().local_tags(name).ok());
     match tags.flatten() {
         Some(tags) if !tags.is_empty() => tags.iter().map(|tag| format!("{name}:{tag}")).collect(),
         _ => vec![name.to_owned()],
     }
 }
 
-fn save(engine: &Engine, names: &[String]) -> ApiResult<Response> {
+fn save(backend: &Backend, names: &[String]) -> ApiResult<Response> {
     let names: Vec<String> = names
         .iter()
-        .flat_map(|name| all_tags(engine, name))
+        .flat_map(|name| all_tags(backend, name))
         .collect();
-    let found = names.iter().map(|name| engine.engine.inspect_image(name));
+    let found = names.iter().map(|name| backend.engine.inspect_image(name));
     for image in found.collect::<Result<Vec<_>, _>>()? {
         let id = image.id.as_str();
-        engine.journal.note("image", "save", id, [("name", id)]);
+        backend.journal.note("image", "save", id, [("name", id)]);
     }
     let (archive, writer) = tokio::io::duplex(PIPE_BYTES);
-    let images = engine.engine.images().clone();
+    let images = backend.engine.images().clone();
     tokio::spawn(async move {
         // The client has disconnected, or receives a truncated archive.
         if let Err(error) = images.save(&names, writer).await {
@@ -244,12 +244,12 @@ fn save(engine: &Engine, names: &[String]) -> ApiResult<Response> {
 }
 
 pub(crate) async fn distribution(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(name): Path<String>,
     headers: HeaderMap,
 ) -> ApiResult<Json<wire::Distribution>> {
     check_reference(&name)?;
-    let found = engine
+    let found = backend
         .engine
         .images()
         .resolve_digest(&name, credentials(&headers))
@@ -278,7 +278,7 @@ fn credentials(headers: &HeaderMap) -> Option<RegistryAuth> {
 
 /// Pushes one tag, or all local tags of a repository.
 pub(crate) async fn push(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(name): Path<String>,
     query: Query,
     headers: HeaderMap,
@@ -286,7 +286,7 @@ pub(crate) async fn push(
     let (name, query) = (name.as_str(), &query);
     let tag = query.text("tag");
     check_reference(name)?;
-    let images = engine.engine.images().clone();
+    let images = backend.engine.images().clone();
     let auth = credentials(&headers);
     let is_named = name_of(name) != name;
     let references = if tag.is_empty() && !is_named {
@@ -304,7 +304,7 @@ pub(crate) async fn push(
         vec![with_tag(name, tag)]
     };
     for reference in &references {
-        check_platform(&engine, reference, query)?;
+        check_platform(&backend, reference, query)?;
     }
     let extent = match platform(query)? {
         Some(_) => Extent::OnePlatform,
@@ -320,7 +320,7 @@ pub(crate) async fn push(
             let pushed = pushed.map_err(|error| push_error(&error))?;
             let familiar = familiar(&reference);
             let name = [("name", name_of(familiar))];
-            engine.journal.note("image", "push", familiar, name);
+            backend.journal.note("image", "push", familiar, name);
             last.push(wire::Progress {
                 progress_detail: Some(wire::ProgressDetail::default()),
                 aux: Some(serde_json::json!({

@@ -10,36 +10,36 @@ use shoal_engine::{
 use super::node::is_bridge;
 use crate::{
     convert,
-    engine::SwarmState,
     server::{
-        Engine,
+        Backend,
         body::Json,
         error::{ApiError, ApiResult},
         find,
     },
+    swarm::SwarmState,
     wire,
 };
 
 pub(crate) async fn connect(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     Json(request): Json<wire::NetworkConnect>,
 ) -> ApiResult<StatusCode> {
     let mut wish = convert::wish(id, request.endpoint_config.unwrap_or_default())?;
-    locate(&engine, &mut wish).await?;
-    let own = engine.changing(&request.container).await?;
-    own.connect(&request.container, &wish).await?;
+    locate(&backend, &mut wish).await?;
+    let engine = backend.require_standalone(&request.container).await?;
+    engine.connect(&request.container, &wish).await?;
     Ok(StatusCode::OK)
 }
 
 pub(crate) async fn disconnect(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(network): Path<String>,
     Json(request): Json<wire::NetworkDisconnect>,
 ) -> ApiResult<StatusCode> {
     if find::own_network(&network).is_some_and(|network| network.name == "none") {
-        let own = engine.changing(&request.container).await?;
-        own.leave_none(&request.container).await?;
+        let engine = backend.require_standalone(&request.container).await?;
+        engine.leave_none(&request.container).await?;
         return Ok(StatusCode::OK);
     }
     let mut left = NetworkRequest {
@@ -47,10 +47,10 @@ pub(crate) async fn disconnect(
         ..NetworkRequest::default()
     };
     // A container can leave a network that no longer exists, for example after the node has left its swarm.
-    let located = locate(&engine, &mut left).await;
+    let located = locate(&backend, &mut left).await;
     let disconnected = async {
-        let own = engine.changing(&request.container).await?;
-        Ok(own.disconnect(&request.container, &left.network).await?)
+        let engine = backend.require_standalone(&request.container).await?;
+        Ok(engine.disconnect(&request.container, &left.network).await?)
     };
     if let Err(error) = disconnected.await {
         return Err(located.err().unwrap_or(error));
@@ -59,13 +59,13 @@ pub(crate) async fn disconnect(
 }
 
 /// Resolves the network that a standalone container joins or leaves. A local network takes precedence over the swarm's.
-pub(crate) async fn locate(engine: &Engine, wish: &mut NetworkRequest) -> ApiResult<()> {
-    let own = engine.require_real_engine()?;
-    if is_bridge(engine, &wish.network) {
+pub(crate) async fn locate(backend: &Backend, wish: &mut NetworkRequest) -> ApiResult<()> {
+    let engine = backend.require_real_engine()?;
+    if is_bridge(backend, &wish.network) {
         BRIDGE.clone_into(&mut wish.network);
         return Ok(());
     }
-    if own.networks().find(&wish.network).is_some() {
+    if engine.networks().find(&wish.network).is_some() {
         return Ok(());
     }
     let forbidden = |message| Err(ApiError::new(StatusCode::FORBIDDEN, message));
@@ -75,12 +75,12 @@ pub(crate) async fn locate(engine: &Engine, wish: &mut NetworkRequest) -> ApiRes
             network.name
         ));
     }
-    if !matches!(engine.local.swarm(), SwarmState::Active(_)) {
+    if !matches!(backend.membership.swarm(), SwarmState::Active(_)) {
         return Err(ApiError::not_found("network", &wish.network));
     }
     wish.scope = Scope::Swarm;
     // A worker does not know every network. It asks the managers when the container starts.
-    let Some(control) = engine.local.control() else {
+    let Some(control) = backend.membership.control() else {
         return Ok(());
     };
     let newest = control.state().await.ok();

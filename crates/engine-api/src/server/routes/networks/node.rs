@@ -21,7 +21,7 @@ use super::{
 use crate::{
     convert,
     server::{
-        Engine,
+        Backend,
         auth::Caller,
         body::{Json, read},
         error::ApiResult,
@@ -34,21 +34,21 @@ use crate::{
 };
 
 pub(crate) async fn list(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Extension(leader): Extension<LeaderRequest>,
     query: Query,
 ) -> ApiResult<Response> {
-    let Some(own) = engine.real_engine() else {
+    let Some(engine) = backend.real_engine() else {
         return leader.send().await;
     };
     let add_local = |mut all: Vec<wire::NetworkInspect>| async {
         let filter = ListFilter::parse(&query)?;
         // The local `bridge` replaces the swarm's: two networks would make the name ambiguous.
         all.retain(|network| network.name != BRIDGE);
-        own.network(BRIDGE).await?;
-        let networks = own.networks();
+        engine.network(BRIDGE).await?;
+        let networks = engine.networks();
         for network in networks.list() {
-            let view = view(&engine, &network);
+            let view = view(&backend, &network);
             let is_builtin = network.name == BRIDGE;
             let is_used = || is_builtin || !networks.members(&network.id).is_empty();
             if filter.matches(&view, is_builtin, is_used) {
@@ -62,7 +62,7 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn inspect(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Extension(leader): Extension<LeaderRequest>,
     Extension(router): Extension<Router>,
     Extension(caller): Extension<Caller>,
@@ -70,13 +70,13 @@ pub(crate) async fn inspect(
     query: Query,
 ) -> ApiResult<Response> {
     let add_members = |mut network: wire::NetworkInspect| async {
-        network.containers = Some(network_members(&engine, &network.id).await?);
+        network.containers = Some(network_members(&backend, &network.id).await?);
         Ok(network)
     };
     if matches!(query.text("scope"), "" | "local")
-        && let Some(network) = find(&engine, &reference).await
+        && let Some(network) = find(&backend, &reference).await
     {
-        return Ok(Json(add_members(view(&engine, &network)).await?).into_response());
+        return Ok(Json(add_members(view(&backend, &network)).await?).into_response());
     }
     let response = amend(&leader, add_members).await?;
     // A client that creates a service looks up its networks in the swarm scope. If only this node has such a network, the
@@ -84,7 +84,8 @@ pub(crate) async fn inspect(
     if response.status() == StatusCode::NOT_FOUND
         && leader.method() == Method::GET
         && query.text("scope") == "swarm"
-        && let Some(local) = (engine.real_engine()).and_then(|own| own.networks().find(&reference))
+        && let Some(local) =
+            (backend.real_engine()).and_then(|engine| engine.networks().find(&reference))
         && router.call(caller, create_overlay(&local)).await.status() == StatusCode::CREATED
     {
         return amend(&leader, add_members).await;
@@ -111,21 +112,21 @@ fn create_overlay(local: &LocalNetwork) -> Request {
 }
 
 pub(crate) async fn create(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Extension(leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     let request = json::from_slice(leader.body()).ok().filter(is_local);
-    let (Some(own), Some(request)) = (engine.real_engine(), request) else {
+    let (Some(engine), Some(request)) = (backend.real_engine(), request) else {
         return leader.send().await;
     };
     let (new, warning) = convert::new_network(request)?;
-    if let Some(control) = engine.local.control()
+    if let Some(control) = backend.membership.control()
         && control.local_state().network_named(&new.name).is_some()
     {
         return Err(NetworkError::Exists(new.name).into());
     }
-    let network = own.networks().create(new).await?;
-    record_event(&engine, "create", &network);
+    let network = engine.networks().create(new).await?;
+    record_event(&backend, "create", &network);
     let id = network.id.clone();
     let created = wire::NetworkCreated { id, warning };
     Ok((StatusCode::CREATED, Json(created)).into_response())
@@ -138,46 +139,47 @@ fn is_local(request: &wire::NetworkCreate) -> bool {
 }
 
 pub(crate) async fn remove(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Extension(mut leader): Extension<LeaderRequest>,
     Path(reference): Path<String>,
 ) -> ApiResult<Response> {
-    let (Some(own), Some(network)) = (engine.real_engine(), find(&engine, &reference).await) else {
-        if let Some(control) = engine.local.control() {
+    let (Some(engine), Some(network)) = (backend.real_engine(), find(&backend, &reference).await)
+    else {
+        if let Some(control) = backend.membership.control() {
             leader.extend_timeout(removal_timeout(&control.local_state()));
         }
         return leader.send().await;
     };
-    own.networks().remove(&network.id).await?;
-    record_event(&engine, "destroy", &network);
+    engine.networks().remove(&network.id).await?;
+    record_event(&backend, "destroy", &network);
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Removes the local networks that no container uses, running or not. On a manager, the leader prunes the swarm's networks first.
 pub(crate) async fn prune(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Extension(leader): Extension<LeaderRequest>,
     query: Query,
 ) -> ApiResult<Response> {
-    let Some(own) = engine.real_engine() else {
+    let Some(engine) = backend.real_engine() else {
         return leader.send().await;
     };
     let prune_local = |mut pruned: wire::NetworksPruned| async {
         let filter = PruneFilter::parse(&query)?;
-        for network in own.networks().list() {
+        for network in engine.networks().list() {
             if network.name != BRIDGE
-                && !own.uses_network(&network.id)
+                && !engine.uses_network(&network.id)
                 && filter.matches(&network.labels, network.created)
-                && own.networks().remove(&network.id).await.is_ok()
+                && engine.networks().remove(&network.id).await.is_ok()
             {
-                record_event(&engine, "destroy", &network);
+                record_event(&backend, "destroy", &network);
                 let deleted = pruned.deleted.get_or_insert_default();
                 deleted.push(network.name.clone());
             }
         }
         Ok(pruned)
     };
-    if engine.local.control().is_none() {
+    if backend.membership.control().is_none() {
         return Ok(Json(prune_local(wire::NetworksPruned::default()).await?).into_response());
     }
     amend(&leader, prune_local).await
@@ -201,30 +203,30 @@ where
 }
 
 /// Finds a local network. `bridge` means the local one even in a swarm, as in Docker.
-async fn find(engine: &Engine, reference: &str) -> Option<Arc<LocalNetwork>> {
-    let own = engine.real_engine()?;
-    if is_bridge(engine, reference) {
-        return own.network(BRIDGE).await.ok();
+async fn find(backend: &Backend, reference: &str) -> Option<Arc<LocalNetwork>> {
+    let engine = backend.real_engine()?;
+    if is_bridge(backend, reference) {
+        return engine.network(BRIDGE).await.ok();
     }
-    own.networks().find(reference)
+    engine.networks().find(reference)
 }
 
 /// Returns the swarm's `bridge` network on a manager. The local `bridge` is this node's part of it, so both are shown as one
 /// network with the swarm's ID.
-fn swarm_bridge(engine: &Engine) -> Option<Arc<Network>> {
-    let state = engine.local.control()?.local_state();
+fn swarm_bridge(backend: &Backend) -> Option<Arc<Network>> {
+    let state = backend.membership.control()?.local_state();
     state.network_named(BRIDGE).cloned()
 }
 
-pub(super) fn is_bridge(engine: &Engine, reference: &str) -> bool {
+pub(super) fn is_bridge(backend: &Backend, reference: &str) -> bool {
     reference == BRIDGE
-        || swarm_bridge(engine).is_some_and(|network| network.id.as_str() == reference)
+        || swarm_bridge(backend).is_some_and(|network| network.id.as_str() == reference)
 }
 
-fn view(engine: &Engine, network: &LocalNetwork) -> wire::NetworkInspect {
+fn view(backend: &Backend, network: &LocalNetwork) -> wire::NetworkInspect {
     let mut view = convert::bridge_network(network);
     if network.name == BRIDGE
-        && let Some(swarm) = swarm_bridge(engine)
+        && let Some(swarm) = swarm_bridge(backend)
     {
         let swarm = convert::network_inspect(&swarm);
         view.id = swarm.id;
@@ -235,9 +237,9 @@ fn view(engine: &Engine, network: &LocalNetwork) -> wire::NetworkInspect {
     view
 }
 
-fn record_event(engine: &Engine, action: &'static str, network: &LocalNetwork) {
+fn record_event(backend: &Backend, action: &'static str, network: &LocalNetwork) {
     let attributes = [("name", network.name.as_str()), ("type", "bridge")];
-    engine
+    backend
         .journal
         .note("network", action, &network.id, attributes);
 }

@@ -21,15 +21,15 @@ use tokio::time::{Duration, sleep};
 use super::view::{ListFilter, PruneFilter};
 use crate::{
     convert,
-    engine::ControlError,
     server::{
-        Engine, Manager,
+        Backend, Manager,
         body::Json,
         error::{ApiError, ApiResult},
         find,
         query::Query,
         routes::containers::network_members,
     },
+    swarm::ControlError,
     wire,
 };
 
@@ -37,14 +37,14 @@ use crate::{
 const STOP_MARGIN: Duration = Duration::from_secs(20);
 
 pub(crate) async fn list(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::NetworkInspect>>> {
     let filter = ListFilter::parse(&query)?;
     let builtin = convert::own_networks().into_iter();
     let builtin = builtin.filter(|network| filter.matches(network, true, || true));
-    let Ok(manager) = engine.manager() else {
-        let networks = assigned(&engine).into_iter();
+    let Ok(manager) = backend.manager() else {
+        let networks = assigned(&backend).into_iter();
         // A worker knows only the networks that it uses.
         let networks = networks.filter(|network| {
             filter.matches(network, convert::is_predefined(&network.name), || true)
@@ -62,8 +62,8 @@ pub(crate) async fn list(
 }
 
 /// Returns the swarm networks that a worker knows.
-fn assigned(engine: &Engine) -> Vec<wire::NetworkInspect> {
-    let networks = engine.local.assigned_networks();
+fn assigned(backend: &Backend) -> Vec<wire::NetworkInspect> {
+    let networks = backend.membership.assigned_networks();
     networks
         .iter()
         .map(|network| convert::assigned_network(network))
@@ -105,7 +105,7 @@ fn is_used(state: &Cluster, network: &Network) -> bool {
 }
 
 pub(crate) async fn inspect(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::NetworkInspect>> {
@@ -119,23 +119,23 @@ pub(crate) async fn inspect(
             _ => return Err(ApiError::not_found("network", &id)),
         }
 
-        network.containers = Some(network_members(&engine, &network.id).await?);
+        network.containers = Some(network_members(&backend, &network.id).await?);
         return Ok(Json(network));
     }
     if !matches!(scope, "" | "swarm") {
         return Err(ApiError::not_found("network", &id));
     }
-    let Ok(manager) = engine.manager() else {
-        let network = find_local(assigned(&engine), &id)?;
+    let Ok(manager) = backend.manager() else {
+        let network = find_local(assigned(&backend), &id)?;
         return Ok(Json(wire::NetworkInspect {
-            containers: Some(network_members(&engine, &network.id).await?),
+            containers: Some(network_members(&backend, &network.id).await?),
             ..network
         }));
     };
     let state = manager.control.state().await?;
     let network = find::network(&state, &id)?;
     Ok(Json(wire::NetworkInspect {
-        containers: Some(network_members(&engine, network.id.as_str()).await?),
+        containers: Some(network_members(&backend, network.id.as_str()).await?),
         services: if query.flag("verbose") {
             services(&state, network)
         } else {
@@ -198,12 +198,12 @@ fn services(state: &Cluster, network: &Network) -> BTreeMap<String, wire::Networ
 }
 
 pub(crate) async fn create(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Json(request): Json<wire::NetworkCreate>,
 ) -> ApiResult<Response> {
     let warning = convert::network_warnings(&request);
     let spec = convert::network_spec(request)?;
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let created = manager.control.create_network(spec).await;
     let id = created.map_err(|error| match error {
         // Docker checks the name before it asks the manager, so this is not an RPC error.
@@ -221,10 +221,10 @@ pub(crate) async fn create(
 }
 
 pub(crate) async fn remove(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let predefined = |name: &str| {
         let message = format!("{name} is a pre-defined network and cannot be removed");
         Err(ApiError::new(StatusCode::FORBIDDEN, message))
@@ -296,11 +296,11 @@ fn is_user(task: &Task, network: NetworkId) -> bool {
 
 /// Removes the networks that no service and no task uses.
 pub(crate) async fn prune(
-    State(engine): State<Engine>,
+    State(backend): State<Backend>,
     query: Query,
 ) -> ApiResult<Json<wire::NetworksPruned>> {
     let filter = PruneFilter::parse(&query)?;
-    let manager = engine.manager()?;
+    let manager = backend.manager()?;
     let state = manager.control.basis().await?;
     let mut pruned = wire::NetworksPruned::default();
     for network in state.networks() {
@@ -325,6 +325,6 @@ pub(crate) async fn prune(
             Err(error) => return Err(error.into()),
         }
     }
-    engine.journal.note_pruned("network", 0);
+    backend.journal.note_pruned("network", 0);
     Ok(Json(pruned))
 }

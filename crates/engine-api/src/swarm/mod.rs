@@ -4,7 +4,7 @@
 
 mod control;
 mod manager;
-mod swarm;
+mod state;
 
 use std::sync::Arc;
 
@@ -20,18 +20,18 @@ use crate::wire::{self, ErrorCode};
 
 pub use self::{
     control::{Change, Changes, ClusterSettings, Control, ControlError, ControlResult, Rotation},
-    swarm::{
+    state::{
         ActiveSwarm, BoxDuplex, Duplex, Forward, InitRequest, JoinRequest, SwarmState, Tokens,
     },
 };
 
-pub type Result<T, E = EngineError> = std::result::Result<T, E>;
+pub type Result<T, E = SwarmError> = std::result::Result<T, E>;
 
 pub type LogRecords = BoxStream<'static, Result<LogRecord>>;
 
-/// An error of a [`LocalEngine`] call.
+/// An error of a [`Membership`] call.
 #[derive(Debug, thiserror::Error)]
-pub enum EngineError {
+pub enum SwarmError {
     /// The object does not exist.
     #[error("{0}")]
     Missing(String),
@@ -55,7 +55,7 @@ pub enum EngineError {
     Coded { code: ErrorCode, error: Box<Self> },
 }
 
-impl EngineError {
+impl SwarmError {
     #[must_use]
     pub fn with_code(self, code: ErrorCode) -> Self {
         let error = Box::new(self);
@@ -63,7 +63,7 @@ impl EngineError {
     }
 }
 
-impl From<shoal_engine::runtime::LogError> for EngineError {
+impl From<shoal_engine::runtime::LogError> for SwarmError {
     fn from(error: shoal_engine::runtime::LogError) -> Self {
         Self::Failed {
             what: "failed to read the log".to_owned(),
@@ -73,7 +73,7 @@ impl From<shoal_engine::runtime::LogError> for EngineError {
 }
 
 /// The node's membership in a swarm, and its connections to other nodes.
-pub trait LocalEngine: Send + Sync + 'static {
+pub trait Membership: Send + Sync + 'static {
     fn swarm(&self) -> SwarmState;
 
     /// Returns the control interface if this node is a manager. Cheaper than [`Self::swarm`].
@@ -81,18 +81,18 @@ pub trait LocalEngine: Send + Sync + 'static {
 
     fn init(&self, request: InitRequest) -> BoxFuture<'_, Result<NodeId>>;
 
-    /// Joins a swarm. After a timeout it returns [`EngineError::Unavailable`], and the attempt continues in the background.
+    /// Joins a swarm. After a timeout it returns [`SwarmError::Unavailable`], and the attempt continues in the background.
     ///
-    /// A malformed or refused token or address is [`EngineError::Invalid`].
+    /// A malformed or refused token or address is [`SwarmError::Invalid`].
     fn join(&self, request: JoinRequest) -> BoxFuture<'_, Result<()>>;
 
-    /// Starts the manager of a [locked](SwarmState::Locked) swarm. A wrong key is [`EngineError::Unauthorized`].
+    /// Starts the manager of a [locked](SwarmState::Locked) swarm. A wrong key is [`SwarmError::Unauthorized`].
     fn unlock(&self, key: UnlockKey) -> BoxFuture<'_, Result<()>>;
 
     /// Leaves the swarm and deletes its state. A manager needs `force`.
     fn leave(&self, force: bool) -> BoxFuture<'_, Result<()>>;
 
-    /// Returns where this manager sends a cluster request. [`EngineError::Unavailable`] means that the leader is unknown or
+    /// Returns where this manager sends a cluster request. [`SwarmError::Unavailable`] means that the leader is unknown or
     /// unreachable, and the caller retries.
     fn forward(&self) -> BoxFuture<'_, Result<Forward>>;
 

@@ -30,16 +30,20 @@ write_files:
 
       [Service]
       Type=exec
-      # Put more flags in /etc/default/shoal: SHOAL_FLAGS="--label zone=a --insecure-registry registry:5000"
+      # Put settings in /etc/shoal/daemon.json, or flags in /etc/default/shoal: SHOAL_FLAGS="--label zone=a --insecure-registry registry:5000"
       EnvironmentFile=-/etc/default/shoal
       ExecStart=/usr/local/bin/shoal daemon --group shoal $SHOAL_FLAGS
+      # The first command makes "systemctl reload" fail if the file is invalid.
+      ExecReload=/usr/local/bin/shoal daemon --validate --group shoal $SHOAL_FLAGS
+      ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'
       Restart=always
       RestartSec=1s
       # Stop only the daemon. The supervisor and the containers keep running, and the next daemon adopts
       # them, so an upgrade needs only a restart.
       KillMode=process
-      TimeoutStopSec=30s
-      # At shutdown, send SIGTERM to the containers and kill them after ten seconds. systemd would wait 90 seconds
+      # At shutdown, the daemon first stops each container with its stop signal and grace period. Otherwise it exits quickly.
+      TimeoutStopSec=2min
+      # At shutdown, send SIGTERM to any remaining containers and kill them after ten seconds. systemd would wait 90 seconds
       # for containers that ignore the signal.
       ExecStopPost=-/bin/sh -c '[ "$$(systemctl is-system-running)" = stopping ] || exit 0; \
           cd "/sys/fs/cgroup/shoal-$$(cat /var/lib/shoal/instance)" && [ -e cgroup.kill ] || exit 0; \

@@ -144,3 +144,13 @@ fn each_script_says_what_it_does() {
         );
     }
 }
+
+#[test]
+fn cloud_init_installs_the_same_unit_as_the_installer() {
+    let read = |path: &str| fs::read_to_string(root().join("deploy").join(path)).unwrap();
+    let unit = read("shoal.service");
+    for file in ["cloud-init/manager.yaml", "cloud-init/worker.yaml"] {
+        let unindented = read(file).replace("\n      ", "\n");
+        assert!(unindented.contains(&unit), "{file} has another unit");
+    }
+}

@@ -1,12 +1,10 @@
 //! The options, credentials and first objects of a new cluster.
 
-use std::time::Duration;
-
 use rand::{RngExt, rng};
 use shoal_raft_store::{BootstrapError, Change, Command, MembershipError, ProposeError, State};
 use shoal_transport::{
     ca::{Authority, AuthorityError},
-    identity::Identity,
+    identity::{DEFAULT_CERTIFICATE_LIFE, Identity},
 };
 use shoal_types::{
     ClusterId, NetworkId, NodeId, RaftId, Timestamp, Version,
@@ -29,9 +27,6 @@ const BRIDGE_SUBNET: &str = "172.17.0.0/16";
 /// Name of the network that published ports go through.
 const INGRESS: &str = "ingress";
 
-/// Docker's default validity of node certificates.
-const CERTIFICATE_LIFE: Duration = Duration::from_hours(24 * 90);
-
 /// The id and credentials of a new cluster.
 #[derive(Debug, Clone)]
 pub struct Founding {
@@ -53,13 +48,14 @@ impl Founding {
             role: Role::Manager,
             cluster,
         };
-        let certificate = authority.issue(signing_request, &identity, now, CERTIFICATE_LIFE)?;
+        let certificate =
+            authority.issue(signing_request, &identity, now, DEFAULT_CERTIFICATE_LIFE)?;
         let trust = Trust {
             root_certificate,
             root_key,
             worker_secret: rng().random(),
             manager_secret: rng().random(),
-            certificate_life: CERTIFICATE_LIFE,
+            certificate_life: DEFAULT_CERTIFICATE_LIFE,
             revoked: Vec::new(),
         };
         Ok(Self {

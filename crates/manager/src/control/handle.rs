@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_raft_store::{Applied, Change, Command, Commits, Leadership, ProposeError, State, Store};
-use shoal_types::{ClusterId, Version};
+use shoal_types::Version;
 use tokio::sync::watch;
 
 use super::{claims::Claims, error::ControlError};
@@ -69,10 +69,6 @@ impl Control {
     /// Receives every commit after `version`.
     pub fn changes_after(&self, version: Version) -> Commits {
         self.store.changes_after(version)
-    }
-
-    pub fn cluster_id(&self) -> Option<ClusterId> {
-        self.store.state().cluster().map(|cluster| cluster.id)
     }
 
     pub(super) async fn propose(&self, change: Change) -> Result<Applied, ControlError> {

@@ -1,9 +1,8 @@
-//! Addresses, ports and subnets.
+//! Allocates addresses, ports and subnets.
 //!
-//! Keeps true: an address belongs to one task or service at a time; addresses are handed out in turn,
-//! so that one just given back rests while others are free; a service keeps its addresses and ports as
-//! long as it asks for them; whoever gets none is told which range is used up. `apply` has the last
-//! word on every address and port.
+//! An address belongs to one task or service at a time. Addresses are allocated round-robin, so a released one is not
+//! reused while others are free. A service keeps its addresses and ports as long as its spec requests them.
+//! `State::apply` checks every allocation again.
 
 use std::{
     collections::{BTreeSet, HashSet},

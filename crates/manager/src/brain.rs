@@ -1,8 +1,8 @@
-//! The leader's decisions, all of them, as one pass over what has changed.
+//! The leader's planning pass over the objects that changed.
 //!
-//! A pass orchestrates the services that were touched, gives addresses, chooses nodes, and says why
-//! where it cannot. Between passes the brain keeps indices that could be rebuilt from the state at any
-//! time, and are when a manager becomes leader. It reads no clock and no randomness of its own.
+//! A pass orchestrates the affected services, allocates addresses, schedules tasks, and records why a task cannot be
+//! placed. Between passes the brain keeps indexes, which a new leader rebuilds from the state. Time and randomness are
+//! parameters.
 
 mod nodes;
 mod place;

@@ -1,4 +1,4 @@
-//! The only place where time is read.
+//! The manager's wall clock and monotonic clock.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

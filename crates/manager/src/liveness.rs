@@ -1,14 +1,12 @@
 //! Which nodes are alive, as seen by the leader.
 //!
-//! Anything an agent says proves that its node lives. A node whose session stands may be silent for a
-//! while, because a busy machine is not a dead one; a node whose session ended has the time to find its
-//! way back. After a change of leader every node gets half as much again. Nobody can be heard while the
-//! leader itself does not run (a stopped process, a paused machine, no processor time), so after such a
-//! pause the silence of those that were not given up before it counts from its end. The times here are
-//! those of a clock that never jumps.
+//! Any message from an agent proves that its node is alive. A connected node may be silent for a while, because it may
+//! only be busy. A disconnected node gets time to reconnect. After a change of leader, all timeouts are extended by
+//! half. If the leader itself was stalled (a stopped process, a paused VM, no CPU time), the timeouts of live nodes
+//! restart when the stall ends. All times here are monotonic.
 //!
-//! A node that said why it falls silent is believed: one whose daemon restarts keeps its tasks for a minute, and one that
-//! goes down or leaves has none from that moment.
+//! A node can announce its disconnection. If its daemon restarts, it keeps its tasks for a minute. If it shuts down or
+//! leaves, it loses them at once.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 

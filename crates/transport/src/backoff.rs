@@ -1,4 +1,4 @@
-//! The pause before trying again.
+//! The delay between retries.
 
 use std::time::Duration;
 

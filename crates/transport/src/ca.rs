@@ -1,7 +1,7 @@
 //! The cluster's own certificate authority: ECDSA P-256, one root, no intermediates.
 //!
-//! What it keeps true: everything in a certificate but the public key is decided here. A signing
-//! request proves that its sender holds the key, and says nothing else.
+//! The authority determines every field of a certificate except the public key. A signing request only proves that its
+//! sender holds the private key.
 
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ impl Authority {
         (root.der().to_vec(), key.serialize_der())
     }
 
-    /// From what [`create`](Self::create) made.
+    /// Opens an authority from the certificate and key that [`create`](Self::create) returned.
     pub fn open(root_certificate: &[u8], root_key: &[u8]) -> Result<Self, AuthorityError> {
         let x509 = certificate::parse(root_certificate);
         let x509 = x509.map_err(|_| AuthorityError::RootCertificate)?;
@@ -99,9 +99,8 @@ impl Authority {
         })
     }
 
-    /// A certificate in DER that says `identity` of whoever holds the key of `signing_request`
-    /// (PKCS #10, DER). It is good from an hour before `now` for `life` after it, but not for longer
-    /// than the root is.
+    /// Issues a certificate (DER) with `identity` for the key in `signing_request` (PKCS #10, DER). It is valid from an
+    /// hour before `now` until `life` after it, or until the root expires.
     pub fn issue(
         &self,
         signing_request: &[u8],
@@ -172,7 +171,7 @@ impl std::fmt::Debug for Authority {
     }
 }
 
-/// What a join token says of the root certificate (DER): its SHA-256.
+/// Returns the SHA-256 of the root certificate (DER), which join tokens contain.
 pub fn digest(root_certificate: &[u8]) -> [u8; 32] {
     Sha256::digest(root_certificate).into()
 }

@@ -1,4 +1,4 @@
-//! One question and one answer over a stream of their own.
+//! One request and one response on a dedicated stream.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub enum AskError {
     Timeout(Duration),
 }
 
-/// Sends `question` and gives the answer, all within `limit`.
+/// Sends `question` and returns the response, all within `limit`.
 pub async fn ask<Q: Serialize, A: DeserializeOwned>(
     mut stream: Stream,
     question: &Q,
@@ -53,8 +53,8 @@ pub enum AnswerError {
     Timeout(Duration),
 }
 
-/// The other side of [`ask`]: reads the question within `limit`, and sends what `respond` makes of it
-/// within `limit` again. How long `respond` takes is its own affair.
+/// Serves an [`ask`]: reads the request and sends the result of `respond`. `limit` applies to reading and to sending,
+/// but not to `respond`.
 pub async fn answer<Q: DeserializeOwned, A: Serialize>(
     mut stream: Stream,
     limit: Duration,

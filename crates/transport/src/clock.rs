@@ -1,4 +1,4 @@
-//! The node's clock, and points in time as an operator reads them.
+//! The node's wall clock, and the formatting of timestamps for messages.
 
 use std::{
     fmt,

@@ -1,10 +1,8 @@
 //! The cluster port: how nodes reach managers over the network.
 //!
-//! What it keeps true: a stream that [`ClusterTls::connect`] gives leads to a manager of the node's
-//! own cluster; one that [`ClusterListener::run`] hands over comes from a node of the cluster, unless
-//! it is for joining. Both ends look at the certificate that is current when the connection is made.
-//! After the TLS handshake the client says what the connection is for and the server whether it may;
-//! what follows is up to them.
+//! [`ClusterTls::connect`] connects only to a manager of the node's own cluster. [`ClusterListener::run`] accepts only
+//! nodes of the cluster, except for join requests. Both ends use the certificate that is current when they connect.
+//! After the TLS handshake, the client states the connection's purpose and the server accepts or refuses it.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -41,7 +39,7 @@ pub struct ClusterTls {
 }
 
 impl ClusterTls {
-    /// Every handshake uses what `credentials` holds when it begins.
+    /// Each handshake uses the current value of `credentials`.
     pub fn new(credentials: watch::Receiver<Credentials>) -> Self {
         Self { credentials }
     }
@@ -79,9 +77,9 @@ impl ClusterTls {
     }
 }
 
-/// Connects a node that has no certificate yet to the manager at `addr`, and trusts the cluster whose
-/// root certificate has this digest (a join token's). Gives the stream, on which a
-/// [`JoinRequest`](shoal_types::wire::JoinRequest) may follow, and that root certificate in DER.
+/// Connects a node without a certificate to the manager at `addr`, and trusts the root certificate with the digest from
+/// the join token. Returns the stream for a [`JoinRequest`](shoal_types::wire::JoinRequest), and that root certificate
+/// in DER.
 pub async fn connect_to_join(
     addr: &str,
     digest: [u8; 32],

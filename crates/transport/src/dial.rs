@@ -1,8 +1,7 @@
 //! How an agent reaches a manager, on whatever machine it is.
 //!
-//! On one node both halves live in one process: the agent dials, and the manager's listener gets the
-//! other end of an in-process pipe. Other managers are reached over the cluster port. What runs over
-//! the stream is the same.
+//! An agent reaches the manager in its own process through an in-process pipe, and other managers through the cluster
+//! port. The protocol is the same.
 
 use std::{fmt, sync::Arc};
 
@@ -32,7 +31,7 @@ pub enum DialError {
     Unreachable(Failures),
 }
 
-/// Every manager that was tried, and what came of it.
+/// The error of each manager that was tried.
 #[derive(Debug)]
 pub struct Failures(pub Vec<ConnectError>);
 
@@ -102,8 +101,8 @@ impl Dialer {
         }
     }
 
-    /// For a node that is itself a manager: `local` as long as this node leads or nobody knows who
-    /// does (its manager then says where to go), else the leader, and the other way when that fails.
+    /// Returns a dialer for a manager node. It prefers `local` while this node is the leader or no leader is known, and
+    /// `remote` otherwise. If one fails, it tries the other.
     pub fn both(local: Self, remote: Self) -> Self {
         Self::new(local.local.or(remote.local), remote.remote.or(local.remote))
     }
@@ -219,7 +218,7 @@ impl Dialer {
 }
 
 impl Listener {
-    /// The next connection and what it is for; `None` when every dialer is gone.
+    /// Returns the next connection and its purpose, or `None` once all dialers are dropped.
     pub async fn accept(&mut self) -> Option<(Purpose, Stream)> {
         self.local.recv().await
     }

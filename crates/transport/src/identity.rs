@@ -1,8 +1,7 @@
-//! Who a node is: its key, its certificate, and the root that vouches for it.
+//! A node's credentials: its key, its certificate and the cluster's root certificate.
 //!
-//! What it keeps true: [`Credentials`] that exist fit together (the key is the certificate's, the
-//! certificate is signed by the root, its subject is an [`Identity`]). Whether they are still valid
-//! at some time is asked where they are used.
+//! [`Credentials`] are always consistent: the key matches the certificate, the root signed it, and its subject is an
+//! [`Identity`]. The validity period is checked where they are used.
 
 use std::{path::Path, sync::Arc, sync::OnceLock, time::Duration};
 
@@ -23,8 +22,8 @@ pub(crate) use certificate::Certificate;
 pub use certificate::{CertificateError, Validity};
 pub use store::CredentialsError;
 
-/// What a certificate says of its node, in SwarmKit's places: node in CN, role in OU
-/// (`swarm-manager` or `swarm-worker`), cluster in O.
+/// The subject of a node certificate, laid out as in SwarmKit: the node in CN, the role in OU (`swarm-manager` or
+/// `swarm-worker`), and the cluster in O.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     pub node: NodeId,
@@ -41,7 +40,7 @@ impl NodeKey {
         Self(key.expect("a P-256 key can be made whenever there is memory and randomness"))
     }
 
-    /// PKCS #10, DER. It names nobody: who the certificate is for is decided by who signs it.
+    /// Returns a signing request (PKCS #10, DER). It has no subject, because the authority determines that.
     pub fn signing_request(&self) -> Vec<u8> {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -148,9 +147,8 @@ impl Credentials {
         issued.after(life.mul_f64(rng.random_range(0.5..=0.8)))
     }
 
-    /// Keeps the credentials in `dir`, which is made if need be, as `node.crt`, `node.key` (for the
-    /// owner alone) and `ca.crt` in PEM. All three change at once: after a crash the directory holds
-    /// the old set or the new one.
+    /// Saves the credentials in `dir`, which is created if needed, as the PEM files `node.crt`, `node.key` (readable
+    /// only by the owner) and `ca.crt`. All three are replaced atomically.
     pub fn save(&self, dir: &Path) -> std::io::Result<()> {
         store::save(self, dir, None)
     }
@@ -160,12 +158,12 @@ impl Credentials {
         store::save(self, dir, Some(seal))
     }
 
-    /// What [`save`](Self::save) kept in `dir`; `None` when it never did.
+    /// Loads the credentials that [`save`](Self::save) wrote to `dir`. Returns `None` if there are none.
     pub fn load(dir: &Path) -> Result<Option<Self>, CredentialsError> {
         store::load(dir, None)
     }
 
-    /// What [`save_sealed`](Self::save_sealed) or [`save`](Self::save) kept.
+    /// Loads the credentials that [`save_sealed`](Self::save_sealed) or [`save`](Self::save) wrote.
     pub fn load_sealed(dir: &Path, seal: &Seal) -> Result<Option<Self>, CredentialsError> {
         store::load(dir, Some(seal))
     }

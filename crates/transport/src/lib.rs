@@ -1,10 +1,9 @@
-//! How nodes talk: who they are to each other, connections between them, the codec of everything
-//! stored or sent, framed sessions between an agent and the dispatcher, and the pause between retries.
+//! Communication between nodes: identities, connections, framed sessions, retry delays, and the encoding of all stored
+//! and transmitted values.
 //!
-//! What it keeps true: `bincode` is used in [`codec`] alone, behind a format byte; a session reads no
-//! frame larger than it was told to expect; a stream of the cluster port is between two nodes of one
-//! cluster, whose certificates its root signed. It knows no policy: who may join, what a worker may
-//! ask for once connected, and what a message means, is decided elsewhere.
+//! Only [`codec`] uses `bincode`. Every frame has a size limit. A stream on the cluster port connects two nodes whose
+//! certificates the same root signed. This crate has no policy: the manager decides who may join and what a request
+//! means.
 
 pub mod backoff;
 pub mod ca;

@@ -1,10 +1,10 @@
-//! Secrets on the disk under another secret: what a manager's keys are while its swarm is locked.
+//! Encrypts a manager's keys on disk while its swarm is locked.
 //!
 //! ```text
 //! "shoalock" | salt, 32 bytes | AES-256-GCM of the secret | tag, 16 bytes
 //! ```
 //!
-//! The key of the cipher is derived from the seal and the salt, so that none is used twice.
+//! The cipher's key is derived from the seal and the salt, so no key is used twice.
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
@@ -16,7 +16,7 @@ const MAGIC: &[u8; 8] = b"shoalock";
 const SALT_BYTES: usize = 32;
 const KEY_BYTES: usize = 32;
 
-/// What secrets are sealed under. Wiped from memory when dropped, and shown by no formatter.
+/// The key that encrypts secrets. It is wiped from memory when dropped, and never displayed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Seal([u8; KEY_BYTES]);
 
@@ -25,7 +25,7 @@ impl Seal {
         Self(secret)
     }
 
-    /// Whether these bytes are something sealed.
+    /// Returns whether `bytes` are in the sealed format.
     pub fn is_on(bytes: &[u8]) -> bool {
         bytes.starts_with(MAGIC)
     }

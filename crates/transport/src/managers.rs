@@ -14,8 +14,8 @@ const WEIGHT: i32 = 128;
 pub struct Managers(Arc<Mutex<Table>>);
 
 impl Managers {
-    /// These are the managers now. Those known before keep what was learned of them. A cluster without
-    /// managers could not say so: an empty list changes nothing.
+    /// Replaces the list of managers, and keeps the history of those that remain. An empty list is ignored, because a
+    /// cluster always has a manager.
     pub fn set(&self, peers: Vec<ManagerPeer>) {
         self.table().set(peers);
     }
@@ -42,7 +42,7 @@ impl Managers {
         self.table().observe(node, -WEIGHT);
     }
 
-    /// The manager takes what it is sent, and does nothing: it is tried after all others.
+    /// Records that the manager accepts connections but does not answer. It is tried last from now on.
     pub fn silent(&self, node: NodeId) {
         self.table().give_up(node);
     }

@@ -1,7 +1,7 @@
-//! One conversation over one byte stream: length-prefixed frames, each one encoded message.
+//! A sequence of messages on one byte stream, each in a length-prefixed frame.
 //!
-//! The stream may be a TLS connection to another machine or an in-process pipe to the manager half of
-//! the same node; both are read and written the same way, so a cluster of one runs the code of many.
+//! The stream is a TLS connection or an in-process pipe. Both are handled alike, so a single-node cluster runs the same
+//! code as a large one.
 
 use std::{io, marker::PhantomData};
 
@@ -81,8 +81,7 @@ impl<Out: Serialize, S: AsyncWrite> Sender<Out, S> {
         Ok(())
     }
 
-    /// Says that nothing more will come. Over TLS a stream that ends without it is an error for the
-    /// receiver, which could not tell the end from a connection that was cut.
+    /// Closes the sending direction. Without this, the receiver on a TLS stream reports an interrupted connection.
     pub async fn close(&mut self) -> Result<(), SendError> {
         SinkExt::<Bytes>::close(&mut self.frames).await?;
         Ok(())

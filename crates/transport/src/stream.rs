@@ -1,7 +1,7 @@
-//! A stream of bytes in both directions, whatever carries it, and single frames on it.
+//! A bidirectional byte stream of any kind, and single frames on it.
 //!
-//! `read_frame` takes not one byte more than its frame, so what follows a frame can be of another
-//! kind. A [`session`](crate::session) reads ahead; it owns its stream to the end.
+//! `read_frame` never reads past its frame, so another protocol can follow. A [`session`](crate::session) reads ahead,
+//! and therefore owns its stream to the end.
 
 use std::io;
 
@@ -17,13 +17,12 @@ use crate::{
 /// Memory set aside for a frame before any of its bytes has arrived.
 const FIRST_BYTES: usize = 4 << 10;
 
-/// What bytes can be read from and written to.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Duplex for T {}
 
-/// A connection: TLS to another machine, or a pipe within this process. Shut it down when all has
-/// been written: TLS that just ends is an error for its reader, who may miss a part.
+/// A TLS connection or an in-process pipe. Shut it down after the last write, or a TLS reader reports an error.
 pub type Stream = Box<dyn Duplex>;
 
 /// Writes one message as a frame and flushes it.

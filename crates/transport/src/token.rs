@@ -12,7 +12,7 @@ const DIGEST_DIGITS: usize = 50;
 /// 36^25 > 2^128.
 const SECRET_DIGITS: usize = 25;
 
-/// What `docker swarm join --token` takes.
+/// The argument of `docker swarm join --token`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// SHA-256 of the root certificate's DER.
@@ -84,7 +84,7 @@ impl fmt::Debug for JoinToken {
     }
 }
 
-/// Whether two secrets are the same, in a time that does not depend on where they differ.
+/// Compares two secrets in constant time.
 pub fn same_secret(a: &[u8; 16], b: &[u8; 16]) -> bool {
     let differences = a.iter().zip(b).fold(0, |seen, (a, b)| seen | (a ^ b));
     // Hides the value from the optimiser, which could otherwise stop at the first difference.

@@ -1,4 +1,4 @@
-//! What becomes of the tasks of nodes that changed, or have been down for long.
+//! Handles the tasks of nodes that changed or have been down for a long time.
 
 use std::time::Duration;
 

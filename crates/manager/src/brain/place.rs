@@ -1,4 +1,4 @@
-//! Addresses and nodes for tasks.
+//! Allocates addresses to tasks and assigns them to nodes.
 
 use shoal_raft_store::Change;
 use shoal_types::{

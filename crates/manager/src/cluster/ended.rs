@@ -1,4 +1,4 @@
-//! Whether another manager's process has ended.
+//! Detects that another manager's process has exited.
 
 use std::{io::ErrorKind, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Managers that ask for a place in the Raft group, or give theirs up.
+//! Handles managers' requests to join or leave the Raft group, or to change their address.
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -1,10 +1,8 @@
 //! The Raft group's messages over the cluster port.
 //!
-//! A message is its length in four bytes (network order), and itself; an answer begins with a byte that
-//! is 0, or 1 when what follows is the reason why there is none. Messages on one connection are taken
-//! up, and answered, in their order, and more may be sent before there is an answer: a [`Line`] does.
-//! A single question takes a connection from a pool, and gives it back when its answer is there; what
-//! was asked is forgotten with the connection when that does not come in time.
+//! A message is prefixed with its length in four big-endian bytes. A response starts with 0, or with 1 if an error
+//! message follows. Messages on one connection are answered in order, and a [`Line`] pipelines them. A single request
+//! borrows a connection from a pool. If it times out, the connection is closed.
 
 use std::{fmt, io, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Connections that nobody uses at the moment, and those that are still being made.
+//! A pool of idle and pending connections to other managers.
 
 use std::{collections::HashMap, hash::Hash, sync::Arc, time::Duration};
 

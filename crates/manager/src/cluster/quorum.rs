@@ -1,10 +1,10 @@
-//! Whether enough managers answer to agree on anything.
+//! Detects the loss of the quorum.
 //!
-//! A leader knows that they do. A manager that hears of no leader looks whether the others are there, again and
-//! again: without this, whoever asks it for something would wait for an election that cannot be won. A majority
-//! counts as lost when it has been away for longer than an election or the restart of a daemon takes.
+//! A manager without a leader probes the others periodically, so that requests fail at once instead of waiting for an
+//! election that cannot succeed. The quorum counts as lost once a majority has been unreachable for longer than an
+//! election or a daemon restart takes.
 //!
-//! It looks seldom, and only for an open port: an election on a busy machine needs its processor time itself.
+//! Probes are infrequent and only check for an open port, because an election on a busy machine needs the CPU.
 
 use std::{fmt, io, sync::Arc, time::Duration};
 

@@ -1,7 +1,7 @@
 //! Keeps the Raft group equal to the managers that the state names.
 //!
-//! A promoted node asks for its place itself, once it has opened its store. A demoted or removed one is
-//! taken out here, by the leader, again and again until it is out.
+//! A promoted node asks to join once it has opened its store. The leader removes a demoted or removed node here, and
+//! retries until that succeeds.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Tasks that their node may no longer run, because its labels or resources changed.
+//! Finds tasks that must leave their node because its labels or resources changed.
 
 use shoal_raft_store::State;
 use shoal_types::{

@@ -1,4 +1,4 @@
-//! Which nodes a global service fills.
+//! Chooses the nodes on which a global service needs a task.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Services that run to their end. Each change of the spec is a new iteration.
+//! Jobs: services whose tasks run to completion. Each change of the spec starts a new iteration.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,7 @@
-//! What one service wants of its tasks: which to make, to stop, to start, to forget.
+//! Decides which tasks of one service to create, start, stop and remove.
 //!
-//! Keeps true: the same view gives the same plan; applying a plan and what agents do of themselves
-//! leads to a state that wants nothing more; a place never gets a second running task, except for the
-//! moment in which a start-first update hands over. Everything needed to go on stands in the store,
-//! so a new leader resumes a restart delay or an update where the old one was.
+//! The same view gives the same plan, and repeated plans converge. A slot never has two running tasks, except briefly
+//! during a start-first update. All progress is in the store, so a new leader resumes restart delays and updates.
 
 mod dirty;
 mod enforce;

@@ -1,4 +1,4 @@
-//! The tasks that have filled one place of a service.
+//! The current and former tasks of one slot, or of one node for a global service.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Which records of ended tasks are forgotten.
+//! Removes ended tasks beyond the history limit.
 
 use shoal_types::{TaskState, object::UpdateState, spec::ServiceMode};
 

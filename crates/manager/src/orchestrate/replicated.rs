@@ -1,4 +1,4 @@
-//! Which slots a replicated service fills.
+//! Chooses the slots in which a replicated service needs a task.
 
 use std::{
     cmp::Reverse,

@@ -1,4 +1,4 @@
-//! What becomes of a place whose task is over, and when a waiting task may start.
+//! The restart policy: whether an ended task is replaced, and when its replacement may start.
 
 use std::{sync::Arc, time::Duration};
 

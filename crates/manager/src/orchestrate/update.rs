@@ -1,8 +1,8 @@
 //! Rolling updates and rollbacks, one step at a time.
 //!
-//! Nothing is remembered between steps. A task made by the update is one of the current spec, not a
-//! restart, and no older than the update; from these the view shows how many slots are being replaced
-//! at the moment, which have failed, and when the next step is due.
+//! No state is kept between steps. A task belongs to the update if it has the current spec, is not a restart, and is no
+//! older than the update. These tasks show how many slots are being replaced, which have failed, and when the next step
+//! is due.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Which nodes may run a task, and Swarm's sentences for why none may.
+//! Filters the nodes that may run a task, and explains in Swarm's words why none may.
 
 use shoal_types::{
     NetworkId, ServiceId, Version,

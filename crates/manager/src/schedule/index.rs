@@ -1,7 +1,6 @@
-//! What the scheduler remembers of the nodes: who is ready, what is claimed, what failed lately.
+//! The scheduler's index of nodes: their readiness, reservations and recent failures.
 //!
-//! Kept up to date task by task and node by node, so that one placement never reads all tasks.
-//! Telling it the same thing twice changes nothing.
+//! It is updated incrementally, so that a placement never reads all tasks. Updates are idempotent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},

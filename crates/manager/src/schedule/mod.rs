@@ -1,7 +1,7 @@
-//! Where a task runs: filters say which nodes may, the rank says which is best.
+//! The scheduler: filters select the eligible nodes, and a rank selects the best one.
 //!
-//! Keeps true: the same index and request give the same node; a task that has no node carries the
-//! reason, in Swarm's words; placing one task reads the nodes it passes over and no more.
+//! The same index and request give the same node. A task without a node carries the reason, in Swarm's words. A
+//! placement reads only the nodes that it considers.
 
 mod filter;
 mod index;

@@ -1,4 +1,4 @@
-//! Placing a group of tasks that ask for the same, one after the other.
+//! Places a group of tasks with identical requirements, one at a time.
 //!
 //! Without spread preferences, nodes that have no task of the service come straight from the index,
 //! emptiest first; only when these are used up are the others ranked, once for the group. With spread

@@ -1,7 +1,7 @@
-//! Whether a connection may be what it says it is for.
+//! Decides whether a client may open a connection for the purpose that it states.
 //!
-//! The client's first frame is its [`Purpose`]; the server's first is an [`Admission`], so that the
-//! one who is refused reads why.
+//! The client's first frame is its [`Purpose`]. The server's first frame is an [`Admission`], which tells a refused
+//! client the reason.
 
 use serde::{Deserialize, Serialize};
 use shoal_types::{ClusterId, NodeId, Timestamp, spec::Role, wire::Purpose};

@@ -1,4 +1,4 @@
-//! Why a manager could not be connected to, in words for the one who runs the cluster.
+//! The errors of a connection to a manager, worded for operators.
 
 use std::{io, time::Duration};
 
@@ -116,7 +116,7 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Whether another try at the same address can end otherwise without anyone doing anything.
+    /// Returns whether a retry at the same address may succeed without intervention.
     pub fn is_transient(&self) -> bool {
         matches!(
             self,

@@ -37,9 +37,9 @@ const LINGER_BYTES: u64 = 64 << 10;
 
 /// A connection that was let in.
 pub struct Incoming {
-    /// What the node's certificate says; `None` only when `purpose` is [`Purpose::Join`].
+    /// The identity in the node's certificate; `None` only if `purpose` is [`Purpose::Join`].
     pub identity: Option<Identity>,
-    /// When that certificate was made, to the second.
+    /// When that certificate was issued, to the second.
     pub issued: Option<Timestamp>,
     pub remote: SocketAddr,
     pub purpose: Purpose,
@@ -77,8 +77,8 @@ impl ClusterListener {
         self.tcp.local_addr()
     }
 
-    /// Hands every connection that is let in to `handler`, which must not block, until `stop`. Then
-    /// the port is closed and unfinished handshakes are dropped; what was handed over goes on.
+    /// Passes every accepted connection to `handler`, which must not block. On `stop`, closes the port and drops
+    /// unfinished handshakes; accepted connections stay open.
     pub async fn run(self, handler: Arc<dyn Fn(Incoming) + Send + Sync>, stop: CancellationToken) {
         let mut handshakes = JoinSet::new();
         loop {

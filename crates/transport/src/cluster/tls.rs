@@ -1,8 +1,8 @@
-//! TLS as the cluster port speaks it: 1.3 only, both ends known by certificates of one root.
+//! The TLS configuration of the cluster port: TLS 1.3 only, with certificates from one root on both ends.
 //!
-//! The verifiers ask whether the root signed a certificate, and nothing else. Who the peer is and
-//! what its clock says is looked at after the handshake, where the answer can be a sentence instead
-//! of an alert. Nothing is resumed: a resumed session would outlive its certificate.
+//! The verifiers check only the root's signature. Identity and validity period are checked after the handshake, where a
+//! failure can be explained in a message instead of a TLS alert. Session resumption is disabled, because a resumed
+//! session could outlive its certificate.
 
 use std::sync::Arc;
 

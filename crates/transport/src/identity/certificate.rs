@@ -1,4 +1,4 @@
-//! What a node's certificate says.
+//! Parses node certificates.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use crate::clock::Utc;
 const MANAGER: &str = "swarm-manager";
 const WORKER: &str = "swarm-worker";
 
-/// The certificate is not one that a cluster gives to its nodes.
+/// The certificate is not a node certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     #[error("not an X.509 certificate")]

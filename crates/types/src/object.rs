@@ -11,13 +11,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{
-    meta::Meta,
-    named::{
-        AnyNamed, Config, ConfigId, File, InvalidObject, Kind, Named, NamedKind, Secret, SecretId,
-        kind,
-    },
-};
+pub use self::{meta::Meta, named::*};
 use crate::{
     ClusterId, ContainerId, Desired, NetworkId, NodeId, RaftId, ServiceId, Shared, Slot, TaskId,
     TaskStatus, Timestamp, Version,

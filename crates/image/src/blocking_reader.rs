@@ -4,8 +4,8 @@ use std::io::{self, Read};
 
 use tokio::io::AsyncRead;
 
-/// A blocking reader of an asynchronous one. The future must run for the reader to proceed; when
-/// it is dropped early, the reader fails.
+/// Wraps an asynchronous reader in a blocking one. The returned future must be polled; if it is dropped early, reads
+/// fail.
 pub(crate) fn bridge(
     mut input: impl AsyncRead + Send + Unpin + 'static,
 ) -> (BridgeReader, impl Future<Output = ()> + Send) {

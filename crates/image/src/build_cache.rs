@@ -1,7 +1,7 @@
 //! The build cache: the layers that build steps produced, and the assembly of images from them.
 //!
-//! A kept step is an image without a configuration, under a name that no reference can have. Users see it in no list, and it
-//! lasts until [`ImageStore::forget_steps`].
+//! A cached step is an image without a configuration, under a name that is not a valid reference. It is not listed as
+//! an image, and stays until [`ImageStore::forget_steps`].
 
 use std::{
     collections::HashSet,
@@ -27,12 +27,12 @@ use crate::{
     store::{ImageStore, Operation},
 };
 
-/// A colon ends the name in a reference, and after it a slash is not allowed.
+/// Not a valid reference, because a tag cannot contain a slash.
 const PREFIX: &str = "step:/";
 /// Below the store's root: directories that `RUN --mount=type=cache` shares between builds.
 const CACHES: &str = "caches";
 
-/// No image was put together.
+/// An image could not be assembled.
 #[derive(Debug, thiserror::Error)]
 pub enum AssembleError {
     #[error(transparent)]
@@ -52,7 +52,7 @@ pub struct BuildStore {
     last_pinned: Mutex<Vec<Digest>>,
 }
 
-/// A path for unfinished work on the store's filesystem. What is there goes with this value, or with the next start.
+/// A temporary path on the store's file system. Its content is deleted on drop, or at the next start.
 pub struct Scratch(Option<TemporaryPath>);
 
 impl Scratch {
@@ -62,7 +62,7 @@ impl Scratch {
 }
 
 impl Drop for Scratch {
-    /// Nobody waits until many files are deleted.
+    /// Deletes in the background, because there may be many files.
     fn drop(&mut self) {
         let path = self.0.take();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -71,7 +71,7 @@ impl Drop for Scratch {
     }
 }
 
-/// What images are made for here: `linux/amd64`.
+/// Returns this node's platform, such as `linux/amd64`.
 pub fn host_platform() -> String {
     match host_architecture() {
         (architecture, Some(variant)) => format!("linux/{architecture}/{variant}"),
@@ -80,7 +80,7 @@ pub fn host_platform() -> String {
 }
 
 impl ImageStore {
-    /// To be called in a runtime.
+    /// Must be called inside a Tokio runtime.
     pub fn build_store(&self) -> BuildStore {
         BuildStore {
             images: self.clone(),
@@ -89,12 +89,12 @@ impl ImageStore {
         }
     }
 
-    /// A fresh path. Nothing is there yet.
+    /// Returns a new temporary path that does not exist yet.
     pub fn scratch(&self) -> Scratch {
         Scratch(Some(self.inner.blobs.temporary_path("build")))
     }
 
-    /// An empty file without a name on the store's filesystem.
+    /// Creates an unlinked temporary file on the store's file system.
     pub fn spool(&self) -> io::Result<File> {
         let path = self.inner.blobs.temporary_path("spool");
         let mut options = File::options();
@@ -107,13 +107,14 @@ impl ImageStore {
         spool
     }
 
-    /// Where the directories are that steps of builds share.
+    /// Returns the parent directory of the cache mounts.
     pub fn caches_dir(&self) -> PathBuf {
         let root = self.inner.layers_dir.parent();
         root.unwrap_or(&self.inner.layers_dir).join(CACHES)
     }
 
-    /// When a build last made or used a step: the time of its configuration's file, which costs no write to the index.
+    /// Returns when a build last created or used a step. This is the modification time of its configuration, which
+    /// avoids a write to the index.
     pub fn last_used(&self, step: &Image) -> jiff::Timestamp {
         let modified =
             std::fs::metadata(self.inner.blobs.path(&step.id.0)).and_then(|file| file.modified());
@@ -123,7 +124,7 @@ impl ImageStore {
             .unwrap_or_default()
     }
 
-    /// The kept steps, from the one that was used longest ago.
+    /// Lists the cached steps, least recently used first.
     pub fn steps(&self) -> Vec<Arc<Image>> {
         let catalog = self.inner.catalog();
         let kept = step_ids(&catalog);
@@ -136,7 +137,7 @@ impl ImageStore {
         steps
     }
 
-    /// Forgets kept steps, and deletes their files as far as nothing else has them.
+    /// Removes cached steps, and deletes their layers unless an image uses them.
     pub async fn forget_steps(&self, steps: Vec<ImageId>) -> Result<(), IndexError> {
         self.blocking(move |inner| {
             inner.update(|catalog| {
@@ -168,7 +169,7 @@ impl BuildStore {
         self.images.inner.catalog().image(id)
     }
 
-    /// Pins layers. Each step has those of the step before it, which are pinned already.
+    /// Pins layers, except the leading ones that the previous call pinned.
     fn pin(&self, layers: &[Digest]) {
         let mut last = self.last_pinned.lock();
         let shared = last.iter().zip(layers).take_while(|(a, b)| a == b).count();
@@ -179,11 +180,11 @@ impl BuildStore {
         }
     }
 
-    /// What a step left that was kept under this key.
+    /// Returns the cached step with this key.
     pub fn step(&self, key: &str) -> Option<Arc<Image>> {
         let catalog = self.images.inner.catalog();
         let id = catalog.tag(&format!("{PREFIX}{key}"))?;
-        // Without it the step is pruned sooner.
+        // If this fails, the step is only pruned sooner.
         let file = self.images.inner.blobs.open_blob(&id.0);
         let _ = file.and_then(|file| file.set_modified(jiff::Timestamp::now().into()));
         self.pin_image(id)
@@ -195,8 +196,8 @@ impl BuildStore {
         locks.acquire(&Digest::of(key.as_bytes())).await
     }
 
-    /// Keeps the files of the layers `below` and those that `write` packs, as OCI archives have them. A layer without any file is
-    /// left out. Keys that are equal up to a slash are versions of one step, whose layers share the files that are the same.
+    /// Caches a step that consists of the layers `below` and the OCI layer archive that `write` produces. An empty
+    /// layer is omitted. Keys that are equal up to a slash are versions of one step, and share their unchanged files.
     pub async fn keep(
         &self,
         key: &str,
@@ -207,7 +208,7 @@ impl BuildStore {
             .await
     }
 
-    /// The same for a step that was done at another time.
+    /// Like [`Self::keep`], with a given creation time.
     pub async fn keep_as_of(
         &self,
         key: &str,
@@ -231,7 +232,7 @@ impl BuildStore {
                     "rootfs": {"type": "layers", "diff_ids": layers},
                 });
                 let raw = serde_json::to_vec(&document).expect("a JSON value prints");
-                // One that was made before, and is not to be used any more.
+                // Replace an earlier result of this step.
                 inner.update(|catalog| {
                     let before = catalog.tag(&name).map(|before| forgotten(catalog, before));
                     Ok::<_, RecordError>((before.unwrap_or_default(), ()))
@@ -247,7 +248,7 @@ impl BuildStore {
         Ok(self.images.get(id.as_str())?)
     }
 
-    /// The whole layer that the latest version of a step is made of, pinned.
+    /// Pins and returns the complete layer that the latest version of a step is based on.
     fn base_for(&self, key: &str) -> Option<Arc<LayerRecord>> {
         let family = format!("{PREFIX}{}/", key.split_once('/')?.0);
         let catalog = self.images.inner.catalog();
@@ -257,12 +258,12 @@ impl BuildStore {
         let top = catalog.layer(latest.document.diff_ids().last()?)?;
         let base = top.base.as_ref().unwrap_or(&top.diff_id);
         self.operation.pins.add(base);
-        // It may have been swept, and even made again, before it was pinned.
+        // The layer may have been swept, and even recreated, before it was pinned.
         let base = self.images.inner.catalog().layer(base).cloned();
         base.filter(|base| base.base.is_none())
     }
 
-    /// Records an image by its configuration; its layers are held by this build store. `names` are given to it.
+    /// Records an image with this configuration, and tags it with `names`. This build must have pinned its layers.
     pub async fn assemble(
         &self,
         configuration: Vec<u8>,
@@ -294,13 +295,13 @@ impl BuildStore {
     }
 }
 
-/// All images that are none of the user's.
+/// Returns the IDs of all cached steps.
 pub(crate) fn step_ids(catalog: &Catalog) -> HashSet<ImageId> {
     let named = catalog.tags().filter(|tag| tag.starts_with(PREFIX));
     named.filter_map(|tag| catalog.tag(tag).cloned()).collect()
 }
 
-/// Whether an image is none of the user's.
+/// Whether an image is a cached step.
 pub(crate) fn is_step(catalog: &Catalog, id: &ImageId) -> bool {
     catalog.tags_of(id).any(|tag| tag.starts_with(PREFIX))
 }

@@ -4,13 +4,13 @@ use std::{fs::File, io};
 
 use rustix::fs as rfs;
 
-/// How often free space is looked at.
+/// The number of bytes between two checks of the free space.
 const CHECK_BYTES: u64 = 64 << 20;
 
 /// Stops a long write before the filesystem is full.
 pub(crate) struct SpaceGuard {
     keep_free: u64,
-    /// Bytes that may be written before the next look.
+    /// The bytes that may be written before the next check.
     unchecked: u64,
 }
 
@@ -23,7 +23,7 @@ impl SpaceGuard {
         }
     }
 
-    /// To be called before `bytes` are written to `file`.
+    /// Must be called before `bytes` are written to `file`.
     pub(crate) fn before(&mut self, file: &File, bytes: u64) -> io::Result<()> {
         if bytes <= self.unchecked {
             self.unchecked -= bytes;

@@ -34,15 +34,15 @@ pub enum DownloadError {
     Io(#[from] io::Error),
 }
 
-/// A file as its server has it.
+/// A downloaded file.
 #[derive(Debug)]
 pub struct Download {
-    /// To be read from its beginning.
+    /// Positioned at the start.
     pub content: File,
     pub digest: Digest,
-    /// The last part of its path; empty: it has none.
+    /// The last segment of the URL's path, which may be empty.
     pub name: String,
-    /// Seconds since the epoch, if the server says so.
+    /// Seconds since the epoch, if the server reports them.
     pub modified: Option<i64>,
 }
 

@@ -1,7 +1,7 @@
 //! Collects the manifests, configuration and layers of an image for a push or a save.
 //!
-//! A manifest that an image was pulled or loaded by goes out again as it was, so that the image keeps its digest
-//! everywhere. An index goes whole or not at all.
+//! The manifest that an image was pulled or loaded with is exported unchanged, so that the image keeps its digest. An
+//! index is exported only if it is complete.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ pub(crate) struct Document {
     pub(crate) raw: Bytes,
 }
 
-/// An image as it goes to a registry: each document after what it names.
+/// The content to export. Each document comes after those that it references.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) blobs: Vec<Descriptor>,
@@ -36,11 +36,11 @@ pub(crate) struct Plan {
 /// The content of an image that this node has.
 pub(crate) struct LocalContent {
     pub(crate) config: Descriptor,
-    /// As they are kept, lowest first.
+    /// The stored layers, lowest first.
     pub(crate) layers: Vec<Descriptor>,
-    /// Manifests and indexes that are kept with the image.
+    /// The manifests and indexes that are stored with the image.
     pub(crate) documents: BTreeMap<Digest, Bytes>,
-    /// Of all that these name, what is here.
+    /// The referenced blobs that this node has.
     pub(crate) present: BTreeSet<Digest>,
 }
 
@@ -69,7 +69,7 @@ impl Document {
 }
 
 impl LocalContent {
-    /// Looks at what there is of an image, and holds it. Blocks.
+    /// Collects and pins the content of an image. Blocks.
     pub(crate) fn of(
         inner: &Inner,
         catalog: &Catalog,
@@ -88,7 +88,7 @@ impl LocalContent {
         let mut documents = BTreeMap::new();
         for digest in &image.record.manifests {
             pins.add(digest);
-            // Layers of other machines are kept in the same list.
+            // The same list has the layers of other platforms.
             let length = std::fs::metadata(inner.blobs.path(digest)).map(|file| file.len());
             if length.is_ok_and(|length| length <= MANIFEST_MAX) {
                 let raw = Bytes::from(inner.blobs.read(digest)?);
@@ -112,7 +112,7 @@ impl LocalContent {
         })
     }
 
-    /// The image alone, for the machine it is for.
+    /// Exports only this platform's image.
     pub(crate) fn single(&self) -> Plan {
         let is_ours = |raw: &&Bytes| {
             links(raw).is_some_and(|links| {
@@ -132,12 +132,12 @@ impl LocalContent {
         blobs.iter().all(|blob| self.present.contains(&blob.digest))
     }
 
-    /// The image for all machines, if everything of it is here.
+    /// Exports all platforms, if the node has all of their content.
     pub(crate) fn whole(&self) -> Option<Plan> {
         self.indexes().find_map(|index| self.below(index))
     }
 
-    /// Indexes that no other one names.
+    /// Returns the indexes that no other index references.
     pub(crate) fn indexes(&self) -> impl Iterator<Item = &Digest> {
         let named: Vec<Digest> = self
             .documents

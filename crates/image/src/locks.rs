@@ -10,7 +10,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::digest::Digest;
 
-/// One lock for each digest that is being worked on. Whoever waits finds the work done.
+/// One lock per digest, so that concurrent operations do the same work only once.
 #[derive(Default)]
 pub(crate) struct KeyedLocks(Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>);
 
@@ -30,7 +30,7 @@ impl KeyedLocks {
         mutex.lock_owned().await
     }
 
-    /// True when nobody works on `key` now.
+    /// Whether no operation holds or waits for `key`.
     pub(crate) fn is_free(&self, key: &Digest) -> bool {
         self.0
             .lock()
@@ -44,7 +44,7 @@ impl KeyedLocks {
 pub(crate) struct Pins(Mutex<HashMap<Digest, usize>>);
 
 impl Pins {
-    /// Holds the map: nothing can be pinned meanwhile, so "unpinned" stays true.
+    /// Locks the pins, so that an unpinned digest stays unpinned.
     pub(crate) fn freeze(&self) -> MutexGuard<'_, HashMap<Digest, usize>> {
         self.0.lock()
     }
@@ -64,7 +64,7 @@ impl PinSet {
         }
     }
 
-    /// What is pinned before it is looked up is still there afterwards.
+    /// Pins a digest. Content that a later lookup finds is then safe from the sweep.
     pub(crate) fn add(&self, digest: &Digest) {
         *self.pins.freeze().entry(digest.clone()).or_insert(0) += 1;
         self.held.lock().push(digest.clone());
@@ -72,7 +72,7 @@ impl PinSet {
 }
 
 impl PinSet {
-    /// Lets everything go; more may be added afterwards.
+    /// Releases all pins. More may be added afterwards.
     pub(crate) fn release(&self) {
         let mut pins = self.pins.freeze();
         for digest in self.held.lock().drain(..) {

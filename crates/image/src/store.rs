@@ -34,15 +34,15 @@ use crate::{
 /// Layers downloaded at a time by the whole store, Docker's `max-concurrent-downloads`.
 const DOWNLOADS: usize = 3;
 
-/// How a store is set up.
+/// The settings of a store.
 #[derive(Debug, Clone)]
 pub struct ImageConfig {
     /// Everything is below this directory, which must be on one filesystem that has xattrs.
     pub root: PathBuf,
     pub limits: UnpackLimits,
     pub registry: RegistryConfig,
-    /// Flush a layer's files before it gets its name; see the crate's documentation. Only a test
-    /// or a throw-away store has a reason to say no.
+    /// Flush a layer's files before it gets its name; see the crate's documentation. Disable this only for tests and
+    /// temporary stores.
     pub sync_layers: bool,
 }
 
@@ -79,7 +79,7 @@ pub enum OpenError {
     Hello(#[source] ImportError),
 }
 
-/// A name could not be given. Messages are Docker's.
+/// Tagging failed. The messages are Docker's.
 #[derive(Debug, thiserror::Error)]
 pub enum TagError {
     #[error(transparent)]
@@ -115,15 +115,15 @@ pub(crate) struct Inner {
 }
 
 impl ImageStore {
-    /// Opens or makes the store in `config.root`, deletes what an unclean end left, restores
-    /// layers whose directories are gone, and makes the built-in image.
+    /// Opens or creates the store in `config.root`. Deletes the leftovers of a crash, restores missing layers, and
+    /// creates the built-in image.
     pub async fn open(config: ImageConfig) -> Result<Self, OpenError> {
         tokio::task::spawn_blocking(move || Self::open_blocking(config))
             .await
             .expect("opening does not panic")
     }
 
-    /// Where [`Image::lower`] names directories.
+    /// Returns the directory that [`Image::lower`] is relative to.
     pub fn layers_dir(&self) -> &Path {
         &self.inner.layers_dir
     }
@@ -157,7 +157,7 @@ impl ImageStore {
         images
     }
 
-    /// Gives the image `source` the name `target`, taking it from any other image.
+    /// Tags the image `source` as `target`, moving the tag if another image has it.
     pub async fn tag(&self, source: &str, target: &str) -> Result<(), TagError> {
         let target = Reference::parse_target(target)?;
         if target.digest().is_some() {
@@ -177,7 +177,7 @@ impl ImageStore {
         .await
     }
 
-    /// Runs `work` where blocking is allowed.
+    /// Runs `work` on a blocking thread.
     pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Arc<Inner>) -> T + Send + 'static,
@@ -207,7 +207,7 @@ impl ImageStore {
         let layers_dir = root.join("layers");
         std::fs::create_dir_all(&layers_dir).map_err(|e| io_error("create", &layers_dir, e))?;
         private(&root).map_err(|e| io_error("restrict access to", &root, e))?;
-        // First of all, since it locks out a second daemon.
+        // First, because the index's lock keeps out a second daemon.
         let mut index = Index::open(&root.join("index.redb")).map_err(index_error)?;
         let contents = index.read().map_err(index_error)?;
         let blobs = Blobs::open(&root).map_err(|e| io_error("create", &root, e))?;
@@ -229,7 +229,7 @@ impl ImageStore {
             if let Some(Ok(document)) = document.map(|raw| ImageDocument::parse(&raw)) {
                 changes.push(Change::PutImage(record, document));
             } else {
-                // Its names are dropped with those of all images that cannot be healed.
+                // Its names are dropped later, with those of other damaged images.
                 tracing::warn!(image.id = %record.id, "removing an image because its configuration is missing");
                 lost.push(Change::DropImage(record.id));
             }
@@ -277,7 +277,7 @@ impl ImageStore {
 }
 
 impl Inner {
-    /// The catalog as it is now.
+    /// Returns the current catalog.
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.catalog.read())
     }
@@ -298,8 +298,7 @@ impl Inner {
         Ok(answer)
     }
 
-    /// Deletes layers and blobs that nothing needs. Errors are logged: what stays is deleted by
-    /// the next sweep or start.
+    /// Deletes unused layers and blobs. Errors are logged, and the next sweep or start tries again.
     pub(crate) fn sweep(&self) {
         let mut trash = Vec::new();
         {
@@ -342,12 +341,12 @@ impl Inner {
                 Err(error) => tracing::warn!(%error, "failed to list blobs"),
             }
         }
-        // Deleting many files takes long; nobody waits for it but the caller.
+        // Deleting many files is slow, so it happens outside the locks.
         drop(trash);
     }
 }
 
-/// Gives `key` to `id` and notes when.
+/// Returns the changes that tag `id` as `key` and record the time.
 pub(crate) fn tag_changes(catalog: &Catalog, id: &ImageId, key: String) -> Vec<Change> {
     if catalog.tag(&key) == Some(id) {
         return Vec::new();
@@ -367,8 +366,8 @@ pub(crate) fn now_nanos() -> i64 {
     i64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
 }
 
-/// A running operation: what it pins, and the sweep when it ends, so that whatever it made in vain
-/// goes, be it by an error, a duplicate, or because nobody waits for it any more.
+/// A running operation and its pins. Dropping it starts a sweep, which deletes content left over by an error, a
+/// duplicate or a cancellation.
 pub(crate) struct Operation {
     inner: Arc<Inner>,
     pub(crate) pins: PinSet,
@@ -385,7 +384,7 @@ impl Operation {
         }
     }
 
-    /// Everything it made is named by the index.
+    /// Skips the sweep, because the index references everything that the operation created.
     pub(crate) fn left_nothing(&self) {
         self.needs_sweep.store(false, Ordering::Relaxed);
     }
@@ -407,7 +406,7 @@ impl Drop for Operation {
     }
 }
 
-/// Layers hold set-id programs and hostile names; only root looks at them from outside.
+/// Restricts the store to root, because layers contain set-id programs and untrusted names.
 fn private(root: &Path) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
     std::fs::set_permissions(root, std::fs::Permissions::from_mode(0o700))

@@ -8,21 +8,21 @@ use http::{HeaderMap, StatusCode, header};
 pub(super) const ATTEMPTS: u32 = 5;
 const BACKOFF_FIRST: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// What a person waits for without asking why. Limits that last longer are told at once.
+/// The longest wait for a registry. A longer rate limit is reported as an error at once.
 const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// How to handle a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RetryAction {
-    /// Repeating would not change it.
+    /// Use the response, because a retry would not change it.
     Take,
-    /// The server stumbled.
+    /// The server had a temporary failure.
     BackOff,
-    /// The server says when it has time.
+    /// The server asked for this delay.
     Wait(Duration),
 }
 
-/// Decides after `attempt` earlier ones. `asked` is what the server said in `Retry-After`.
+/// Decides after `attempt` earlier attempts. `asked` is the server's `Retry-After`.
 pub(super) fn next(status: StatusCode, asked: Option<Duration>, attempt: u32) -> RetryAction {
     let is_busy = status == StatusCode::TOO_MANY_REQUESTS;
     let stumbled = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
@@ -46,8 +46,7 @@ pub(super) fn retry_after(headers: &HeaderMap, now: jiff::Timestamp) -> Option<D
     Some(Duration::try_from(date.duration_since(now)).unwrap_or_default())
 }
 
-/// Doubles from a quarter of a second, with a quarter of chance, so that many nodes that lost one
-/// registry do not come back as one.
+/// Sleeps with exponential backoff from 250 ms. The jitter keeps the nodes of a cluster from retrying together.
 pub(super) async fn back_off(attempt: u32) {
     let base = BACKOFF_FIRST
         .saturating_mul(1 << attempt.min(8))
@@ -56,7 +55,7 @@ pub(super) async fn back_off(attempt: u32) {
     tokio::time::sleep(base + base * chance / 1024).await;
 }
 
-/// A span as people say it: `40s`, `2m`, `1h 5m`.
+/// Formats a duration: `40s`, `2m`, `1h 5m`.
 pub(super) fn spoken(span: Duration) -> String {
     let seconds = span.as_secs().max(1);
     match (seconds / 3600, seconds % 3600 / 60, seconds % 60) {

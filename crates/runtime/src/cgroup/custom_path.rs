@@ -9,9 +9,9 @@ use super::{Cgroup, CgroupError, CgroupHost, make_dir, needed};
 use crate::plan::{DeviceRule, Limits};
 
 impl CgroupHost {
-    /// The trees, and the name of the group at `path` below the parent that they have with it.
+    /// Returns the hierarchies with the parent of `path`, and the name of the cgroup below that parent.
     pub(crate) fn of_path(path: &str) -> Result<(Self, String), CgroupError> {
-        // One command asks several times, and the kernel is slow to list its mounts.
+        // Cached, because one command needs it several times and listing mounts is slow.
         static TREES: OnceLock<CgroupHost> = OnceLock::new();
         let path = path.trim_matches('/');
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -30,8 +30,8 @@ impl CgroupHost {
         Ok((host, name.to_owned()))
     }
 
-    /// Makes all groups above the container's in the v2 tree, and hands controllers down to it as far as their owner allows:
-    /// where a limit needs one that is missing, it is the limit that cannot be written.
+    /// Creates the container's ancestors in the v2 hierarchy, and enables their controllers where permitted. A missing
+    /// controller is reported when a limit that needs it is written.
     pub(crate) fn prepare_v2(&self) -> Result<(), CgroupError> {
         if let Some((root, controllers)) = &self.v2 {
             let usable = ["memory", "cpu", "pids", "cpuset", "io"];
@@ -64,7 +64,7 @@ impl CgroupHost {
         }
     }
 
-    /// Makes the container's groups with their limits, and changes no others.
+    /// Creates the container's cgroups with their limits, and changes no other cgroup.
     pub(crate) fn create_at(
         &mut self,
         name: &str,
@@ -76,7 +76,7 @@ impl CgroupHost {
         Ok(group)
     }
 
-    /// Changes the limits of a container; what is `None` stays.
+    /// Changes a container's limits. A limit that is `None` is left unchanged.
     pub(crate) fn change_at(
         &self,
         name: &str,

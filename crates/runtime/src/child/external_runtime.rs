@@ -1,9 +1,9 @@
 //! Runs a container with another OCI runtime, under a keeper process.
 //!
-//! The keeper is to the supervisor what the first process of any container is: it says "ready", waits for the start, and ends with
-//! the container's exit code. It stands outside of the container, in a mount namespace that has the container's root and whatever
-//! is bound, and asks the other runtime for the rest. The container's first process becomes its child, since it takes in the
-//! children of those who end below it.
+//! The supervisor treats the keeper like a container's first process: it reports readiness, waits for the start signal,
+//! and exits with the container's exit code. The keeper runs outside the container, in a mount namespace with the
+//! container's root and bind mounts, and calls the external runtime for the rest. It is a child subreaper, so the
+//! container's first process becomes its child.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -29,15 +29,15 @@ pub(crate) struct KeeperSetup<'a> {
     pub(crate) other: &'a ExternalRuntime,
     pub(crate) paths: &'a ContainerPaths,
     pub(crate) cgroup: &'a Cgroup,
-    /// The path of the container's groups from the roots of their trees.
+    /// The container's cgroup path, relative to the root of each hierarchy.
     pub(crate) group: PathBuf,
-    /// The limit of open files unless the plan has one.
+    /// The open file limit, unless the plan sets one.
     pub(crate) descriptors: &'a Rlimit,
-    /// Takes the other end of the terminal, if there is to be one.
+    /// Receives the master side of the terminal, if the container has one.
     pub(crate) relay: Option<OwnedFd>,
 }
 
-/// Keeps a container until it has ended. Never returns; a failure is written to the report FIFO.
+/// Runs a container until it exits. Never returns; a failure is written to the report FIFO.
 pub(crate) fn keep(mut keeping: KeeperSetup<'_>) -> ! {
     let relay = keeping.relay.take();
     let kept: Vec<BorrowedFd<'_>> = relay.iter().map(AsFd::as_fd).collect();
@@ -58,10 +58,10 @@ pub(crate) fn keep(mut keeping: KeeperSetup<'_>) -> ! {
             fail(&failure, &mut report)
         }
     };
-    // The program runs.
+    // Closing the FIFO reports that the command runs.
     drop(report);
     let code = follow(first);
-    // The runtime takes the groups away, with what they tell.
+    // Deleting the container also removes its cgroups and their OOM counter.
     if keeping.cgroup.oom_killed() {
         let _ = fs::write(keeping.paths.oom_killed(), "");
     }
@@ -70,7 +70,7 @@ pub(crate) fn keep(mut keeping: KeeperSetup<'_>) -> ! {
     process::exit_now(code)
 }
 
-/// Makes and starts the container; its first process.
+/// Creates and starts the container, and returns its first process.
 fn begin(
     keeping: &KeeperSetup<'_>,
     runtime: &Runtime<'_>,
@@ -122,7 +122,7 @@ fn begin(
         .read_exact(&mut [0])
         .context(|| "wait for the start signal".to_owned())?;
     runtime.start()?;
-    // What the container writes ends with its own processes.
+    // Only the container's processes may keep its output open.
     let null = &pipes.null;
     rustix::stdio::dup2_stdin(null)
         .and_then(|()| rustix::stdio::dup2_stdout(null))
@@ -131,7 +131,7 @@ fn begin(
     Ok(first)
 }
 
-/// Mounts the container's root, and what it binds: each at a path of its own below `place`. With them, who its program runs as.
+/// Mounts the container's root and each bind source at its own path below `place`, and resolves the container's user.
 fn mount(
     plan: &Plan,
     view: &RootDirectories,
@@ -139,7 +139,7 @@ fn mount(
 ) -> Result<(Vec<Option<PathBuf>>, user::User), ChildFailure> {
     let mut sources = sources::sources(&plan.mounts)?;
     rootfs::make_private()?;
-    // They stay where they are made.
+    // The files stay on their tmpfs.
     drop(files::make(&plan.files, &view.files)?);
     super::overlay::mount(&plan.rootfs.lower, view, plan.layer)?;
     let root = in_root::open_directory(&view.root).context(|| "open the root".to_owned())?;
@@ -159,7 +159,7 @@ fn mount(
     Ok((bound, user::resolve_below(&plan.process, root.as_fd())?))
 }
 
-/// The files that belong to the container rather than to its image, but for those in whose place it has something else.
+/// Returns the files that belong to the container instead of its image, except those that another mount replaces.
 fn own_files(plan: &Plan, view: &RootDirectories) -> Vec<PrivateFile> {
     let etc = ETC.iter().filter_map(|name| {
         let target = rootfs::own_etc(plan, name)?;
@@ -188,7 +188,7 @@ fn numbers(plan: &Plan, user: &user::User) -> User {
     numbers
 }
 
-/// Has the standard streams of this process, which the other runtime passes on, be the container's.
+/// Replaces this process's standard streams with the container's. The external runtime passes them on.
 fn become_streams(plan: &Plan, pipes: &Pipes, uid: u32) -> Result<(), ChildFailure> {
     let ([both_ways, reader], [out, err]) = (&pipes.input, &pipes.output);
     let input = match (&pipes.relay, plan.process.input) {
@@ -206,9 +206,9 @@ fn become_streams(plan: &Plan, pipes: &Pipes, uid: u32) -> Result<(), ChildFailu
         .context(|| "set the standard streams".to_owned())
 }
 
-/// Gives the terminal that the other runtime has made to its relay.
+/// Passes the terminal that the external runtime created to the relay.
 fn hand_over(console: &UnixListener, relay: BorrowedFd<'_>) -> std::io::Result<()> {
-    // The runtime has ended: whatever it sent is there.
+    // The runtime has exited, so anything it sent has arrived.
     console.set_nonblocking(true)?;
     let (socket, _) = console.accept()?;
     let mut fds = Vec::new();
@@ -219,8 +219,8 @@ fn hand_over(console: &UnixListener, relay: BorrowedFd<'_>) -> std::io::Result<(
     fdpass::send(relay, &[0], &[master.as_fd()]).map(drop)
 }
 
-/// Removes what is left of the container's groups, in every tree in which the other runtime may have made some. The one that this
-/// process is in stays for the supervisor.
+/// Removes the cgroups that the external runtime may have left in any hierarchy. The supervisor removes the keeper's
+/// own.
 fn remove_groups(group: &Path) {
     if let (Ok(host), Some(name)) = (CgroupHost::find(""), group.to_str()) {
         let all = Cgroup {
@@ -231,7 +231,7 @@ fn remove_groups(group: &Path) {
     }
 }
 
-/// Waits until the container has ended; its exit code.
+/// Waits until the container exits, and returns its exit code.
 fn follow(first: Pid) -> i32 {
     loop {
         match wait(WaitOptions::empty()) {
@@ -239,7 +239,7 @@ fn follow(first: Pid) -> i32 {
                 let signalled = status.terminating_signal().map(|signal| 128 + signal);
                 return status.exit_status().or(signalled).unwrap_or(255);
             }
-            // Others of the container, which were taken in too.
+            // An orphan of the container was reaped.
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             // There is no child left to wait for.
             Err(_) => return 255,
@@ -247,10 +247,10 @@ fn follow(first: Pid) -> i32 {
     }
 }
 
-/// Where the other runtime connects to for the terminal, from the bundle: a socket's path may be too long otherwise.
+/// The console socket, relative to the bundle because an absolute path may be too long for a socket.
 const CONSOLE: &str = "console";
 
-/// The other runtime, for one container.
+/// Calls the external runtime for one container.
 struct Runtime<'a> {
     program: &'a Path,
     paths: &'a ContainerPaths,
@@ -273,7 +273,7 @@ impl<'a> Runtime<'a> {
     fn command(&self, name: &str) -> Command {
         let mut command = Command::new(self.program);
         command
-            // The supervisor has none, and the runtime may look for programs.
+            // The supervisor has no `PATH`, and the runtime may need one.
             .env(
                 "PATH",
                 "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
@@ -300,7 +300,7 @@ impl<'a> Runtime<'a> {
         self.run(self.command("start"))
     }
 
-    /// Takes away what it keeps of the container, if there is any.
+    /// Deletes the runtime's state of the container, if there is any.
     fn delete(&self) {
         let mut command = self.command("delete");
         command
@@ -333,7 +333,7 @@ impl<'a> Runtime<'a> {
     }
 }
 
-/// The last error in the log of a runtime, a JSON object in each line.
+/// Returns the last error in a runtime's log, which has one JSON object per line.
 fn last_error(log: &str) -> Option<String> {
     let entries = log.lines().rev();
     let mut entries = entries.filter_map(|line| serde_json::from_str(line).ok());
@@ -342,7 +342,7 @@ fn last_error(log: &str) -> Option<String> {
     Some(entry["msg"].as_str()?.to_owned())
 }
 
-/// Docker's command line tells by words of Go's errors how a container has failed; other languages begin them with a capital.
+/// Lowercases OS errors as Go does, because Docker's CLI derives its exit status from them.
 fn as_go_says(message: &str) -> String {
     let words = [
         ("No such file or directory", "no such file or directory"),
@@ -353,7 +353,7 @@ fn as_go_says(message: &str) -> String {
     words.into_iter().fold(message.to_owned(), replace)
 }
 
-/// The exit code that Docker gives a container for what a runtime says.
+/// Returns the exit code that Docker assigns to a runtime's error message.
 fn code_of(message: &str) -> i32 {
     let says = |texts: &[&str]| texts.iter().any(|text| message.contains(text));
     let is_about_program = says(&["exec", "executable"]);

@@ -55,11 +55,11 @@ pub(super) fn open_with(
     flags: OFlags,
     resolve: ResolveFlags,
 ) -> io::Result<OwnedFd> {
-    // A lease on a file gives `EAGAIN` as well, for as long as its holder likes.
+    // A file lease also causes `EAGAIN`, for as long as its holder keeps it.
     const ATTEMPTS: u32 = 10_000;
     for _ in 0..ATTEMPTS {
         match rustix::fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
-            // The kernel could not rule out a race with a rename or mount somewhere (openat2(2)); ask again.
+            // The kernel could not rule out a race with a rename or mount (openat2(2)), so retry.
             Err(Errno::AGAIN | Errno::INTR) => {}
             opened => return Ok(opened?),
         }
@@ -116,7 +116,7 @@ pub(super) fn create(root: BorrowedFd<'_>, path: &Path, directory: bool) -> io::
         let mode = Mode::from_raw_mode(0o644);
         rustix::fs::openat(&parent, name, flags, mode).map(drop)
     };
-    // Another container may have made it at the same moment, in a volume that both have.
+    // Another container may have created it concurrently in a shared volume.
     if !matches!(made, Err(Errno::EXIST)) {
         made?;
     }

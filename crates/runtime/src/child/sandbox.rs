@@ -1,9 +1,9 @@
 //! A sandbox: a process with the setup that all containers share, created before a container is requested.
 //!
-//! The process that will be the container's builds its namespaces' standard mounts on a root of its own, which shows nothing
-//! of the host but the layers and the containers' state, and waits. When a plan comes it goes on as [`super::run`] does,
-//! with what is left: what the user mounts, the names, the limits of the process, and the overlay unless it is mounted
-//! already, for the layers that were last asked for. A sandbox is used once.
+//! The process creates the standard mounts on a temporary root that exposes only the layers and the containers' state,
+//! and waits. When it receives a plan, it continues like [`super::run`] with the user's mounts, the host name and the
+//! resource limits. It also mounts the overlay, unless that is already mounted for the same layers. A sandbox is used
+//! once.
 
 use std::fs;
 use std::io::{self, Read, Seek, Write};
@@ -23,10 +23,10 @@ use crate::paths::ContainerPaths;
 use crate::plan::{Plan, Rlimit, Shape};
 use crate::sys::{fdpass, process};
 
-/// The byte that says a sandbox waits for its container.
+/// The byte by which a sandbox reports that it is ready.
 pub(crate) const WARM: u8 = b'W';
 
-/// Where on the waiting root the host's directories are, and where the container's root is to be.
+/// The paths of the host's directories and of the container's root, on the temporary root.
 const LAYERS: &str = "/layers";
 const STATES: &str = "/states";
 const BASE: &str = "/base";
@@ -35,29 +35,30 @@ const ROOT: &str = "/root";
 /// The inputs of a sandbox's process.
 pub(crate) struct SandboxSetup<'a> {
     pub(crate) shape: &'a Shape,
-    /// The layers its container is expected to have.
+    /// The layers that its container is expected to use.
     pub(crate) lower: &'a [String],
     pub(crate) paths: &'a ContainerPaths,
     pub(crate) cgroup: &'a Cgroup,
-    /// The limit of open files unless the plan has one.
+    /// The open file limit, unless the plan sets one.
     pub(crate) descriptors: &'a Rlimit,
-    /// The supervisor's mount namespace: what users mount is looked up there, when it is mounted.
+    /// The supervisor's mount namespace, in which the sources of the user's mounts are resolved.
     pub(crate) host: OwnedFd,
-    /// Holds the plan, as JSON, as soon as a byte comes from `wake`. Its end is the sandbox's.
+    /// Contains the plan as JSON once a byte arrives on `wake`.
     pub(crate) plan: fs::File,
-    /// Brings the way to the relay of the container's terminal, too, if it has one.
+    /// Also delivers the socket to the terminal relay, if the container has a terminal. The sandbox exits when it
+    /// closes.
     pub(crate) wake: UnixStream,
 }
 
-/// What has been made.
+/// The setup that a sandbox has completed.
 pub(super) struct Stage {
-    /// How many of the plan's mounts: the first ones.
+    /// The number of the plan's leading mounts that exist already.
     pub(super) mounts: usize,
     /// `/proc/sys` from before it was write-protected.
     pub(super) sysctls: Procfs,
     host: OwnedFd,
     own: OwnedFd,
-    /// The container's root, if it could be mounted ahead.
+    /// The container's root, if it could be mounted in advance.
     pub(super) overlay: Option<PremountedOverlay>,
 }
 
@@ -92,7 +93,7 @@ fn go_on(
     let mut fds = Vec::new();
     let _ = poll(&mut [PollFd::new(&waiting.wake, PollFlags::IN)], None);
     if !fdpass::receive(waiting.wake.as_fd(), &mut [0], &mut fds).is_ok_and(|count| count > 0) {
-        // The supervisor has gone, or wants no sandbox any more.
+        // The supervisor has exited or discarded the sandbox.
         process::exit_now(0);
     }
     pipes.relay = fds.pop();
@@ -110,7 +111,7 @@ fn go_on(
     )
 }
 
-/// What is where on the waiting root, for a container whose state has this name.
+/// Returns the paths on the temporary root for the container with this state directory.
 fn view(paths: &ContainerPaths, name: &Path) -> RootDirectories {
     let state = Path::new(STATES).join(name);
     let of_state = |path: PathBuf| state.join(path.file_name().expect("a name below the state"));
@@ -133,7 +134,7 @@ fn read_plan(file: &mut fs::File) -> io::Result<Plan> {
     Ok(serde_json::from_slice(&text)?)
 }
 
-/// Leaves the host's tree for a root that has only what is needed.
+/// Replaces the host's root with a minimal temporary root.
 fn build(waiting: &SandboxSetup<'_>, states: &Path) -> Result<Stage, ChildFailure> {
     let (shape, place) = (waiting.shape, waiting.paths.rootfs());
     let groups = rootfs::clone_cgroups(&shape.mounts, waiting.cgroup, &shape.namespaces)?;
@@ -174,7 +175,7 @@ fn build(waiting: &SandboxSetup<'_>, states: &Path) -> Result<Stage, ChildFailur
 }
 
 impl Stage {
-    /// Does something where the host's paths mean what they mean now.
+    /// Runs a function in the host's mount namespace.
     pub(super) fn on_host<T>(
         &self,
         work: impl FnOnce() -> Result<T, ChildFailure>,

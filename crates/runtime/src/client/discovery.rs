@@ -16,31 +16,31 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use crate::paths::Paths;
 use crate::supervisor::{arguments, whole_file_lock};
 
-/// How long a killed supervisor may take to go.
-const DEATH_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a killed supervisor may take to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A supervisor that runs on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunningSupervisor {
     /// In this process's pid namespace.
     pub pid: u32,
-    /// As in [`crate::RuntimeConfig`], and so are the next two.
+    /// This field and the next two match those of [`crate::RuntimeConfig`].
     pub exec_root: PathBuf,
-    /// Where it keeps writable layers and logs.
+    /// The directory of writable layers and logs.
     pub state_root: PathBuf,
-    /// The name of the cgroup above its containers'.
+    /// The name of its containers' parent cgroup.
     pub cgroup_parent: String,
 }
 
-/// All of them. Processes that containers start from look like the supervisor until they execute their program; only the
-/// supervisor holds a lock.
+/// Lists the running supervisors. A container's process looks like its supervisor until it executes its command, but
+/// only the supervisor holds a lock.
 pub fn running_supervisors() -> io::Result<Vec<RunningSupervisor>> {
     let locks = match fs::read_to_string("/proc/locks") {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
     };
     let described = |pid: u32| {
-        // It may have ended since.
+        // The process may have exited since.
         let words = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         of_command_line(&words, pid)
     };
@@ -48,25 +48,25 @@ pub fn running_supervisors() -> io::Result<Vec<RunningSupervisor>> {
 }
 
 impl RunningSupervisor {
-    /// Whether its exec root is this directory, whatever name that goes by.
+    /// Whether its exec root is this directory, under any path.
     pub fn has_exec_root(&self, exec_root: &Path) -> bool {
         self.is_same(&self.exec_root, exec_root)
     }
 
-    /// The same for its state root.
+    /// Whether its state root is this directory, under any path.
     pub fn has_state_root(&self, state_root: &Path) -> bool {
         self.is_same(&self.state_root, state_root)
     }
 
-    /// Whether clients find it, now or as soon as it listens. Otherwise its exec root was emptied, at least of its socket.
+    /// Whether clients can connect to it, now or once it listens. If not, its socket file was deleted.
     pub fn is_reachable(&self) -> bool {
         let here = Paths::of_exec_root(self.from_here(&self.exec_root));
-        // In this order: it may just begin to listen, and has made the file by then.
+        // The order matters: a supervisor that starts listening in between has created the file by then.
         let is_found = !self.listens() || here.socket().exists();
         is_found && lock_holder(&here.lock()) == Some(self.pid)
     }
 
-    /// Whether it has a socket, though the file of that may be gone.
+    /// Whether it has a listening socket, even if the socket file was deleted.
     fn listens(&self) -> bool {
         let socket = Paths::of_exec_root(self.exec_root.clone()).socket();
         let sockets = fs::read(format!("/proc/{}/net/unix", self.pid)).unwrap_or_default();
@@ -74,7 +74,7 @@ impl RunningSupervisor {
         lines.any(|line| line.ends_with(socket.as_os_str().as_encoded_bytes()))
     }
 
-    /// Whether a directory of its is one of ours. Where neither is there, the path tells.
+    /// Whether two directories are the same. If neither exists, their paths are compared.
     fn is_same(&self, theirs: &Path, ours: &Path) -> bool {
         let identity = |path: &Path| fs::metadata(path).map(|data| (data.dev(), data.ino())).ok();
         match (identity(&self.from_here(theirs)), identity(ours)) {
@@ -83,7 +83,7 @@ impl RunningSupervisor {
         }
     }
 
-    /// A path of its mount namespace, as this process reaches it.
+    /// Translates a path in the supervisor's mount namespace to one that this process can open.
     pub fn from_here(&self, path: &Path) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.pid));
         root.join(path.strip_prefix("/").unwrap_or(path))
@@ -94,7 +94,8 @@ impl RunningSupervisor {
         namespace("self") == namespace(&self.pid.to_string())
     }
 
-    /// Kills it and waits until it is gone. Its containers go on; the next supervisor of the same exec root adopts them.
+    /// Kills the supervisor and waits until it exits. Its containers keep running, and the next supervisor of the same
+    /// exec root adopts them.
     pub(super) async fn end(&self) -> io::Result<()> {
         let Some(pid) = i32::try_from(self.pid).ok().and_then(Pid::from_raw) else {
             return Ok(());
@@ -103,7 +104,7 @@ impl RunningSupervisor {
             Err(rustix::io::Errno::SRCH) => return Ok(()),
             other => other?,
         };
-        // Asked after the pidfd was opened, so the answer is about the process the pidfd holds.
+        // Checked after opening the pidfd, so that the result applies to the process behind it.
         if !running_supervisors()?.contains(self) {
             return Ok(());
         }
@@ -111,7 +112,7 @@ impl RunningSupervisor {
             Ok(()) | Err(rustix::io::Errno::SRCH) => {}
             Err(errno) => return Err(errno.into()),
         }
-        let deadline = Instant::now() + DEATH_PATIENCE;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         while !has_ended(&pidfd)? {
             if Instant::now() > deadline {
                 let text = format!("supervisor {} did not exit after SIGKILL", self.pid);
@@ -123,7 +124,7 @@ impl RunningSupervisor {
     }
 }
 
-/// Whether a process has ended, though nobody may have waited for it yet.
+/// Whether a process has exited, even if it was not reaped yet.
 pub(super) fn has_ended(pidfd: &OwnedFd) -> io::Result<bool> {
     let now = Timespec {
         tv_sec: 0,
@@ -132,7 +133,7 @@ pub(super) fn has_ended(pidfd: &OwnedFd) -> io::Result<bool> {
     Ok(poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&now))? > 0)
 }
 
-/// Who has a record lock for writing on a file.
+/// Returns the process that holds a write lock on a file.
 fn lock_holder(path: &Path) -> Option<u32> {
     let file = fs::OpenOptions::new().write(true).open(path).ok()?;
     let mut lock = whole_file_lock();
@@ -145,7 +146,7 @@ fn lock_holder(path: &Path) -> Option<u32> {
 fn lock_holders(text: &str) -> impl Iterator<Item = u32> {
     text.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
-        // Those who wait for a lock have an arrow in second place.
+        // A process that waits for a lock has an arrow in the second column.
         let [_, "POSIX", _, "WRITE", pid, ..] = words[..] else {
             return None;
         };

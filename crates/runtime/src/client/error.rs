@@ -18,12 +18,12 @@ pub enum OpenError {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// A directory could not be made or cleaned.
+    /// A directory could not be created or cleaned.
     #[error("failed to prepare {path}")]
     Prepare {
         /// The directory.
         path: PathBuf,
-        /// What the kernel said.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
@@ -32,29 +32,29 @@ pub enum OpenError {
     Run {
         /// The configured executable.
         exe: PathBuf,
-        /// What the kernel said.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
     /// The supervisor ran and refused to serve.
     #[error("failed to start the supervisor: {0}")]
     Refused(String),
-    /// The socket is there and does not answer.
+    /// The socket exists but does not accept connections.
     #[error("failed to connect to {path}")]
     Connect {
         /// The supervisor's socket.
         path: PathBuf,
-        /// What the kernel said.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
-    /// Supervisors that live on this machine could not be looked for, or one that nobody can reach not be ended.
+    /// Running supervisors could not be listed, or an unreachable one could not be stopped.
     #[error("failed to find or stop supervisors whose sockets were deleted")]
     Find(#[source] io::Error),
-    /// The supervisor ended before it answered.
+    /// The supervisor exited before it replied.
     #[error("the supervisor exited before it replied")]
     Ended,
-    /// The living supervisor is of another version, and could not be upgraded.
+    /// The running supervisor has another version and could not be upgraded.
     #[error(
         "the supervisor uses protocol version {theirs} instead of {}: {reason}",
         crate::protocol::PROTOCOL
@@ -65,19 +65,19 @@ pub enum OpenError {
         /// Why it could not be upgraded.
         reason: String,
     },
-    /// Supervisors came and went for too long.
+    /// Supervisors kept exiting until the timeout.
     #[error("timed out after {0:?} waiting for a supervisor")]
     GaveUp(Duration),
     /// The operation needs a supervisor process, which a fake runtime does not have.
     #[error("the containers of this node exist in memory only")]
     Fake,
-    /// What answers at the socket is no supervisor of ours.
+    /// The process behind the socket does not speak the supervisor's protocol.
     #[error("unexpected reply from the supervisor")]
     Protocol(#[source] Option<Box<dyn std::error::Error + Send + Sync>>),
 }
 
 impl OpenError {
-    /// Whether the next supervisor may do better: this one ended, or does not listen yet.
+    /// Whether a retry may succeed, because the supervisor exited or does not listen yet.
     pub(super) fn is_passing(&self) -> bool {
         match self {
             Self::Ended => true,
@@ -119,16 +119,16 @@ pub enum OperationError {
 /// Why a container could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum CreateError {
-    /// The request asks for what cannot be done; nothing was made.
+    /// The request is invalid. Nothing was created.
     #[error("invalid container")]
     Invalid(#[from] InvalidSpec),
-    /// Making it failed for what it is to be, such as a user that its image lacks; everything made was removed.
+    /// Creation failed permanently, for example because the image lacks the user. Everything created was removed.
     #[error("failed to create the container: {0}")]
     Impossible(String),
-    /// Making it failed, and may work another time; everything made was removed.
+    /// Creation failed, but a retry may succeed. Everything created was removed.
     #[error("failed to create the container: {0}")]
     Failed(String),
-    /// A container of this id has already ended; delete it first.
+    /// A container with this ID has already exited and must be deleted first.
     #[error("failed to create the container: {0}")]
     State(String),
     /// No supervisor could be reached.
@@ -142,9 +142,9 @@ pub enum StartError {
     /// The program could not be executed; the container has ended with `exit_code`.
     #[error("{message}")]
     Exec {
-        /// Docker's words, such as `exec: "foo": executable file not found in $PATH`.
+        /// Docker's message, such as `exec: "foo": executable file not found in $PATH`.
         message: String,
-        /// 127: not found; 126: not executable; 128: something before it.
+        /// 127 if not found, 126 if not executable, 128 if an earlier step failed.
         exit_code: i32,
     },
     /// Anything else.
@@ -152,21 +152,21 @@ pub enum StartError {
     Operation(#[from] OperationError),
 }
 
-/// Why there is no outcome of a process in a container.
+/// Why a command could not be run in a container.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
-    /// The request makes no sense; nothing was started.
+    /// The request is invalid. Nothing was started.
     #[error("invalid command: {0}")]
     Invalid(&'static str),
     /// The program could not be executed.
     #[error("{message}")]
     Start {
-        /// Docker's words, such as `exec: "foo": executable file not found in $PATH`.
+        /// Docker's message, such as `exec: "foo": executable file not found in $PATH`.
         message: String,
-        /// 127: not found; 126: not executable; 128: something before it.
+        /// 127 if not found, 126 if not executable, 128 if an earlier step failed.
         exit_code: i32,
     },
-    /// The supervisor was replaced meanwhile, and the process killed. It says nothing of the container.
+    /// The process was killed because the supervisor was replaced. The container is not affected.
     #[error("the process was killed because the supervisor was replaced; run it again")]
     Interrupted,
     /// Anything else.
@@ -185,16 +185,16 @@ pub enum DeleteError {
     Remove {
         /// The directory.
         path: PathBuf,
-        /// What the kernel said.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
 }
 
-/// Why a file system was not mounted on the node, or not unmounted.
+/// Why a file system could not be mounted or unmounted on the node.
 #[derive(Debug, thiserror::Error)]
 pub enum HostMountError {
-    /// What the kernel said.
+    /// The OS error.
     #[error(transparent)]
     Kernel(io::Error),
     /// No supervisor could be reached.
@@ -204,13 +204,13 @@ pub enum HostMountError {
 
 /// Why a signal was not sent.
 pub type SignalError = OperationError;
-/// Why a container's end could not be waited for.
+/// Why waiting for a container failed.
 pub type WaitError = OperationError;
 
-/// Why a log could not be read on.
+/// Why reading a log failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The id is no container id.
+    /// The ID is not a valid container ID.
     #[error(transparent)]
     Id(#[from] InvalidSpec),
     /// Reading failed.
@@ -218,11 +218,11 @@ pub enum LogError {
     Read {
         /// The log file.
         path: PathBuf,
-        /// What the kernel said.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
-    /// Whether the container has ended could not be learnt.
+    /// Waiting for the container to exit failed.
     #[error("failed to wait for the container")]
     Wait(#[source] OperationError),
 }

@@ -14,14 +14,15 @@ use crate::Phase;
 use crate::sys::mount::{MountAttributes, set_attributes};
 
 impl Runtime {
-    /// Gives `file` to the running containers that have an earlier file of this path mounted. What cannot be done is logged.
+    /// Remounts `file` in the running containers that have a deleted file of the same path mounted. Failures are
+    /// logged.
     pub async fn renew(&self, file: &Path) -> Result<(), OperationError> {
         for container in self.list().await? {
             let Phase::Running(started) = container.phase else {
                 continue;
             };
             let pid = started.pid;
-            // It may have ended by now.
+            // The container may have exited by now.
             let mounts = std::fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default();
             for target in of_earlier(&mounts, file) {
                 let (file, shown) = (file.to_owned(), target.display().to_string());
@@ -50,8 +51,8 @@ impl Runtime {
     }
 }
 
-/// Where a file is mounted that was at the path of `file` and is gone. The kernel says what it was called in its file system,
-/// which may be mounted anywhere.
+/// Returns the mount points of deleted files that had the path of `file`. The kernel reports each path relative to its
+/// file system, which may be mounted anywhere.
 fn of_earlier(mountinfo: &[u8], file: &Path) -> Vec<PathBuf> {
     let lines = mountinfo.split(|byte| *byte == b'\n');
     let earlier = lines.filter_map(|line| {
@@ -64,7 +65,7 @@ fn of_earlier(mountinfo: &[u8], file: &Path) -> Vec<PathBuf> {
     earlier.collect()
 }
 
-/// Mounts a file in the place of what a process sees at `target`.
+/// Mounts a file over `target` in a process's mount namespace.
 fn replace(file: &Path, pid: u32, target: &Path) -> io::Result<()> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let tree = mount::open_tree(CWD, file, flags)?;

@@ -16,11 +16,11 @@ use super::{BundleError, Containers, hooks, properties, systemd};
 use crate::cgroup::{Cgroup, with_current};
 use crate::{Statistics, plan};
 
-/// How long processes may take to stand still.
+/// How long processes may take to freeze.
 const FREEZING: Duration = Duration::from_secs(10);
 
 impl Containers {
-    /// Has a created container run its program, and waits until it does.
+    /// Starts the command of a created container, and waits until it runs.
     pub fn start(&self, id: &str) -> Result<(), BundleError> {
         let (place, record, _lock) = self.lock(id)?;
         let refused = |text: &str| Err(BundleError::State(text.to_owned()));
@@ -35,7 +35,7 @@ impl Containers {
             BundleStatus::Stopped => return refused("cannot start a container that has stopped"),
         }
         let what = || "start the container".to_owned();
-        // It has no end while the container's process has it open, which may just have been killed: then nothing may wait.
+        // Non-blocking, because the container's process may just have been killed and would never open the FIFO.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let report = rustix::fs::open(place.report(), flags, Mode::empty()).context(what)?;
         std::io::Write::write_all(&mut place.open_start().context(what)?, &[0]).context(what)?;
@@ -56,7 +56,7 @@ impl Containers {
     /// Sends a signal to the container's first process, or to all.
     pub fn kill(&self, id: &str, signal: Signal, all: bool) -> Result<(), BundleError> {
         let (place, record) = self.find(id)?;
-        // They do not end with the first one when its pid namespace is that of others.
+        // In a shared pid namespace, the other processes do not exit with the first one.
         let all = all || (signal == Signal::KILL && !record.own_pids);
         if all {
             let (_, group) = record.groups()?;
@@ -68,17 +68,18 @@ impl Containers {
         }
         let process = record.process.ok_or_else(is_over)?;
         let pidfd = open(process.pid)?;
-        // The number may have become another's before it was opened.
+        // The PID may have been reused before it was opened.
         if !process.is_alive() {
             return Err(is_over());
         }
         pidfd_send_signal(pidfd.as_fd(), signal).context(|| "signal the container".to_owned())
     }
 
-    /// Removes a container that does not run, or with `force` any. With `force` it is no error that there is none.
+    /// Removes a container that is not running. With `force`, it also removes a running container and ignores a missing
+    /// one.
     pub fn delete(&self, id: &str, force: bool) -> Result<(), BundleError> {
         if force {
-            // Whoever has the lock may wait for just this.
+            // The holder of the lock may be waiting for this container to exit.
             match self.find(id) {
                 Ok((_, record)) => drop(record.groups()?.1.kill()),
                 Err(BundleError::Missing) => {}
@@ -101,7 +102,7 @@ impl Containers {
         ended
     }
 
-    /// Stops all processes of a container for a while.
+    /// Freezes all processes of a container.
     pub fn pause(&self, id: &str) -> Result<(), BundleError> {
         let (place, record, _lock) = self.lock(id)?;
         match record.status(&place) {
@@ -112,7 +113,7 @@ impl Containers {
         }
     }
 
-    /// Has the processes of a paused container go on.
+    /// Thaws the processes of a paused container.
     pub fn resume(&self, id: &str) -> Result<(), BundleError> {
         let (place, record, _lock) = self.lock(id)?;
         match record.status(&place) {
@@ -121,7 +122,7 @@ impl Containers {
         }
     }
 
-    /// Changes the limits of a container; what is `None` stays.
+    /// Changes a container's limits. A limit that is `None` is left unchanged.
     pub fn update(&self, id: &str, resources: &LinuxResources) -> Result<(), BundleError> {
         let (place, record, _lock) = self.lock(id)?;
         // Callers send the container's whole `resources` section with each update.
@@ -152,13 +153,13 @@ impl Containers {
         Ok(host.change_at(name, &group, &limits)?)
     }
 
-    /// All processes of a container, as the host numbers them.
+    /// Returns the host PIDs of a container's processes.
     pub fn processes(&self, id: &str) -> Result<Vec<u32>, BundleError> {
         let (_, record) = self.find(id)?;
         Ok(record.groups()?.1.processes().into_iter().collect())
     }
 
-    /// What a container has used.
+    /// Returns a container's resource usage.
     pub fn statistics(&self, id: &str) -> Result<Statistics, BundleError> {
         let (place, record) = self.find(id)?;
         if record.status(&place) == BundleStatus::Stopped {
@@ -179,7 +180,7 @@ fn kill_all(group: &Cgroup, signal: Signal) -> Result<(), BundleError> {
         return Ok(group.kill()?);
     }
     for pid in group.processes() {
-        // It may have ended meanwhile.
+        // The process may have exited since.
         if let Ok(pidfd) = open(pid) {
             let _ = pidfd_send_signal(pidfd, signal);
         }
@@ -202,13 +203,13 @@ fn freeze(record: &Record, frozen: bool) -> Result<(), BundleError> {
     Ok(())
 }
 
-/// Ends all processes of a container and removes its groups. Works however little of them was made.
+/// Kills all processes of a container and removes its cgroups, even if they were only partly created.
 pub(super) fn clear(record: &Record) -> Result<(), BundleError> {
     let (host, group) = record.groups()?;
     group.kill()?;
     if let Some(process) = record.process {
         if process.is_alive() {
-            // It may have left its groups, or a kill of them may have come before it joined.
+            // The process may have left its cgroups, or joined them after they were killed.
             let killed = open(process.pid).map(|pidfd| pidfd_send_signal(pidfd, Signal::KILL));
             drop(killed);
         }

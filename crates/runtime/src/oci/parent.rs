@@ -16,15 +16,15 @@ use crate::child::{ChildFailure, READY};
 use crate::plan::{BundleProcess, Mappings, Namespaces};
 use crate::sys::{fdpass, process};
 
-/// How long a killed process may take to end.
+/// How long a killed process may take to exit.
 const ENDING: Duration = Duration::from_secs(10);
 
-/// Who takes the other end of a process's terminal, if it is to have one.
+/// The receiver of the master side of a process's terminal.
 #[derive(Clone, Debug)]
 pub enum Console {
-    /// Nobody: it must not want one.
+    /// There is no receiver, so the process must not ask for a terminal.
     None,
-    /// Whoever listens at this socket.
+    /// The process that listens on this socket.
     Socket(PathBuf),
     /// The caller, in [`SpawnedProcess::terminal`].
     Caller,
@@ -33,11 +33,11 @@ pub enum Console {
 /// A process of a container. It is a child of this process.
 #[derive(Debug)]
 pub struct SpawnedProcess {
-    /// Its number in our pid namespace.
+    /// Its PID in this process's pid namespace.
     pub pid: u32,
-    /// It, whatever becomes of its number.
+    /// A handle that stays valid if the PID is reused.
     pub pidfd: OwnedFd,
-    /// The other end of its terminal, for [`Console::Caller`].
+    /// The master side of its terminal, for [`Console::Caller`].
     pub terminal: Option<OwnedFd>,
     /// Parts of the spec that were ignored.
     pub warnings: Vec<String>,
@@ -45,7 +45,7 @@ pub struct SpawnedProcess {
 
 /// The two sockets over which a terminal is passed.
 pub(super) struct ConsoleSockets {
-    /// The end for the process.
+    /// The child's socket.
     pub(super) console: Option<OwnedFd>,
     own: Option<OwnedFd>,
 }
@@ -76,7 +76,7 @@ impl ConsoleSockets {
         Ok(Self { console, own })
     }
 
-    /// The terminal, once the process has made it.
+    /// Returns the terminal, once the child has created it.
     pub(super) fn terminal(&self) -> Result<Option<OwnedFd>, BundleError> {
         let Some(own) = &self.own else {
             return Ok(None);
@@ -88,7 +88,7 @@ impl ConsoleSockets {
     }
 }
 
-/// Connects to a socket, whose path may be longer than an address has room for (unix(7)).
+/// Connects to a socket whose path may be too long for a socket address (unix(7)).
 fn connect(path: &Path) -> io::Result<UnixStream> {
     const ROOM: usize = 107;
     if path.as_os_str().len() <= ROOM {
@@ -103,8 +103,8 @@ fn connect(path: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(short.join(name))
 }
 
-/// How many descriptors of ours after the standard ones the program is to have: `count`, and before them those that systemd
-/// gave us (sd_listen_fds(3)), of which the program is told.
+/// Returns the number of extra file descriptors that the command inherits: those from systemd (sd_listen_fds(3)), which
+/// its environment announces, and then `count` more.
 pub(super) fn keep(count: u32, process: &mut BundleProcess) -> Result<u32, BundleError> {
     let given = std::env::var("LISTEN_FDS").ok();
     let given = given.and_then(|text| text.parse::<u32>().ok()).unwrap_or(0);
@@ -122,8 +122,8 @@ pub(super) fn keep(count: u32, process: &mut BundleProcess) -> Result<u32, Bundl
     }
 }
 
-/// Lets the program's user open `/dev/stdout` and its like again: `uid` is the host's number. It is a service, of which some
-/// files know nothing.
+/// Lets the command's user reopen `/dev/stdout` and the other standard streams. `uid` is the host's ID. Best effort,
+/// because some files have no owner to change.
 pub(super) fn hand_over_streams(uid: u32) {
     let streams = [
         rustix::stdio::stdin(),
@@ -145,7 +145,7 @@ pub(super) struct NamespaceGuard {
 }
 
 impl NamespaceGuard {
-    /// Enters those that a plan joins.
+    /// Enters the namespaces that a plan joins.
     pub(super) fn begin(namespaces: &Namespaces) -> Result<Self, BundleError> {
         let pids = namespaces.pids_of.as_ref();
         let pids = pids.map(|path| (u64::from(libc::CLONE_NEWPID.cast_unsigned()), path));
@@ -153,7 +153,7 @@ impl NamespaceGuard {
         let mut visit = Self { home: Vec::new() };
         for (flag, path) in joined.chain(pids) {
             let what = || format!("join the namespace {}", path.display());
-            // No path may keep us waiting.
+            // Opening a FIFO must not block.
             let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let namespace = rustix::fs::open(path, flags, Mode::empty()).context(what)?;
             if let Err(error) = visit.enter(flag, namespace.as_fd()) {
@@ -185,7 +185,7 @@ impl NamespaceGuard {
             _ => return Err(io::ErrorKind::Unsupported.into()),
         };
         let home = File::open(format!("/proc/self/ns/{name}"))?;
-        // The flag has the kernel refuse a namespace of another type.
+        // The flag makes the kernel reject a namespace of another type.
         let flag = CloneFlags::from_bits_retain(flag);
         setns(namespace, flag)?;
         self.home.push((flag, home));
@@ -200,7 +200,7 @@ impl NamespaceGuard {
     }
 }
 
-/// Gives a process in a new user namespace its users.
+/// Writes the ID mappings of a process in a new user namespace.
 pub(super) fn map_users(pid: u32, mappings: &Mappings) -> Result<(), BundleError> {
     let files = [("uid_map", &mappings.uids), ("gid_map", &mappings.gids)];
     for (name, ranges) in files {
@@ -210,12 +210,12 @@ pub(super) fn map_users(pid: u32, mappings: &Mappings) -> Result<(), BundleError
     Ok(())
 }
 
-/// Sets what a process in a user namespace may not set itself.
+/// Sets the limits that a process in a user namespace may not set itself.
 pub(super) fn set_limits(pid: u32, process: &BundleProcess) -> Result<(), BundleError> {
     for limit in &process.plan.rlimits {
         let set = |soft, hard| process::set_rlimit_of(pid, limit.resource, soft, hard);
         let result = match set(limit.soft, limit.hard) {
-            // Where we may not raise it, it is as high as ours.
+            // If the limit cannot be raised, the child keeps this process's limit.
             Err(error) if error.raw_os_error() == Some(libc::EPERM) => {
                 process::rlimit(limit.resource)
                     .and_then(|(_, own)| set(limit.soft.min(own), limit.hard.min(own)))
@@ -229,13 +229,13 @@ pub(super) fn set_limits(pid: u32, process: &BundleProcess) -> Result<(), Bundle
     };
     let path = format!("/proc/{pid}/oom_score_adj");
     match fs::write(&path, score.to_string()) {
-        // To lower it takes `CAP_SYS_RESOURCE`, which a caller in a container may lack.
+        // Lowering it needs `CAP_SYS_RESOURCE`, which a caller in a container may lack.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         other => other.context(|| format!("write {path}")),
     }
 }
 
-/// What a process has to say until it is made: `true` for [`READY`], `false` for what its maker is to do first.
+/// Reads the child's next message: `true` for [`READY`], `false` if the parent must act first.
 pub(super) fn hear(socket: &mut File) -> Result<bool, BundleError> {
     let mut byte = [0];
     let what = || "read from the container's process".to_owned();
@@ -253,7 +253,7 @@ pub(super) fn hear(socket: &mut File) -> Result<bool, BundleError> {
     }
 }
 
-/// Why a process is no program, in its own words.
+/// Decodes the child's report of a failure.
 pub(super) fn told(text: &[u8]) -> String {
     serde_json::from_slice::<ChildFailure>(text).map_or_else(
         |_| String::from_utf8_lossy(text).into_owned(),
@@ -261,14 +261,14 @@ pub(super) fn told(text: &[u8]) -> String {
     )
 }
 
-/// Tells a process to go on.
+/// Tells the child to continue.
 pub(super) fn answer(socket: &mut File) -> Result<(), BundleError> {
     socket
         .write_all(&[0])
         .context(|| "write to the container's process".to_owned())
 }
 
-/// Writes the number of a process where a caller looks for it, at once and complete.
+/// Writes a PID file atomically.
 pub(super) fn write_pid(file: &Path, pid: u32) -> Result<(), BundleError> {
     let mut name = file.file_name().unwrap_or_default().to_owned();
     name.push(".new");
@@ -278,7 +278,7 @@ pub(super) fn write_pid(file: &Path, pid: u32) -> Result<(), BundleError> {
         .context(|| format!("write {}", file.display()))
 }
 
-/// Waits until a process has ended that was killed.
+/// Waits until a killed process has exited.
 pub(super) fn await_end(is_alive: impl Fn() -> bool) -> Result<(), BundleError> {
     let deadline = Instant::now() + ENDING;
     while is_alive() {

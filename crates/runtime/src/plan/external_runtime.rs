@@ -1,7 +1,7 @@
 //! Builds the spec for a container that another OCI runtime runs.
 //!
-//! It gets what the engine asks for, but for what is Shoal's own: the root is mounted already, and so is whatever is bound, each
-//! at a path beside it; limits are those of the group around the container's.
+//! The spec is the engine's, without Shoal's extensions. The root and the bind sources are already mounted, side by
+//! side, and the limits are set on the parent cgroup.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{MountPlan, Rlimit};
 use crate::sys::mount::RDONLY;
 
-/// Another program that makes and starts a container.
+/// Another program that creates and starts a container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ExternalRuntime {
     pub(crate) program: PathBuf,
@@ -23,15 +23,15 @@ pub(crate) struct ExternalRuntime {
 /// The paths of a container that are known only when it is created.
 pub(crate) struct HostPaths<'a> {
     pub(crate) root: PathBuf,
-    /// Where that is which each mount binds.
+    /// The source path of each bind mount.
     pub(crate) bound: Vec<Option<PathBuf>>,
-    /// What is mounted last.
+    /// The files to mount last.
     pub(crate) files: Vec<PrivateFile>,
-    /// The path of the container's groups from the roots of their trees.
+    /// The container's cgroup path, relative to the root of each hierarchy.
     pub(crate) cgroup: PathBuf,
     pub(crate) user: User,
     pub(crate) home: &'a str,
-    /// The limit of open files unless the process has one.
+    /// The open file limit, unless the process sets one.
     pub(crate) descriptors: &'a Rlimit,
 }
 
@@ -46,7 +46,7 @@ impl ExternalRuntime {
     /// The `config.json` of a container with these mounts.
     pub(crate) fn config(&self, mounts: &[MountPlan], place: HostPaths<'_>) -> Spec {
         let mut spec = self.spec.clone();
-        // Nothing newer is asked for, and some take no newer version.
+        // No newer feature is used, and some runtimes reject newer versions.
         spec.set_version("1.0.2".to_owned());
         if let Some(root) = spec.root_mut() {
             root.set_path(place.root);
@@ -75,7 +75,7 @@ impl ExternalRuntime {
                 .clone()
                 .any(|word| word.trim_start_matches('r') == kind)
         };
-        // Nothing gets further than the root lets it.
+        // A mount propagates no further than the root does.
         let propagation = match (spread("shared"), spread("slave")) {
             (true, _) => Some("rshared"),
             (_, true) => Some("rslave"),
@@ -103,7 +103,7 @@ fn is_propagation(word: &str) -> bool {
     matches!(kind, "private" | "slave" | "shared" | "unbindable")
 }
 
-/// What is at `source` has its attributes already; not every runtime keeps that it is read-only.
+/// The source has its attributes already, but some runtimes drop the read-only flag.
 fn bind(source: &Path, target: &str, read_only: bool, mut words: Vec<String>) -> Mount {
     words.push("rbind".to_owned());
     if read_only {

@@ -13,7 +13,7 @@ use crate::protocol::Failure;
 use crate::sys::fdpass;
 use crate::sys::process::{self, Cloned, clone_child};
 
-/// What the container's first process is confined to.
+/// Reads the confinement of the container's first process.
 pub(super) fn confinement(own: &ContainerPaths) -> Result<Confinement, Failure> {
     let path = own.confinement();
     let text = fs::read(&path).map_err(|error| {
@@ -26,14 +26,14 @@ pub(super) fn confinement(own: &ContainerPaths) -> Result<Confinement, Failure> 
         .map_err(|error| Failure::Step(format!("failed to read {}: {error}", path.display())))
 }
 
-/// Clones a process into a pid namespace, that of a process or of a namespace file, and into a v2 cgroup; `flags` are its own
-/// namespaces. One that is cloned by us is ours to wait for.
+/// Clones a child into a v2 cgroup and into the pid namespace of a process or a namespace file. `flags` select its new
+/// namespaces.
 pub(super) fn clone_inside(
     pids_of: BorrowedFd<'_>,
     flags: u64,
     directory: Option<BorrowedFd<'_>>,
 ) -> Result<io::Result<Cloned>, Failure> {
-    // A pid namespace is joined by children only. We go back at once.
+    // Joining a pid namespace affects only children. The supervisor returns to its own right after the clone.
     let home = fs::File::open("/proc/self/ns/pid").map_err(|error| failed("open", error))?;
     process::set_pid_namespace_of_children(pids_of)
         .map_err(|error| failed("join a pid namespace", error))?;
@@ -42,7 +42,7 @@ pub(super) fn clone_inside(
         return Ok(cloned);
     }
     if let Err(error) = process::set_pid_namespace_of_children(home.as_fd()) {
-        // Containers cloned from here would be inside that one: the next supervisor adopts them all instead.
+        // New containers would be nested in that namespace, so exit and let the next supervisor adopt them all.
         note(&format!(
             "failed to leave a container's pid namespace: {error}"
         ));
@@ -58,7 +58,7 @@ pub(super) fn open_group(group: &Cgroup) -> Result<Option<OwnedFd>, Failure> {
         .map_err(|error| Failure::Step(create::chain(&error)))
 }
 
-/// What a process says of itself until it is its program: nothing, why it failed, or the other end of its terminal.
+/// The messages of a process before it executes its command: a failure, or the master side of its terminal.
 pub(super) struct Report {
     pub(super) socket: OwnedFd,
     text: Vec<u8>,
@@ -74,7 +74,7 @@ impl Report {
         }
     }
 
-    /// Reads what is there. `false`: nothing more comes.
+    /// Reads the available data. Returns `false` at the end of the stream.
     pub(super) fn read(&mut self) -> bool {
         let mut buffer = [0; 4096];
         loop {
@@ -90,7 +90,7 @@ impl Report {
         }
     }
 
-    /// Why the program was not started.
+    /// Returns the reason why the command was not started.
     pub(super) fn failure(&self) -> Option<Failure> {
         let failure: ChildFailure = serde_json::from_slice(&self.text).ok()?;
         Some(Failure::Start {

@@ -16,19 +16,19 @@ use crate::protocol::{Failure, Reply};
 use crate::sys::process::{self, pidfd_exit_status};
 use crate::{ExitStatus, Stream};
 
-/// How long the daemon may take to tell the status of a process that ended while there was no supervisor.
-const STATUS_PATIENCE: Duration = Duration::from_secs(5);
-/// How long killed processes that have outlived the first one may take to end.
-const DEATH_PATIENCE: Duration = Duration::from_secs(10);
-/// How long the last words of an ended container may be on their way.
-const LAST_WORDS: Duration = Duration::from_secs(1);
-/// The exit code of a container that nobody saw end.
+/// How long the daemon may take to report the status of a process that exited while no supervisor ran.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long killed processes may take to exit after the first process.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the final output of an exited container may take to arrive.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The exit code of a container whose status was lost.
 pub(super) const UNKNOWN_CODE: i32 = 255;
 const UNSEEN: &str =
     "the exit code is unknown because the supervisor died before the container exited";
 
 impl Server {
-    /// Reads what the container's process says of itself before it is the program.
+    /// Reads the reports that a container's process sends before it executes its command.
     pub(super) fn report_ready(&mut self, key: u64) {
         let Some(container) = self.containers.get_mut(&key) else {
             return;
@@ -53,7 +53,7 @@ impl Server {
             let Some(container) = self.containers.get_mut(&key) else {
                 return;
             };
-            // With a failure the process ends itself; its death is what answers the askers.
+            // After a failure the process exits, and its exit completes the waiting requests.
             if container.stage == Stage::Starting && container.reported.is_empty() {
                 container.stage = Stage::Running;
                 let askers = std::mem::take(&mut container.starting);
@@ -84,7 +84,7 @@ impl Server {
             if container.record.first.is_none()
                 && let Some(keeper) = &container.pidfd
             {
-                // Its end says that the container was not made.
+                // The keeper's exit then reports that creation failed.
                 let _ = pidfd_send_signal(keeper, Signal::KILL);
                 return;
             }
@@ -127,26 +127,26 @@ impl Server {
         if let Some(code) = status {
             self.ended(key, code, None);
         } else {
-            // Not readable again until it is asked: the timer does that.
+            // The pidfd would stay readable, so the timer polls for the status instead.
             let _ = epoll::delete(&self.epoll, pidfd);
             container.lost_since.get_or_insert_with(Instant::now);
         }
     }
 
-    /// Asks again for the statuses of adopted processes, and gives up after a while.
+    /// Polls for the statuses of adopted processes, until a timeout.
     pub(super) fn look_for_lost_statuses(&mut self) {
         let mut found = Vec::new();
         for (key, container) in &self.containers {
             let Some(since) = container.lost_since else {
                 continue;
             };
-            // Asked before the status, which the kernel may know from the moment of reaping on.
+            // Checked first, because the kernel may have the status only after the process was reaped.
             let record = &container.record;
             let is_reaped = container::start_time(record.pid) != Some(record.start_time);
             match adopted_status(container) {
                 Some(status) => found.push((*key, code_of_wait_status(status), None)),
                 None if is_reaped && container.pidfd.is_some()
-                    || since.elapsed() > STATUS_PATIENCE =>
+                    || since.elapsed() > STATUS_TIMEOUT =>
                 {
                     found.push((*key, UNKNOWN_CODE, Some(UNSEEN.to_owned())));
                 }
@@ -172,7 +172,7 @@ impl Server {
         }
     }
 
-    /// The first process is gone, and with a pid namespace of its own every other one.
+    /// Handles the exit of the first process. In a private pid namespace, all other processes have exited too.
     fn ended(&mut self, key: u64, code: i32, reason: Option<String>) {
         self.report_ready(key);
         self.close_report(key);
@@ -188,13 +188,13 @@ impl Server {
             reason,
             since: Instant::now(),
         });
-        // However far behind a client is: there is not much left to read.
+        // Read the remaining output even if a client is slow, because little is left.
         self.listen_to(key);
         self.conclude(key);
         if let Some(container) = self.containers.get_mut(&key)
             && let Some(Ending { code, .. }) = container.ending
         {
-            // The process has been waited for: nobody else can tell.
+            // The process was reaped, so only this record has its status.
             container.record.code = Some(code);
             if let Err(error) = container.save() {
                 note(&format!(
@@ -205,7 +205,7 @@ impl Server {
         }
     }
 
-    /// Goes on with the containers whose first process has ended.
+    /// Continues the cleanup of containers whose first process has exited.
     pub(super) fn look_after_endings(&mut self) {
         let ending =
             |(key, container): (&u64, &Container)| container.ending.is_some().then_some(*key);
@@ -215,7 +215,7 @@ impl Server {
         }
     }
 
-    /// Takes the last words of a container whose processes have ended, and tells how it did.
+    /// Reads the final output of a container whose processes have exited, and reports its exit status.
     pub(super) fn conclude(&mut self, key: u64) {
         let Some(container) = self.containers.get_mut(&key) else {
             return;
@@ -224,8 +224,8 @@ impl Server {
             return;
         };
         if container.record.shares_pids && container.cgroup.is_populated() {
-            if ending.since.elapsed() < DEATH_PATIENCE {
-                // Again and again: without `cgroup.kill`, one may have been started while the others were killed.
+            if ending.since.elapsed() < EXIT_TIMEOUT {
+                // Repeated, because without `cgroup.kill` a process may have forked while the others were killed.
                 let _ = container.cgroup.kill();
                 return;
             }
@@ -234,9 +234,9 @@ impl Server {
                 "processes of container {id} did not exit after SIGKILL"
             ));
         }
-        // The relay of a terminal may be just bringing them: it closes the stream when it has.
+        // The terminal relay may still be delivering output. It closes the stream when it is done.
         if container.record.terminal && container.fifos[Stream::Stdout as usize].is_some() {
-            if ending.since.elapsed() < LAST_WORDS {
+            if ending.since.elapsed() < OUTPUT_TIMEOUT {
                 return;
             }
             let id = &container.record.id;
@@ -315,7 +315,7 @@ impl Server {
         }
         self.reply_all(waiting, &Reply::Exited(status));
         self.release_clients(key);
-        // They are of no more use; whatever is still busy goes when the container is deleted.
+        // The cgroups are no longer needed. Any that are still busy are removed with the container.
         if let Some(container) = self.containers.get(&key) {
             let _ = container.cgroup.remove(Duration::ZERO);
         }
@@ -339,7 +339,7 @@ impl Server {
         self.reply_all(container.starting, &Reply::Failed(Failure::NotFound));
     }
 
-    /// Removes an ended container when somebody asked for that.
+    /// Removes an exited container if its deletion was requested.
     pub(super) fn delete_if_asked(&mut self, key: u64) {
         let Some(container) = self.containers.get_mut(&key) else {
             return;
@@ -365,13 +365,12 @@ fn adopted_status(container: &Container) -> Option<i32> {
     status_of_other(container.record.pid, container.record.start_time, pidfd)
 }
 
-/// The status of a process that ended as the child of somebody else. `None`: a kernel before 6.15 forgot it when the
-/// process was reaped.
+/// Returns the status of a process that exited as another process's child. Kernels before 6.15 discard it on reaping.
 pub(super) fn status_of_other(pid: u32, start_time: u64, pidfd: &OwnedFd) -> Option<i32> {
     container::zombie_status(pid, start_time).or_else(|| pidfd_exit_status(pidfd.as_fd()))
 }
 
-/// A status as waitpid(2) gives it, as an exit code.
+/// Converts a waitpid(2) status to an exit code.
 pub(super) fn code_of_wait_status(status: i32) -> i32 {
     let signal = status & 0x7f;
     if signal == 0 {

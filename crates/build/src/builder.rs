@@ -149,7 +149,7 @@ pub async fn build(
     let (stages, requested) = Stages::new(&file, &plan);
     let build = Build {
         engine: engine.clone(),
-        build_store: engine.images().build_store(),
+        store: engine.images().build_store(),
         stages,
         expander: Expander::new(file.escape),
         used: Used::by(
@@ -177,9 +177,7 @@ pub async fn build(
     let state = state?;
     let (state, configuration) = build.finish(&state).await?;
     let Build {
-        build_store,
-        keeps_more,
-        ..
+        store, keeps_more, ..
     } = build;
     if keeps_more.into_inner() {
         trim(engine, KEPT_MAX).await;
@@ -190,13 +188,13 @@ pub async fn build(
         configuration,
         state,
         engine: engine.clone(),
-        build_store,
+        store,
     })
 }
 
 pub(crate) struct Build {
     pub(crate) engine: Engine,
-    pub(crate) build_store: BuildStore,
+    pub(crate) store: BuildStore,
     pub(crate) request: Arc<Request>,
     pub(crate) client: Arc<dyn Client>,
     pub(crate) credentials: Arc<dyn Credentials>,

@@ -29,7 +29,7 @@ pub struct Built {
     pub(crate) configuration: Vec<u8>,
     pub(crate) state: State,
     pub(crate) engine: Engine,
-    pub(crate) build_store: BuildStore,
+    pub(crate) store: BuildStore,
 }
 
 impl fmt::Debug for Built {
@@ -43,7 +43,7 @@ impl fmt::Debug for Built {
 impl Built {
     /// Stores the image on the node with `tags`.
     pub async fn store(&self, tags: &[String]) -> Result<(), BuildError> {
-        let stored = self.build_store.assemble(self.configuration.clone(), tags);
+        let stored = self.store.assemble(self.configuration.clone(), tags);
         let stored = stored.await;
         stored.map_err(|error| BuildError::Failed(error_chain(&error)))?;
         Ok(())

@@ -91,7 +91,7 @@ impl Build {
             format!("{step}/{}", key(&how))
         });
         if let Some(key) = &by_checksum {
-            let _alone = self.build_store.claim(key).await;
+            let _alone = self.store.claim(key).await;
             if let Some(image) = self.done_before(stage, key, &below, begun).await {
                 state.adopt(key.clone(), &image, &describe("file", key));
                 return Ok(true);

@@ -25,7 +25,7 @@ impl Build {
         let usable = local
             .as_ref()
             .filter(|image| !self.request.pull && image.config.platform().runs_on(platform));
-        if let Some(image) = usable.and_then(|image| self.build_store.hold(image)) {
+        if let Some(image) = usable.and_then(|image| self.store.hold(image)) {
             return Ok(image);
         }
         let reference = Reference::parse(name).map_err(|error| {
@@ -47,18 +47,18 @@ impl Build {
         // As in Docker, only the classic builder moves a tag of the user. A tag that a build has created follows the registry.
         let sets_tag = local.is_none_or(|local| {
             platform.runs_on(&Platform::host())
-                && (self.request.is_classic || self.build_store.step(&marker(&local)).is_some())
+                && (self.request.is_classic || self.store.step(&marker(&local)).is_some())
         });
         let pulled = images.pull_for_build(name, platform.clone(), sets_tag, auth, progress);
         let image = pulled
             .await
             .map_err(|error| begun.error(error_chain(&error)))?;
-        let held = self.build_store.hold(&image);
+        let held = self.store.hold(&image);
         let held =
             held.ok_or_else(|| begun.error(format!("image {name} was removed during the pull")))?;
         let marker = marker(&held);
-        if sets_tag && self.build_store.step(&marker).is_none() {
-            let kept = self.build_store.keep(&marker, Vec::new(), |_| Ok(())).await;
+        if sets_tag && self.store.step(&marker).is_none() {
+            let kept = self.store.keep(&marker, Vec::new(), |_| Ok(())).await;
             kept.map_err(|error| begun.error(error_chain(&error)))?;
         }
         Ok(held)

@@ -27,12 +27,12 @@ impl Build {
     ) -> Option<Arc<Image>> {
         if !self.uses_cache(stage) {
             // Services that are built together still share their common steps.
-            let kept = self.build_store.step(key);
+            let kept = self.store.step(key);
             return kept.filter(|step| step.created > Some(self.began));
         }
         // The classic builder trusts only the images that `--cache-from` names.
         let is_restricted = self.request.is_classic && !self.request.cache_from.is_empty();
-        let kept = self.build_store.step(key);
+        let kept = self.store.step(key);
         let is_trusted = |step: &Arc<Image>| !is_restricted || step.created > Some(self.began);
         if let Some(kept) = kept.filter(is_trusted) {
             return Some(kept);
@@ -40,7 +40,7 @@ impl Build {
         let imported = self.imported.get_or_init(|| self.import(begun)).await;
         let (layer, created) = imported.get(key)?;
         let layers = below.iter().chain(layer).cloned().collect();
-        self.build_store
+        self.store
             .keep_as_of(key, layers, *created, |_| Ok(()))
             .await
             .ok()
@@ -67,7 +67,7 @@ impl Build {
                 .unwrap_or(name);
             // A pull would move the tag away from the node's image.
             let own = self.engine.images().get(name).ok();
-            let found = match own.and_then(|image| self.build_store.hold(&image)) {
+            let found = match own.and_then(|image| self.store.hold(&image)) {
                 Some(image) => Ok(image),
                 None => self.image(name, &self.plan.platform, begun).await,
             };

@@ -79,7 +79,7 @@ impl Build {
             inputs = json!([inputs, ulimits, shm, hostname]);
         }
         let key = key(&inputs);
-        let _alone = self.build_store.claim(&key).await;
+        let _alone = self.store.claim(&key).await;
         if let Some(image) = self.done_before(stage, &key, &state.layers, begun).await {
             state.adopt(key, &image, &what);
             return Ok(true);
@@ -100,11 +100,9 @@ impl Build {
             .start(state, &words, env, network, &mounted, begun)
             .await?;
         let latest = self.latest();
-        let kept = self
-            .build_store
-            .keep(&key, state.layers.clone(), move |file| {
-                ran.pack(file, &stubs, latest)
-            });
+        let kept = self.store.keep(&key, state.layers.clone(), move |file| {
+            ran.pack(file, &stubs, latest)
+        });
         let image = kept
             .await
             .map_err(|error| begun.error(error_chain(&error)))?;

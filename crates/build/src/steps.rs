@@ -216,11 +216,11 @@ impl Build {
         begun: &Begun,
         write: impl FnOnce(BufWriter<&mut std::fs::File>) -> std::io::Result<()> + Send + 'static,
     ) -> Result<(Arc<Image>, bool), BuildError> {
-        let _alone = self.build_store.claim(key).await;
+        let _alone = self.store.claim(key).await;
         if let Some(image) = self.done_before(stage, key, &below, begun).await {
             return Ok((image, true));
         }
-        let packed = self.build_store.keep(key, below, move |file| {
+        let packed = self.store.keep(key, below, move |file| {
             write(BufWriter::with_capacity(128 << 10, file))
         });
         match packed.await {

@@ -217,7 +217,7 @@ impl Inner {
     async fn apply_networks(&self, networks: &[NetworkState], problems: &[String]) -> bool {
         let errors = self.engine.networks().apply_swarm(networks.to_vec()).await;
         let mut texts = problems.to_vec();
-        texts.extend(errors.iter().map(|error| error_chain(error)));
+        texts.extend(errors.iter().map(error_chain));
         let mut known = self.network_errors.lock();
         for text in texts.iter().filter(|text| !known.contains(text)) {
             error!(error = text, "network differs from its desired state");

@@ -308,7 +308,7 @@ fn reconnect(inner: Weak<Inner>) {
             match inner.connect().await {
                 Ok(_) => return,
                 Err(error) => {
-                    tracing::warn!(error = %error, "failed to connect to the supervisor; retrying")
+                    tracing::warn!(error = %error, "failed to connect to the supervisor; retrying");
                 }
             }
             drop(inner);

@@ -56,7 +56,7 @@ pub(super) fn make(
         let failed = |failure: &Failure| {
             note(&format!(
                 "failed to create the container in a sandbox: {failure:?}"
-            ))
+            ));
         };
         moved.inspect_err(failed).ok()
     });

@@ -125,22 +125,26 @@ impl CliError {
         }
     }
 
-    /// Whether an update may have lost a race with another one. A daemon without codes reports that as an internal error.
+    /// Whether an update lost a race with another one.
     pub(crate) fn is_out_of_sequence(&self) -> bool {
-        matches!(self, Self::Refused { status: 500, .. })
-            && matches!(self.code(), None | Some(ErrorCode::OutOfSequence))
+        let Self::Refused { body, .. } = self else {
+            return false;
+        };
+        match body.code {
+            Some(code) => code == ErrorCode::OutOfSequence,
+            None => docker_phrases::is_out_of_sequence(&body.message),
+        }
     }
 
-    /// Whether creating a container failed for lack of its image. From a daemon without codes, any 404 means that.
+    /// Whether creating a container failed for lack of its image.
     pub(crate) fn is_missing_image(&self) -> bool {
         let Self::Refused { status: 404, body } = self else {
             return false;
         };
-        body.code.is_none()
-            || body
-                .object
-                .as_ref()
-                .is_some_and(|object| object.kind == "image")
+        match &body.object {
+            Some(object) => object.kind == "image",
+            None => docker_phrases::is_missing_image(&body.message),
+        }
     }
 
     /// Returns the bodies of all errors that this one contains, so that hints can be added to their messages.
@@ -231,14 +235,17 @@ mod tests {
     }
 
     #[test]
-    fn the_status_decides_when_the_daemon_sends_no_code() {
+    fn dockers_phrase_decides_when_the_daemon_sends_no_code() {
         let image = r#"{"message":"m","code":"not_found","object":{"kind":"image","name":"a"}}"#;
         assert!(response(404, image).is_missing_image());
-        assert!(response(404, r#"{"message":"m"}"#).is_missing_image());
+        assert!(response(404, r#"{"message":"No such image: a:latest"}"#).is_missing_image());
+        assert!(!response(404, r#"{"message":"No such container: a"}"#).is_missing_image());
         assert!(!response(404, r#"{"message":"m","code":"not_found"}"#).is_missing_image());
 
         assert!(response(500, r#"{"message":"m","code":"out_of_sequence"}"#).is_out_of_sequence());
-        assert!(response(500, r#"{"message":"m"}"#).is_out_of_sequence());
+        let stale = r#"{"message":"rpc error: code = Unknown desc = update out of sequence"}"#;
+        assert!(response(500, stale).is_out_of_sequence());
+        assert!(!response(500, r#"{"message":"m"}"#).is_out_of_sequence());
         assert!(!response(500, r#"{"message":"m","code":"internal"}"#).is_out_of_sequence());
         assert!(!response(400, r#"{"message":"m"}"#).is_out_of_sequence());
     }

@@ -36,6 +36,16 @@ pub fn reason(message: &str) -> String {
     .replace(" set in config.json", "")
 }
 
+/// Whether `message` reports a missing image. For daemons that send no error code.
+pub fn is_missing_image(message: &str) -> bool {
+    message.starts_with("No such image")
+}
+
+/// Whether `message` reports an update of an outdated version. For daemons that send no error code.
+pub fn is_out_of_sequence(message: &str) -> bool {
+    message.contains("update out of sequence")
+}
+
 /// Returns the exit status of `docker run` for an error: 127 if the command was not found, 126 if it cannot be
 /// executed, and 125 otherwise.
 pub fn run_exit_status(message: &str) -> u8 {

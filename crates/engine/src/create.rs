@@ -89,7 +89,7 @@ impl Engine {
         let lease = lease.map_err(|_| EngineError::NoImage(new.spec.image.clone()))?;
         let image = Arc::clone(&lease);
         let mut leases = vec![lease];
-        for mount in &new.spec.mounts {
+        for mount in &new.mounts {
             if let MountKind::Image { image, .. } = &mount.kind {
                 // A missing image is reported when the mounts are resolved.
                 leases.extend(images.lease(image, id.as_str()).await);

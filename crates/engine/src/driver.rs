@@ -93,6 +93,8 @@ pub struct Observation {
     pub new_exit: Option<ExitStatus>,
     /// Whether the exit followed a [`Step::Stop`].
     pub was_stopped: bool,
+    /// The stop in progress, while the container still runs.
+    pub stopping: Option<Stop>,
 }
 
 impl Observation {
@@ -234,6 +236,7 @@ impl<W: Workload> Driver<'_, W> {
         observed.new_exit = container.events.new_exit(observed.phase.as_ref());
         let is_running = observed.running().is_some();
         observed.was_stopped = !is_running && self.stopping.take().is_some();
+        observed.stopping = self.stopping.map(|(stop, _)| stop);
         observed.health = match &mut self.monitor {
             Some(monitor) if is_running => Some(monitor.latest()),
             None if is_running && self.health.is_none() => self.check().map(|(_, health)| health),

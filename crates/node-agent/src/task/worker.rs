@@ -179,6 +179,10 @@ impl Workload for Worker {
         if let Some(exit) = &observed.new_exit {
             return Step::Act(Action::ReportExit(exit.clone())).into();
         }
+        // A signalled task may no longer serve, so its stop continues even if it is assigned again.
+        if let Some(stop) = observed.stopping {
+            return Step::Stop(stop).into();
+        }
         let container = machine::Container::from(observed.phase.as_ref());
         let is_running = container == machine::Container::Running;
         let Assignment::Task(task) = &self.assignment else {

@@ -191,13 +191,12 @@ pub(crate) async fn any(
     let mut documents = Vec::new();
     let mut errors = Vec::new();
     for name in names {
-        match find(api, name, kind, size, &mut is_manager).await? {
-            Some(document) => documents.push(document),
-            None => {
-                let kind = if kind.is_empty() { "object" } else { kind };
-                let message = format!("error: no such {kind}: {name}");
-                errors.push(CliError::not_found(kind, name, message));
-            }
+        if let Some(document) = find(api, name, kind, size, &mut is_manager).await? {
+            documents.push(document);
+        } else {
+            let kind = if kind.is_empty() { "object" } else { kind };
+            let message = format!("error: no such {kind}: {name}");
+            errors.push(CliError::not_found(kind, name, message));
         }
     }
     show(&documents, format)?;

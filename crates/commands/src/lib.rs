@@ -7,6 +7,10 @@
     clippy::format_push_string,
     reason = "a page of text is built once a command; one more allocation a line is nothing"
 )]
+#![expect(
+    clippy::zero_sized_map_values,
+    reason = "Docker's JSON represents sets as maps of empty objects"
+)]
 
 mod build;
 mod cli;

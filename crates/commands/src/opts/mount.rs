@@ -45,7 +45,7 @@ impl FromStr for Mount {
                 "readonly" | "ro" => mount.read_only = flag()?,
                 "consistency" => mount.consistency = value.to_lowercase(),
                 "bind-propagation" => {
-                    bind.get_or_insert_default().propagation = value.to_lowercase()
+                    bind.get_or_insert_default().propagation = value.to_lowercase();
                 }
                 "bind-nonrecursive" => bind.get_or_insert_default().non_recursive = flag()?,
                 "bind-create-src" => bind.get_or_insert_default().create_mountpoint = flag()?,
@@ -65,10 +65,10 @@ impl FromStr for Mount {
                 "volume-label" => insert_pair(&mut volume.get_or_insert_default().labels, value),
                 "volume-driver" => driver(volume.get_or_insert_default()).name = value.into(),
                 "volume-opt" => {
-                    insert_pair(&mut driver(volume.get_or_insert_default()).options, value)
+                    insert_pair(&mut driver(volume.get_or_insert_default()).options, value);
                 }
                 "image-subpath" => {
-                    mount.image_options.get_or_insert_default().subpath = value.into()
+                    mount.image_options.get_or_insert_default().subpath = value.into();
                 }
                 "tmpfs-size" => {
                     let Bytes(size) = value.parse().map_err(|_| invalid())?;

@@ -62,17 +62,12 @@ pub(crate) async fn references(
 }
 
 fn id_of<'a>(found: &'a [wire::Secret], kind: DataKind, name: &str) -> Result<&'a str> {
-    match found.iter().find(|object| object.spec.name == name) {
-        Some(object) => Ok(&object.id),
-        None => {
-            let kind = kind.singular();
-            Err(CliError::not_found(
-                kind,
-                name,
-                format!("{kind} not found: {name}"),
-            ))
-        }
-    }
+    let Some(object) = found.iter().find(|object| object.spec.name == name) else {
+        let kind = kind.singular();
+        let message = format!("{kind} not found: {name}");
+        return Err(CliError::not_found(kind, name, message));
+    };
+    Ok(&object.id)
 }
 
 /// Applies `--credential-spec`.
@@ -91,7 +86,7 @@ pub(super) async fn set_credential_spec(
             return Ok(());
         }
         Some(CredentialSpec::Config(name)) => {
-            spec.config = runtime_config(api, container, name).await?
+            spec.config = runtime_config(api, container, name).await?;
         }
         Some(CredentialSpec::File(name)) => spec.file.clone_from(name),
         Some(CredentialSpec::Registry(name)) => spec.registry.clone_from(name),

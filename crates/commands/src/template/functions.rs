@@ -273,7 +273,7 @@ fn slice(value: &Value, bounds: &[Value]) -> Result<Value, CallError> {
             let text = value.as_str().unwrap_or("");
             text.get(start..end)
                 .map(Value::from)
-                .ok_or_else(|| CallError::SliceInCharacter)
+                .ok_or(CallError::SliceInCharacter)
         }
     }
 }
@@ -302,7 +302,7 @@ fn compare(a: &Value, b: &Value) -> Result<Ordering, CallError> {
                 .as_f64()
                 .zip(b.as_f64())
                 .and_then(|(a, b)| a.partial_cmp(&b))
-                .ok_or_else(|| CallError::Unordered),
+                .ok_or(CallError::Unordered),
         },
         _ => Err(CallError::IncompatibleTypes),
     }

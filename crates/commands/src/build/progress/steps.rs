@@ -143,7 +143,6 @@ impl Step {
         until.saturating_sub(self.began).as_secs_f64()
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "three digits are shown")]
     fn advance(&mut self, status: &VertexStatus) -> Option<Change> {
         let size = |bytes: i64| human::size(bytes, 3);
         let mut text = printable::one_line(status.id.trim()).into_owned();

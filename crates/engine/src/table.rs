@@ -22,7 +22,8 @@ impl Key {
 
 /// Rows by container ID. A lookup visits only the rows that match.
 pub(crate) struct Table<T> {
-    rows: BTreeMap<ContainerId, (String, T)>,
+    /// The key is the ID as a string, because `ContainerId` does not sort lexicographically and prefixes need that order.
+    rows: BTreeMap<String, (ContainerId, String, T)>,
     /// Names are not unique: a standalone container may have the name of a managed one.
     names: BTreeSet<(String, ContainerId)>,
 }
@@ -40,17 +41,20 @@ impl<T> Table<T> {
     pub(crate) fn insert(&mut self, id: ContainerId, name: String, row: T) {
         self.remove(&id);
         self.names.insert((name.clone(), id));
-        self.rows.insert(id, (name, row));
+        self.rows.insert(id.to_string(), (id, name, row));
     }
 
     pub(crate) fn remove(&mut self, id: &ContainerId) -> Option<T> {
-        let (name, row) = self.rows.remove(id)?;
+        let (_, name, row) = self.rows.remove(id.as_str())?;
         self.names.remove(&(name, *id));
         Some(row)
     }
 
     pub(crate) fn rename(&mut self, id: ContainerId, name: &str) {
-        if self.rows.get(&id).is_some_and(|(old, _)| old != name)
+        if self
+            .rows
+            .get(id.as_str())
+            .is_some_and(|(_, old, _)| old != name)
             && let Some(row) = self.remove(&id)
         {
             self.insert(id, name.to_owned(), row);
@@ -58,12 +62,12 @@ impl<T> Table<T> {
     }
 
     pub(crate) fn row(&self, id: &ContainerId) -> Option<&T> {
-        self.rows.get(id).map(|(_, row)| row)
+        self.rows.get(id.as_str()).map(|(.., row)| row)
     }
 
     /// Returns all rows, ordered by ID.
     pub(crate) fn rows(&self) -> impl Iterator<Item = (ContainerId, &T)> {
-        self.rows.iter().map(|(id, (_, row))| (*id, row))
+        self.rows.values().map(|(id, _, row)| (*id, row))
     }
 
     /// Returns the rows that `reference` identifies by `key`.
@@ -82,14 +86,12 @@ impl<T> Table<T> {
                 let found = found.filter(|(last, _)| !last.contains('.'));
                 found.map(|(_, id)| id).collect()
             }
-            Key::IdPrefix => match format!("{reference:0<64}").parse::<ContainerId>() {
-                Ok(lowest) if !reference.is_empty() => {
-                    let ids = self.rows.range(lowest..).map(|(id, _)| *id);
-                    ids.take_while(|id| id.as_str().starts_with(reference))
-                        .collect()
-                }
-                _ => Vec::new(),
-            },
+            Key::IdPrefix if reference.is_empty() => Vec::new(),
+            Key::IdPrefix => {
+                let found = self.rows.range(reference.to_owned()..);
+                let found = found.take_while(|(id, _)| id.starts_with(reference));
+                found.map(|(_, (id, ..))| *id).collect()
+            }
         };
         let with_row = |id| Some((id, self.row(&id)?));
         ids.into_iter().filter_map(with_row).collect()

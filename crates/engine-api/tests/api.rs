@@ -60,7 +60,7 @@ async fn bad_requests_are_answered_as_docker_does() {
             "",
             "",
             404,
-            "No such image: no/such",
+            "No such image: no/such:latest",
         ),
         (
             "GET",
@@ -328,7 +328,7 @@ async fn streams_stop_their_work_when_the_client_goes_away() {
     let client = server.client();
     let registry = Registry::start().await;
     let pull = client
-        .pull_image(&registry.reference("endless"), None)
+        .pull_image(&registry.reference("endless:1"), None)
         .await
         .unwrap();
     let waiting = || registry.waiting.load(Ordering::SeqCst);
@@ -375,7 +375,7 @@ async fn progress_that_fails_late_is_told_in_the_stream() {
     let registry = Registry::start().await;
     let lines: Vec<_> = server
         .client()
-        .pull_image(&registry.reference("broken"), None)
+        .pull_image(&registry.reference("broken:1"), None)
         .await
         .unwrap()
         .collect()
@@ -388,7 +388,7 @@ async fn progress_that_fails_late_is_told_in_the_stream() {
     assert_eq!(lines[0].as_ref().unwrap().status, "Pulling from broken");
     let early = server
         .client()
-        .pull_image(&registry.reference("missing"), None)
+        .pull_image(&registry.reference("missing:1"), None)
         .await
         .unwrap_err();
     assert!(early.is_not_found(), "{early}");

@@ -358,7 +358,7 @@ async fn damaged_layers_are_refused_whole() {
     let packed = gzip(&plain);
     let other = Tar::new().file("other", b"x").done();
     for (config_layer, stored, words) in [
-        (&plain, packed[..packed.len() / 2].to_vec(), "inflate"),
+        (&plain, packed[..packed.len() / 2].to_vec(), "decompress"),
         (&plain, gzip(&other), "verification failed"),
         (&plain, other.clone(), "verification failed"),
         (&plain, plain[..60_000].to_vec(), "ends in the middle"),
@@ -367,7 +367,7 @@ async fn damaged_layers_are_refused_whole() {
             b"this is no archive at all, but it is long enough to be a header ".repeat(20),
             "not a tar",
         ),
-        (&plain, b"BZh91AY&SY".to_vec(), "inflate"),
+        (&plain, b"BZh91AY&SY".to_vec(), "decompress"),
     ] {
         let t = TestStore::new().await;
         let layers = t.count("layers");

@@ -177,7 +177,7 @@ async fn a_registry_that_keeps_something_else_is_found_out() {
     load_layers(&t, &[layer("a", 10)], &name).await.unwrap();
     let error = t.store.push(&name, None, ProgressSink::none()).await;
     let text = error.unwrap_err().to_string();
-    assert!(text.contains("the registry has sha256:0000"), "{text}");
+    assert!(text.contains("the registry stored sha256:0000"), "{text}");
     // What the place of an upload says already stays.
     let asked = server.asked();
     let put = asked

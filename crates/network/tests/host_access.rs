@@ -145,12 +145,12 @@ fn a_network_that_the_host_reaches_by_another_way_keeps_everything_else() {
         let errors = datapath.apply(networks.to_vec()).await;
         let text = texts(&errors);
         for part in [
-            "network bridge: the host does not reach its containers by their addresses, since subnet \
-             172.17.0.0/16 overlaps 172.17.0.0/16",
-            "network part: the host does not reach its containers by their addresses, since subnet \
-             172.19.0.0/16 overlaps 172.19.7.0/24",
-            "network twice: the host does not reach its containers by their addresses, since subnet \
-             172.18.4.0/24 overlaps that of network free",
+            "network bridge: the host cannot reach containers by IP address, because subnet \
+             172.17.0.0/16 overlaps the host's route to 172.17.0.0/16",
+            "network part: the host cannot reach containers by IP address, because subnet \
+             172.19.0.0/16 overlaps the host's route to 172.19.7.0/24",
+            "network twice: the host cannot reach containers by IP address, because subnet \
+             172.18.4.0/24 overlaps the subnet of network free",
         ] {
             assert!(text.contains(part), "{part} not in:\n{text}");
         }

@@ -246,7 +246,7 @@ fn a_subnet_of_ipv6_that_the_host_has_already_is_left_to_it() {
         let errors = datapath.apply(vec![one, two, same]).await;
         let text = texts(&errors);
         for part in [
-            "subnet fd00:1::/48 overlaps fd00:1:0:7::/64",
+            "subnet fd00:1::/48 overlaps the host's route to fd00:1:0:7::/64",
             "subnet fd00:2::/112 overlaps the subnet of network two",
         ] {
             assert!(text.contains(part), "{part} not in:\n{text}");

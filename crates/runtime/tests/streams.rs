@@ -196,7 +196,7 @@ async fn what_reads_no_input_or_has_no_terminal_says_so() {
         node.runtime.input(&id).await.map(drop),
         node.runtime.resize(&id, size).await,
     ];
-    for (error, word) in errors.into_iter().zip(["input", "terminal"]) {
+    for (error, word) in errors.into_iter().zip(["stdin", "terminal"]) {
         let error = error.expect_err("is refused");
         assert!(matches!(&error, OperationError::State(text) if text.contains(word)));
     }

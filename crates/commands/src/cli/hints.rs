@@ -319,7 +319,8 @@ mod tests {
     #[test]
     fn every_command_that_is_suggested_is_there() {
         for (_, meant) in super::COMMANDS {
-            for line in meant.split(", or ") {
+            // `purge` is not a client command: the binary adds it.
+            for line in meant.split(", or ").filter(|line| *line != "purge") {
                 let said = refusal(line);
                 assert!(!said.contains("unknown"), "{line}: {said}");
             }

@@ -195,8 +195,8 @@ mod tests {
         let refused = may_lose(&health(&[(1, true), (2, false)]), RaftId(2));
         assert_eq!(
             refused.expect_err("nobody can agree").to_string(),
-            "1 of 2 managers is reachable, 2 are needed to agree on anything: bring the others back, \
-             or make a new cluster of this manager alone"
+            "1 of 2 managers is reachable, 2 are needed for a quorum: bring the others back, \
+             or create a new cluster from this manager"
         );
         assert!(may_agree(&health(&[(1, true)])).is_ok());
         let learner = MemberHealth {

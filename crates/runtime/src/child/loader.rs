@@ -113,7 +113,7 @@ mod tests {
             (b"echo\n", libc::ENOEXEC, "#!/bin/sh"),
             (b"\xef\xbb\xbf#!/bin/sh\n", libc::ENOEXEC, "byte-order mark"),
             (&program(62), libc::ENOENT, "\"/lib/ld.so\""),
-            (&program(243), libc::ENOEXEC, "made for riscv64"),
+            (&program(243), libc::ENOEXEC, "built for riscv64"),
         ] {
             let said = explain(head, errno).unwrap_or_default();
             assert!(said.contains(expected), "{expected}: {said}");

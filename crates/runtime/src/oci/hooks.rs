@@ -192,7 +192,7 @@ mod tests {
         let error = run("poststop", &[write, fail, never], &state.of(7)).expect_err("one fails");
         let text = error.to_string();
         assert!(
-            text.contains("poststop hook /bin/sh: exit status: 3, it said: broken"),
+            text.contains("poststop hook /bin/sh: exit status: 3, output: broken"),
             "{text}"
         );
         let read = std::fs::read_to_string(file).expect("the first hook has written it");

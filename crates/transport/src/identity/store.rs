@@ -383,7 +383,7 @@ mod tests {
             (
                 CERTIFICATE,
                 pem(stranger.certificate()),
-                "not the certificate's",
+                "does not match the certificate",
             ),
             (
                 ROOT,

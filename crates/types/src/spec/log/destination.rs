@@ -448,7 +448,7 @@ mod tests {
             ("syslog", &[("syslog-format", "json")], "rfc5424"),
             ("syslog", &[("syslog-tls-key", "/k")], "syslog-tls-cert"),
             ("fluentd", &[("fluentd-async", "maybe")], "true or false"),
-            ("journald", &[("max-size", "1m")], "there are"),
+            ("journald", &[("max-size", "1m")], "valid options are"),
         ] {
             let said = read(driver, options).unwrap_err();
             assert!(said.contains(words), "{said}");

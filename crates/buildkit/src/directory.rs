@@ -11,7 +11,8 @@ use crate::{
     messages::{Packet, Stat},
 };
 
-/// The most file data in one packet, and the size at which a batch of packets is sent.
+/// The maximum size of the file data in one packet, and the size at which a batch of packets is
+/// sent.
 const CHUNK_SIZE: usize = 32 << 10;
 
 /// The bits of Go's `os.FileMode` for each type of file in stat(2).

@@ -38,7 +38,7 @@ const CONNECTION_WINDOW: u32 = 1 << 30;
 const PREFIX: usize = 5;
 /// The size limit of a received message.
 const MESSAGE_MAX: usize = 16 << 20;
-/// The most data in a [`BytesMessage`] that is sent.
+/// The maximum size of the data in an outgoing [`BytesMessage`].
 const CHUNK_SIZE: usize = 64 << 10;
 /// The number of messages of a call that are buffered for sending.
 const SEND_QUEUE: usize = 16;
@@ -253,7 +253,8 @@ impl Messages {
         Ok(self.next().await?.unwrap_or_default())
     }
 
-    /// Writes the data of all [`BytesMessage`]s to `writer`. Stops without an error if `writer` is closed: its reader has the cause.
+    /// Writes the data of all [`BytesMessage`]s to `writer`. Stops without an error if `writer` is
+    /// closed, because its reader reports the cause.
     pub(crate) async fn copy_to(
         &mut self,
         mut writer: impl AsyncWrite + Unpin,
@@ -415,7 +416,7 @@ impl Channel {
         Ok(call.messages)
     }
 
-    /// Sends one message and returns the one that the peer responds with.
+    /// Sends one message and returns the peer's single response.
     pub(crate) async fn unary<M: Message + Default>(
         &self,
         method: &str,

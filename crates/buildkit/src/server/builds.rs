@@ -20,7 +20,7 @@ use crate::{
     messages::{ReturnRequest, SolveRequest},
 };
 
-/// How much earlier or later than `Control/Solve` another call for the same build may arrive.
+/// The maximum time between `Control/Solve` and another call for the same build, in either order.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One build, from the first call that names it until `Control/Solve` returns.

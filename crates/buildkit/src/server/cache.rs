@@ -1,4 +1,4 @@
-//! The build cache, as `buildx du` and `buildx prune` see it.
+//! Lists and prunes the build cache for `buildx du` and `buildx prune`.
 
 use std::time::Duration;
 

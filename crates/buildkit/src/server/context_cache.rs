@@ -15,9 +15,10 @@ use crate::messages::Stat;
 
 /// How long a directory is cached after a build.
 const TTL: Duration = Duration::from_mins(10);
-/// The most directories in the cache.
+/// The maximum number of directories in the cache.
 const ENTRIES_MAX: usize = 16;
-/// The most files in the cache, at about 500 bytes of memory each. The newest directory may exceed it.
+/// The maximum number of files in the cache, at about 500 bytes of memory each. The newest
+/// directory may exceed it.
 const FILES_MAX: usize = 50_000;
 /// Each transfer with changes adds a spool file. After this many, the client sends everything again and the old files are freed.
 const GENERATIONS_MAX: u32 = 16;
@@ -98,7 +99,7 @@ pub(super) struct ContextCache(Arc<Mutex<Entries>>);
 
 impl ContextCache {
     fn all(&self) -> MutexGuard<'_, Entries> {
-        // What is behind it is changed in one go.
+        // Each update is applied in one step under this lock.
         self.0.lock()
     }
 

@@ -156,7 +156,7 @@ async fn send_tar(built: Arc<Built>, call: Call) -> Result<(), Status> {
     packed.map_err(failed("archive the built files"))
 }
 
-/// Stores the image for as long as it takes to save it.
+/// Stores the image temporarily to send it as an archive.
 async fn send_image(
     built: &Built,
     images: &ImageStore,

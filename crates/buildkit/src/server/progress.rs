@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// The most bytes of output that are queued for a slow client. The oldest output is dropped first.
+/// The maximum number of output bytes queued for a slow client. The oldest output is dropped first.
 const UNREAD_MAX: usize = 16 << 20;
 /// The largest Dockerfile that is quoted in an error or a warning.
 pub(super) const QUOTED_MAX: usize = 256 << 10;

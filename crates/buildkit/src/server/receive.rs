@@ -18,13 +18,13 @@ use crate::{
     messages::{Packet, Stat},
 };
 
-/// The most files that are requested at a time.
+/// The maximum number of outstanding file requests.
 const OPEN_MAX: usize = 256;
 /// Writes are batched up to this many bytes: waking the writer thread costs more than most writes.
 const BATCH: usize = 256 << 10;
 /// The bytes that a write counts towards a batch, in addition to its data.
 const WRITE_OVERHEAD: usize = 1 << 10;
-/// The most batches that wait for the writer.
+/// The maximum number of batches queued for the writer.
 const QUEUE_LENGTH: usize = 4;
 
 enum Write {

@@ -127,8 +127,8 @@ impl Session {
     }
 }
 
-/// Sends all data of `reader` as `BytesMessage`s, then ends the outgoing direction. Stops without an error if the peer stops
-/// reading: its response has the cause.
+/// Sends all data of `reader` as `BytesMessage`s, then ends the outgoing direction. Stops without
+/// an error if the peer stops reading, because its response reports the cause.
 pub(super) async fn send_all(
     reader: impl AsyncRead + Unpin,
     sender: mpsc::Sender<bytes::Bytes>,

@@ -1,4 +1,5 @@
-//! Build contexts that arrive as the body of `POST /build`, possibly in another request than the one that starts the build.
+//! Build contexts that arrive as the body of `POST /build`, possibly in a separate request from the
+//! one that starts the build.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -10,7 +11,8 @@ use crate::grpc::Status;
 
 /// The start of a `context` option that refers to an upload.
 pub const UPLOAD_PREFIX: &str = "upload-request";
-/// How long a build waits for its upload to start, and a finished upload for its build.
+/// How long a build waits for its upload to start, and how long a finished upload is kept for its
+/// build.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Contexts by build reference. `None` while the upload is in progress.

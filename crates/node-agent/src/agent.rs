@@ -86,7 +86,7 @@ struct Inner {
     save_error: Mutex<Option<String>>,
     /// See [`Agent::suspend`].
     is_suspended: AtomicBool,
-    /// The saved state has been marked as being from this boot.
+    /// The current boot id has been saved with the state.
     has_saved_boot_id: AtomicBool,
     /// The generation of the set that the last pass applied.
     applied: watch::Sender<Generation>,

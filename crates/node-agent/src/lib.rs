@@ -1,4 +1,5 @@
-//! The agent of a node: receives complete assignment sets from a manager, and brings the node's networks and tasks to them.
+//! The agent of a node: receives complete assignment sets from a manager, and reconciles the node's
+//! networks and tasks with them.
 //!
 //! The agent never decides where a task runs. Every step of a task is idempotent and belongs to the task's worker.
 //! Containers and networks outlive the agent, and the next agent takes them over. The engine owns the containers and knows

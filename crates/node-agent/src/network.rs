@@ -37,7 +37,7 @@ use self::{
 ///
 /// `ports` are the host-mode ports that local tasks have bound.
 ///
-/// `nodes` is how the networks reach other nodes.
+/// `nodes` describes the routes to other nodes.
 pub fn desired(
     assignments: &Assignments,
     gone: &BTreeSet<(NetworkId, Ipv4Addr)>,
@@ -83,9 +83,9 @@ pub fn gone<'a>(
         let endpoints = network.endpoints.iter();
         owners.extend(endpoints.map(|endpoint| ((network.id, endpoint.addr), endpoint.task)));
     }
-    // It runs, and is not about to stop.
+    // The task is running and is not about to stop.
     let serves = |task: &Task, state| state == TaskState::Running && task.desired.wants_run();
-    // The managers keep the tasks of a removed service behind its name until they have ended.
+    // The name of a removed service still resolves to its tasks until they have ended.
     let lingers = |task: &Task, state| {
         let mut services = set.networks.iter().flat_map(|network| &network.services);
         task.desired == Desired::Remove

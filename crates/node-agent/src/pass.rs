@@ -90,7 +90,7 @@ pub enum Effect {
     Acknowledge(Generation),
 }
 
-/// Returns the effects that bring the node to its assignment set.
+/// Returns the effects that reconcile the node with its assignment set.
 pub fn pass(view: &View) -> Vec<Effect> {
     let progress = view.progress;
     if progress.is_holding(view.set) {
@@ -165,7 +165,7 @@ fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Ve
     ahead
 }
 
-/// A task that has ended never starts again, even if the managers have not heard of its end.
+/// A task that has ended never starts again, even if its end has not been reported to the managers.
 fn initial_status(view: &View, task: &Task) -> TaskStatus {
     if task.status.state.is_terminal() {
         return task.status.clone();
@@ -201,7 +201,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// `loaded` is the saved set, and `was_rebooted` tells whether it was saved before the last boot.
+    /// `loaded` is the saved set, and `was_rebooted` is whether it was saved before the last boot.
     pub fn new(loaded: Option<Arc<Assignments>>, was_rebooted: bool) -> Self {
         Self {
             saved: loaded.clone(),
@@ -227,7 +227,7 @@ impl Progress {
         (self.reserved, self.networks) = (None, None);
     }
 
-    /// Returns the pause after which a pass is due even if nothing changes.
+    /// Returns the delay after which a pass must run even if nothing changes.
     pub fn retry_after(&self) -> Option<Duration> {
         let networks = self.has_failed_networks.then_some(NETWORK_RETRY);
         networks.or_else(|| self.has_taken_ports.then_some(PORT_RETRY))

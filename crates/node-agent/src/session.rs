@@ -1,7 +1,8 @@
 //! The session with a manager: assignment sets come in, and task statuses go out.
 //!
-//! No message has to arrive. A broken session is reopened with backoff, unaccepted statuses are sent again, and the next set
-//! is complete. A set of an older generation comes from a deposed leader and is ignored.
+//! Any message may be lost. A broken session is reopened with backoff, unaccepted statuses are sent
+//! again, and the next set is complete. A set of an older generation comes from a former leader and
+//! is ignored.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -27,12 +28,13 @@ use tracing::{debug, info, warn};
 /// is well below that.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
 
-/// A manager that misses this many heartbeats is hung. The agent must reach the next leader before that leader marks the
-/// node down, after ten or more.
+/// A manager that misses this many heartbeats is considered hung. The agent must reach the next
+/// leader before that leader marks the node down, after ten or more missed heartbeats.
 const UNANSWERED: u32 = 4;
 
-/// After this many consecutive replies without a leader, the agent tries other managers than the local one. A node that was
-/// demoted while it was offline would never learn that from its own manager.
+/// After this many consecutive replies without a leader, the agent tries managers other than the
+/// local one. A node that was demoted while offline would never learn of the demotion from its own
+/// manager.
 const LEADERLESS: u32 = 4;
 
 /// How long a manager may take to accept a session.
@@ -233,9 +235,9 @@ impl Session {
             if !unsent.is_empty() {
                 to_manager.send(&AgentMessage::Status(unsent)).await?;
             }
-            // Every arm may be dropped and polled again: a partly read frame stays in the receiver's
-            // buffer, a notification is a permit that is kept, an interval keeps its schedule, and a
-            // watch remembers what was seen. All sending happens outside of the select.
+            // Every arm is cancel-safe: a partly read frame stays in the receiver's buffer, a
+            // notification is stored as a permit, an interval keeps its schedule, and a watch
+            // tracks the last version seen. All sending happens outside of the select.
             let outgoing = tokio::select! {
                 message = from_manager.receive() => {
                     unanswered = 0;
@@ -344,8 +346,9 @@ fn beats(period: Duration) -> time::Interval {
     beats
 }
 
-/// Returns the set that replaces `current`, or `None` if `set` is older. A set of the same generation may add to it: a saved
-/// set has no secrets, and an order to stop reaches the task's node last. An order to stop is never revoked.
+/// Returns the set that replaces `current`, or `None` if `set` is older. A set of the same
+/// generation may add information: a saved set has no secrets, and a stop request reaches the
+/// task's node last. A stop request is never revoked.
 pub fn succeed(current: Option<&Assignments>, mut set: Assignments) -> Option<Assignments> {
     let Some(current) = current else {
         return Some(set);

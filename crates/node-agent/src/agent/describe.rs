@@ -59,7 +59,8 @@ pub(super) fn record(
         interface: None,
         aliases: attachment.aliases.clone(),
     };
-    // Ports in host mode move to the run once they are bound. Ports of the routing mesh never do.
+    // Host-mode ports are reported with the running container once they are bound. Routing mesh
+    // ports never are.
     let unbound = task.endpoint.ports.iter();
     let unbound =
         unbound.filter(|port| port.mode != PublishMode::Host || shown.status.ports.is_empty());

@@ -1,4 +1,5 @@
-//! Which other nodes this node can reach, and so which backends take new connections.
+//! Determines which other nodes are reachable, and therefore which backends receive new
+//! connections.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,10 +12,10 @@ use shoal_types::{
     wire::{Assignments, NetworkAssignment},
 };
 
-/// How this node's networks reach those of other nodes.
+/// The routes from this node's networks to those of other nodes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Nodes {
-    /// This node's data address and the port; `None` where there is no traffic between nodes.
+    /// This node's data address and port. `None` if there is no traffic between nodes.
     here: Option<(IpAddr, u16)>,
     /// The other nodes whose address has the same IP version.
     peers: BTreeMap<NodeId, IpAddr>,
@@ -29,7 +30,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// `data_addr` is that of this node.
+    /// `data_addr` is this node's data address.
     pub fn of(assignments: &Assignments, data_addr: Option<IpAddr>) -> Self {
         let mut nodes = Self::default();
         let port = assignments.data_path_port;
@@ -51,7 +52,8 @@ impl Nodes {
             let addr = peer.addr;
             if peer.is_down {
                 nodes.down.insert(peer.node);
-                // This machine, before it left the swarm and joined it again.
+                // This peer is an old entry for this machine, from before it left and rejoined the
+                // swarm.
                 if addr == local {
                     continue;
                 }
@@ -117,7 +119,8 @@ impl Nodes {
         let is_reached = |node| !network.encrypted || self.keys.contains_key(node);
         let at = |node| self.peers.get(node).copied().filter(|_| is_reached(node));
         let remote = network.endpoints.iter();
-        // A node that left and joined again has the address, or the key, that it had before: its present entry counts.
+        // A node that left and rejoined reuses its address or key, so its current entry takes
+        // precedence.
         let (gone, living): (Vec<_>, Vec<_>) = self
             .keys
             .iter()
@@ -161,10 +164,10 @@ impl Nodes {
     }
 }
 
-/// Which containers of a network take new connections.
+/// Determines which containers of a network receive new connections.
 pub(super) struct Serving {
     pub(super) gone: BTreeSet<Ipv4Addr>,
-    /// On nodes that do not answer.
+    /// The addresses of containers on unresponsive nodes.
     pub(super) on_silent_nodes: BTreeSet<Ipv4Addr>,
 }
 
@@ -181,7 +184,8 @@ impl Serving {
         }
     }
 
-    /// Returns the backends that serve. If all are on silent nodes, all are kept, because the fault may be on this node.
+    /// Returns the backends that can receive connections. If all are on unresponsive nodes, all are
+    /// kept, because the fault may be on this node.
     pub(super) fn among(&self, backends: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
         let all = backends.iter().copied();
         let here: Vec<Ipv4Addr> = all.filter(|addr| !self.gone.contains(addr)).collect();

@@ -20,7 +20,7 @@ use shoal_types::{
 
 use super::files;
 
-/// The mounts of `task`, whose image declares the volumes `of_image`.
+/// Returns the mounts of `task`. `of_image` lists the volumes that its image declares.
 pub(crate) fn mounts(
     task: &Task,
     of_image: &[String],

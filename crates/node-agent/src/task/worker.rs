@@ -320,7 +320,7 @@ impl Worker {
         let subject = blueprint::subject(&task, image.as_deref(), &set, &node);
         Self {
             id: task.id,
-            // The addresses of a task go back to the cluster when it ends.
+            // A task's addresses are returned to the cluster when it ends.
             container: Container::new(engine, subject, ended),
             updates,
             assignment: Assignment::Task(task),

@@ -66,7 +66,7 @@ impl AsyncWrite for Connection {
     }
 }
 
-/// Returns `done` if the error only means that the peer has closed the connection.
+/// Returns `done` if the error only indicates that the peer has closed the connection.
 fn closed<T>(error: io::Error, done: T) -> io::Result<T> {
     match error.kind() {
         io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Ok(done),

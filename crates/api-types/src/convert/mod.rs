@@ -160,7 +160,7 @@ pub fn created(meta: &Meta) -> Time {
     Time::from(meta.created_at)
 }
 
-/// Set on every write.
+/// Returns the update time, which is set on every write.
 pub fn updated(meta: &Meta) -> Time {
     Time::from(meta.updated_at)
 }

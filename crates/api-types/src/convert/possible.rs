@@ -13,11 +13,11 @@ use crate::wire::ErrorCode;
 
 const FIELD: &str = "TaskTemplate.ContainerSpec";
 
-/// signal(7).
+/// The signal names, from signal(7).
 const SIGNALS: &str = "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT SEGV STKFLT STOP SYS TERM \
 TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ";
 
-/// getrlimit(2).
+/// The resource limit names, from getrlimit(2).
 const LIMITS: &str = "core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack";
 
 pub(super) fn check(spec: &ContainerSpec) -> Result<()> {

@@ -231,7 +231,7 @@ object! {
 
     /// The fields of `POST /containers/create` in addition to the container's config.
     ContainerCreate {
-        /// Of the first network; before API 1.44.
+        /// The MAC address in the first network. Used before API 1.44.
         mac_address: String = "MacAddress" omitempty;
         network_disabled: bool = "NetworkDisabled" omitempty;
         host_config: HostConfig = "HostConfig";

@@ -18,7 +18,7 @@ object! {
         /// -1: not computed.
         shared_size: i64 = "SharedSize";
         size: i64 = "Size";
-        /// The same, for clients of versions before 1.44.
+        /// The same as `size`, for clients of API versions before 1.44.
         virtual_size: i64 = "VirtualSize" omitempty;
     }
 
@@ -170,7 +170,7 @@ object! {
         message: String = "message" omitempty;
     }
 
-    /// A repository that a registry found.
+    /// A repository in a registry's search results.
     SearchResult {
         star_count: i64 = "star_count";
         is_official: bool = "is_official";

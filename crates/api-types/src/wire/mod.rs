@@ -93,7 +93,7 @@ pub use self::{
 /// Labels and options.
 pub type Map = BTreeMap<String, String>;
 
-/// The version that an update must quote, to detect concurrent changes.
+/// The version that an update must include, to detect concurrent changes.
 #[derive(
     Debug,
     Clone,

@@ -2,8 +2,8 @@
 
 use super::{DriverConfig, Map, Time, TlsInfo, Version, object};
 
-/// Replaces the join tokens of a swarm that other nodes cannot join. Docker's client prints the tokens as they are, and
-/// there is no other way to show it an error.
+/// Replaces the join tokens of a swarm that other nodes cannot join. Docker's client prints the
+/// tokens unchanged, and there is no other way to make it show an error.
 pub const NO_JOIN_TOKEN: &str =
     "<none: start the daemon without --local to let nodes join, see shoal swarm join-token worker>";
 
@@ -23,7 +23,7 @@ object! {
         join_tokens: JoinTokens = "JoinTokens";
     }
 
-    /// The same without the tokens, inside `GET /info`.
+    /// The swarm without its join tokens, as included in `GET /info`.
     ClusterInfo {
         id: String = "ID";
         version: Version = "Version";
@@ -55,7 +55,7 @@ object! {
     }
 
     Orchestration {
-        /// Tasks kept for each slot; negative: all.
+        /// The number of tasks kept for each slot. A negative value keeps all.
         task_history_retention_limit: Option<i64> = "TaskHistoryRetentionLimit" omitempty;
     }
 
@@ -104,7 +104,7 @@ object! {
         force_new_cluster: bool = "ForceNewCluster";
         spec: SwarmSpec = "Spec";
         auto_lock_managers: bool = "AutoLockManagers";
-        /// `active`, `pause` or `drain`; empty: `active`.
+        /// `active`, `pause` or `drain`. Empty means `active`.
         availability: String = "Availability";
         default_addr_pool: Vec<String> = "DefaultAddrPool";
         subnet_size: u32 = "SubnetSize";

@@ -13,7 +13,7 @@ object! {
         api_version: String = "ApiVersion";
         min_api_version: String = "MinAPIVersion" omitempty;
         git_commit: String = "GitCommit";
-        /// Version of the compiler; named after Docker's.
+        /// The compiler version, under Docker's field name.
         go_version: String = "GoVersion";
         os: String = "Os";
         arch: String = "Arch";

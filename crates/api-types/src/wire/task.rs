@@ -12,7 +12,7 @@ object! {
         labels: Map = "Labels";
         spec: TaskSpec = "Spec";
         service_id: String = "ServiceID" omitempty;
-        /// From 1; 0 (left out) for tasks of global services.
+        /// Starts at 1. It is 0, and omitted, for tasks of global services.
         slot: u64 = "Slot" omitempty;
         node_id: String = "NodeID" omitempty;
         status: TaskStatus = "Status";

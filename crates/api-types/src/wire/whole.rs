@@ -1,4 +1,5 @@
-//! Objects as Go's templates see them: fields that JSON omits when empty are present, with their zero value.
+//! Objects in the form that Go templates use: fields that JSON omits when empty are present, with
+//! their zero value.
 
 use std::cell::Cell;
 

@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 /// Length of the hexadecimal part of a SHA-256 digest.
 const SHA256_HEX: usize = 64;
 
-/// Length of an id as people see it (`docker images`, progress lines).
+/// Length of an abbreviated id (`docker images`, progress lines).
 const SHORT_HEX: usize = 12;
 
 /// The text is not a digest that this store can verify.
@@ -123,7 +123,7 @@ impl FromStr for ImageId {
     }
 }
 
-/// A running SHA-256.
+/// An incremental SHA-256 hasher.
 #[derive(Default, Clone)]
 pub struct Hasher(Sha256);
 
@@ -137,7 +137,7 @@ impl Hasher {
     }
 }
 
-/// Passes bytes on to `inner` and hashes what `inner` took.
+/// Writes to `inner` and hashes the bytes that were written.
 pub struct HashingWriter<W> {
     inner: W,
     hasher: Hasher,
@@ -153,7 +153,7 @@ impl<W: io::Write> HashingWriter<W> {
         }
     }
 
-    /// The writer, the digest of all bytes and their number.
+    /// Returns the inner writer, and the digest and count of the bytes written.
     pub fn finish(self) -> (W, Digest, u64) {
         (self.inner, self.hasher.finish(), self.written)
     }

@@ -8,7 +8,7 @@ use std::fmt;
 
 use crate::digest::Digest;
 
-/// The domain of names that have none.
+/// The default domain, for names without one.
 pub const HUB: &str = "docker.io";
 pub const HUB_LEGACY: &str = "index.docker.io";
 const OFFICIAL: &str = "library/";
@@ -98,7 +98,8 @@ impl Reference {
         })
     }
 
-    /// Parses a name that an image is to get. `sha256:…` is refused, because it would be read as an image ID.
+    /// Parses a new name for an image. `sha256:…` is rejected, because it would be read as an image
+    /// ID.
     pub fn parse_target(text: &str) -> Result<Self, ParseReferenceError> {
         let reference = Self::parse(text)?;
         if reference.familiar_name() == "sha256" {
@@ -125,7 +126,7 @@ impl Reference {
         self.digest.as_ref()
     }
 
-    /// `latest`, unless a tag or a digest is named.
+    /// Adds the tag `latest`, unless the reference has a tag or a digest.
     #[must_use]
     pub fn with_default_tag(mut self) -> Self {
         if self.is_name_only() {
@@ -151,7 +152,7 @@ impl Reference {
         format!("{}/{}", self.domain, self.path)
     }
 
-    /// The name as people write it, such as `busybox`.
+    /// Returns the short form of the name, such as `busybox`.
     pub fn familiar_name(&self) -> String {
         if self.domain != HUB {
             return self.name();
@@ -162,7 +163,7 @@ impl Reference {
         }
     }
 
-    /// The whole reference as people write it, such as `busybox:latest`.
+    /// Returns the short form of the whole reference, such as `busybox:latest`.
     pub fn familiar(&self) -> String {
         self.suffixed(self.familiar_name())
     }

@@ -26,7 +26,7 @@ fn main() {
             "-C",
             "strip=symbols",
         ])
-        // Builds that nobody ships do without what takes longest.
+        // Non-release builds skip the slowest optimizations.
         .args(if variable("OPT_LEVEL") == "0" {
             ["-C", "lto=off", "-C", "codegen-units=1"]
         } else {

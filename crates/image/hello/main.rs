@@ -1,8 +1,8 @@
 //! The web server of the built-in image: answers with its host, task, node and the client's
 //! address. Only the standard library; runs as process 1 of an otherwise empty container.
 //!
-//! `/` and any other path: who answers. `/health`: ok. `/slow?ms=N`: the same after a wait (at
-//! most a minute). `/bytes?n=N`: N bytes (at most 1 GiB). `HELLO_PORT` moves it off port 80.
+//! `/` and any other path: these details. `/health`: ok. `/slow?ms=N`: the same after a delay (at
+//! most a minute). `/bytes?n=N`: N bytes (at most 1 GiB). `HELLO_PORT` overrides port 80.
 //! SIGTERM and SIGINT: no new connections, requests in flight are finished, exit code 0.
 
 use std::{
@@ -19,23 +19,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Connections served at a time; more wait in the kernel's queue.
+/// The maximum number of concurrent connections. Others wait in the kernel's queue.
 const CONNECTIONS: usize = 1024;
-/// A thread needs little: buffers are on the heap.
+/// A small stack is enough, because buffers are on the heap.
 const STACK: usize = 64 * 1024;
-/// Bytes of a request's head.
+/// The maximum size of a request head.
 const HEAD_MAX: u64 = 16 * 1024;
-/// Bytes of a request's body that are read and thrown away to keep a connection.
+/// The maximum size of a request body that is read and discarded to keep the connection open.
 const BODY_MAX: u64 = 64 * 1024 * 1024;
 /// An idle connection is closed after this time.
 const IDLE: Duration = Duration::from_secs(75);
-/// After the stop signal a connection that waits for this long is closed. A client that asks more often
-/// is answered once more and told to go, so that no request of its meets a connection being closed.
+/// After the stop signal, a connection that is idle for this long is closed. A busier client gets one more
+/// response, which tells it to disconnect, so that none of its requests races with the close.
 const PARTING: Duration = Duration::from_millis(200);
 const SLOW_MAX: u64 = 60_000;
 const BYTES_MAX: u64 = 1 << 30;
 /// How long requests in flight may take after the stop signal: less than the ten seconds after
-/// which Docker kills.
+/// which Docker sends SIGKILL.
 const DRAIN: Duration = Duration::from_secs(8);
 
 /// The few calls that std does not offer; std links the C library anyway.
@@ -63,7 +63,7 @@ mod sys {
 }
 
 static STOPPING: AtomicBool = AtomicBool::new(false);
-/// The write end of a pipe that wakes whoever polls; -1 before it is made.
+/// The write end of a pipe that wakes polling threads; -1 until it is created.
 static WAKE: AtomicI32 = AtomicI32::new(-1);
 
 extern "C" fn on_signal(_signal: i32) {
@@ -72,7 +72,7 @@ extern "C" fn on_signal(_signal: i32) {
     unsafe { sys::write(WAKE.load(Ordering::SeqCst), b"x".as_ptr(), 1) };
 }
 
-/// Counts connections, and among them those with a request in hand.
+/// Counts connections, and those of them with a request in progress.
 #[derive(Default)]
 struct Gauge {
     count: Mutex<usize>,
@@ -89,7 +89,7 @@ impl Gauge {
         Entered(Arc::clone(self))
     }
 
-    /// Waits until nobody is in, or `deadline`.
+    /// Waits until the count is zero, or until `deadline`.
     fn wait_empty(&self, deadline: Instant) -> bool {
         let mut count = self.count.lock().unwrap_or_else(|e| e.into_inner());
         while *count > 0 {
@@ -160,18 +160,18 @@ fn main() -> ExitCode {
         match listener.accept() {
             Ok((stream, peer)) => {
                 let wake = pipe[0];
-                // A thread that cannot be started drops the stream and its place.
+                // If the thread cannot be started, the stream and its slot are dropped.
                 let _ = thread::Builder::new().stack_size(STACK).spawn(move || {
                     let _place = place;
                     serve(stream, peer, wake);
                 });
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            // Out of descriptors or a client that is gone already: others may still be served.
+            // Out of descriptors, or the client has disconnected. Other clients may still be served.
             Err(_) => thread::sleep(Duration::from_millis(10)),
         }
     }
-    // What the kernel accepted for us but nobody took yet is still answered.
+    // Connections still in the kernel's accept queue are served too.
     while let Ok((stream, peer)) = listener.accept() {
         let place = connections.enter(usize::MAX);
         let wake = pipe[0];
@@ -186,7 +186,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Waits for `fd`; false when the stop signal came or the time was up first.
+/// Waits for `fd`. Returns `false` on the stop signal or a timeout.
 fn wait_readable(fd: i32, wake: i32, timeout: Option<Duration>) -> bool {
     let mut fds = [
         sys::PollFd { fd, events: sys::POLLIN, revents: 0 },
@@ -255,7 +255,7 @@ fn serve(stream: TcpStream, peer: SocketAddr, wake: i32) {
     }
 }
 
-/// Reads one head. `None` when the client closed; `InvalidData` for what is no HTTP request.
+/// Reads one request head. Returns `None` if the client closed, and `InvalidData` if the input is not HTTP.
 fn read_request(reader: &mut BufReader<&TcpStream>) -> io::Result<Option<Request>> {
     let bad = || io::Error::from(io::ErrorKind::InvalidData);
     let mut head = reader.take(HEAD_MAX);
@@ -335,7 +335,7 @@ fn read_request(reader: &mut BufReader<&TcpStream>) -> io::Result<Option<Request
             _ => {}
         }
     }
-    // A missing host is let pass: checks by hand leave it out, and nothing here depends on it.
+    // A missing host is accepted: manual requests omit it, and nothing here depends on it.
     if hosts > 1 {
         return Err(bad());
     }
@@ -391,7 +391,7 @@ fn skip_body(reader: &mut BufReader<&TcpStream>, body: &Body) -> io::Result<()> 
     }
 }
 
-/// Answers; true when the connection can take another request.
+/// Sends the response. Returns `true` if the connection can be reused.
 fn answer(stream: &TcpStream, request: &Request, client: SocketAddr) -> io::Result<bool> {
     let path_and_query = match request.target.strip_prefix("http://") {
         Some(rest) => rest.find('/').map_or("/", |at| &rest[at..]),
@@ -421,7 +421,7 @@ fn answer(stream: &TcpStream, request: &Request, client: SocketAddr) -> io::Resu
             ("200 OK", text.len() as u64, Some(text))
         }
     };
-    // Asked again after a wait: a connection that survives the stop signal would only be cut.
+    // Checked again after a delay, because a connection kept open after the stop signal would be cut off.
     let keep = request.keep_alive && !STOPPING.load(Ordering::SeqCst);
     let connection = if keep { "keep-alive" } else { "close" };
     let kind = if body.is_some() { "text/plain; charset=utf-8" } else { "application/octet-stream" };
@@ -471,7 +471,7 @@ fn hostname() -> String {
     if file.trim().is_empty() { "-".to_owned() } else { file.trim().to_owned() }
 }
 
-/// An IPv4 client of a socket for both is seen as `::ffff:1.2.3.4`.
+/// An IPv4 client of a dual-stack socket appears as `::ffff:1.2.3.4`.
 fn plain_address(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V6(v6) => v6.to_ipv4_mapped().map_or(address, IpAddr::V4),
@@ -479,7 +479,7 @@ fn plain_address(address: IpAddr) -> IpAddr {
     }
 }
 
-/// One line, at once; a reader that is gone is no reason to stop serving.
+/// Writes one line at once. Errors are ignored, so that a closed reader does not stop the server.
 fn log(line: &str) {
     let mut out = io::stdout().lock();
     let _ = writeln!(out, "{line}");

@@ -1,11 +1,11 @@
-//! Reading archives and removing trees as layers are, for those who unpack other things than layers.
+//! The archive reading and tree removal used for layers, for callers that unpack other content.
 
 use std::io::{self, BufReader, Cursor, Read};
 
 use crate::unpack::Compression;
 pub use crate::unpack::{Extent, Kind, Member, TarError, TarReader, tree::remove_tree_at};
 
-/// The plain bytes of an archive, however it is packed.
+/// Returns a reader that decompresses an archive in any supported format.
 pub fn plain<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     const MAGIC: u64 = 6;
     let mut magic = Vec::new();

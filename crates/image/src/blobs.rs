@@ -1,9 +1,9 @@
 //! Files named by the digest of their content.
 //!
-//! A blob appears under its name only whole and verified: it is written below `tmp/`, synced, and
-//! renamed. Compressed layers stay after they were unpacked. They cost a third of the unpacked
-//! size, and are what makes push and save exact: packing a directory again would give other bytes
-//! and so another digest.
+//! A blob appears under its name only when it is complete and verified: it is written below `tmp/`,
+//! synced, and renamed. Compressed layers are kept after unpacking. They take a third of the
+//! unpacked size, and let push and save reproduce a layer exactly: archiving the directory again
+//! would produce different bytes and a different digest.
 
 use std::{
     fs::File,
@@ -21,7 +21,7 @@ pub(crate) struct Blobs {
 }
 
 impl Blobs {
-    /// Makes the directories; what is in `temporary` belongs to nobody after an unclean end.
+    /// Creates the directories. Files in `temporary` are leftovers of an unclean shutdown.
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
         let directory = root.join("blobs/sha256");
         let temporary = root.join("tmp");
@@ -54,13 +54,13 @@ impl Blobs {
         std::fs::read(self.path(digest))
     }
 
-    /// A fresh path below `tmp/`, deleted with the guard.
+    /// Returns a new path below `tmp/`, which is deleted when the guard is dropped.
     pub(crate) fn temporary_path(&self, purpose: &str) -> TemporaryPath {
         let number = self.counter.fetch_add(1, Ordering::Relaxed);
         TemporaryPath(Some(self.temporary.join(format!("{purpose}-{number}"))))
     }
 
-    /// Keeps `bytes` under their digest.
+    /// Stores `bytes` under their digest.
     pub(crate) fn put(&self, bytes: &[u8]) -> io::Result<Digest> {
         let digest = Digest::of(bytes);
         if self.has(&digest) {
@@ -74,7 +74,7 @@ impl Blobs {
         Ok(digest)
     }
 
-    /// Gives a finished, synced file its name. The caller has verified the digest.
+    /// Renames a complete, synced file to its digest. The caller has verified the digest.
     pub(crate) fn keep(&self, temporary: TemporaryPath, digest: &Digest) -> io::Result<()> {
         std::fs::rename(temporary.path(), self.path(digest))?;
         temporary.forget();
@@ -88,7 +88,7 @@ impl Blobs {
         }
     }
 
-    /// Digests of all blobs; files with other names are listed apart.
+    /// Returns the digests of all blobs and, separately, the files with other names.
     pub(crate) fn list(&self) -> io::Result<(Vec<Digest>, Vec<PathBuf>)> {
         let (mut digests, mut strangers) = (Vec::new(), Vec::new());
         for entry in std::fs::read_dir(&self.directory)? {
@@ -102,7 +102,7 @@ impl Blobs {
     }
 }
 
-/// A file or directory below `tmp/` that goes with this value.
+/// A file or directory below `tmp/` that is deleted on drop.
 pub(crate) struct TemporaryPath(Option<PathBuf>);
 
 impl TemporaryPath {
@@ -110,7 +110,7 @@ impl TemporaryPath {
         self.0.as_deref().expect("a path until it is forgotten")
     }
 
-    /// It was renamed away, or somebody else deletes it.
+    /// Disables deletion on drop, for a path that was renamed or is deleted elsewhere.
     pub(crate) fn forget(mut self) {
         self.0 = None;
     }

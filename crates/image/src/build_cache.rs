@@ -153,7 +153,8 @@ impl ImageStore {
 }
 
 impl BuildStore {
-    /// Keeps the layers of an image for this build, even if the image is removed. Returns `None` if it already was.
+    /// Keeps the layers of an image for this build, even if the image is removed. Returns `None` if
+    /// it was already removed.
     pub fn hold(&self, image: &Image) -> Option<Arc<Image>> {
         self.pin_image(&image.id)
     }

@@ -15,7 +15,7 @@ use crate::{
     reference::{Reference, familiar_key},
 };
 
-/// An image could not be found by what was given. Messages are Docker's.
+/// An image lookup failed. The messages are Docker's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
     #[error("No such image: {0}")]
@@ -24,25 +24,25 @@ pub enum LookupError {
     Ambiguous(String),
 }
 
-/// A layer as the index keeps it.
+/// A layer's record in the index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LayerRecord {
-    /// Digest of the plain archive.
+    /// Digest of the uncompressed archive.
     pub(crate) diff_id: Digest,
     /// Name of its directory: a number in base 36, never used twice.
     pub(crate) short: String,
-    /// Bytes of its regular files.
+    /// Total size of its regular files, in bytes.
     pub(crate) size: u64,
-    /// It hides all layers below.
+    /// Whether the layer hides all lower layers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) opaque: bool,
-    /// Directories that it has only because of what is in them (see `cover`).
+    /// Parent directories that have no entry of their own in the archive (see `cover`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) implied: Vec<String>,
-    /// Its directory has only what differs from this layer's (see `patch`).
+    /// The base layer, if the directory holds only the differences from it (see `patch`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) base: Option<Digest>,
-    /// The archive as kept for push and save.
+    /// The stored archive, for push and save.
     pub(crate) blob: Descriptor,
 }
 
@@ -53,21 +53,22 @@ pub struct Descriptor {
     #[serde(default)]
     pub media_type: String,
     pub digest: Digest,
-    /// Bytes as stored.
+    /// The stored size in bytes.
     pub size: u64,
 }
 
-/// An image as the index keeps it. Its configuration is the blob of its id.
+/// An image's record in the index. Its configuration is the blob named by its id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ImageRecord {
     pub(crate) id: ImageId,
-    /// Manifests it was pulled, loaded or pushed by, and what else an index names that is kept.
+    /// The manifests it was pulled, loaded or pushed with, and any other stored content that an
+    /// index references.
     pub(crate) manifests: Vec<Digest>,
-    /// The image this one was made from on this machine.
+    /// The image from which this one was created on this machine.
     pub(crate) parent: Option<ImageId>,
-    /// Nanoseconds since the epoch of the last time a name was given to it.
+    /// When the image was last tagged, in nanoseconds since the epoch.
     pub(crate) tagged_at: i64,
-    /// The layer on top that sets directories right, if it needs one (see `cover`).
+    /// An extra top layer that corrects directory attributes, if needed (see `cover`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cover: Option<Digest>,
     /// It was removed by force, and is kept for its stopped containers.
@@ -81,7 +82,7 @@ pub(crate) struct StoredImage {
     pub(crate) document: ImageDocument,
 }
 
-/// One step from a catalog to the next.
+/// A change to the catalog.
 #[derive(Debug, Clone)]
 #[expect(
     clippy::large_enum_variant,
@@ -92,10 +93,10 @@ pub(crate) enum Change {
     DropLayer(Digest),
     PutImage(ImageRecord, ImageDocument),
     DropImage(ImageId),
-    /// `domain/path:tag` now names the image.
+    /// Points `domain/path:tag` at the image.
     SetTag(String, ImageId),
     DropTag(String),
-    /// `domain/path@digest` was seen to be the image.
+    /// Records that `domain/path@digest` resolves to the image.
     SetDigest(String, ImageId),
     DropDigest(String),
     /// The number of the next layer directory.
@@ -236,7 +237,7 @@ impl Catalog {
                 (Some(digest), _) => self
                     .digests
                     .get(&reference.digest_key(digest))
-                    // Docker finds an image by its own id behind its repository's name as well.
+                    // Docker also accepts a repository name followed by the image's id.
                     .or_else(|| {
                         self.images
                             .get_key_value(&ImageId(digest.clone()))
@@ -275,7 +276,8 @@ impl Catalog {
         }
     }
 
-    /// The image as callers see it; `None` when it or one of its layers is not there.
+    /// Returns the public description of an image, or `None` if the image or one of its layers is
+    /// missing.
     pub(crate) fn image(&self, id: &ImageId) -> Option<Arc<Image>> {
         let stored = self.images.get(id)?;
         let layers: Vec<_> = stored
@@ -319,7 +321,8 @@ impl Catalog {
             .collect()
     }
 
-    /// Layers that no image has, that are not `pinned`, and that are the base of no such layer.
+    /// Returns the layers that are not in an image, not `pinned`, and not the base of a layer that
+    /// is either.
     pub(crate) fn unused_layers<'a>(
         &'a self,
         pinned: impl Iterator<Item = &'a Digest>,
@@ -339,7 +342,7 @@ impl Catalog {
             .collect()
     }
 
-    /// Every blob that something in the catalog needs.
+    /// Returns every blob that the catalog references.
     pub(crate) fn needed_blobs(&self) -> std::collections::BTreeSet<Digest> {
         let layers = self.layers.values().map(|layer| layer.blob.digest.clone());
         let images = self.images.values().flat_map(|image| {

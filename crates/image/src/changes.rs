@@ -21,8 +21,8 @@ pub enum ChangeError {
     },
 }
 
-/// Applies instructions to the `config` object of an image configuration, in order. As in a Dockerfile, each is a line, and a
-/// backslash at its end joins the next one.
+/// Applies instructions to the `config` object of an image configuration, in order. As in a
+/// Dockerfile, each is one line, and a trailing backslash continues it on the next.
 pub(crate) fn apply(
     config: &mut Map<String, Value>,
     changes: &[String],
@@ -204,7 +204,7 @@ fn key_values(rest: &str, lookup: Lookup<'_>) -> Option<Vec<(String, String)>> {
         .collect()
 }
 
-/// Splits at blanks outside quotes, then replaces variables.
+/// Splits at unquoted whitespace, then expands variables.
 fn words(text: &str, lookup: Lookup<'_>) -> Option<Vec<String>> {
     let words = raw_words(text, ESCAPE).into_iter();
     words
@@ -272,7 +272,7 @@ fn healthcheck(rest: &str) -> Result<Value, &'static str> {
         };
         let span: jiff::SignedDuration = value.parse().map_err(|_| "malformed duration")?;
         let nanos = i64::try_from(span.as_nanos()).map_err(|_| "duration out of range")?;
-        // Docker: an interval below a millisecond is a mistake.
+        // Docker rejects an interval below a millisecond.
         if nanos != 0 && nanos < 1_000_000 {
             return Err("duration must be 0 or at least 1ms");
         }

@@ -16,26 +16,26 @@ use crate::{
     store::{ImageStore, Inner, Operation},
 };
 
-/// An archive with nothing in it: two blocks of zeros.
+/// The size of an empty archive: two blocks of zeros.
 const EMPTY_ARCHIVE: u64 = 1024;
 
-/// What the new image is to be.
+/// The settings of the new image.
 #[derive(Debug, Clone, Default)]
 pub struct Commit {
-    /// Id of the image that the container was made from.
+    /// Id of the image that the container was created from.
     pub parent: String,
-    /// The `config` of the image, in Docker's names.
+    /// The `config` of the image, with Docker's field names.
     pub config: Map<String, Value>,
-    /// Dockerfile instructions that change it.
+    /// Dockerfile instructions to apply to `config`.
     pub changes: Vec<String>,
-    /// The name of the image; `None`: its id alone.
+    /// The name of the image. `None` leaves it untagged.
     pub reference: Option<String>,
     pub author: String,
     pub comment: String,
     pub created_by: String,
 }
 
-/// No image was made.
+/// A commit failed, and no image was created.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
     #[error(transparent)]
@@ -55,8 +55,8 @@ pub enum CommitError {
 }
 
 impl ImageStore {
-    /// Makes an image of `commit.parent` and one layer more, which `write` packs as OCI archives have it. A layer without
-    /// any file is left out.
+    /// Creates an image from `commit.parent` and one more layer, which `write` produces as an OCI
+    /// layer archive. An empty layer is omitted.
     pub async fn commit(
         &self,
         mut commit: Commit,
@@ -77,7 +77,7 @@ impl ImageStore {
         let id = self
             .blocking(move |inner| {
                 let operation = Operation::new(inner);
-                // Its layers stay, whoever removes it meanwhile.
+                // Pin the parent's layers, in case it is removed concurrently.
                 parent
                     .diff_ids()
                     .iter()
@@ -98,7 +98,7 @@ impl ImageStore {
     }
 }
 
-/// Another entry point does without the arguments that the old one had, as in a Dockerfile.
+/// As in a Dockerfile, a new entrypoint clears the arguments of the old one.
 fn configure(config: &mut Map<String, Value>, instructions: &[String]) -> Result<(), ChangeError> {
     let has = |word: &str| {
         let mut first = instructions
@@ -112,7 +112,7 @@ fn configure(config: &mut Map<String, Value>, instructions: &[String]) -> Result
     changes::apply(config, instructions)
 }
 
-/// `similar` is a pinned layer that may have most of the files.
+/// `similar` is a pinned layer that may contain most of the same files.
 pub(crate) fn add_layer(
     inner: &Inner,
     operation: &Operation,

@@ -1,9 +1,10 @@
 //! Restores the attributes of directories that a layer implies but has no entry for.
 //!
-//! An archive may hold `tmp/new` and no `tmp`. Unpacked over the layers below, it leaves their `/tmp` as it is. Here a layer
-//! is unpacked once for all images, its `tmp` can't know what will be below it, and overlay shows the attributes of
-//! the uppermost directory. An image that would show one wrongly gets a layer more on top: of directories alone, as they
-//! should look.
+//! An archive may contain `tmp/new` but no `tmp`. If it were unpacked over the lower layers, their
+//! `/tmp` would be unchanged. Here a layer is unpacked once for all images, so its lower layers are
+//! unknown, and overlay shows the attributes of the topmost directory. An image that would show
+//! wrong attributes gets an extra top layer, the cover, which contains only directories with the
+//! correct attributes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,10 +33,11 @@ const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
-/// Directories opened for one image. Only an archive made for it has so many without an entry.
+/// The maximum number of directories opened for one image. Only a crafted archive implies so many.
 const LOOKS_MAX: u32 = 2_000_000;
 
-/// Makes sure that the image of these layers, lowest first, has its cover; most need none. Blocks.
+/// Creates the cover for an image with these layers, lowest first, if needed. Most images need
+/// none. Blocks.
 pub(crate) fn ensure(
     inner: &Inner,
     diff_ids: &[Digest],
@@ -66,19 +68,19 @@ fn fs_write(path: &Path, content: &[u8]) -> io::Result<()> {
     std::fs::File::create_new(path)?.write_all(content)
 }
 
-/// The layers that show something, uppermost first.
+/// Returns the visible layers, topmost first.
 pub(crate) fn stack(catalog: &Catalog, diff_ids: &[Digest]) -> Vec<Arc<LayerRecord>> {
     let mut stack: Vec<Arc<LayerRecord>> = Vec::new();
     let mut seen = BTreeSet::new();
     let layers = diff_ids.iter().rev().filter_map(|id| catalog.layer(id));
     let base_of = |layer: &LayerRecord| catalog.layer(layer.base.as_ref()?);
     for layer in layers.flat_map(|layer| [layer].into_iter().chain(base_of(layer))) {
-        // Overlay refuses one directory twice in a stack. The lower of two equal layers adds
-        // nothing: whatever it shows or hides, the upper one shows or hides above it.
+        // Overlay rejects a stack that contains a directory twice. The lower of two equal layers
+        // has no effect, because the upper one shows and hides the same paths.
         if seen.insert(Arc::as_ptr(layer)) {
             stack.push(Arc::clone(layer));
         }
-        // Overlay itself takes no notice of this mark on the root.
+        // Overlay ignores the opaque attribute on a layer's root.
         if layer.opaque {
             break;
         }
@@ -110,7 +112,7 @@ impl Attributes {
 /// The state of a path in one layer.
 enum PathState {
     Nothing,
-    /// It is no directory from here down.
+    /// The path is not a directory in this layer, which hides it in lower layers.
     Hidden,
     Directory {
         look: Attributes,
@@ -135,7 +137,7 @@ impl<'a> Stack<'a> {
         })
     }
 
-    /// The directories that would look wrong, and those they are in.
+    /// Returns the directories that would have wrong attributes, and their parents.
     fn wrong(mut self) -> io::Result<BTreeMap<Vec<u8>, Attributes>> {
         let mut wrong = BTreeMap::new();
         let implied = self.layers.iter().flat_map(|(_, layer)| &layer.implied);
@@ -168,7 +170,8 @@ impl<'a> Stack<'a> {
         Ok(wrong)
     }
 
-    /// How the stack shows a directory, and how it should; nothing where it shows none.
+    /// Returns the visible and the correct attributes of a directory, or `None` if the stack has no
+    /// such directory.
     fn merged(&mut self, path: &[u8]) -> io::Result<Option<(Attributes, Attributes)>> {
         let mut shown = None;
         for at in 0..self.layers.len() {
@@ -194,12 +197,13 @@ impl<'a> Stack<'a> {
     }
 }
 
-/// What a layer says of a path, and how many directories were opened to know.
+/// Returns the state of a path in a layer, and the number of directories opened to determine it.
 fn place(root: &OwnedFd, path: &[u8]) -> io::Result<(PathState, u32)> {
     let mut at = root.try_clone()?;
     let (mut hides_lower, mut looks) = (false, 0);
     for name in path.split(|&b| b == b'/') {
-        // What the directory hides is in it: how it looks itself still comes from below.
+        // An opaque directory hides only its contents: its own attributes still come from lower
+        // layers.
         hides_lower |= looks > 0 && unpack::is_opaque(&at);
         looks += 1;
         at = match fs::openat(&at, name, DIRECTORY, Mode::empty()) {
@@ -239,7 +243,7 @@ fn archive(directories: &BTreeMap<Vec<u8>, Attributes>) -> io::Result<Vec<u8>> {
     tar.into_inner()
 }
 
-/// A path in the index, one character for each byte: names need not be text.
+/// Encodes a path for the index as one character per byte, because names need not be UTF-8.
 pub(crate) fn to_text(path: &[u8]) -> String {
     path.iter().map(|&byte| char::from(byte)).collect()
 }

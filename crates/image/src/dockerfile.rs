@@ -9,7 +9,7 @@ pub const IMAGE_SCHEME: &str = "docker-image://";
 
 /// The number of lines that an excerpt shows before and after the marked ones.
 pub const EXCERPT_CONTEXT: u32 = 2;
-/// The most lines in an excerpt.
+/// The maximum number of lines in an excerpt.
 const EXCERPT_MAX: usize = 200;
 const RULER: &str = "--------------------";
 

@@ -56,8 +56,7 @@ const SCHEMA: Schema = Schema {
     ],
 };
 
-/// What Docker keeps in a configuration beyond the OCI specification
-/// (moby `api/types/container/config.go`).
+/// Docker's additions to the OCI image configuration (moby `api/types/container/config.go`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DockerFields {
     pub healthcheck: Option<Healthcheck>,
@@ -70,7 +69,7 @@ pub struct DockerFields {
     pub comment: Option<String>,
 }
 
-/// How to ask whether a container is healthy. A zero means "the default".
+/// A container's health check. A zero value selects the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Healthcheck {
     /// `["NONE"]`, `["CMD", args…]` or `["CMD-SHELL", command]`.
@@ -147,7 +146,7 @@ impl ImageDocument {
         &self.docker
     }
 
-    /// Digests of the plain layer archives, lowest first.
+    /// Digests of the uncompressed layer archives, lowest first.
     pub fn diff_ids(&self) -> &[Digest] {
         &self.diff_ids
     }
@@ -174,7 +173,8 @@ impl Deref for ImageDocument {
     }
 }
 
-/// Old images name no operating system or architecture. As in Docker, they are for the host.
+/// Old images specify no operating system or architecture. As in Docker, these default to the
+/// host's.
 fn default_platform(oci: &mut ImageConfiguration) {
     if oci.os().to_string().is_empty() {
         oci.set_os("linux".into());
@@ -202,7 +202,7 @@ struct DockerConfig {
     stop_timeout: Option<i64>,
 }
 
-/// Durations are nanoseconds, as Go's.
+/// Durations are in nanoseconds, as in Go.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase", default)]
 struct WireHealthcheck {

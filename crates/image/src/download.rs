@@ -47,7 +47,7 @@ pub struct Download {
 }
 
 impl ImageStore {
-    /// Fetches a file. Redirects are followed, and the proxies are those for registries.
+    /// Downloads a file, following redirects and using the registry proxy settings.
     pub async fn download(&self, url: &str) -> Result<Download, DownloadError> {
         let url = Url::parse(url).map_err(|error| DownloadError::Url(error.to_string()))?;
         let client = self.inner.registry.page_client()?;

@@ -88,7 +88,7 @@ impl LocalContent {
         let mut documents = BTreeMap::new();
         for digest in &image.record.manifests {
             pins.add(digest);
-            // The same list has the layers of other platforms.
+            // This list also contains the layers of other platforms, so large blobs are skipped.
             let length = std::fs::metadata(inner.blobs.path(digest)).map(|file| file.len());
             if length.is_ok_and(|length| length <= MANIFEST_MAX) {
                 let raw = Bytes::from(inner.blobs.read(digest)?);

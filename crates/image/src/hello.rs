@@ -1,8 +1,8 @@
-//! The built-in image `shoal/hello`: a web server that says who answered, so that everything can
-//! be tried on a machine without a registry. The program is in `hello/main.rs`.
+//! The built-in image `shoal/hello`: a web server that reports which task responded, so that Shoal
+//! can be tried on a machine without a registry. The program is in `hello/main.rs`.
 //!
-//! The store is the registry of this repository: none on the network is ever asked for it, so nobody
-//! else can put an image in its place. The digest it goes by is the image's id.
+//! The store acts as the registry for this repository. No remote registry is contacted, so the
+//! image cannot be substituted. Its digest is the image's id.
 
 use std::{fs::File, io::Write as _, sync::Arc};
 
@@ -21,23 +21,23 @@ use crate::{
 /// The name of the built-in image.
 pub const HELLO_REFERENCE: &str = "shoal/hello:latest";
 
-/// The same without its tag.
+/// The fully qualified name, without the tag.
 const REPOSITORY: &str = "docker.io/shoal/hello";
 
 /// Built by `build.rs`: static, so that it runs in an otherwise empty root.
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/hello"));
-/// Marks the image as ours to replace when a new release brings another program.
+/// Marks the image as built in, so that a release with a different program can replace it.
 pub const HELLO_LABEL: &str = "shoal.builtin";
-/// A fixed date: the same program gives the same image on every node.
+/// A fixed date, so that the same program produces the same image on every node.
 const CREATED: &str = "2026-01-01T00:00:00Z";
 const MTIME: u64 = 1_767_225_600;
 
-/// Whether the store answers for `reference` itself.
+/// Whether `reference` is served by the store instead of a registry.
 pub(crate) fn serves(reference: &Reference) -> bool {
     reference.name() == REPOSITORY
 }
 
-/// The image that `reference`, which the store answers for, names; made again if it was removed.
+/// Returns the built-in image that `reference` names, recreating it if it was removed.
 pub(crate) async fn pull(
     store: &ImageStore,
     reference: &Reference,
@@ -56,7 +56,7 @@ pub(crate) async fn pull(
         })
 }
 
-/// What a registry would say of `reference`. There is no manifest: the description is that of the
+/// Resolves `reference` as a registry would. There is no manifest, so the descriptor is that of the
 /// image's configuration.
 pub(crate) async fn resolve(
     store: &ImageStore,
@@ -74,7 +74,7 @@ pub(crate) async fn resolve(
     })
 }
 
-/// Makes the image unless it is there. A user's own image of that name is left alone. Blocks.
+/// Creates the image if it is missing. A user's own image of that name is not replaced. Blocks.
 pub(crate) fn ensure(inner: &Arc<Inner>) -> Result<(), ImportError> {
     let reference = Reference::parse(HELLO_REFERENCE)?;
     let key = reference.tag_key().expect("the reference has a tag");

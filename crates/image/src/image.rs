@@ -12,13 +12,13 @@ use crate::{
 pub struct Image {
     pub id: ImageId,
     pub config: ImageDocument,
-    /// Names with tags, as people write them (`busybox:latest`), sorted.
+    /// Tagged names in short form (`busybox:latest`), sorted.
     pub repo_tags: Vec<String>,
     /// Names with manifest digests (`busybox@sha256:…`), sorted.
     pub repo_digests: Vec<String>,
-    /// Bytes of the files of all layers.
+    /// Total size of the files in all layers, in bytes.
     pub size: u64,
-    /// And of each, lowest first.
+    /// The size of each layer, lowest first.
     pub layer_sizes: Vec<u64>,
     pub created: Option<Timestamp>,
     /// Directories for overlay's `lowerdir`, **top first**, relative to
@@ -28,14 +28,14 @@ pub struct Image {
     /// Oldest first, as in the configuration.
     pub history: Vec<HistoryEntry>,
     pub parent: Option<ImageId>,
-    /// When a name was last given to it.
+    /// When the image was last tagged.
     pub tagged_at: Option<Timestamp>,
     /// It was removed by force, and is kept for its stopped containers.
     pub is_removed: bool,
 }
 
 impl Image {
-    /// Digests of the plain layers, lowest first (`RootFS.Layers`).
+    /// Digests of the uncompressed layers, lowest first (`RootFS.Layers`).
     pub fn diff_ids(&self) -> &[Digest] {
         self.config.diff_ids()
     }
@@ -48,7 +48,7 @@ pub struct HistoryEntry {
     pub created_by: String,
     pub author: String,
     pub comment: String,
-    /// Bytes of the layer that the step made; 0 when it made none.
+    /// The size in bytes of the layer that the step created, or 0 if it created none.
     pub size: u64,
     pub empty_layer: bool,
 }

@@ -1,4 +1,4 @@
-//! Makes an image of one root filesystem archive.
+//! Creates an image from a root filesystem archive.
 
 use std::{
     fs::File,
@@ -24,10 +24,10 @@ use crate::{
     unpack::begins_an_archive,
 };
 
-/// Input that is no archive, such as a disk image, is refused after this many bytes.
+/// Input that is not an archive, such as a disk image, is rejected after this many bytes.
 const LOOKED_AT: usize = 4 << 20;
 
-/// Nothing was imported.
+/// An import failed, and no image was created.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     #[error(transparent)]
@@ -55,7 +55,7 @@ pub enum ImportError {
 }
 
 impl ImageStore {
-    /// Makes an image of one layer from a root filesystem archive (tar, packed or not).
+    /// Creates a single-layer image from a root filesystem archive (tar, optionally compressed).
     /// `changes` are Dockerfile instructions for its configuration.
     pub async fn import(
         &self,
@@ -118,7 +118,7 @@ impl ImageStore {
     }
 }
 
-/// Builds the configuration; the same input gives the same bytes and so the same id.
+/// Builds the configuration. The same input produces the same bytes, and therefore the same id.
 pub(crate) fn document(
     platform: &Platform,
     config: &Map<String, Value>,
@@ -140,7 +140,7 @@ pub(crate) fn document(
     document
 }
 
-/// Stores a layer archive and an image of it. Blocks.
+/// Stores a layer archive and an image that consists of it. Blocks.
 pub(crate) fn import_archive(
     inner: &Arc<Inner>,
     archive: TemporaryPath,

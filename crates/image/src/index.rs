@@ -1,6 +1,6 @@
-//! The catalog on disk: one redb file, one transaction an operation.
+//! The catalog on disk: one redb file, with one transaction per operation.
 //!
-//! Every value starts with a format byte, then JSON. Configurations are not here: they are blobs.
+//! Every value is a format byte followed by JSON. Configurations are stored as blobs instead.
 
 use std::{
     collections::BTreeSet,
@@ -81,7 +81,8 @@ impl Key {
         }
     }
 
-    /// The table, the key and the value that the row has for `catalog`; no value if the row must not exist.
+    /// Returns the row's table, key and value for `catalog`. The value is `None` if the row must
+    /// not exist.
     fn row(&self, catalog: &Catalog) -> (Table, &str, Option<Vec<u8>>) {
         match self {
             Self::Layer(id) => (
@@ -271,8 +272,8 @@ fn restore_reserve(path: &Path) {
     }
 }
 
-/// A new index gets its name when it is whole: who is killed while the file is written leaves
-/// one that cannot be opened.
+/// Creates an index under a temporary name and renames it when complete, because a crash during
+/// creation leaves a file that cannot be opened.
 fn make(path: &Path) -> Result<(), IndexError> {
     let root = path.parent().unwrap_or_else(|| Path::new("."));
     let temporary = root.join("tmp");
@@ -283,7 +284,7 @@ fn make(path: &Path) -> Result<(), IndexError> {
         _ => drop(Database::create(&new).map_err(wrap)?),
     }
     let named = renameat_with(CWD, &new, CWD, path, RenameFlags::NOREPLACE);
-    // Another daemon may have been quicker. Its lock decides.
+    // Another daemon may have created the index first. The file lock decides which one uses it.
     if !path.try_exists().map_err(wrap)? {
         named.map_err(|e| wrap(io::Error::from(e)))?;
     }
@@ -292,8 +293,9 @@ fn make(path: &Path) -> Result<(), IndexError> {
         .map_err(wrap)
 }
 
-/// Whether `path` is what an older release left that was killed at its very first start: the
-/// first bytes are written last. A file that has lost them otherwise has layers beside it.
+/// Whether `path` is an incomplete index from an older release that was killed during its first
+/// start: the first bytes are written last. An index that lost them in another way has layers next
+/// to it.
 fn cut_short(path: &Path) -> io::Result<bool> {
     let mut first = [0; 9];
     match File::open(path).and_then(|mut file| file.read_exact(&mut first)) {

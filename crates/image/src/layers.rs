@@ -1,4 +1,4 @@
-//! Layers on disk: making them, naming them, and restoring what is missing.
+//! Layers on disk: unpacks and records them, and restores missing ones.
 
 use std::{
     fs::{DirBuilder, File},
@@ -33,11 +33,11 @@ pub enum LayerError {
     Index(#[from] IndexError),
 }
 
-/// A tree that is complete and has no name yet.
+/// A fully unpacked layer that has not been recorded yet.
 pub(crate) struct PendingLayer {
     directory: TemporaryPath,
     pub(crate) unpacked: Unpacked,
-    /// The layer that it is a patch of.
+    /// The base layer, if this one is a patch.
     pub(crate) base: Option<Digest>,
 }
 
@@ -60,7 +60,7 @@ impl Inner {
             .mode(0o755)
             .create(directory.path())
             .map_err(|error| io_error("create the directory of", error))?;
-        // The umask must not decide how the root of a container looks.
+        // The umask must not affect the mode of a container's root directory.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         std::fs::set_permissions(directory.path(), mode)
             .map_err(|error| io_error("create the directory of", error))?;
@@ -82,7 +82,8 @@ impl Inner {
         })
     }
 
-    /// Gives a layer its name and records it. If another was quicker, theirs is kept. Blocks.
+    /// Moves a layer into place and records it. If another operation recorded it first, that copy
+    /// is kept. Blocks.
     pub(crate) fn record_layer(
         &self,
         pending: PendingLayer,
@@ -110,7 +111,8 @@ impl Inner {
                 layer: unpacked.diff_id.to_string(),
                 source,
             };
-            // A crash between this and the index leaves a directory that the next start deletes.
+            // A crash between the rename and the index write leaves a directory that the next start
+            // deletes.
             std::fs::rename(directory.path(), &target).map_err(io_error)?;
             renamed = Some(target);
             File::open(&self.layers_dir)
@@ -140,7 +142,8 @@ impl Inner {
     }
 }
 
-/// Flushes a few files one by one, and many with their whole filesystem. Links and devices cannot be opened to be flushed.
+/// Flushes a few files individually, or the whole filesystem if there are many. Links and devices
+/// cannot be opened to be flushed.
 fn sync_tree(root: &Path) -> io::Result<()> {
     const FEW: usize = 16;
     let mut found = vec![root.to_owned()];
@@ -161,9 +164,9 @@ fn sync_tree(root: &Path) -> io::Result<()> {
     inner_first.try_for_each(|path| File::open(path)?.sync_all())
 }
 
-/// Brings disk and catalog together after an unclean end: deletes directories and blobs that
-/// nobody names, unpacks layers whose directory is gone again from their blobs, and drops images
-/// that cannot be restored. Called before anybody else uses the store.
+/// Reconciles the disk with the catalog after an unclean shutdown: deletes unreferenced directories
+/// and blobs, restores missing layer directories from their blobs, and drops images that cannot be
+/// restored. Runs before any other use of the store.
 pub(crate) fn heal(inner: &Arc<Inner>) -> Result<(), IndexError> {
     let catalog = inner.catalog();
     remove_strangers(inner, &catalog);
@@ -224,7 +227,8 @@ fn restore(inner: &Inner, layer: &LayerRecord) -> Result<(), LayerError> {
     Ok(())
 }
 
-/// Directories without a record, and files in the blob directory that are no digests.
+/// Removes directories without a record, and files in the blob directory whose names are not
+/// digests.
 fn remove_strangers(inner: &Inner, catalog: &Catalog) {
     let known: std::collections::BTreeSet<&str> =
         catalog.layers().map(|layer| layer.short.as_str()).collect();

@@ -1,18 +1,18 @@
 //! The image store of one node: blobs, layers, references and registries.
 //!
-//! It knows nothing of containers, tasks or nodes, and makes no namespace or mount. What it keeps
-//! true:
+//! It is independent of containers, tasks and nodes, and creates no namespaces or mounts. Its
+//! invariants:
 //!
-//! - **Content is what its digest says.** A blob is hashed while it streams in, a layer's plain
-//!   archive while it is unpacked, a manifest named by digest before it is read.
-//! - **All or nothing.** Blobs and layer directories are made below `tmp/` and renamed when they
-//!   are complete; the index (redb) names them in one transaction after that. What an unclean end
-//!   leaves is in `tmp/` or unnamed, and [`ImageStore::open`] deletes it.
+//! - **Content matches its digest.** A blob is hashed while it streams in, a layer's uncompressed
+//!   archive while it is unpacked, and a manifest requested by digest before it is parsed.
+//! - **Writes are atomic.** Blobs and layer directories are created below `tmp/` and renamed when
+//!   complete; the index (redb) then records them in one transaction. Leftovers of an unclean
+//!   shutdown are in `tmp/` or unreferenced, and [`ImageStore::open`] deletes them.
 //! - **A layer is unpacked once** and shared by all images that have it, under a name of a few
 //!   characters, because overlay's mount options share one page of 4096 bytes.
-//! - **Nothing is written outside a layer**, whatever its archive says (see `unpack`).
-//! - **What is used stays.** Removal deletes only what no image needs and no running operation
-//!   holds. An image with a [`Lease`] is not removed.
+//! - **Nothing is written outside a layer**, whatever its archive contains (see `unpack`).
+//! - **Content in use is kept.** Removal deletes only content that no image or running operation
+//!   needs. An image with a [`Lease`] is not removed.
 //!
 //! ```text
 //! root/index.redb            which images, names and layers there are
@@ -23,10 +23,11 @@
 //! root/caches/               directories that steps of builds share
 //! ```
 //!
-//! **What is synced.** A blob is synced before its rename. A layer's files are flushed together
-//! by one `syncfs(2)` before its directory gets its name ([`ImageConfig::sync_layers`]): per-file
-//! syncs would cost a disk write each, none would let a power cut leave empty files in a layer
-//! that the index calls complete. A layer of a few files has each synced, so that it does not wait for unrelated writes.
+//! A blob is synced before it is renamed. A layer's files are flushed together by one `syncfs(2)`
+//! before its directory is renamed ([`ImageConfig::sync_layers`]). Per-file syncs would cost a disk
+//! write each, and without any sync a power failure could leave empty files in a layer that the
+//! index records as complete. In a layer with few files, each file is synced, to avoid waiting for
+//! unrelated writes.
 
 pub mod archive;
 mod blobs;

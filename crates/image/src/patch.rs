@@ -1,11 +1,13 @@
-//! Layers that are unpacked as the few files in which they differ from another layer.
+//! Patch layers: only the files that differ from a base layer are unpacked.
 //!
-//! When one file of thousands changes, a build's `COPY` gives a new archive, and to create all its files again is most of the
-//! build's time. If the archive has every path of an earlier one, the earlier directory with the changed and new files on top
-//! shows the same. The layer's digest and blob stay those of the whole archive, so push and save see no difference.
+//! When one file of thousands changes, a build's `COPY` produces a new archive, and unpacking all
+//! of it takes most of the build time. If the archive has every path of an earlier one, overlaying
+//! the changed and new files on the earlier directory gives the same result. The layer's digest and
+//! blob remain those of the whole archive, so push and save are unaffected.
 //!
-//! A base is always a whole layer, and stays as long as a patch needs it. Hard links to the base would be simpler, but
-//! programs would see their count: gzip, for one, refuses such files.
+//! A base is always a complete layer, and is kept as long as a patch needs it. Hard links to the
+//! base would be simpler, but programs would see the link count: gzip, for example, rejects such
+//! files.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -22,9 +24,10 @@ use crate::{
     unpack::{Compression, Kind, Member, TarError, TarReader},
 };
 
-/// A smaller archive is unpacked in no time, and not worth a second directory in each mount.
+/// A smaller archive unpacks quickly, and is not worth a second directory in each mount.
 const ARCHIVE_MIN: u64 = 256 << 10;
-/// A patch is at most this part of its archive. Beyond that the layer is unpacked whole, and is the next base.
+/// A patch is at most 1/`PART` of its archive. Otherwise the layer is fully unpacked and becomes
+/// the next base.
 const PART: u64 = 4;
 const BLOCK: u64 = 512;
 const BUFFER: usize = 64 << 10;
@@ -33,14 +36,15 @@ const BUFFER: usize = 64 << 10;
 type Span = (u64, u64);
 
 struct Difference {
-    /// The members that differ, and the directories they are in.
+    /// The members that differ, and their parent directories.
     spans: BTreeSet<Span>,
     diff_id: Digest,
-    /// Bytes of all files of the new archive.
+    /// Total size of the files in the new archive, in bytes.
     size: u64,
 }
 
-/// Unpacks a plain archive as a patch of `base`, which the caller has pinned. `None`: it has to be unpacked whole. Blocks.
+/// Unpacks an uncompressed archive as a patch of `base`, which the caller has pinned. Returns
+/// `None` if it must be fully unpacked. Blocks.
 pub(crate) fn unpack(
     inner: &Inner,
     mut archive: File,
@@ -75,7 +79,8 @@ pub(crate) fn unpack(
     Ok(Some(pending))
 }
 
-/// `None` unless `new` has the paths of `old` in their order and of their kinds, and at most `most` bytes differ or are hidden.
+/// Returns `None` unless `new` has all paths of `old` in the same order and with the same types,
+/// and at most `most` bytes differ or are hidden.
 fn compare(old: impl Read, new: impl Read, most: u64) -> Result<Option<Difference>, TarError> {
     let mut old = TarReader::new(old);
     let mut new = TarReader::new(HashingReader {
@@ -118,7 +123,7 @@ fn compare(old: impl Read, new: impl Read, most: u64) -> Result<Option<Differenc
         spans.extend(paths.above(&member.path).chain([span]));
     }
     new.drain()?;
-    // A whiteout for a path that is gone would hide it in the layers below the base as well.
+    // A whiteout for a removed path would also hide it in the layers below the base.
     Ok(expected.is_none().then(|| Difference {
         spans,
         diff_id: new.into_inner().hasher.finish(),
@@ -126,7 +131,8 @@ fn compare(old: impl Read, new: impl Read, most: u64) -> Result<Option<Differenc
     }))
 }
 
-/// Whether a member means the same without the others: no hard link, whiteout or list of permissions that files inherit.
+/// Whether a member is independent of the others: it is not a hard link or whiteout, and has no
+/// default ACL.
 fn is_simple(member: &Member) -> bool {
     let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.starts_with(b".wh.");
     let mut names = without_slash(&member.path).split(|byte| *byte == b'/');
@@ -142,7 +148,7 @@ fn without_slash(path: &[u8]) -> &[u8] {
     path.strip_suffix(b"/").unwrap_or(path)
 }
 
-/// Of two members of one size.
+/// Compares the data of two members of equal size.
 fn same_data(
     old: &mut impl Read,
     new: &mut impl Read,
@@ -157,17 +163,17 @@ fn same_data(
     }
 }
 
-/// The paths of an archive so far.
+/// The paths read from an archive so far.
 #[derive(Default)]
 struct Paths {
     directories: HashMap<Vec<u8>, Span>,
-    /// Hashes are enough: a collision only has the layer unpacked whole.
+    /// Hashes are enough, because a collision only causes a full unpack.
     seen: HashSet<u64>,
     hasher: RandomState,
 }
 
 impl Paths {
-    /// `false` if the path came before, or its directory did not.
+    /// Returns `false` if the path is a duplicate, or its parent directory has not been seen.
     fn add(&mut self, member: &Member, span: Span) -> bool {
         let path = without_slash(&member.path);
         if member.kind == Kind::Directory {
@@ -184,7 +190,7 @@ impl Paths {
     }
 }
 
-/// Hashes and counts what is read.
+/// Hashes and counts the bytes that are read.
 struct HashingReader<R> {
     inner: R,
     hasher: Hasher,

@@ -1,24 +1,24 @@
-//! Patterns for names of files: those of `COPY` and of `.dockerignore`.
+//! File name patterns for `COPY` and `.dockerignore`.
 
-/// Bytes of one pattern, as in `PATH_MAX`.
+/// The maximum length of a pattern in bytes, as in `PATH_MAX`.
 const LENGTH_MAX: usize = 4096;
-/// Patterns of one `.dockerignore`.
+/// The maximum number of patterns in a `.dockerignore`.
 const RULES_MAX: usize = 10_000;
 
-/// A pattern with `*`, `?`, `[a-z]` and a backslash before what has no meaning.
+/// A pattern with `*`, `?`, `[a-z]` and backslash escapes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern(Vec<Token>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Token {
     Byte(u8),
-    /// Any one, but for a slash.
+    /// Any byte except a slash.
     One,
-    /// Any number, but for slashes.
+    /// Any sequence of bytes without a slash.
     Some,
-    /// Any number.
+    /// Any sequence of bytes.
     All,
-    /// Whole directories, or none.
+    /// Zero or more whole directories.
     Directories,
     Class {
         ranges: Vec<(u8, u8)>,
@@ -38,7 +38,7 @@ pub enum PatternError {
 }
 
 impl Pattern {
-    /// Of a path. `**` stands for any number of directories.
+    /// Parses a path pattern. `**` matches any number of directories.
     pub fn of_path(text: &str) -> Result<Self, PatternError> {
         if text.len() > LENGTH_MAX {
             return Err(PatternError::TooLong);
@@ -79,12 +79,13 @@ impl Pattern {
         Ok(Self(tokens))
     }
 
-    /// Whether there is anything to match, so that the text is no plain name.
+    /// Whether the pattern contains a wildcard.
     pub fn is_wild(&self) -> bool {
         !self.0.iter().all(|token| matches!(token, Token::Byte(_)))
     }
 
-    /// Takes time for the length of the text times that of the pattern, whatever they are.
+    /// Takes time proportional to the length of the text times the length of the pattern, for any
+    /// input.
     pub fn matches(&self, text: &[u8]) -> bool {
         self.may_match(text) && self.prefixes(text)[text.len()]
     }
@@ -98,7 +99,7 @@ impl Pattern {
         ends.iter().any(|end| matching[*end])
     }
 
-    /// Most names differ from most patterns in the plain bytes at either end.
+    /// A fast check: most names differ from most patterns in the literal bytes at either end.
     fn may_match(&self, text: &[u8]) -> bool {
         let (mut tokens, mut text) = (&self.0[..], text);
         while let [Token::Byte(byte), rest @ ..] = tokens {
@@ -148,7 +149,7 @@ impl Pattern {
         ends
     }
 
-    /// Whether a path below this directory could match. In doubt it could.
+    /// Whether a path below this directory could match. May return false positives.
     fn may_match_below(&self, directory: &[u8]) -> bool {
         let mut tokens = self.0.iter();
         for byte in directory.iter().chain(b"/") {
@@ -208,7 +209,7 @@ fn class(bytes: &[u8], at: &mut usize) -> Option<Token> {
     Some(Token::Class { ranges, is_negated })
 }
 
-/// What a `.dockerignore` leaves out.
+/// The rules of a `.dockerignore`.
 #[derive(Debug, Clone, Default)]
 pub struct Ignored {
     rules: Vec<(Pattern, bool)>,
@@ -216,7 +217,7 @@ pub struct Ignored {
 }
 
 impl Ignored {
-    /// Of the file's text. A line that begins with `!` takes back what came before it.
+    /// Parses the file's text. A line that begins with `!` makes an exception to earlier lines.
     pub fn parse(text: &str) -> Result<Self, PatternError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let lines = text.lines().filter(|line| !line.starts_with('#'));
@@ -245,7 +246,7 @@ impl Ignored {
         Ok(ignored)
     }
 
-    /// The rules as a client of ours reads them.
+    /// Returns the rules in the form that Shoal's client reads.
     pub fn lines(&self) -> &[String] {
         &self.lines
     }
@@ -254,7 +255,7 @@ impl Ignored {
         self.rules.is_empty()
     }
 
-    /// Whether something is left out, itself or with a directory around it.
+    /// Whether a path is excluded, directly or through a parent directory.
     pub fn has(&self, path: &[u8]) -> bool {
         if self.rules.is_empty() {
             return false;
@@ -270,14 +271,14 @@ impl Ignored {
         is_ignored
     }
 
-    /// Whether something below a directory that is left out may be taken back.
+    /// Whether an exception may include a path below an excluded directory.
     pub fn may_keep_below(&self, directory: &[u8]) -> bool {
         let mut rules = self.rules.iter();
         rules.any(|(pattern, is_kept)| *is_kept && pattern.may_match_below(directory))
     }
 }
 
-/// A path without `.`, `..` and slashes that mean nothing; from the root it is the same path.
+/// Removes `.`, `..` and redundant slashes from a path. A leading slash is ignored.
 pub fn clean(path: &str) -> String {
     let mut names: Vec<&str> = Vec::new();
     for name in path.split('/') {

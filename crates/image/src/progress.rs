@@ -8,16 +8,16 @@ pub struct Progress {
     pub status: String,
     /// The short digest of the layer, or the tag; absent on lines about the whole operation.
     pub id: Option<String>,
-    /// Bytes done.
+    /// Bytes completed.
     pub current: Option<u64>,
-    /// Bytes to do; absent when the sender did not say.
+    /// Total bytes, if the sender reported them.
     pub total: Option<u64>,
     /// The line reports that the registry asked the client to wait.
     pub is_delay: bool,
 }
 
-/// Where progress goes. Called from any thread, so it must not block: an HTTP stream should drop
-/// or coalesce lines that its client is too slow to read.
+/// Receives progress reports. Called from any thread, so it must not block: an HTTP stream should
+/// drop or coalesce lines that its client is too slow to read.
 #[derive(Clone, Default)]
 pub struct ProgressSink(Option<Arc<dyn Fn(Progress) + Send + Sync>>);
 
@@ -26,7 +26,7 @@ impl ProgressSink {
         Self(Some(Arc::new(sink)))
     }
 
-    /// Nobody listens.
+    /// Returns a sink that discards all progress.
     pub fn none() -> Self {
         Self(None)
     }

@@ -22,10 +22,10 @@ use crate::{
     store::{ImageStore, Operation, TagError, tag_changes},
 };
 
-/// Bytes between two lines of progress.
+/// Bytes between two progress reports.
 const PROGRESS_STEP: u64 = 1 << 20;
 
-/// Nothing was pulled: names are as before, and content nobody needs is deleted.
+/// A pull failed. Names are unchanged, and unused content is deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
     #[error(transparent)]
@@ -72,7 +72,7 @@ pub enum PullError {
 }
 
 impl PullError {
-    /// Whether this node failed, so that another endpoint would not help.
+    /// Whether the error is local to this node, so that another endpoint would not help.
     fn is_local(&self) -> bool {
         matches!(
             self,
@@ -88,10 +88,10 @@ impl PullError {
     }
 }
 
-/// The manifest of one image, found by way of an index or directly.
+/// The manifest of one image, fetched directly or through an index.
 struct SelectedManifest {
     session: Session,
-    /// What the reference named: an index or the manifest itself.
+    /// The digest that the reference resolved to: that of an index or of the manifest itself.
     digest: Digest,
     config: Descriptor,
     layers: Vec<Descriptor>,
@@ -99,8 +99,8 @@ struct SelectedManifest {
 }
 
 impl ImageStore {
-    /// Pulls an image by tag or digest and names it. Work that another pull already does, on a
-    /// layer or a whole image, is waited for and shared. Dropping the future ends the pull.
+    /// Pulls an image by tag or digest and records its name. Concurrent pulls of the same layer or
+    /// image share the work. Dropping the future cancels the pull.
     pub fn pull<'a>(
         &'a self,
         reference: &'a str,
@@ -110,7 +110,7 @@ impl ImageStore {
         self.pull_for(reference, Platform::host(), auth, progress)
     }
 
-    /// As [`ImageStore::pull`], for another machine than this one.
+    /// Like [`ImageStore::pull`], for the given platform.
     pub fn pull_for<'a>(
         &'a self,
         reference: &'a str,
@@ -121,7 +121,7 @@ impl ImageStore {
         self.pull_for_build(reference, platform, true, auth, progress)
     }
 
-    /// As [`ImageStore::pull_for`]. Without `sets_tag`, the tag keeps naming the image that it names now.
+    /// Like [`ImageStore::pull_for`]. Without `sets_tag`, the tag is not changed.
     pub fn pull_for_build<'a>(
         &'a self,
         reference: &'a str,
@@ -192,7 +192,7 @@ impl Pull {
                 Found::New(resolved) => *resolved,
                 Found::Known(digest) => match self.known(&digest).await? {
                     Some(image) => return Ok(image),
-                    // Removed meanwhile, so it is not known the next time.
+                    // The image was removed concurrently, so the next attempt fetches it.
                     None => continue,
                 },
             };
@@ -236,21 +236,21 @@ impl Pull {
         Ok(image)
     }
 
-    /// The image that this manifest was seen to be, if it is for the platform that is asked for.
+    /// Returns the stored image for this manifest digest, if it matches the requested platform.
     fn stored(&self, digest: &Digest) -> Option<Arc<Image>> {
         let catalog = self.store.inner.catalog();
         let image = catalog.image(catalog.digest(&self.reference.digest_key(digest))?)?;
         Some(image).filter(|image| image.config.platform().fits(&self.platform))
     }
 
-    /// The image, if its manifest was seen before and all is still here.
+    /// Returns the image if its manifest is already known and all its content is present.
     async fn known(&self, digest: &Digest) -> Result<Option<Arc<Image>>, PullError> {
         let Some(mut image) = self.stored(digest) else {
             return Ok(None);
         };
         let (catalog, id) = (self.store.inner.catalog(), image.id.clone());
         let mut status = "Image is up to date";
-        // A pinned reference gives no tag, as in Docker.
+        // A reference with a digest sets no tag, as in Docker.
         if let (None, Some(key)) = (self.reference.digest(), self.reference.tag_key())
             && self.sets_tag
             && catalog.tag(&key) != Some(&id)
@@ -286,7 +286,7 @@ impl Pull {
         } = resolved;
         let mut manifests = vec![raw];
         let mut current = manifest;
-        // An index may list indexes; nobody needs more than two levels.
+        // An index may list other indexes. Two levels are enough in practice.
         for _ in 0..3 {
             match current {
                 Manifest::Image { config, layers } => {
@@ -312,7 +312,7 @@ impl Pull {
         Err(self.manifest_error(ManifestError::Nested))
     }
 
-    /// Makes sure that one layer is unpacked.
+    /// Downloads and unpacks a layer if needed.
     async fn layer(
         &self,
         session: &Session,
@@ -321,7 +321,7 @@ impl Pull {
     ) -> Result<(), PullError> {
         let inner = &self.store.inner;
         let id = blob.digest.short();
-        // Pinned before it is looked for: what is found stays.
+        // Pin before the lookup, so that a sweep cannot delete the content that is found.
         self.operation.pins.add(diff_id);
         self.operation.pins.add(&blob.digest);
         if inner.catalog().layer(diff_id).is_some() {
@@ -345,8 +345,8 @@ impl Pull {
         let (operation, progress) = (Arc::clone(&self.operation), self.progress.clone());
         self.store
             .blocking(move |inner| {
-                // Held to the end even when nobody waits any more: another pull that wants this
-                // layer must not start on it meanwhile, nor a sweep take what is being made.
+                // Held until unpacking ends, even if the pull is cancelled: another pull must not
+                // start on this layer, and a sweep must not delete it.
                 let _held = (guard, permit, operation);
                 let io_error = |source| LayerError::Io {
                     action: "read",
@@ -395,7 +395,7 @@ impl Pull {
         session
             .download(blob, file, &inner.limits, &progress)
             .await?;
-        // It was verified while it came in.
+        // The digest was verified during the download.
         self.progress.item(id, "Verifying Checksum");
         let digest = blob.digest.clone();
         self.store

@@ -25,19 +25,20 @@ use crate::{
     unpack::{Compression, compress_gzip},
 };
 
-/// Blobs sent at a time, Docker's `max-concurrent-uploads`.
+/// The number of concurrent blob uploads, Docker's `max-concurrent-uploads`.
 const UPLOADS: usize = 5;
-/// Repositories whose blobs a registry is offered to take over. Each is a word more in the request for a token.
+/// The maximum number of repositories to mount blobs from. Each adds a scope to the token request.
 const SOURCES_MAX: usize = 4;
-/// Bytes between two lines of progress.
+/// Bytes between two progress reports.
 const PROGRESS_STEP: u64 = 512 * 1024;
 
-/// The registry does not have the image under the name. What it has of it may stay there.
+/// A push failed, and the registry does not have the image under that name. Content that was
+/// already uploaded may remain.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
     #[error(transparent)]
     Reference(#[from] ParseReferenceError),
-    /// Docker's words for the same.
+    /// The message is Docker's.
     #[error("cannot push a digest reference")]
     Digest,
     #[error("An image does not exist locally with the tag: {0}")]
@@ -60,27 +61,27 @@ pub enum PushError {
     },
 }
 
-/// What the registry has now.
+/// The result of a push.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pushed {
     pub tag: String,
     pub digest: Digest,
-    /// Bytes of the manifest or index.
+    /// The size of the manifest or index in bytes.
     pub size: u64,
 }
 
-/// How much of an image for several platforms is pushed.
+/// How much of a multi-platform image is pushed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extent {
-    /// Its index with all platforms, where this node or the registry has them.
+    /// The index with all platforms, if this node or the registry has them.
     Whole,
-    /// The one that is unpacked here, without the index.
+    /// Only the locally unpacked platform, without the index.
     OnePlatform,
 }
 
 impl ImageStore {
-    /// Pushes an image under one name, which has to be a tag of it. What the registry has already is not sent. Dropping
-    /// the future ends the push.
+    /// Pushes an image under one of its tags. Content that the registry already has is skipped.
+    /// Dropping the future cancels the push.
     pub fn push<'a>(
         &'a self,
         reference: &'a str,
@@ -90,7 +91,7 @@ impl ImageStore {
         self.push_of(reference, Extent::Whole, auth, progress)
     }
 
-    /// As [`ImageStore::push`], with a choice of how much.
+    /// Like [`ImageStore::push`], with a choice of which platforms to push.
     pub fn push_of<'a>(
         &'a self,
         reference: &'a str,
@@ -132,7 +133,7 @@ impl ImageStore {
         })
     }
 
-    /// The tags that a repository has here.
+    /// Returns the local tags of a repository.
     pub fn local_tags(&self, repository: &str) -> Result<Vec<String>, ParseReferenceError> {
         let name = Reference::parse(repository)?.name();
         let catalog = self.inner.catalog();
@@ -144,8 +145,9 @@ impl ImageStore {
     }
 }
 
-/// Packs the layers with gzip that were made here. They are kept packed with zstd, which costs a build or an import less time, and
-/// which engines before Docker 23 cannot read. An image that came from a registry goes out as it came.
+/// Recompresses locally created layers with gzip. They are stored with zstd, which makes builds and
+/// imports faster, but which engines before Docker 23 cannot read. An image from a registry is
+/// pushed unchanged.
 pub(crate) fn pack_for_all(inner: &Inner, id: &ImageId, operation: &Operation) -> io::Result<()> {
     let catalog = inner.catalog();
     let Some(image) = catalog.stored(id) else {
@@ -191,7 +193,8 @@ pub(crate) fn pack_for_all(inner: &Inner, id: &ImageId, operation: &Operation) -
     Ok(())
 }
 
-/// Where else the registry has a layer or an index of the image: repositories by digest.
+/// Returns other repositories of the registry that have a layer or an index of the image, by
+/// digest.
 fn sources(catalog: &Catalog, id: &ImageId, to: &Reference) -> BTreeMap<Digest, String> {
     let mut sources = BTreeMap::new();
     let mut repositories: Vec<String> = Vec::new();
@@ -254,7 +257,7 @@ impl Push<'_> {
         let plan = plan.unwrap_or_else(|| view.single());
         self.blobs(&session, &plan.blobs, &names).await?;
         let mut documents = plan.documents;
-        // The rest of an image for several machines may be at the registry already.
+        // The registry may already have the rest of a multi-platform image.
         for index in view.indexes().filter(|_| is_whole) {
             let is_sent = documents.iter().any(|document| document.digest == *index);
             if is_sent || !self.sources.contains_key(index) {
@@ -270,7 +273,7 @@ impl Push<'_> {
         self.documents(&session, documents).await
     }
 
-    /// The image as it is here, and what people know its layers by.
+    /// Returns the image's local content, and the display names of its layers.
     async fn view(&self) -> Result<(LocalContent, BTreeMap<Digest, String>), PushError> {
         let (catalog, operation) = (Arc::clone(&self.catalog), Arc::clone(&self.operation));
         let stored = self.catalog.stored(&self.id).cloned();
@@ -313,7 +316,7 @@ impl Push<'_> {
             .await
     }
 
-    /// Makes sure that the registry has a blob. Only layers have a name that people are shown.
+    /// Uploads a blob unless the registry has it. Only layers have a `name` for progress output.
     async fn blob(
         &self,
         session: &Session,
@@ -325,7 +328,8 @@ impl Push<'_> {
                 self.progress.item(name, status);
             }
         };
-        // Registries lose a blob that is sent to one repository twice at once. Who waits here finds it there.
+        // Registries lose a blob that is uploaded to one repository twice concurrently. A push that
+        // waits for this lock finds the blob already uploaded.
         let place = format!("push {} {}", self.reference.name(), blob.digest);
         let locks = &self.store.inner.layer_locks;
         let _alone = locks.acquire(&Digest::of(place.as_bytes())).await;
@@ -359,7 +363,8 @@ impl Push<'_> {
         Ok(())
     }
 
-    /// What else `index` names, if the registry has all of it or takes it over from the repository that the image is of.
+    /// Returns the other manifests of `index`, if the registry has all their content or can mount
+    /// it from the image's source repository.
     async fn rest(
         &self,
         session: &Session,
@@ -372,7 +377,7 @@ impl Push<'_> {
         };
         let named = links(&index.raw).unwrap_or_default().manifests;
         let ours = |digest: &Digest| sent.iter().any(|document| document.digest == *digest);
-        // An image that was changed here is no part of the index it came from.
+        // A locally modified image no longer belongs to its original index.
         if !named.iter().any(|manifest| ours(&manifest.digest)) {
             return Ok(None);
         }
@@ -411,7 +416,7 @@ impl Push<'_> {
         Ok(Some(documents))
     }
 
-    /// Puts the documents in their order; the last gets the tag.
+    /// Uploads the documents in order, and tags the last one.
     async fn documents(
         &self,
         session: &Session,
@@ -440,7 +445,7 @@ impl Push<'_> {
         })
     }
 
-    /// The image is known by the digest that the registry gives it.
+    /// Records the image's digest in the registry.
     async fn record(&self, digest: &Digest, raw: &Bytes) -> Result<(), PushError> {
         let reference = self.reference.familiar();
         let (key, id) = (self.reference.digest_key(digest), self.id.clone());

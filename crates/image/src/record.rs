@@ -1,4 +1,4 @@
-//! The last steps of pull, load and import alike: storing a layer archive, naming an image.
+//! The final steps shared by pull, load and import: storing a layer archive and recording an image.
 
 use std::{
     fs::File,
@@ -32,8 +32,9 @@ pub enum RecordError {
     Index(#[from] IndexError),
 }
 
-/// Stores an archive as a blob and as an unpacked layer. One that is not packed as layers are is kept packed with
-/// zstd: it is a third as large, and its digest as a layer is that of the plain bytes in any case.
+/// Stores an archive as a blob and as an unpacked layer. An archive that is not in a layer
+/// compression format is compressed with zstd. This reduces it to a third, and does not change the
+/// layer's digest, which is that of the uncompressed bytes.
 pub(crate) fn add_archive(
     inner: &Inner,
     name: &str,
@@ -46,7 +47,7 @@ pub(crate) fn add_archive(
     add_unpacked_by(inner, name, archive, pins, &unpack)
 }
 
-/// The same, with the caller's way to unpack it.
+/// Like `add_archive`, with a custom `unpack` function.
 pub(crate) fn add_unpacked_by(
     inner: &Inner,
     name: &str,
@@ -113,7 +114,7 @@ pub(crate) struct Names {
     pub(crate) parent: Option<ImageId>,
 }
 
-/// Records an image whose layers are all there. Blocks.
+/// Records an image whose layers are all stored. Blocks.
 pub(crate) fn record_image(
     inner: &Inner,
     raw: &[u8],

@@ -1,8 +1,9 @@
 //! Removing images, by Docker's rules (moby `daemon/images/image_delete.go`).
 //!
-//! A name is removed first; the image goes with its last name, and untagged parents that only
-//! it kept go after it. An image that only stopped containers use can be removed by force. They
-//! still need its layers and configuration, so it stays in the catalog without names, marked as removed.
+//! The name is removed first. The image is deleted with its last name, followed by untagged parents
+//! that nothing else uses. An image that only stopped containers use can be removed by force. They
+//! still need its layers and configuration, so it stays in the catalog without names, marked as
+//! removed.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +15,12 @@ use crate::{
     store::ImageStore,
 };
 
-/// What a removal did, in order.
+/// One step of a removal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Removed {
-    /// This name is gone.
+    /// This name was removed.
     Untagged(String),
-    /// This image is gone, and its content as far as nothing else needs it.
+    /// This image was deleted, with any content that nothing else uses.
     Deleted(ImageId),
 }
 
@@ -30,16 +31,17 @@ pub struct ImageUser {
     pub is_running: bool,
 }
 
-/// How far a removal goes.
+/// The options of a removal.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Removal {
-    /// Names that containers use, and all names of an image at once, go as well.
+    /// Also remove names that containers use, and all names of an image at once.
     pub force: bool,
-    /// Untagged parents that only the image kept stay.
+    /// Keep untagged parents that only this image used.
     pub keep_parents: bool,
 }
 
-/// Nothing was removed. Messages are Docker's; all but the lookup are conflicts (409).
+/// A removal failed, and nothing was removed. The messages are Docker's. All errors except `Lookup`
+/// are conflicts (409).
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
     #[error(transparent)]
@@ -93,7 +95,7 @@ impl ImageStore {
                 if users.contains_key(&id) {
                     break;
                 }
-                // Leases first: a lease ends only after `used_by` knows its container.
+                // Read the leases first: a lease ends only after `used_by` includes its container.
                 let holders = self.inner.leases.holders(&id);
                 let mut containers = used_by(&id);
                 containers.extend(holders.into_iter().map(|container| ImageUser {
@@ -117,7 +119,7 @@ impl ImageStore {
 
 type Users = BTreeMap<ImageId, Vec<ImageUser>>;
 
-/// Works on a copy of the catalog, so that each step sees what the ones before it left.
+/// Works on a copy of the catalog, so that each step sees the changes of earlier steps.
 struct Plan<'a> {
     catalog: Catalog,
     users: &'a Users,
@@ -162,7 +164,7 @@ fn decide(
         if plan.has_names(&id) {
             return Ok((plan.changes, plan.removed));
         }
-        // The name is gone in any case; the image goes if nothing holds it.
+        // The name is always removed. The image is deleted only if it is unused.
         plan.delete(&id, force);
         return Ok((plan.changes, plan.removed));
     }
@@ -189,7 +191,7 @@ fn decide(
     Ok((plan.changes, plan.removed))
 }
 
-/// The key that `name` names, unless it is an id.
+/// Returns the catalog key for `name`, unless it is an id.
 fn named_key(catalog: &Catalog, name: &str, id: &ImageId) -> Option<String> {
     let reference = Reference::parse(name).ok()?.with_default_tag();
     let key = match reference.digest() {
@@ -217,7 +219,7 @@ impl Plan<'_> {
         self.catalog.tags_of(id).next().is_some() || self.catalog.digests_of(id).next().is_some()
     }
 
-    /// One tag and any number of digests of its repository, or one name of any kind.
+    /// Whether the image has one tag and only digests of that repository, or one name of any kind.
     fn has_single_reference(&self, id: &ImageId) -> bool {
         let tags: Vec<&str> = self.catalog.tags_of(id).collect();
         let mut repositories: Vec<String> = self
@@ -241,7 +243,7 @@ impl Plan<'_> {
         self.removed.push(Removed::Untagged(familiar_key(key)));
     }
 
-    /// A digest of a repository that has no tag left goes with the last tag.
+    /// Removes a repository's digests together with its last tag.
     fn untag_orphaned_digests(&mut self, id: &ImageId, key: &str) {
         let gone = repository(key);
         if key.contains('@') || self.catalog.tags_of(id).any(|tag| repository(tag) == gone) {
@@ -258,7 +260,7 @@ impl Plan<'_> {
         }
     }
 
-    /// Deletes `id` unless it is used, then parents that nothing else keeps.
+    /// Deletes `id` unless it is in use, and then its unused parents.
     fn delete(&mut self, id: &ImageId, force: bool) {
         if self.user(id, !force).is_some() || self.catalog.children_of(id).next().is_some() {
             return;

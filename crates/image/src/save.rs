@@ -1,7 +1,8 @@
 //! Saving images as archives that `docker load` and OCI tools read.
 //!
-//! The archive is an OCI layout with Docker's `manifest.json` beside it. Layers are written as
-//! they are kept, so saving costs no packing, and manifests as they came, so an image keeps its digest.
+//! The archive is an OCI layout that also contains Docker's `manifest.json`. Layers are written as
+//! stored, so saving needs no compression. Manifests are written unchanged, so an image keeps its
+//! digest.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +25,7 @@ use crate::{
     store::{ImageStore, Inner, Operation},
 };
 
-/// Nothing useful was written.
+/// A save failed, and the output is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
     #[error(transparent)]
@@ -34,14 +35,14 @@ pub enum SaveError {
 }
 
 impl ImageStore {
-    /// Writes images to one archive. An image is saved under the names by which it is asked for;
-    /// asked for by id, it has none.
+    /// Writes images to one archive. An image is saved under the names by which it was requested,
+    /// or without a name if it was requested by id.
     pub async fn save(
         &self,
         names: &[String],
         writer: impl AsyncWrite + Send + Unpin,
     ) -> Result<(), SaveError> {
-        // Found now, so that a wrong name is an error before the first byte.
+        // Resolve all names first, so that an unknown name fails before any output.
         let operation = Operation::new(&self.inner);
         operation.left_nothing();
         let mut wanted: BTreeMap<String, (Arc<Image>, BTreeSet<String>)> = BTreeMap::new();
@@ -65,7 +66,7 @@ impl ImageStore {
         self.write(operation, wanted, writer).await
     }
 
-    /// Writes one image to an archive under these names, whether it has them here or not.
+    /// Writes one image to an archive under `names`, which need not be its local names.
     pub async fn save_as(
         &self,
         id: &ImageId,
@@ -101,7 +102,7 @@ impl ImageStore {
             write_archive(inner, &operation.pins, wanted.into_values(), &mut out)?;
             out.into_inner()?.flush()
         });
-        // Owns the receiver: when the client goes away, the writing side fails at once.
+        // Owns the receiver, so that the writer fails immediately when the client disconnects.
         let pump = async move {
             let mut receiver: tokio::sync::mpsc::Receiver<Vec<u8>> = receiver;
             while let Some(chunk) = receiver.recv().await {
@@ -202,7 +203,7 @@ fn append(
     out.append_data(&mut header, path, content)
 }
 
-/// Hands blocks to the asynchronous side.
+/// Sends blocks to the asynchronous side.
 struct ChannelWriter(tokio::sync::mpsc::Sender<Vec<u8>>);
 
 impl Write for ChannelWriter {

@@ -31,7 +31,7 @@ use crate::{
     unpack::{self, UnpackLimits, tree::remove_tree},
 };
 
-/// Layers downloaded at a time by the whole store, Docker's `max-concurrent-downloads`.
+/// The number of concurrent layer downloads in the store, Docker's `max-concurrent-downloads`.
 const DOWNLOADS: usize = 3;
 
 /// The settings of a store.
@@ -41,8 +41,8 @@ pub struct ImageConfig {
     pub root: PathBuf,
     pub limits: UnpackLimits,
     pub registry: RegistryConfig,
-    /// Flush a layer's files before it gets its name; see the crate's documentation. Disable this only for tests and
-    /// temporary stores.
+    /// Flush a layer's files before its directory is renamed; see the crate's documentation.
+    /// Disable this only for tests and temporary stores.
     pub sync_layers: bool,
 }
 
@@ -110,7 +110,8 @@ pub(crate) struct Inner {
     pub(crate) downloads: Semaphore,
     pub(crate) unpackers: Arc<Semaphore>,
     catalog: RwLock<Arc<Catalog>>,
-    /// Held over decide, write and replace, so that every decision sees the catalog it changes.
+    /// Held for a whole update, so that changes are always computed from the catalog that they are
+    /// applied to.
     index: Mutex<Index>,
 }
 
@@ -216,7 +217,7 @@ impl ImageStore {
         let mut catalog = Catalog::default();
         let mut changes = vec![Change::SetNextLayer(contents.next_layer)];
         changes.extend(contents.layers.into_iter().map(|mut layer| {
-            // Older releases kept the mark on the directory alone.
+            // Older releases stored the opaque flag only on the directory.
             layer.opaque |= unpack::hides_all(&layers_dir.join(&layer.short));
             Change::PutLayer(layer)
         }));
@@ -282,8 +283,8 @@ impl Inner {
         Arc::clone(&self.catalog.read())
     }
 
-    /// Decides on the current catalog, writes the changes, then makes them visible. Blocks for
-    /// the disk.
+    /// Computes changes from the current catalog, writes them, then publishes them. Blocks on disk
+    /// I/O.
     pub(crate) fn update<T, E: From<IndexError>>(
         &self,
         decide: impl FnOnce(&Catalog) -> Result<(Vec<Change>, T), E>,

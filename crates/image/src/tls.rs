@@ -50,7 +50,7 @@ impl Roots {
 
 /// Without `roots`, any certificate is accepted.
 pub fn config(roots: Option<Roots>, own: Option<Own>) -> Result<ClientConfig, rustls::Error> {
-    // Named explicitly, so that nothing depends on who installed a process-wide default.
+    // Set explicitly, to avoid depending on a process-wide default provider.
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = Verifier::new(roots, provider.signature_verification_algorithms);
     let builder = ClientConfig::builder_with_provider(provider)
@@ -188,8 +188,8 @@ impl ServerCertVerifier for Verifier {
             algorithms,
         );
         if let Err(error) = chained {
-            // Unlike webpki, Go accepts a certificate that is itself trusted, and one that says CA:TRUE, as those of
-            // `openssl req -x509` do.
+            // Unlike webpki, Go accepts a certificate that is itself trusted, and one with CA:TRUE,
+            // as `openssl req -x509` creates.
             let Ok((_, leaf)) = X509Certificate::from_der(end_entity) else {
                 return Err(error);
             };

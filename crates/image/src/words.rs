@@ -1,4 +1,5 @@
-//! Variables and quotes in the words of instructions, by the rules of Docker's own shell-like language.
+//! Expands variables and quotes in Dockerfile instructions, by the rules of Docker's shell-like
+//! syntax.
 
 mod glob;
 
@@ -6,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use self::glob::Glob;
 
-/// Levels of `${a:-${b:-…}}`.
+/// The maximum nesting depth of `${a:-${b:-…}}`.
 const DEPTH_MAX: usize = 64;
 /// Bytes that variables may add to one word or here-document.
 const INSERTED_MAX: usize = 1 << 20;
@@ -17,7 +18,7 @@ const COMPARISONS_MAX: usize = 5_000_000;
 /// Characters of a word that an error shows.
 const SHOWN_MAX: usize = 200;
 
-/// A word that cannot be read.
+/// A word could not be expanded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("failed to process \"{word}\": {problem}")]
 pub struct WordError {
@@ -120,7 +121,7 @@ impl Expander {
     }
 }
 
-/// The beginning of a text that may be too long for a message.
+/// Truncates a text that is too long for a message.
 pub fn abbreviated(text: &str) -> String {
     match text.char_indices().nth(SHOWN_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -128,7 +129,7 @@ pub fn abbreviated(text: &str) -> String {
     }
 }
 
-/// The words of a line with their quotes.
+/// Splits a line into words, keeping their quotes.
 pub fn raw_words(line: &str, escape: char) -> Vec<String> {
     let mut words = Vec::new();
     let (mut word, mut quote) = (String::new(), None);
@@ -163,7 +164,7 @@ struct Words {
 }
 
 impl Words {
-    /// Of a quoted text: blanks belong to the word, and it may be empty.
+    /// Appends quoted text: whitespace is part of the word, and the word may be empty.
     fn quoted(&mut self, text: &str) {
         self.word.get_or_insert_default().push_str(text);
     }
@@ -190,7 +191,7 @@ struct Reader<'a> {
     /// Byte offset of the next character.
     at: usize,
     lookup: Lookup<'a>,
-    /// Quotes have a meaning.
+    /// Whether quotes are interpreted.
     has_quotes: bool,
     /// Number of open `${`.
     depth: usize,
@@ -243,7 +244,7 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// Reads up to `end` or, with `None`, all.
+    /// Reads up to `end`, or to the end of the text if it is `None`.
     fn until(
         &mut self,
         end: Option<char>,
@@ -262,7 +263,7 @@ impl<'a> Reader<'a> {
                 }
                 c if c == self.expander.escape => match self.next() {
                     Some(next) => out.push(next),
-                    // At the end it means nothing.
+                    // A trailing escape character is ignored.
                     None => break,
                 },
                 c => {
@@ -312,7 +313,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// What follows a dollar sign.
+    /// Expands the text after a dollar sign.
     fn variable(&mut self) -> Result<String, Problem> {
         if self.peek() != Some('{') {
             let name = self.name();
@@ -331,7 +332,7 @@ impl<'a> Reader<'a> {
         value
     }
 
-    /// What follows `${`.
+    /// Expands the text after `${`.
     fn braced(&mut self) -> Result<String, Problem> {
         let name = self.name();
         if name.is_empty() {
@@ -392,7 +393,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Letters, digits and underscores; or digits alone; or one character of the shell's own.
+    /// Reads a variable name: letters, digits and underscores; only digits; or one special shell
+    /// parameter.
     fn name(&mut self) -> &'a str {
         let start = self.at;
         let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';

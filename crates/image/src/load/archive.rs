@@ -1,4 +1,4 @@
-//! The files of an archive, spread out so that they can be read in any order.
+//! Extracts the files of an archive so that they can be read in any order.
 
 use std::{
     collections::BTreeMap,
@@ -15,12 +15,12 @@ use crate::{
     unpack::{Compression, Kind, Member, TarReader},
 };
 
-/// Files of one archive. A hundred images of a hundred layers have 30,000.
+/// The maximum number of files in an archive. A hundred images of a hundred layers have 30,000.
 pub(super) const FILES_MAX: usize = 100_000;
 /// Largest JSON file that is read into memory.
 const JSON_MAX: u64 = 16 << 20;
 
-/// Copies `from` to its end, as long as there is room.
+/// Copies all of `from`. Fails if disk space runs low.
 fn receive_file(from: &mut impl Read, to: &mut File, space: &mut SpaceGuard) -> io::Result<()> {
     let mut buffer = vec![0; 128 * 1024];
     loop {
@@ -35,7 +35,7 @@ fn receive_file(from: &mut impl Read, to: &mut File, space: &mut SpaceGuard) -> 
     }
 }
 
-/// With its holes, if it was packed without them.
+/// Copies a member, restoring the holes of a sparse file.
 fn receive_member(
     member: &Member,
     from: &mut impl Read,
@@ -52,11 +52,11 @@ fn receive_member(
     to.set_len(member.size)
 }
 
-/// The files of an archive, each under a number in a temporary directory.
+/// The files of an archive, stored under numeric names in a temporary directory.
 pub(super) struct Archive {
     directory: TemporaryPath,
     files: BTreeMap<String, PathBuf>,
-    /// Links of older `docker save`s, where equal layers are one file.
+    /// The links with which older versions of `docker save` deduplicate equal layers.
     links: BTreeMap<String, String>,
 }
 
@@ -126,7 +126,7 @@ impl Archive {
 
     pub(super) fn find(&self, name: &str) -> Option<&PathBuf> {
         let mut name = clean(name)?;
-        // Links may lead to links; a loop is no file.
+        // Links may point to links. A loop is treated as a missing file.
         for _ in 0..16 {
             if let Some(path) = self.files.get(&name) {
                 return Some(path);
@@ -163,7 +163,7 @@ impl Archive {
     }
 }
 
-/// A name without `.`, `..` and slashes that say nothing; `None` for one that leads outside.
+/// Removes `.`, `..` and redundant slashes from a name. Returns `None` if it escapes the archive.
 fn clean(name: &str) -> Option<String> {
     let mut names: Vec<&str> = Vec::new();
     for part in name.split('/') {

@@ -1,4 +1,4 @@
-//! Which images of an OCI layout are meant (OCI image-spec, image-layout.md).
+//! Selects the images to load from an OCI layout (OCI image-spec, image-layout.md).
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,13 @@ use crate::registry::{IndexEntry, Platform};
 #[derive(Debug, Clone)]
 pub(super) struct PlatformFilter {
     pub(super) platform: Platform,
-    /// Somebody asked for just this one. Else a single image is taken for whatever machine it is.
+    /// The platform was requested explicitly. Otherwise a single image is accepted whatever its
+    /// platform.
     pub(super) is_strict: bool,
 }
 
-/// The images of a layout's index, each under its name. Entries of one name are one image for several machines.
+/// Returns the images of a layout's index, one per name. Entries with the same name form one
+/// multi-platform image.
 pub(super) fn images(
     entries: Vec<IndexEntry>,
     wanted: &PlatformFilter,
@@ -33,7 +35,7 @@ pub(super) fn images(
     Ok(found)
 }
 
-/// The entries that fit best, or a single one that is for another machine.
+/// Returns the best matching entries, or a single entry for another platform.
 pub(super) fn best(
     entries: Vec<IndexEntry>,
     wanted: &PlatformFilter,
@@ -53,14 +55,14 @@ pub(super) fn best(
     Ok(entries)
 }
 
-/// BuildKit puts what it says of an image beside it, for a platform that nothing is.
+/// BuildKit lists attestations next to an image, with the platform `unknown`.
 fn is_image(entry: &IndexEntry) -> bool {
     let platform = entry.platform.as_ref();
     !entry.is_attestation() && platform.is_none_or(|platform| platform.os != "unknown")
 }
 
-/// The name of an entry. containerd and Docker write the whole name; the specification's own
-/// annotation is often no more than a tag, which names nothing here.
+/// Returns the name of an entry. containerd and Docker write the full name. The specification's own
+/// annotation is often only a tag, which is not usable as a name.
 pub(super) fn name(annotations: &BTreeMap<String, String>) -> Option<String> {
     let whole = annotations.get("io.containerd.image.name");
     let given = annotations.get("org.opencontainers.image.ref.name");

@@ -1,4 +1,4 @@
-//! Loading archives of images: `docker save`'s and OCI layouts.
+//! Loads image archives in `docker save` format or OCI layout.
 
 mod archive;
 mod layout;
@@ -25,10 +25,10 @@ use crate::{
     unpack::TarError,
 };
 
-/// Indexes within indexes; nobody needs more than two levels.
+/// The nesting limit for indexes. Two levels are enough in practice.
 const DEPTH_MAX: usize = 3;
 
-/// What was loaded.
+/// A loaded image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Loaded {
     /// "Loaded image: NAME"
@@ -100,7 +100,8 @@ pub enum LoadError {
 }
 
 impl ImageStore {
-    /// Loads all images of an archive made by `docker save` or in OCI layout, packed or not. An archive that is both is read as Docker's.
+    /// Loads all images of an archive in `docker save` format or OCI layout, optionally compressed.
+    /// An archive that is both is read in Docker's format.
     pub async fn load(
         &self,
         reader: impl AsyncRead + Send + Unpin + 'static,
@@ -109,7 +110,7 @@ impl ImageStore {
         self.load_for(reader, None, progress).await
     }
 
-    /// As [`ImageStore::load`], but of an image for several machines the one for `platform` or none.
+    /// Like [`ImageStore::load`]. If `platform` is given, only images for that platform are loaded.
     pub async fn load_for(
         &self,
         reader: impl AsyncRead + Send + Unpin + 'static,
@@ -152,17 +153,18 @@ struct DockerItem {
     parent: Option<String>,
 }
 
-/// An image of an archive, found and not yet kept.
+/// An image in an archive that has not been stored yet.
 struct Item<'a> {
     config: &'a str,
     layers: Vec<String>,
     names: Vec<String>,
-    /// What the archive has of it besides: manifests, and all that an index names.
+    /// The image's other content in the archive: manifests, and everything that an index
+    /// references.
     kept: BTreeSet<Digest>,
     parent: Option<ImageId>,
 }
 
-/// Where an entry of an index leads.
+/// The image that an index entry resolves to.
 struct Leaf {
     config: Descriptor,
     layers: Vec<Descriptor>,
@@ -186,7 +188,7 @@ impl Loader<'_> {
                     source,
                 }
             })?;
-        // Archives of today are layouts as well, whose manifests give the image the digest that it had.
+        // Current archives are also OCI layouts, whose manifests preserve the image's digest.
         let leaves = if self.archive.has("index.json") {
             let entries = self.index("index.json").unwrap_or_default();
             entries.iter().filter_map(|e| self.leaf(e).ok()).collect()
@@ -209,12 +211,12 @@ impl Loader<'_> {
         Ok(loaded)
     }
 
-    /// Those for the platform that is asked for, if one is.
+    /// Filters `items` by the requested platform, if there is one.
     fn of_platform(&self, mut items: Vec<DockerItem>) -> Result<Vec<DockerItem>, LoadError> {
         if !self.wanted.is_strict {
             return Ok(items);
         }
-        // What cannot be read is refused when it is loaded.
+        // An unreadable configuration is rejected later, when it is loaded.
         items.retain(|item| {
             let raw = self.archive.read(&item.config).ok();
             let document = raw.and_then(|raw| crate::ImageDocument::parse(&raw).ok());
@@ -252,7 +254,7 @@ impl Loader<'_> {
         Ok(loaded)
     }
 
-    /// Follows an entry to the image that is wanted.
+    /// Resolves an entry to the image for the requested platform.
     fn leaf(&self, entry: &IndexEntry) -> Result<Leaf, LoadError> {
         let mut digest = entry.descriptor.digest.clone();
         let mut kept = self.whole(&digest).unwrap_or_default();
@@ -281,7 +283,8 @@ impl Loader<'_> {
         Err(manifest_error(&blob_name(&digest), ManifestError::Nested))
     }
 
-    /// Everything below an index of several images, if the archive has all of it: it can then be pushed as it is.
+    /// Returns all content that a multi-platform index references, if the archive has all of it.
+    /// The index can then be pushed unchanged.
     fn whole(&self, index: &Digest) -> Option<BTreeSet<Digest>> {
         let mut found = BTreeSet::from([index.clone()]);
         let mut pending = vec![(index.clone(), 0)];
@@ -313,7 +316,7 @@ impl Loader<'_> {
         }
     }
 
-    /// A blob of an OCI layout, whose name is its digest.
+    /// Reads a blob of an OCI layout and verifies it against the digest in its name.
     fn verified(&self, file: &str) -> Result<Vec<u8>, LoadError> {
         let raw = self.archive.read(file)?;
         let actual = Digest::of(&raw);
@@ -327,7 +330,7 @@ impl Loader<'_> {
         }
     }
 
-    /// The same for one that may be large.
+    /// Verifies a blob without reading it into memory.
     fn check(&self, digest: &Digest) -> Result<(), LoadError> {
         let file = blob_name(digest);
         let hashed = hash_file(&self.archive.open(&file)?);
@@ -356,7 +359,7 @@ impl Loader<'_> {
             };
             return Err(manifest_error(item.config, source));
         }
-        // All names are checked before anything is kept.
+        // All names are checked before anything is stored.
         let mut keys = Vec::new();
         for name in &item.names {
             let reference = Reference::parse(name)
@@ -395,7 +398,7 @@ impl Loader<'_> {
         Ok(loaded)
     }
 
-    /// Keeps a file of the archive as it is.
+    /// Stores a file of the archive unchanged.
     fn keep(&self, operation: &Operation, digest: &Digest) -> Result<(), LoadError> {
         operation.pins.add(digest);
         if self.inner.blobs.has(digest) {
@@ -410,7 +413,7 @@ impl Loader<'_> {
         })
     }
 
-    /// A second name for a file: several images of the archive may share it.
+    /// Creates a hard link to a file, because several images of the archive may share it.
     fn copy(&self, file: &str) -> Result<TemporaryPath, LoadError> {
         let source = self.archive.find(file).ok_or_else(|| LoadError::Missing {
             file: file.to_owned(),

@@ -17,20 +17,20 @@ use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use serde::Deserialize;
 
-/// What Go's client sends may be padded or not.
+/// Go clients send base64 with or without padding.
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::URL_SAFE,
     GeneralPurposeConfig::new()
         .with_decode_padding_mode(base64::engine::DecodePaddingMode::Indifferent),
 );
-/// Lifetime of a token whose issuer names none, by the token specification.
+/// The default token lifetime, from the token specification.
 const TOKEN_LIFETIME: Duration = Duration::from_mins(1);
-/// A token is not kept for longer, whatever its issuer says.
+/// The maximum time that a token is cached, regardless of its stated lifetime.
 const MAX_TOKEN_LIFETIME: Duration = Duration::from_hours(24);
-/// A token this close to its end is renewed.
+/// A token this close to expiry is renewed.
 const TOKEN_MARGIN: Duration = Duration::from_secs(10);
 
-/// The header is not what `X-Registry-Auth` should be. Docker takes such a one as empty.
+/// The `X-Registry-Auth` header is malformed. Docker treats such a header as empty.
 #[derive(Debug, thiserror::Error)]
 pub enum ParseAuthError {
     #[error("registry credentials are not base64url")]
@@ -48,7 +48,7 @@ pub struct RegistryAuth {
     /// An OAuth refresh token, given in place of a password.
     #[serde(rename = "identitytoken")]
     pub identity_token: String,
-    /// A bearer token to send as it is.
+    /// A bearer token that is sent unchanged.
     #[serde(rename = "registrytoken")]
     pub registry_token: String,
     #[serde(rename = "serveraddress")]
@@ -74,7 +74,7 @@ impl RegistryAuth {
         }
         let json = match URL_SAFE.decode(value) {
             Ok(json) => json,
-            // Some SDKs send the other alphabet.
+            // Some SDKs use the standard base64 alphabet.
             Err(error) => general_purpose::STANDARD.decode(value).map_err(|_| error)?,
         };
         let mut auth: Self = shoal_go_json::from_slice(&json)?;
@@ -109,7 +109,8 @@ impl RegistryAuth {
         secret(&format!("Bearer {}", self.registry_token))
     }
 
-    /// Tells users apart in the token cache without keeping their secrets in its keys.
+    /// Returns a hash that identifies the user in the token cache, so that cache keys contain no
+    /// secrets.
     pub(super) fn cache_key(&self) -> String {
         let all = format!(
             "{}\0{}\0{}",
@@ -135,7 +136,7 @@ fn secret(text: &str) -> Option<HeaderValue> {
     Some(value)
 }
 
-/// What a 401 asks for.
+/// The authentication challenge of a 401 response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Challenge {
     Basic,
@@ -147,7 +148,7 @@ pub(super) enum Challenge {
 }
 
 impl Challenge {
-    /// The best challenge of an answer: a token, else a password.
+    /// Returns the preferred challenge of a response: `Bearer`, or else `Basic`.
     pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
         let all: Vec<Self> = headers
             .get_all(header::WWW_AUTHENTICATE)
@@ -199,12 +200,13 @@ fn parameters(text: &str) -> Vec<(String, String)> {
     found
 }
 
-/// The answer of a token server. Docker's has `token`, OAuth's `access_token`; some have both and leave one empty.
+/// The response of a token server. Docker's uses `token` and OAuth's `access_token`. Some servers
+/// send both and leave one empty.
 #[derive(Deserialize)]
 pub(super) struct TokenAnswer {
     token: Option<String>,
     access_token: Option<String>,
-    /// Seconds, as a number or in quotes.
+    /// Seconds, as a number or a string.
     expires_in: Option<serde_json::Value>,
 }
 
@@ -224,7 +226,7 @@ impl TokenAnswer {
     }
 }
 
-/// Tokens that are still good, by endpoint, scope and user.
+/// Unexpired tokens, by endpoint, scope and user.
 #[derive(Default)]
 pub(super) struct TokenCache(Mutex<HashMap<[String; 3], (HeaderValue, Instant)>>);
 

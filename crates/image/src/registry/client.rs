@@ -12,13 +12,13 @@ use super::{Proxies, RegistryConfigError};
 use crate::tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// A body that gives nothing for this long is broken off and resumed.
+/// A response body that is idle for this long is aborted and resumed.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Trust {
     System,
-    /// The system's authorities and those of a folder.
+    /// The system's certificate authorities and those in a directory.
     Folder(PathBuf),
     Nobody,
 }
@@ -28,11 +28,12 @@ pub(super) enum Trust {
 pub(super) enum ClientKind {
     Requests,
     Uploads,
-    /// Files that are no images.
+    /// Downloads of files other than images.
     Pages,
 }
 
-/// The caller follows a registry's redirects itself, since they decide who sees the credentials.
+/// Builds a client. The caller follows a registry's redirects itself, to control which hosts
+/// receive credentials.
 pub(super) fn build(
     trust: &Trust,
     purpose: ClientKind,
@@ -57,14 +58,14 @@ pub(super) fn build(
         })
         .connect_timeout(CONNECT_TIMEOUT)
         .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
-    // A registry answers an upload when it has stored it, however long that takes.
+    // A registry responds to an upload only after storing it, which can take a long time.
     if purpose != ClientKind::Uploads {
         client = client.read_timeout(READ_TIMEOUT);
     }
     client.build().map_err(RegistryConfigError::Client)
 }
 
-/// The files of a folder that end like this, in the order of their names.
+/// Returns the files in `folder` with the extension `ending`, sorted by name.
 fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = entries
@@ -78,7 +79,7 @@ fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     paths
 }
 
-/// What a registry that asks who is there is shown: the first `*.cert` of its folder.
+/// Returns the TLS client certificate for a registry: the first `*.cert` in its directory.
 fn client_certificate(folder: &Path) -> Result<Option<tls::Own>, RegistryConfigError> {
     let Some(certificate) = files(folder, "cert").into_iter().next() else {
         return Ok(None);

@@ -16,20 +16,20 @@ use crate::{download::unescape, reference::HUB};
 
 /// The host behind `docker.io`.
 const HUB_HOST: &str = "registry-1.docker.io";
-/// A name that takes longer to look up will not be reached either.
+/// The timeout for DNS lookups. A host that takes longer to resolve is unlikely to be reachable.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How registries are reached.
+/// The settings for connecting to registries.
 #[derive(Debug, Clone)]
 pub struct RegistryConfig {
     /// Base URLs tried before Docker Hub, in order (dockerd's `registry-mirrors`). A URL may have a path and a login.
     pub mirrors: Vec<String>,
-    /// Registries whose certificate is not checked and that may speak plain HTTP: `host`,
+    /// Registries whose certificate is not verified and that may use plain HTTP: `host`,
     /// `host:port`, or an address range such as `10.0.0.0/8` (dockerd's `insecure-registries`).
-    /// Loopback always is.
+    /// Loopback addresses are always insecure.
     pub insecure: Vec<String>,
-    /// For each registry `host[:port]` a folder with `*.crt` files of authorities to trust as
-    /// well, and a `*.cert` and `*.key` to show to it (`/etc/docker/certs.d`).
+    /// Contains a directory for each registry `host[:port]`, with additional CA certificates
+    /// (`*.crt`) and a client certificate (`*.cert` and `*.key`), like `/etc/docker/certs.d`.
     pub certs_dir: Option<PathBuf>,
     pub proxies: Proxies,
 }
@@ -52,14 +52,14 @@ impl Default for RegistryConfig {
     }
 }
 
-/// The settings make no sense.
+/// The settings are invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryConfigError {
     #[error("invalid mirror {0:?}: expected http[s]://host[:port][/path]")]
     Mirror(String),
     #[error("invalid insecure registry {0:?}: expected host, host:port or address/bits")]
     Insecure(String),
-    /// Docker's words for the same.
+    /// The message is Docker's.
     #[error(
         "missing key {} for client certificate {}: CA certificates must use the extension .crt",
         .certificate.with_extension("key").display(), .certificate.display()
@@ -77,19 +77,19 @@ pub enum RegistryConfigError {
     Client(#[source] reqwest::Error),
 }
 
-/// One way to reach a registry.
+/// A base URL of a registry or mirror, with its HTTP clients.
 #[derive(Clone)]
 pub(super) struct Endpoint {
     /// Scheme, host and port; for a mirror also a path that ends with a slash.
     pub(super) base: Url,
     pub(super) client: Client,
-    /// For bodies whose answer may take its time.
+    /// The client for uploads, which has no read timeout.
     pub(super) uploader: Client,
     /// The position among the mirrors; `None` for the registry itself.
     pub(super) mirror: Option<usize>,
     /// The credentials in a mirror's URL.
     pub(super) login: Option<RegistryAuth>,
-    /// Secrets may travel in the clear to and for it.
+    /// Whether credentials may be sent over plain HTTP, to this endpoint or on its behalf.
     pub(super) allows_http: bool,
     proxies: Arc<Proxies>,
 }
@@ -102,7 +102,7 @@ impl Endpoint {
         url
     }
 
-    /// Whether nobody on the network can read what is sent to it.
+    /// Whether traffic to this endpoint is safe from eavesdropping.
     pub(super) fn is_confidential(&self) -> bool {
         !self.allows_http || is_loopback(self.base.host_str().unwrap_or_default())
     }
@@ -137,7 +137,7 @@ fn parse_mirror(text: &str) -> Option<(Url, Option<RegistryAuth>)> {
     Some((url, login))
 }
 
-/// What names were looked up, and where they lead.
+/// The resolved addresses, by host name.
 type Addresses = HashMap<String, Vec<IpAddr>>;
 
 pub(super) struct Endpoints {
@@ -195,7 +195,7 @@ impl Endpoints {
         })
     }
 
-    /// All ways to reach the registry of `domain`, best first.
+    /// Returns all endpoints for the registry of `domain`, in order of preference.
     pub(super) async fn of(&self, domain: &str) -> Result<Vec<Endpoint>, RegistryConfigError> {
         let mut addresses = Addresses::new();
         if !self.insecure_ranges.is_empty() {
@@ -234,7 +234,7 @@ impl Endpoints {
         endpoints.push(self.endpoint(own.clone(), &host, insecure, None)?);
         if insecure {
             let mut plain = own;
-            // The port stays as it was written: none is 80 here.
+            // An explicit port is kept. Without one, HTTP uses port 80.
             plain
                 .set_scheme("http")
                 .expect("both schemes are of the web");
@@ -272,7 +272,7 @@ impl Endpoints {
     }
 
     fn client(&self, trust: &Trust, purpose: ClientKind) -> Result<Client, RegistryConfigError> {
-        // A folder may have changed since; as with Docker, no restart is needed.
+        // Not cached, so that changes to the directory apply without a restart, as in Docker.
         if matches!(trust, Trust::Folder(_)) {
             return client::build(trust, purpose, &self.proxies);
         }
@@ -285,7 +285,7 @@ impl Endpoints {
         Ok(client)
     }
 
-    /// A range covers the names of its addresses too, as with dockerd.
+    /// As in dockerd, an address range also covers the host names that resolve into it.
     fn is_insecure(&self, host_and_port: &str, addresses: &Addresses) -> bool {
         let lower = host_and_port.to_ascii_lowercase();
         let host = host_of(&lower);
@@ -307,7 +307,8 @@ impl Endpoints {
     }
 }
 
-/// Those of a name; none when it cannot be looked up, which the connection will say.
+/// Resolves a host name. Returns no addresses on failure, which the connection attempt then
+/// reports.
 async fn lookup(host: &str) -> Vec<IpAddr> {
     let lookup = tokio::net::lookup_host((host.trim_matches(['[', ']']), 0));
     match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
@@ -322,7 +323,7 @@ fn authority(url: &Url) -> String {
         .map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
 }
 
-/// Without the port.
+/// Removes the port from an authority.
 fn host_of(authority: &str) -> &str {
     if authority.starts_with('[') {
         return authority.split_inclusive(']').next().unwrap_or(authority);

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::{ManifestError, RegistryConfigError};
 use crate::{digest::Digest, document::DocumentError, reference::ParseReferenceError};
 
-/// A registry did not give what it was asked for.
+/// A registry request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     #[error(
@@ -46,7 +46,7 @@ pub enum RegistryError {
     /// An insecure registry failed over both protocols.
     #[error("{https}; and without TLS: {http}")]
     BothSchemes { https: Box<Self>, http: Box<Self> },
-    /// The connection broke again and again.
+    /// The connection broke repeatedly.
     #[error("{url}: transfer interrupted after {received} of {size} bytes")]
     Interrupted {
         url: String,
@@ -67,7 +67,7 @@ pub enum RegistryError {
     NoSearch { url: String },
     #[error("{url}: the response contains no tag list")]
     NoTags { url: String },
-    /// Docker's words for the same.
+    /// The message is Docker's.
     #[error("filesystem layer verification failed for digest {expected}: content is {actual}")]
     WrongContent { expected: Digest, actual: Digest },
     #[error("manifest verification failed for digest {expected}: content is {actual}")]
@@ -80,7 +80,7 @@ pub enum RegistryError {
     Config(#[from] RegistryConfigError),
     #[error("failed to create the built-in image")]
     Builtin(#[source] Box<crate::import::ImportError>),
-    /// Of an upload that the registry took in and then did not want.
+    /// The registry accepted an upload, but reported a different digest for it.
     #[error("{url}: the registry stored {actual} instead of {expected}")]
     Stored {
         url: String,
@@ -96,13 +96,14 @@ pub enum RegistryError {
 }
 
 impl RegistryError {
-    /// No answer came at all.
+    /// Whether no response was received.
     pub(super) fn is_connection(&self) -> bool {
         matches!(self, Self::Connection { .. })
     }
 
-    /// Combines the failure over HTTPS (`self`) with the result of the plain HTTP attempt after it. An answer of the
-    /// registry replaces it; but a TLS server, too, answers a plain request with status 400.
+    /// Combines the HTTPS failure (`self`) with the failure of the plain HTTP attempt after it. A
+    /// response from the registry replaces the HTTPS failure, but a TLS server also responds to a
+    /// plain request, with status 400.
     pub(super) fn then_without_tls(self, http: Self) -> Self {
         let is_plain_server = matches!(&self, Self::Connection { failure, .. } if matches!(
             root_cause(failure).downcast_ref::<rustls::Error>(),
@@ -121,7 +122,7 @@ impl RegistryError {
         }
     }
 
-    /// The other end could not even be reached.
+    /// Whether the connection could not be established.
     pub(super) fn never_connected(&self) -> bool {
         matches!(self, Self::Connection { failure, .. } if failure.is_connect() || failure.is_builder())
     }
@@ -147,7 +148,7 @@ impl RegistryError {
         ))
     }
 
-    /// What was asked for is not there, or not for this user: HTTP 404 in Docker's API.
+    /// Whether the object does not exist or is inaccessible to this user: HTTP 404 in Docker's API.
     pub fn is_not_found(&self) -> bool {
         matches!(
             self,
@@ -170,7 +171,7 @@ fn connection_message(
         .downcast_ref()
         .and_then(|tls| tls_trouble(tls, host, how_to_allow));
     let cause = tls.unwrap_or_else(|| cause.to_string());
-    // People search for Go's word `proxyconnect`.
+    // Users search for Go's term `proxyconnect`.
     let through =
         proxy.map(|proxy| format!("proxyconnect: failed to connect through the proxy {proxy}: "));
     format!(
@@ -182,7 +183,7 @@ fn connection_message(
 
 fn root_cause(error: &reqwest::Error) -> &(dyn std::error::Error + 'static) {
     let mut cause: &(dyn std::error::Error + 'static) = error;
-    // An `io::Error` gives the source of what it holds, not that itself.
+    // `io::Error::source` skips the wrapped error and returns that error's source.
     while let Some(inner) = held(cause).or_else(|| cause.source()) {
         cause = inner;
     }
@@ -195,7 +196,7 @@ fn held<'a>(
     Some(error.downcast_ref::<std::io::Error>()?.get_ref()?)
 }
 
-/// Begins with Go's words, which people search for.
+/// Describes a TLS error. The message begins with Go's wording, which users search for.
 fn tls_trouble(error: &rustls::Error, host: &str, how_to_allow: Option<&str>) -> Option<String> {
     let for_daemon = format!("start the daemon with --insecure-registry {host}");
     let allow = how_to_allow.unwrap_or(&for_daemon);
@@ -220,7 +221,7 @@ fn tls_trouble(error: &rustls::Error, host: &str, how_to_allow: Option<&str>) ->
     })
 }
 
-/// `Get`, as Go writes it in front of an address.
+/// Formats a method as Go does before a URL, such as `Get`.
 fn title(method: &Method) -> String {
     let (first, rest) = method.as_str().split_at(1);
     format!("{first}{}", rest.to_lowercase())
@@ -239,7 +240,7 @@ pub enum ResolveError {
     Document(#[from] DocumentError),
 }
 
-/// The body of an error answer (distribution-spec, "Error Codes").
+/// The body of an error response (distribution-spec, "Error Codes").
 #[derive(Deserialize, Default)]
 pub(super) struct ErrorBody {
     #[serde(default)]
@@ -263,7 +264,8 @@ impl ErrorBody {
         self.errors.first().map_or("", |error| error.code.as_str())
     }
 
-    /// `manifest unknown: manifest unknown`, or the fallback when the body says nothing.
+    /// Returns text such as `manifest unknown: manifest unknown`, or `fallback` if the body lists
+    /// no error.
     pub(super) fn text(&self, fallback: &str) -> String {
         match self.errors.first() {
             Some(error) => {

@@ -1,8 +1,8 @@
-//! A request to a registry until it has its answer: credentials, redirects, tokens and patience.
+//! Sends requests to a registry, handling credentials, redirects, tokens and retries.
 //!
-//! Here alone is decided who sees credentials. They go to the registry's own origin and to the token
-//! server that its `/v2/` names, never along a redirect to another host. If that host asks for a token, it
-//! gets an anonymous one.
+//! Only this module decides which hosts receive credentials. They are sent to the registry's own
+//! origin and to the token server that its `/v2/` names, never along a redirect to another host. If
+//! that host requires a token, an anonymous one is used.
 
 use std::{
     collections::HashMap,
@@ -31,7 +31,7 @@ use crate::progress::ProgressSink;
 
 const REDIRECTS_MAX: usize = 10;
 const ERROR_BODY_MAX: u64 = 64 * 1024;
-/// A document of a few megabytes that takes longer is not worth waiting for.
+/// The timeout for reading a document, which is at most a few megabytes.
 const DOCUMENT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The repository and the actions that a session needs access to.
@@ -39,7 +39,7 @@ const DOCUMENT_TIMEOUT: Duration = Duration::from_mins(2);
 pub(super) struct AccessScope {
     /// The repository within its registry; empty for the registry itself.
     pub(super) repository: String,
-    /// The same as people write it.
+    /// The short form of the repository's name.
     pub(super) familiar: String,
     pub(super) pushes: bool,
     /// Repositories of the same registry whose blobs may be mounted.
@@ -47,7 +47,7 @@ pub(super) struct AccessScope {
 }
 
 impl AccessScope {
-    /// What a token has to allow (distribution `docs/spec/auth/scope.md`).
+    /// Returns the scopes that a token needs (distribution `docs/spec/auth/scope.md`).
     fn scopes(&self) -> Vec<String> {
         if self.repository.is_empty() {
             return Vec::new();
@@ -61,7 +61,7 @@ impl AccessScope {
     }
 }
 
-/// Requests of one purpose to one endpoint.
+/// Sends requests with one access scope to one endpoint.
 pub(super) struct Exchange {
     pub(super) endpoint: Endpoint,
     pub(super) purpose: AccessScope,
@@ -71,14 +71,14 @@ pub(super) struct Exchange {
     authorization: Mutex<Option<HeaderValue>>,
     /// Anonymous tokens for the hosts that the registry redirects to, by origin.
     foreign_tokens: Mutex<HashMap<String, HeaderValue>>,
-    /// What `/v2/` asks for.
+    /// The authentication challenge of `/v2/`.
     challenge: OnceCell<Option<Challenge>>,
-    /// Nothing else can be tried when this one does not answer, so it is worth waiting for.
+    /// There is no fallback endpoint, so failed connections to this one are retried.
     is_last: bool,
-    /// It has answered: that it can't be reached now will pass. One that never did may well not exist, and
-    /// whoever asks wants to know soon.
+    /// The endpoint has responded before, so a connection failure is probably temporary. An
+    /// endpoint that never responded may not exist, and the request should fail fast.
     has_answered: AtomicBool,
-    /// Told when the registry makes people wait.
+    /// Receives reports of delays that the registry requests.
     progress: ProgressSink,
 }
 
@@ -107,7 +107,7 @@ impl Exchange {
         }
     }
 
-    /// The address of something in the repository.
+    /// Returns the URL of a path in the repository.
     pub(super) fn url(&self, rest: &str) -> Url {
         self.endpoint
             .api(&format!("{}/{rest}", self.purpose.repository))
@@ -121,7 +121,7 @@ impl Exchange {
         self.send(Method::GET, url, headers, Bytes::new()).await
     }
 
-    /// Sends until there is an answer that repeating would not change.
+    /// Sends a request, and retries it until the response is final.
     pub(super) async fn send(
         &self,
         method: Method,
@@ -130,7 +130,7 @@ impl Exchange {
         body: Bytes,
     ) -> Result<Response, RegistryError> {
         let mut attempt = 0;
-        // Each origin on the way may ask for authorization once.
+        // Each origin in a redirect chain may request authorization once.
         let mut challengers = Vec::new();
         loop {
             let authorization = self.authorization();
@@ -140,7 +140,7 @@ impl Exchange {
             let response = match sent {
                 Ok(response) => response,
                 Err(error) => {
-                    // A redirect that was refused, or a certificate, is the same next time.
+                    // A retry cannot fix a rejected redirect or certificate.
                     let is_final = !error.is_connection()
                         || error.never_connected() && !self.has_answered.load(Ordering::Relaxed);
                     if is_final || !self.is_last || attempt + 1 >= ATTEMPTS {
@@ -169,7 +169,7 @@ impl Exchange {
         }
     }
 
-    /// Sends once, with a body that can be read only once. Fails when the network does.
+    /// Sends a request once, with a body that cannot be replayed. Fails on network errors.
     pub(super) async fn stream(
         &self,
         method: Method,
@@ -185,9 +185,10 @@ impl Exchange {
         request.body(body).send().await
     }
 
-    /// Waits if the answer says to come again; false when it is to be taken as it is.
+    /// Waits before a retry if the response calls for one. Returns `false` if the response is
+    /// final.
     pub(super) async fn waits(&self, response: &Response, attempt: u32) -> bool {
-        // Where there is another endpoint, that one is asked instead.
+        // A mirror is not retried, because the next endpoint is tried instead.
         if self.endpoint.mirror.is_some() {
             return false;
         }
@@ -208,7 +209,7 @@ impl Exchange {
         }
     }
 
-    /// One request and the redirects it meets. Only what has no body is sent to another place.
+    /// Sends one request and follows its redirects. Only requests without a body are redirected.
     async fn follow(
         &self,
         method: &Method,
@@ -274,7 +275,8 @@ impl Exchange {
         [base, self.scopes.join(" "), user.unwrap_or_default()]
     }
 
-    /// Gets what `refused` asks for; false when there is nothing to answer it with.
+    /// Obtains the authorization that `refused` requires. Returns `false` if the challenge cannot
+    /// be met.
     pub(super) async fn authorize(&self, refused: &Response) -> Result<bool, RegistryError> {
         if !self.is_own(refused.url()) {
             return self.authorize_anonymously(refused).await;
@@ -285,7 +287,8 @@ impl Exchange {
         if let Some(challenge) = challenge.await? {
             return self.answer(challenge, self.auth.as_ref()).await;
         }
-        // Some ask for a token only where one is needed. Credentials are then for the registry itself.
+        // Some registries send a challenge only for protected paths. Credentials then go only to
+        // the registry's own origin.
         let Some(challenge) = Challenge::of(refused.headers()) else {
             return Ok(false);
         };
@@ -299,7 +302,7 @@ impl Exchange {
         self.answer(&challenge, auth).await
     }
 
-    /// Fetches a token without credentials for another host than the registry.
+    /// Fetches a token without credentials, for a host other than the registry.
     async fn authorize_anonymously(&self, refused: &Response) -> Result<bool, RegistryError> {
         let Some(Challenge::Bearer {
             realm,
@@ -324,7 +327,7 @@ impl Exchange {
         Ok(true)
     }
 
-    /// What the registry as a whole asks for; nothing when it lets everybody in.
+    /// Returns the registry's own challenge, or `None` if it allows anonymous access.
     async fn ask_challenge(&self, refused: &Response) -> Result<Option<Challenge>, RegistryError> {
         let url = self.endpoint.api("");
         if *refused.url() == url {
@@ -433,7 +436,8 @@ impl Exchange {
         }
     }
 
-    /// Turns a refusal into an error; `not_found` makes that of a 404 of its text and code.
+    /// Converts an error response to an error. `not_found` builds the error for a 404 from its text
+    /// and code.
     pub(super) async fn refusal(
         &self,
         response: Response,
@@ -475,7 +479,7 @@ impl Exchange {
     }
 }
 
-/// Where an answer sends its asker on to.
+/// Returns the target of a redirect response.
 fn redirect(response: &Response) -> Option<Url> {
     let is_redirect = matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308);
     let location = response.headers().get(header::LOCATION)?.to_str().ok()?;
@@ -483,7 +487,7 @@ fn redirect(response: &Response) -> Option<Url> {
     (is_redirect && matches!(next.scheme(), "http" | "https")).then_some(next)
 }
 
-/// An address without what may be secret in it: storage is often reached by signed queries.
+/// Formats a URL without its potentially secret parts: storage URLs often have signed queries.
 pub(super) fn shown(url: &Url) -> String {
     format!("{}{}", url.origin().ascii_serialization(), url.path())
 }

@@ -1,4 +1,4 @@
-//! Manifests and indexes: reading them, and choosing the image for a machine.
+//! Parses manifests and indexes, and selects the image for a platform.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ pub(crate) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+jso
 pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 pub(crate) const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
-/// What image configurations are called. The last are of registries and clients that lost the type on the way
-/// (moby#22378); Docker takes them too.
+/// The media types of image configurations. The last ones come from registries and clients that
+/// lost the type (moby#22378), and Docker accepts them too.
 const CONFIGS: [&str; 6] = [
     OCI_CONFIG,
     DOCKER_CONFIG,
@@ -24,13 +24,13 @@ const CONFIGS: [&str; 6] = [
     "text/html",
     "",
 ];
-/// How BuildKit marks manifests that say something of another one.
+/// The annotation with which BuildKit marks attestation manifests.
 const REFERENCE_TYPE: &str = "vnd.docker.reference.type";
 
-/// Largest manifest or configuration that is read: registries refuse larger manifests.
+/// The size limit of a manifest or configuration. Registries reject larger manifests.
 pub(crate) const MANIFEST_MAX: u64 = 4 << 20;
 
-/// The bytes are not a manifest that can be run.
+/// The bytes are not the manifest of a runnable image.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     #[error("malformed manifest")]
@@ -39,7 +39,8 @@ pub enum ManifestError {
         "Docker Image Format v1 and Docker Image manifest version 2, schema 1 support has been removed: push the image again with a current client"
     )]
     Schema1,
-    /// One document that is both would be read differently by different tools (CVE-2021-41190).
+    /// A document that is both a manifest and an index would be read differently by different tools
+    /// (CVE-2021-41190).
     #[error("manifest has both layers and manifests")]
     Ambiguous,
     #[error("unsupported media type {0}: not a container image")]
@@ -83,7 +84,7 @@ impl IndexEntry {
         })
     }
 
-    /// It says something of an image, and is none.
+    /// Whether the entry is an attestation rather than an image.
     pub(crate) fn is_attestation(&self) -> bool {
         self.annotations.contains_key(REFERENCE_TYPE)
     }
@@ -102,7 +103,8 @@ struct Wire {
 }
 
 impl Manifest {
-    /// `header` is the content type that the registry gave; the document's own type wins.
+    /// `header` is the content type that the registry sent. The document's own media type takes
+    /// precedence.
     pub(crate) fn parse(header: Option<&str>, raw: &[u8]) -> Result<(Self, String), ManifestError> {
         let wire: Wire = shoal_go_json::from_slice(raw)?;
         if wire.schema_version == 1 || wire.fs_layers.is_some() {
@@ -134,7 +136,7 @@ impl Manifest {
                 } else {
                     OCI_INDEX
                 };
-                // What is unknown about one entry is no reason to refuse another.
+                // Unsupported entries are skipped, so that the others remain usable.
                 let entries = entries.into_iter().filter_map(IndexEntry::parse);
                 Ok((Self::Index(entries.collect()), kind.to_owned()))
             }
@@ -143,14 +145,15 @@ impl Manifest {
     }
 }
 
-/// What a document names: of an index manifests, of a manifest blobs.
+/// The content that a document references: manifests for an index, blobs for a manifest.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     pub(crate) manifests: Vec<Descriptor>,
     pub(crate) blobs: Vec<Descriptor>,
 }
 
-/// Reads what a document of any kind names; nothing when something of it has no digest that can be verified.
+/// Returns the references of a document of any kind, or `None` if one of them has no verifiable
+/// digest.
 pub(crate) fn links(raw: &[u8]) -> Option<Links> {
     #[derive(Deserialize)]
     struct Document {
@@ -167,12 +170,13 @@ pub(crate) fn links(raw: &[u8]) -> Option<Links> {
     })
 }
 
-/// The entry for `wanted`. One that names no platform may be anything, and comes last, as in Docker.
+/// Returns the entry for `wanted`. An entry without a platform matches any, and ranks last, as in
+/// Docker.
 pub(crate) fn choose<'a>(
     entries: &'a [IndexEntry],
     wanted: &Platform,
 ) -> Result<&'a IndexEntry, ManifestError> {
-    // The first of equals, as the specification asks.
+    // The first of equally ranked entries wins, as the specification requires.
     let mut best: Option<(u32, &IndexEntry)> = None;
     for entry in entries {
         let rank = match &entry.platform {
@@ -191,7 +195,7 @@ pub(crate) fn choose<'a>(
         })
 }
 
-/// A manifest of our own making, for images that came without one.
+/// Builds a manifest for an image that has none.
 pub(crate) fn build(config: &Descriptor, layers: &[Descriptor]) -> Vec<u8> {
     let manifest = serde_json::json!({
         "schemaVersion": 2,

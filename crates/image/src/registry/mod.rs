@@ -1,8 +1,8 @@
-//! A client of registries (OCI distribution-spec; Docker's Registry HTTP API v2).
+//! A registry client (OCI distribution-spec; Docker's Registry HTTP API v2).
 //!
-//! What it keeps true: nothing it returns differs from the digest it was asked for; credentials
-//! go only to the registry and the token server it names; a request is repeated when the network
-//! or the server failed, never when the answer was no.
+//! Invariants: returned content always matches the requested digest; credentials go only to the
+//! registry and the token server it names; a request is retried after a network or server failure,
+//! never after a rejection.
 
 mod auth;
 mod client;
@@ -51,7 +51,7 @@ use crate::{
     store::ImageStore,
 };
 
-/// What a registry knows of a name (`GET /distribution/{name}/json`).
+/// A registry's description of a reference (`GET /distribution/{name}/json`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DistributionInfo {
     pub descriptor: Descriptor,
@@ -101,7 +101,7 @@ impl Registry {
             sources: Vec::new(),
         };
         https_then_http(self.own_endpoints(server).await?, |endpoint, _| {
-            // Tokens that were given to others tell nothing.
+            // Use an empty token cache, because a cached token would not verify these credentials.
             let (auth, tokens) = (Some(auth.clone()), Arc::default());
             let (purpose, progress) = (purpose.clone(), ProgressSink::none());
             Session::new(Exchange::new(
@@ -118,8 +118,8 @@ impl Registry {
         Ok(endpoints)
     }
 
-    /// Fetches the manifest that the reference names, from the first endpoint that has it, unless it is `known`. The
-    /// session in the answer stays with that endpoint. Mirrors before `first_mirror` are skipped.
+    /// Fetches the referenced manifest from the first endpoint that has it, unless it is `known`.
+    /// The returned session is bound to that endpoint. Mirrors before `first_mirror` are skipped.
     pub(crate) async fn find(
         &self,
         asker: RepositoryRequest<'_>,
@@ -142,7 +142,7 @@ impl Registry {
         self.ask(asker, |session| session.resolve(reference)).await
     }
 
-    /// A session that writes to the repository, and may take blobs over from `sources`.
+    /// Returns a session that writes to the repository, and may mount blobs from `sources`.
     pub(crate) async fn pushing(
         &self,
         asker: RepositoryRequest<'_>,
@@ -184,7 +184,7 @@ impl Registry {
         self.ask(asker, read).await.map(|(_, raw)| raw)
     }
 
-    /// Asks one endpoint after another until one answers.
+    /// Tries the endpoints in order until one succeeds.
     async fn ask<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         asker: RepositoryRequest<'_>,
@@ -226,8 +226,8 @@ impl Registry {
         for mirror in mirrors.into_iter().skip(first_mirror) {
             let open = |auth| session(mirror.clone(), auth, false);
             let mut answer = question(open(mirror.login.clone())).await;
-            // Docker logs in to a mirror with the credentials for Docker Hub. A mirror is another party, so it gets
-            // them only if it admits nobody without a login.
+            // Docker logs in to a mirror with the credentials for Docker Hub. A mirror is a third
+            // party, so it receives them only if it requires a login for all access.
             if matches!(answer, Err(RegistryError::Denied { .. }))
                 && auth.is_some()
                 && mirror.login.is_none()
@@ -274,7 +274,7 @@ async fn https_then_http<T, F: Future<Output = Result<T, RegistryError>>>(
     }
 }
 
-/// The manifests of registries, for who keeps no images.
+/// Fetches manifests from registries, for callers without an image store.
 pub struct Manifests {
     registry: Registry,
     auth: Option<RegistryAuth>,
@@ -289,7 +289,7 @@ impl Manifests {
         Ok(Self { registry, auth })
     }
 
-    /// Fetches the manifest or index that `reference` names, of an image or of something else.
+    /// Fetches the manifest or index that `reference` names, for an image or any other artifact.
     pub async fn get(&self, reference: &str) -> Result<(Descriptor, Bytes), ResolveError> {
         let reference = Reference::parse(reference)
             .map_err(ResolveError::Reference)?
@@ -335,7 +335,7 @@ impl ImageStore {
         })
     }
 
-    /// Tries credentials with the registry they name, which is Docker Hub when they name none.
+    /// Verifies credentials with the registry that they name, or with Docker Hub if they name none.
     pub fn login(&self, auth: RegistryAuth) -> BoxFuture<'_, Result<(), ResolveError>> {
         Box::pin(async move {
             let server = auth.server_address.as_str();
@@ -344,7 +344,8 @@ impl ImageStore {
                 None | Some("") => HUB,
                 Some(host) => host,
             };
-            // A name without a dot would be taken for a part of the Hub: a slash more is of no image.
+            // A host without a dot is parsed as a Docker Hub namespace. The appended path is only a
+            // placeholder.
             let reference = Reference::parse(&format!("{domain}/login"))
                 .map_err(|source: ParseReferenceError| ResolveError::Reference(source))?;
             if !matches!(domain, HUB | HUB_LEGACY) && reference.domain() != domain {
@@ -354,7 +355,7 @@ impl ImageStore {
         })
     }
 
-    /// Asks the registry what `reference` is, without pulling it.
+    /// Resolves `reference` in its registry, without pulling it.
     pub fn resolve_digest<'a>(
         &'a self,
         reference: &'a str,

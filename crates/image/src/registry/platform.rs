@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// What an image runs on.
+/// The platform that an image runs on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Platform {
     #[serde(default)]
@@ -21,21 +21,21 @@ pub struct Platform {
     pub variant: Option<String>,
 }
 
-/// Words that stand for a system when they stand alone.
+/// Names that are parsed as an operating system when they appear alone.
 const SYSTEMS: [&str; 6] = ["linux", "windows", "darwin", "macos", "freebsd", "wasi"];
 
-/// Those that stand for an architecture, once they are normalised.
+/// Normalised names that are parsed as an architecture when they appear alone.
 const ARCHITECTURES: [&str; 15] = [
     "386", "amd64", "arm", "arm64", "loong64", "mips", "mips64", "mips64le", "mipsle", "ppc64",
     "ppc64le", "riscv64", "s390x", "sparc64", "wasm",
 ];
 
-/// The text names no platform.
+/// The text is not a valid platform.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParsePlatformError {
     #[error("invalid platform {0:?}: expected os[/arch[/variant]], such as linux/amd64")]
     Form(String),
-    /// Docker's words, and then the way out.
+    /// Docker's message, followed by a hint.
     #[error(
         "{0:?}: unknown operating system or architecture: invalid argument; use a platform such as linux/amd64 or linux/arm64"
     )]
@@ -43,7 +43,7 @@ pub enum ParsePlatformError {
 }
 
 impl Platform {
-    /// This machine.
+    /// Returns the platform of this machine.
     pub fn host() -> Self {
         let (architecture, variant) = host_architecture();
         Self {
@@ -54,7 +54,7 @@ impl Platform {
         }
     }
 
-    /// The same in the words that Go uses, whatever the writer of a manifest called it.
+    /// Returns the platform with Go's names, whichever aliases the manifest used.
     fn normalised(&self) -> Self {
         let (architecture, variant) = (
             self.architecture.to_ascii_lowercase(),
@@ -88,18 +88,19 @@ impl Platform {
         }
     }
 
-    /// Whether an image for `self` is what people mean who ask for `wanted`.
+    /// Whether an image for `self` satisfies a request for `wanted`.
     pub fn fits(&self, wanted: &Self) -> bool {
         self.rank(wanted) >= Some(50)
     }
 
-    /// Whether programs for `self` run on `machine`, be it as its older sisters' do.
+    /// Whether programs for `self` run on `machine`, including through backward compatibility.
     pub fn runs_on(&self, machine: &Self) -> bool {
         self.rank(machine).is_some()
     }
 
-    /// How well an image for `self` runs where `wanted` is asked for; `None` when it does not. Plain builds come before
-    /// those for newer processors, since the plain one is what was tested most, and those before the 32-bit sister's.
+    /// Ranks an image for `self` against `wanted`, or returns `None` if it cannot run there.
+    /// Baseline builds rank above those for newer CPUs, because they are the most tested, and
+    /// 32-bit builds rank last.
     pub(crate) fn rank(&self, wanted: &Self) -> Option<u32> {
         let (image, wanted) = (self.normalised(), wanted.normalised());
         if image.os != wanted.os {
@@ -120,7 +121,7 @@ impl Platform {
                     .then_some(50 + has * u32::from(is_older))
             }
             ("amd64", "386") => Some(1),
-            // An ARM of 64 bits runs what its 32-bit sister does.
+            // 64-bit ARM also runs 32-bit ARM programs.
             ("arm64", "arm") => generation(has).filter(|has| *has <= 8),
             ("arm", "arm") => generation(has).filter(|has| Some(*has) <= generation(asked)),
             ("arm64", "arm64") => {
@@ -132,7 +133,7 @@ impl Platform {
     }
 }
 
-/// Words are an architecture or an operating system when they stand alone, as in `--platform arm64`.
+/// A single word is parsed as an architecture or an operating system, as in `--platform arm64`.
 impl FromStr for Platform {
     type Err = ParsePlatformError;
 
@@ -197,7 +198,7 @@ fn amd64_supports(generation: u32) -> bool {
     generation < 2
 }
 
-/// This machine in Go's words.
+/// Returns this machine's architecture and variant, with Go's names.
 pub(crate) fn host_architecture() -> (&'static str, Option<&'static str>) {
     match std::env::consts::ARCH {
         "x86_64" => ("amd64", None),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, StatusCode, header};
 
-/// Attempts at a request or a transfer that keeps failing, as Docker's `maxDownloadAttempts`.
+/// The maximum number of attempts for a request or transfer, like Docker's `maxDownloadAttempts`.
 pub(super) const ATTEMPTS: u32 = 5;
 const BACKOFF_FIRST: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);

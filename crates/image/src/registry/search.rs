@@ -1,4 +1,4 @@
-//! Searching a registry: version 1 of its protocol, which Docker Hub keeps for this alone.
+//! Searches a registry with version 1 of the protocol, which Docker Hub keeps only for searches.
 
 use http::HeaderMap;
 use serde::Deserialize;
@@ -13,10 +13,10 @@ use crate::{
     store::ImageStore,
 };
 
-/// Where Docker Hub answers searches.
+/// The host of Docker Hub's search API.
 const HUB_INDEX: &str = "index.docker.io";
 
-/// A repository that was found. The names of the fields are Docker Hub's.
+/// A repository in the search results. The field names are Docker Hub's.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct FoundRepository {
@@ -33,14 +33,15 @@ struct Answer {
 }
 
 impl ImageStore {
-    /// Asks a registry for repositories: Docker Hub, unless the term begins with another one's host.
+    /// Searches for repositories on Docker Hub, or on another registry if the term begins with its
+    /// host.
     pub async fn search(
         &self,
         term: &str,
         limit: usize,
     ) -> Result<Vec<FoundRepository>, ResolveError> {
         let (domain, term) = split(term);
-        // A slash more is of no image: only the host counts.
+        // The appended path is a placeholder: only the host is used.
         let server = Reference::parse(&format!("{domain}/search"));
         let server = server.map_err(ResolveError::Reference)?;
         Ok(self.inner.registry.search(&server, term, limit).await?)

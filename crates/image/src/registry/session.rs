@@ -1,4 +1,4 @@
-//! Reading one repository of one registry: manifests, tags and blobs.
+//! Reads manifests, tags and blobs from one repository of a registry.
 
 use std::{fs::File, io::Write as _};
 
@@ -20,13 +20,14 @@ use crate::{
     unpack::UnpackLimits,
 };
 
-/// A connection that brought this much before it broke does not count as a failed attempt.
+/// A connection that transferred this many bytes before it broke does not count as a failed
+/// attempt.
 const GOOD_PROGRESS: u64 = 1 << 20;
-/// What no repository has, so that a registry cannot send pages for ever.
+/// More tags than any real repository has. Prevents a registry from sending pages forever.
 const TAGS_MAX: usize = 1 << 20;
-/// Progress is told at these steps.
+/// Bytes between two progress reports.
 const PROGRESS_STEP: u64 = 512 * 1024;
-/// The digest of what a registry would send.
+/// The header in which a registry reports the digest of the content.
 pub(super) const CONTENT_DIGEST: &str = "docker-content-digest";
 
 /// One repository at one endpoint.
@@ -42,9 +43,9 @@ pub(crate) struct Resolved {
     pub(crate) raw: Bytes,
 }
 
-/// What a name is at its registry.
+/// The result of looking up a reference in its registry.
 pub(crate) enum Found {
-    /// Something that was seen before; nothing was sent.
+    /// The manifest is already known, and was not downloaded.
     Known(Digest),
     New(Box<Resolved>),
 }
@@ -59,7 +60,7 @@ impl Session {
         self.exchange.endpoint.mirror
     }
 
-    /// Whether the registry lets its users in.
+    /// Verifies that the registry accepts the credentials.
     pub(super) async fn login(self) -> Result<(), RegistryError> {
         let url = self.exchange.endpoint.api("");
         let refused = |error| match error {
@@ -87,8 +88,8 @@ impl Session {
         Err(refused(self.exchange.refusal(response, not_found).await))
     }
 
-    /// Fetches what `reference` names, unless it is `known`. Whether it is gets asked first, by a question that does
-    /// not count against limits on pulls.
+    /// Fetches the manifest that `reference` names, unless it is `known`. The digest is checked
+    /// first with a `HEAD` request, which does not count against pull rate limits.
     pub(super) async fn find(
         self,
         reference: &Reference,
@@ -116,7 +117,8 @@ impl Session {
         })
     }
 
-    /// The digest of a manifest; nothing when it is not there or the registry does not say.
+    /// Returns the digest of a manifest, or `None` if it does not exist or the registry does not
+    /// report it.
     pub(crate) async fn digest_of(&self, named: &str) -> Result<Option<Digest>, RegistryError> {
         let url = self.exchange.url(&format!("manifests/{named}"));
         let headers = manifest_headers();
@@ -129,7 +131,7 @@ impl Session {
         Ok(digest.filter(|_| response.status().is_success()))
     }
 
-    /// The repository's tags, from as many pages as there are (distribution-spec, "Listing Tags").
+    /// Returns the repository's tags from all pages (distribution-spec, "Listing Tags").
     pub(super) async fn tags(self) -> Result<Vec<String>, RegistryError> {
         #[derive(serde::Deserialize)]
         struct Page {
@@ -184,7 +186,7 @@ impl Session {
         Ok((descriptor, manifest, raw))
     }
 
-    /// Fetches what `reference` names, which need not be an image.
+    /// Fetches the document that `reference` names, which need not be an image.
     pub(super) async fn any(
         &self,
         reference: &Reference,
@@ -199,7 +201,7 @@ impl Session {
         Ok((descriptor, raw))
     }
 
-    /// Fetches a manifest of any kind, and its type if the registry gives one.
+    /// Fetches a manifest of any kind, and its media type if the registry sends one.
     pub(super) async fn document(
         &self,
         named: &str,
@@ -292,7 +294,7 @@ impl Session {
             url: shown(&url),
             source,
         };
-        // Hashing and writing are done beside the network, on a thread that may block.
+        // Hashing and writing run on a blocking thread, concurrently with the download.
         let (chunks, mut queue) = tokio::sync::mpsc::channel::<Bytes>(16);
         let mut space = SpaceGuard::new(limits.keep_free);
         let writer = tokio::task::spawn_blocking(move || {
@@ -337,8 +339,8 @@ impl Session {
                 headers.insert(header::RANGE, range.expect("digits are a valid header"));
             }
             let mut response = self.exchange.get(url, &headers).await?;
-            // A server that does not know ranges starts anew; what is here already is passed
-            // over. Should it differ this time, the digest tells.
+            // A server without range support starts from the beginning, so the bytes already
+            // received are skipped. The digest check detects any change in the content.
             let mut skip = match response.status() {
                 StatusCode::PARTIAL_CONTENT if starts_at(&response, received) => 0,
                 StatusCode::OK => received,
@@ -357,7 +359,7 @@ impl Session {
                     });
                 }
                 if chunks.send(chunk).await.is_err() {
-                    // The writer failed and has the reason.
+                    // The writer failed, and returns the cause.
                     return Ok(());
                 }
                 if received - told >= PROGRESS_STEP || received == blob.size {
@@ -394,13 +396,13 @@ impl Session {
     }
 }
 
-/// The last part of a manifest's address.
+/// Returns the digest or tag that ends a manifest's URL.
 fn named(reference: &Reference) -> &str {
     let digest = reference.digest().map(Digest::as_str);
     digest.or_else(|| reference.tag()).unwrap_or("latest")
 }
 
-/// The kinds of manifests that are understood.
+/// Returns the `Accept` headers for the supported manifest types.
 fn manifest_headers() -> HeaderMap {
     let kinds = [DOCKER_MANIFEST, DOCKER_LIST, OCI_MANIFEST, OCI_INDEX];
     let kinds = kinds.map(|kind| (header::ACCEPT, HeaderValue::from_static(kind)));
@@ -411,7 +413,8 @@ fn manifest_headers() -> HeaderMap {
     headers
 }
 
-/// Where the `Link` header (RFC 8288) says that the next page is, as long as that is the same registry.
+/// Returns the URL of the next page from the `Link` header (RFC 8288), if it is on the same
+/// registry.
 fn next_page(url: &Url, headers: &HeaderMap) -> Option<Url> {
     let link = headers.get(header::LINK)?.to_str().ok()?;
     let (target, relation) = link.strip_prefix('<')?.split_once('>')?;

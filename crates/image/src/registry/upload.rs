@@ -1,4 +1,4 @@
-//! Writing to one repository of one registry (OCI distribution-spec, "Push").
+//! Uploads to one repository of a registry (OCI distribution-spec, "Push").
 
 use std::{
     fs::File,
@@ -25,9 +25,10 @@ use super::{
 use crate::{catalog::Descriptor, digest::Digest};
 
 const CHUNK: usize = 128 * 1024;
-/// An upload of which nothing moves for this long is broken off and resumed.
+/// An upload that makes no progress for this long is aborted and resumed.
 const STALL: Duration = Duration::from_mins(1);
-/// A registry that has everything may take this long to say so: it hashes and copies what it got.
+/// The timeout for the response to a complete upload. The registry first hashes and copies the
+/// data.
 const STORING: Duration = Duration::from_mins(15);
 
 /// The URL at which an upload continues.
@@ -35,16 +36,16 @@ pub(crate) struct UploadLocation(Url);
 
 /// The registry's response to starting an upload.
 pub(crate) enum MountResult {
-    /// It has taken it over from another of its repositories.
+    /// The registry mounted the blob from another repository.
     Mounted,
     Wanted(UploadLocation),
 }
 
 impl Session {
-    /// Finds out whether the registry answers, and gets a token.
+    /// Checks that the registry responds, and obtains a token.
     pub(super) async fn greet(&self) -> Result<(), RegistryError> {
         let url = self.exchange.endpoint.api("");
-        // Whatever it says, what is asked of it next says it better.
+        // The status is ignored, because the next request reports any error more precisely.
         self.exchange.get(&url, &HeaderMap::new()).await.map(drop)
     }
 
@@ -61,7 +62,7 @@ impl Session {
         }
     }
 
-    /// Begins an upload. With `from`, the registry may take the blob from there instead.
+    /// Starts an upload. With `from`, the registry may mount the blob from that repository instead.
     pub(crate) async fn offer(
         &self,
         digest: &Digest,
@@ -84,7 +85,8 @@ impl Session {
         }
     }
 
-    /// Sends a blob, and what is left of it when the connection breaks. `progress` hears of bytes sent.
+    /// Uploads a blob, resuming if the connection breaks. `progress` receives the number of bytes
+    /// sent.
     pub(crate) async fn upload(
         &self,
         blob: &Descriptor,
@@ -111,7 +113,7 @@ impl Session {
                     None
                 }
                 Ok(response) if self.exchange.waits(&response, attempt).await => None,
-                // What it had of the blob is gone.
+                // The registry has lost the partial upload.
                 Ok(response)
                     if offset > 0
                         && matches!(response.status().as_u16(), 404 | 416)
@@ -134,7 +136,8 @@ impl Session {
         }
     }
 
-    /// Names a manifest; the registry must have all that it names.
+    /// Uploads a manifest under a tag or digest. The registry must already have all content that it
+    /// references.
     pub(crate) async fn put_manifest(
         &self,
         named: &str,
@@ -153,7 +156,7 @@ impl Session {
         Err(self.upload_refusal(response).await)
     }
 
-    /// Sends a blob from `offset` on, and ends the upload.
+    /// Sends a blob starting at `offset`, and completes the upload.
     async fn send_rest(
         &self,
         blob: &Descriptor,
@@ -191,14 +194,14 @@ impl Session {
         }
         let body = Body::wrap_stream(pieces);
         let request = self.exchange.stream(Method::PUT, &url, headers, body);
-        // Cancel-safe: an upload that is given up is resumed from what the registry has.
+        // Cancel-safe: an aborted upload is resumed from the registry's offset.
         tokio::select! {
             answer = request => answer.map_err(|source| self.exchange.endpoint.failure(Method::PUT, place, source)),
             () = stalled(&sent, blob.size) => Err(RegistryError::TooSlow { url: shown(place) }),
         }
     }
 
-    /// Asks how far an upload came; begins another one where the registry does not know.
+    /// Queries the offset of an upload. Starts a new upload if the registry does not know it.
     async fn resume(
         &self,
         blob: &Descriptor,
@@ -218,8 +221,8 @@ impl Session {
         }
     }
 
-    /// Where an answer says that the upload goes on. Registries behind a proxy often do not know that they are reached
-    /// by https.
+    /// Returns the upload location from a response. Registries behind a proxy often report HTTP
+    /// although they are reached over HTTPS.
     fn place(&self, response: &Response) -> Result<UploadLocation, RegistryError> {
         let base = &self.exchange.endpoint.base;
         let location = response.headers().get(header::LOCATION);
@@ -245,7 +248,7 @@ impl Session {
     }
 }
 
-/// Whether the registry counts what it got as we do.
+/// Checks that the digest reported by the registry matches `expected`.
 fn check_stored(response: &Response, expected: &Digest) -> Result<(), RegistryError> {
     let said = response.headers().get(CONTENT_DIGEST);
     let said = said.and_then(|value| value.to_str().ok());
@@ -261,7 +264,7 @@ fn check_stored(response: &Response, expected: &Digest) -> Result<(), RegistryEr
     }
 }
 
-/// Ends when no byte was taken for a while, or no answer came long after the last one.
+/// Completes when the upload stalls, or the response times out after the last byte.
 async fn stalled(sent: &AtomicU64, size: u64) {
     let mut before = 0;
     loop {
@@ -277,11 +280,12 @@ async fn stalled(sent: &AtomicU64, size: u64) {
     }
 }
 
-/// The first byte that the registry does not have: `Range: 0-99` stands for a hundred.
+/// Returns the offset of the first byte that the registry lacks: `Range: 0-99` means 100.
 fn received(response: &Response) -> Option<u64> {
     let range = response.headers().get(header::RANGE)?.to_str().ok()?;
     let last = range.trim_start_matches("bytes=").split_once('-')?.1;
-    // Nothing is `0-0` too, and a byte more is sent twice only where the registry can tell.
+    // An empty upload is also reported as `0-0`. If the registry does have one byte, it can detect
+    // the duplicate.
     last.parse::<u64>()
         .ok()
         .map(|last| if last == 0 { 0 } else { last + 1 })

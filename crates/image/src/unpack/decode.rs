@@ -1,4 +1,4 @@
-//! Inflates an archive on a thread of its own and hashes what comes out.
+//! Decompresses an archive on its own thread and hashes the output.
 
 use std::{
     fs::File,
@@ -15,22 +15,23 @@ use liblzma::{
 
 use crate::digest::{Digest, Hasher, HashingWriter};
 
-/// Buffers that go round, and their size: enough that neither thread waits for one burst.
+/// The number and size of the recycled buffers: enough that a burst does not block either thread.
 const CHUNKS: usize = 6;
 const CHUNK: usize = 256 * 1024;
-/// What `xz -9` needs, and some room: a file says itself how much memory its reader has to have.
+/// The memory that `xz -9` needs, plus a margin. A limit is needed because the file dictates the
+/// decoder's memory use.
 const XZ_MEMORY: u64 = 96 << 20;
 const INPUT_BUFFER: usize = 128 * 1024;
-/// The level that packs text about as well as gzip -6 at four times its speed.
+/// The level that compresses text about as well as gzip -6 at four times its speed.
 const ZSTD_LEVEL: i32 = 3;
-/// What each processor packs at a time.
+/// The size of the pieces that are compressed in parallel.
 const GZIP_PIECE: usize = 4 << 20;
-/// Each holds a piece twice, so this bounds the memory on large machines.
+/// Each thread holds two copies of a piece, so this limits memory use on large machines.
 const GZIP_THREADS: usize = 6;
-/// About as small as [`ZSTD_LEVEL`] makes it.
+/// Compresses about as well as [`ZSTD_LEVEL`].
 const GZIP_LEVEL: u32 = 4;
 
-/// How an archive is packed, by its first bytes.
+/// The compression format of an archive, detected from its first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Compression {
     None,
@@ -41,7 +42,7 @@ pub(crate) enum Compression {
 }
 
 impl Compression {
-    /// Looks at the first bytes and goes back to where it was.
+    /// Detects the format from the first bytes, and restores the file position.
     pub(crate) fn sniff(file: &mut File) -> io::Result<Self> {
         let start = file.stream_position()?;
         let mut magic = Vec::new();
@@ -53,7 +54,7 @@ impl Compression {
     pub(crate) fn of(magic: &[u8]) -> Self {
         match magic {
             [0x1f, 0x8b, ..] => Self::Gzip,
-            // A frame, or a skippable one in front of it (RFC 8878 §3.1).
+            // A zstd frame, or a skippable frame before it (RFC 8878 §3.1).
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
             [b'B', b'Z', b'h', ..] => Self::Bzip2,
             [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Self::Xz,
@@ -61,7 +62,7 @@ impl Compression {
         }
     }
 
-    /// A reader of the plain bytes.
+    /// Returns a decompressing reader.
     pub(crate) fn reader<'a>(self, input: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
         Ok(match self {
             Self::None => Box::new(input),
@@ -76,19 +77,19 @@ impl Compression {
         })
     }
 
-    /// Whether registries and other engines take layers packed so.
+    /// Whether registries and other engines accept layers in this format.
     pub(crate) fn is_for_layers(self) -> bool {
         matches!(self, Self::Gzip | Self::Zstd)
     }
 }
 
-/// How inflating ended.
+/// The outcome of decompression.
 pub(super) enum Decoded {
-    /// All of it was read; this is its digest.
+    /// The whole archive was read, and has this digest.
     Whole(Digest),
-    /// The reader went away.
+    /// The reader was dropped.
     Abandoned,
-    /// More came out than the limit allows.
+    /// The output exceeded the limit.
     TooLarge,
 }
 
@@ -98,7 +99,7 @@ pub(super) struct Feed {
     empty: Receiver<Vec<u8>>,
 }
 
-/// The writer's end: a reader of the inflated bytes.
+/// The writer's end of the buffers, which reads the decompressed bytes.
 pub(super) struct ChunkReader {
     full: Receiver<Vec<u8>>,
     empty: SyncSender<Vec<u8>>,
@@ -179,12 +180,12 @@ fn fill(input: &mut impl Read, buf: &mut [u8]) -> io::Result<usize> {
 impl Read for ChunkReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.at == self.chunk.len() {
-            // The decoder is gone: the end, or an error that the caller learns from it.
+            // The decoder has finished or failed. The caller gets any error from the decoder.
             let Ok(next) = self.full.recv() else {
                 return Ok(0);
             };
             let used = std::mem::replace(&mut self.chunk, next);
-            // The first buffer given back is the empty one this started with.
+            // The first buffer returned is the initial empty one.
             let _ = self.empty.try_send(used);
             self.at = 0;
         }
@@ -210,7 +211,7 @@ impl Read for Counted<'_> {
     }
 }
 
-/// Packs `input` into `output`; the digest and length of what was written.
+/// Compresses `input` into `output`. Returns the digest and length of the output.
 pub(crate) fn compress_zstd(input: &mut impl Read, output: File) -> io::Result<(Digest, u64)> {
     let mut encoder = zstd::stream::write::Encoder::new(HashingWriter::new(output), ZSTD_LEVEL)?;
     encoder.include_checksum(true)?;
@@ -227,7 +228,8 @@ pub(crate) fn compress_zstd(input: &mut impl Read, output: File) -> io::Result<(
     Ok((digest, size))
 }
 
-/// The same with gzip, which every engine reads. Several processors pack: pieces one after the other are one archive (RFC 1952).
+/// Like `compress_zstd`, but with gzip, which every engine reads. Pieces are compressed in
+/// parallel, because concatenated gzip members form one archive (RFC 1952).
 pub(crate) fn compress_gzip(input: &mut impl Read, output: File) -> io::Result<(Digest, u64)> {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let processors = processors.min(GZIP_THREADS);

@@ -1,8 +1,8 @@
-//! One header block of a tar archive, as its many writers fill it in.
+//! Parses the header blocks of tar archives, in the variants that different writers produce.
 //!
-//! The layout is POSIX.1-1988's (`ustar`), with what GNU tar, star and the seventh edition of Unix do otherwise.
-//! Readers agree on more than the standard says: a blank number is zero, a checksum may have been summed from
-//! signed bytes, and the prefix of a name counts whatever version stands behind `ustar`.
+//! The layout is that of POSIX.1-1988 (`ustar`), with the variations of GNU tar, star and Version 7
+//! Unix. Readers share conventions beyond the standard: a blank number is zero, a checksum may be a
+//! sum of signed bytes, and the name prefix is used whichever version follows `ustar`.
 
 use std::ops::Range;
 
@@ -23,10 +23,10 @@ const MAGIC: Range<usize> = 257..265;
 const MAJOR: Range<usize> = 329..337;
 const MINOR: Range<usize> = 337..345;
 const PREFIX: Range<usize> = 345..500;
-/// star keeps times behind a shorter prefix, and says so at the end.
+/// star stores times after a shorter prefix, and marks this with a trailer.
 const STAR_PREFIX: Range<usize> = 345..476;
 const STAR_TRAILER: Range<usize> = 508..512;
-/// GNU tar has times and a sparse map where others have the prefix.
+/// GNU tar stores times and a sparse map in place of the prefix.
 const GNU_MAGIC: &[u8] = b"ustar  \0";
 const GNU_SPARSE: Range<usize> = 386..482;
 const GNU_IS_EXTENDED: usize = 482;
@@ -37,21 +37,21 @@ const MORE_IS_EXTENDED: usize = 504;
 /// An offset and a length of twelve bytes each.
 const SPARSE_ENTRY: usize = 24;
 
-/// Whether the first bytes are those of something packed, or a header.
+/// Whether the first bytes are the start of compressed data or a tar header.
 pub fn begins_an_archive(start: &[u8]) -> bool {
     let is_header = |block| Header::new(block).is_ok();
     super::Compression::of(start) != super::Compression::None
         || start.first_chunk().is_some_and(is_header)
 }
 
-/// A block whose checksum is right.
+/// A header block with a valid checksum.
 pub(super) struct Header([u8; BLOCK]);
 
 impl Header {
     pub(super) fn new(block: &[u8; BLOCK]) -> Result<Self, TarError> {
         let header = Self(*block);
         let said = header.number(CHECKSUM);
-        // In plain loops over the whole block, which the compiler can vectorise.
+        // Simple loops over the whole block, so that the compiler can vectorise them.
         let mut summed = *block;
         summed[CHECKSUM].fill(b' ');
         let unsigned: u32 = summed.iter().map(|byte| u32::from(*byte)).sum();
@@ -106,7 +106,7 @@ impl Header {
         self.number(MTIME)
     }
 
-    /// Zero for what is no device.
+    /// Returns the device numbers, which are zero for other kinds of member.
     pub(super) fn device(&self) -> (u32, u32) {
         let part = |range| {
             let number = self.number(range);
@@ -158,7 +158,8 @@ fn text(field: &[u8]) -> &[u8] {
     field.split(|&b| b == 0).next().unwrap_or_default()
 }
 
-/// Octal digits between blanks, of which none are zero, or a binary number with the first bit set, as GNU tar writes what does not fit.
+/// Parses a numeric field: octal digits padded with blanks (zero if all blank), or a binary number
+/// with the high bit set, which GNU tar writes for values that do not fit.
 fn number(field: &[u8]) -> Option<i64> {
     let (&first, rest) = field.split_first()?;
     if first & 0x80 != 0 {

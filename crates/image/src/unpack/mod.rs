@@ -1,14 +1,15 @@
 //! Turns a layer archive into a directory that overlay can stack.
 //!
-//! One thread inflates and hashes, the caller's thread writes files; a handful of buffers goes
-//! round between them. What it keeps true: nothing is created outside the target directory
-//! ([`root`]), memory and disk use are bounded ([`UnpackLimits`]), and the tree is only reported as
-//! done when every byte of the archive was read and hashed to the expected diff id. The caller
-//! owns the target and deletes it when this fails.
+//! One thread decompresses and hashes while the caller's thread writes files, and a few buffers
+//! circulate between them. Invariants: nothing is created outside the target directory ([`root`]),
+//! memory and disk use are bounded ([`UnpackLimits`]), and unpacking succeeds only if the whole
+//! archive was read and matches the expected diff id. The caller owns the target and deletes it on
+//! failure.
 //!
-//! Whiteouts become what overlay expects: `.wh.name` a character device 0/0, `.wh..wh..opq` the
-//! attribute `trusted.overlay.opaque=y` on its directory. Device nodes are made as the archive
-//! says: whether a container may open one is decided by its device cgroup, not by the layer.
+//! Whiteouts are converted to overlay's format: `.wh.name` becomes a character device 0/0, and
+//! `.wh..wh..opq` becomes the attribute `trusted.overlay.opaque=y` on its directory. Device nodes
+//! are created as the archive specifies, because a container's device cgroup, not the layer,
+//! controls access to them.
 
 mod decode;
 mod header;
@@ -43,17 +44,18 @@ const WHITEOUT_META: &[u8] = b".wh..wh.";
 const WHITEOUT_OPAQUE: &[u8] = b".wh..wh..opq";
 /// Bytes copied at a time from the archive to a file.
 const COPY_BUFFER: usize = 128 * 1024;
-/// Bytes of the names of directories that are kept until all is unpacked. The largest public layers have a tenth of that.
+/// The maximum total size of the directory names held in memory while unpacking. The largest public
+/// layers need a tenth of that.
 const NAMES_MAX: usize = 64 << 20;
-/// How often free space is looked at while unpacking.
+/// Bytes between two checks of the free space while unpacking.
 const SPACE_CHECK_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Bounds on what one layer may cost.
+/// Resource limits for unpacking one layer.
 #[derive(Debug, Clone)]
 pub struct UnpackLimits {
-    /// Members of the archive. The largest public layers have some 500,000.
+    /// The maximum number of archive members. The largest public layers have about 500,000.
     pub entries: u64,
-    /// Bytes of the archive once inflated, and of the files it makes with their holes.
+    /// The maximum size in bytes of the decompressed archive, and of its files including holes.
     pub bytes: u64,
     /// Bytes of the filesystem that unpacking leaves free.
     pub keep_free: u64,
@@ -89,7 +91,7 @@ pub enum UnpackError {
     TooManyEntries { layer: String, limit: u64 },
     #[error("failed to unpack layer {layer}: it decompresses to more than {limit} bytes")]
     TooLarge { layer: String, limit: u64 },
-    /// Docker's words for the same.
+    /// The message is Docker's.
     #[error(
         "layer {layer}: filesystem layer verification failed for digest {expected}: content is {actual}"
     )]
@@ -107,7 +109,7 @@ pub enum UnpackError {
     },
 }
 
-/// What is wrong with one entry of a layer.
+/// An error in one entry of a layer.
 #[derive(Debug, thiserror::Error)]
 pub enum EntryProblem {
     #[error("points outside the layer")]
@@ -142,22 +144,22 @@ pub enum EntryProblem {
     Io(&'static str, #[source] io::Error),
 }
 
-/// A finished tree.
+/// An unpacked layer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Unpacked {
     pub(crate) diff_id: Digest,
-    /// Bytes of all regular files, holes included, hard links once: what Docker calls the
-    /// layer's size.
+    /// Docker's layer size: the bytes of all regular files, including holes and counting hard links
+    /// once.
     pub(crate) size: u64,
-    /// It hides all layers below.
+    /// Whether the layer hides all lower layers.
     pub(crate) opaque: bool,
-    /// Directories that it has only because of what is in them.
+    /// Parent directories that have no entry of their own in the archive.
     pub(crate) implied: Vec<String>,
 }
 
-/// What to unpack, and within which bounds.
+/// An archive to unpack, and its limits.
 pub(crate) struct Job<'a> {
-    /// How errors call the layer.
+    /// The layer's name in error messages.
     pub(crate) layer: &'a str,
     /// The archive, compressed or not, from its current position.
     pub(crate) archive: File,
@@ -165,7 +167,7 @@ pub(crate) struct Job<'a> {
     pub(crate) target: &'a Path,
     pub(crate) expected: Option<&'a Digest>,
     pub(crate) limits: &'a UnpackLimits,
-    /// Told how many bytes of the archive, as stored, were read so far.
+    /// Receives the number of bytes read so far from the stored archive.
     pub(crate) progress: &'a (dyn Fn(u64) + Sync),
 }
 
@@ -194,7 +196,7 @@ pub(crate) fn unpack(job: &Job<'_>) -> Result<Unpacked, UnpackError> {
         let written = Writer::new(job).and_then(|writer| writer.run(chunks));
         let outcome = decoder.join().expect("the decoder does not panic");
         match outcome {
-            // What the writer saw was only the early end of the stream.
+            // The writer saw only a truncated stream, so the decoder's error takes precedence.
             Ok(Decoded::TooLarge) => Err(UnpackError::TooLarge {
                 layer: job.layer.to_owned(),
                 limit: job.limits.bytes,
@@ -219,7 +221,8 @@ pub(crate) fn unpack(job: &Job<'_>) -> Result<Unpacked, UnpackError> {
     })
 }
 
-/// Files made in a directory change its time, and take its default access control list over.
+/// Metadata that is set last, because creating files changes a directory's time, and they would
+/// inherit its default ACL.
 struct Directory {
     path: Box<[u8]>,
     mtime: (i64, u32),
@@ -229,9 +232,10 @@ struct Directory {
 struct Writer<'a> {
     job: &'a Job<'a>,
     root: LayerRoot,
-    /// Directories in the order they came, and what can be set only when all is in them.
+    /// Directories in archive order, with the metadata that is set after their contents are
+    /// written.
     directories: Vec<Directory>,
-    /// Bytes of their names.
+    /// The total length of the directory names, in bytes.
     names: usize,
     buffer: Vec<u8>,
     size: u64,
@@ -258,7 +262,7 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// All but the digest, which the decoder knows.
+    /// Unpacks all members. The digest is left to the decoder.
     fn run(mut self, chunks: ChunkReader) -> Result<Unpacked, UnpackError> {
         let layer = || self.job.layer.to_owned();
         let mut tar = TarReader::new(chunks);
@@ -391,7 +395,7 @@ impl<'a> Writer<'a> {
             return set_opaque(&self.root.directory(parents)?);
         }
         if name.starts_with(WHITEOUT_META) {
-            // Bookkeeping of aufs (`.wh..wh.plnk`, `.wh..wh.orph`), of no meaning to overlay.
+            // Metadata of aufs (`.wh..wh.plnk`, `.wh..wh.orph`), which overlay does not use.
             return Ok(());
         }
         let hidden = &name[WHITEOUT.len()..];
@@ -402,7 +406,8 @@ impl<'a> Writer<'a> {
         LayerRoot::whiteout(&parent, hidden)
     }
 
-    /// Where a hard link's target is. The target itself is not followed.
+    /// Returns the parent directory and name of a hard link's target. The target itself is not
+    /// followed.
     fn link_source(&self, member: &Member) -> Result<(OwnedFd, Vec<u8>), EntryProblem> {
         let missing = |source| EntryProblem::LinkTarget {
             target: String::from_utf8_lossy(&member.link).into_owned(),
@@ -489,7 +494,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// A directory that a later entry replaced is passed over.
+    /// Sets the deferred directory metadata. Skips a directory that a later entry replaced.
     fn finish_directories(&self) {
         for directory in self.directories.iter().rev() {
             let Ok(open) = self.root.own_directory(&directory.path) else {

@@ -1,4 +1,4 @@
-//! The directory of one layer while it is filled. Nothing is ever created outside it.
+//! The root directory of a layer during unpacking. Nothing is ever created outside it.
 //!
 //! The kernel resolves every directory (`openat2(2)` with `RESOLVE_IN_ROOT`): an absolute link
 //! starts at the layer's root, `..` stops there, a loop is `ELOOP`. The last component of a path
@@ -17,19 +17,19 @@ use rustix::{
 
 use super::{EntryProblem, tar_reader::Member, tree::remove_tree_at, xattrs};
 
-/// Overlay's mark of a directory that hides all below it in lower layers
+/// The attribute with which a directory hides its contents in lower layers
 /// (Documentation/filesystems/overlayfs.rst, "whiteouts and opaque directories").
 const OPAQUE: &str = "trusted.overlay.opaque";
-/// Longest path, as in `PATH_MAX` less its final zero.
+/// The maximum path length: `PATH_MAX` without the terminating NUL.
 const PATH_LENGTH_MAX: usize = 4095;
 const NAME_LENGTH_MAX: usize = 255;
 const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
-/// Directories that an archive leaves out, and no lower layer has, are made as Docker makes them.
+/// Docker's mode for directories that the archive omits and no lower layer has.
 const IMPLIED_MODE: Mode = Mode::from_raw_mode(0o755);
-/// More than any builder leaves out.
+/// The maximum number of implied directories that are recorded. No builder omits so many.
 const IMPLIED_MAX: usize = 50_000;
 
 /// Name and value of an extended attribute.
@@ -40,8 +40,8 @@ pub(crate) type Xattr = (Vec<u8>, Vec<u8>);
 pub(crate) struct EntryPath(Vec<Vec<u8>>);
 
 impl EntryPath {
-    /// Takes leading slashes and `.` as nothing, and refuses `..`: no builder writes it, and a
-    /// file that lands elsewhere than its name says helps nobody.
+    /// Ignores leading slashes and `.`, and rejects `..`: no builder writes it, and the file would
+    /// not end up where its name indicates.
     pub(crate) fn parse(path: &[u8]) -> Result<Self, EntryProblem> {
         if path.len() > PATH_LENGTH_MAX {
             return Err(EntryProblem::PathTooLong);
@@ -61,7 +61,7 @@ impl EntryPath {
         Ok(Self(names))
     }
 
-    /// With single slashes, and none at the ends.
+    /// Returns the path with single slashes, and none at either end.
     pub(crate) fn joined(&self) -> Vec<u8> {
         self.0.join(&b'/')
     }
@@ -77,9 +77,10 @@ impl EntryPath {
 /// The open root of a layer.
 pub(crate) struct LayerRoot {
     root: OwnedFd,
-    /// The directory used last: members of one directory follow each other in an archive.
+    /// The most recently used directory, cached because the members of a directory are consecutive
+    /// in an archive.
     last: Option<(Vec<Vec<u8>>, OwnedFd)>,
-    /// Directories that the archive had no entry for so far.
+    /// Directories for which the archive has had no entry so far.
     pub(crate) implied: BTreeSet<Vec<u8>>,
 }
 
@@ -92,7 +93,7 @@ impl LayerRoot {
         })
     }
 
-    /// Opens a directory below the root, making what is missing.
+    /// Opens a directory below the root, creating missing directories.
     pub(crate) fn directory(&mut self, names: &[Vec<u8>]) -> Result<OwnedFd, EntryProblem> {
         if let Some((cached, directory)) = &self.last
             && cached == names
@@ -113,12 +114,12 @@ impl LayerRoot {
         Ok(directory)
     }
 
-    /// Opens a directory that must be there already.
+    /// Opens an existing directory.
     pub(crate) fn existing_directory(&self, names: &[Vec<u8>]) -> Result<OwnedFd, Errno> {
         self.resolve(names)
     }
 
-    /// Opens a directory that is no link itself.
+    /// Opens a directory, without following a link in the last component.
     pub(crate) fn own_directory(&self, path: &[u8]) -> Result<OwnedFd, Errno> {
         let path = if path.is_empty() { b"." } else { path };
         self.open_within(path, DIRECTORY)
@@ -135,20 +136,20 @@ impl LayerRoot {
                 Ok(next) => next,
                 Err(Errno::NOENT | Errno::NOTDIR) => {
                     let name = names[depth].as_slice();
-                    // What lower layers have there is gone; what this one puts there is new.
+                    // After a whiteout, the new directory must hide the contents of lower layers.
                     let hides_lower = is_whiteout(&at, name);
                     if hides_lower {
                         self.displace(&at, name)?;
                     }
                     match fs::mkdirat(&at, name, IMPLIED_MODE) {
                         Ok(()) => {}
-                        // A file of this layer stands there, or a link that leads nowhere.
+                        // The name is taken by a file of this layer or a dangling link.
                         Err(Errno::EXIST) => return Err(EntryProblem::Parent(Errno::NOTDIR)),
                         Err(errno) => return Err(EntryProblem::Parent(errno)),
                     }
                     let made = fs::openat(&at, name, DIRECTORY, Mode::empty())
                         .map_err(EntryProblem::Parent)?;
-                    // The umask must not decide what an image contains.
+                    // The umask must not affect an image's contents.
                     fs::fchmod(&made, IMPLIED_MODE).map_err(EntryProblem::Parent)?;
                     if hides_lower {
                         set_opaque(&made)?;
@@ -177,27 +178,27 @@ impl LayerRoot {
         let within = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
         loop {
             match fs::openat2(&self.root, path, flags, Mode::empty(), within) {
-                // The kernel could not rule out a race with a rename somewhere; ask again.
+                // The kernel could not rule out a race with a rename, so retry.
                 Err(Errno::AGAIN | Errno::INTR) => {}
                 other => return other,
             }
         }
     }
 
-    /// Clears the way for something new called `name`. True if a whiteout was there.
+    /// Removes any existing entry called `name`. Returns `true` if it was a whiteout.
     pub(crate) fn displace(&mut self, parent: &OwnedFd, name: &[u8]) -> Result<bool, EntryProblem> {
         let stat = match fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => stat,
             Err(Errno::NOENT) => return Ok(false),
             Err(errno) => return Err(EntryProblem::Kernel("inspect", errno)),
         };
-        // The open directory may be the one that goes, or be reached through what goes.
+        // The cached directory may be the one being removed, or be reached through it.
         self.last = None;
         remove_tree_at(parent, name).map_err(|errno| EntryProblem::Kernel("replace", errno))?;
         Ok(is_mark(&stat))
     }
 
-    /// Makes or keeps the directory `name`; its metadata is the member's.
+    /// Creates the directory `name` if needed, and applies the member's metadata.
     pub(crate) fn make_directory(
         &mut self,
         parent: &OwnedFd,
@@ -220,7 +221,7 @@ impl LayerRoot {
         finish(&directory, member)
     }
 
-    /// Metadata of the root itself.
+    /// Applies the member's metadata to the root itself.
     pub(crate) fn finish_root(&self, member: &Member) -> Result<(), EntryProblem> {
         finish(&self.root, member)
     }
@@ -228,8 +229,8 @@ impl LayerRoot {
     /// Hides `name` of lower layers.
     pub(crate) fn whiteout(parent: &OwnedFd, name: &[u8]) -> Result<(), EntryProblem> {
         match fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-            // A whiteout speaks of lower layers only; what this layer itself has there stays
-            // (OCI image-spec, layer.md), and a directory hides what lower ones have in theirs.
+            // A whiteout applies only to lower layers, so this layer's own entry stays (OCI
+            // image-spec, layer.md). If it is a directory, it becomes opaque.
             Ok(stat) if FileType::from_raw_mode(stat.st_mode) == FileType::Directory => {
                 let directory = fs::openat(parent, name, DIRECTORY, Mode::empty())
                     .map_err(|errno| EntryProblem::Kernel("open directory", errno))?;
@@ -246,7 +247,7 @@ impl LayerRoot {
     }
 }
 
-/// Whether what overlay takes for "not there" stands under this name.
+/// Whether `name` is an overlay whiteout.
 fn is_whiteout(parent: &OwnedFd, name: &[u8]) -> bool {
     fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(|stat| is_mark(&stat))
 }
@@ -255,7 +256,7 @@ fn is_mark(stat: &fs::Stat) -> bool {
     FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0
 }
 
-/// Marks a directory as hiding all that lower layers have in it.
+/// Marks a directory as opaque, which hides its contents in lower layers.
 pub(crate) fn set_opaque(directory: &OwnedFd) -> Result<(), EntryProblem> {
     fs::fsetxattr(directory, OPAQUE, b"y", XattrFlags::empty())
         .map_err(|errno| EntryProblem::Kernel("mark directory opaque", errno))
@@ -272,7 +273,7 @@ pub(crate) fn finish(file: &OwnedFd, member: &Member) -> Result<(), EntryProblem
     // After the owner: chown(2) clears set-id bits and file capabilities.
     fs::fchmod(file, Mode::from_raw_mode(member.mode))
         .map_err(|errno| EntryProblem::Kernel("set mode", errno))?;
-    // What is made in a directory would take its default list over.
+    // Skip the default ACL, because files created in the directory would inherit it.
     let lists = |name: &[u8]| name == xattrs::DEFAULT;
     for (name, value) in member.xattrs.iter().filter(|(name, _)| !lists(name)) {
         set_xattr(name, || {
@@ -300,7 +301,7 @@ pub(crate) fn finish_special(
     )
     .map_err(|errno| EntryProblem::Kernel("set owner", errno))?;
     if !is_symlink {
-        // Follows links, but this name was made just now and nobody else knows the directory.
+        // This follows links, but the entry was just created and the directory is private.
         fs::chmodat(
             parent,
             name,
@@ -310,7 +311,8 @@ pub(crate) fn finish_special(
         .map_err(|errno| EntryProblem::Kernel("set mode", errno))?;
     }
     for (attribute, value) in &member.xattrs {
-        // There is no call for a name in an open directory. The name itself is not followed.
+        // No system call sets an attribute relative to an open directory. The name itself is not
+        // followed.
         let directory = format!("/proc/self/fd/{}/", parent.as_raw_fd());
         let path = [directory.as_bytes(), name].concat();
         set_xattr(attribute, || {
@@ -342,7 +344,7 @@ pub(crate) fn timestamps((seconds, nanos): (i64, u32)) -> Timestamps {
     }
 }
 
-/// Sets an attribute as far as an archive may, and the filesystem can.
+/// Sets an attribute, if archives may set it and the filesystem supports it.
 pub(crate) fn set_xattr(
     name: &[u8],
     set: impl FnOnce() -> Result<(), Errno>,
@@ -353,7 +355,7 @@ pub(crate) fn set_xattr(
         return Ok(());
     }
     match set() {
-        // As Docker: most images run without.
+        // Not fatal, as in Docker: most images run without their attributes.
         Err(errno @ (Errno::NOTSUP | Errno::PERM)) => {
             tracing::warn!(name = %shown, %errno, "failed to set an extended attribute of a layer entry");
             Ok(())
@@ -362,7 +364,7 @@ pub(crate) fn set_xattr(
     }
 }
 
-/// Whether a directory hides what lower layers have in theirs.
+/// Whether a directory hides its contents in lower layers.
 pub(crate) fn is_opaque(directory: &OwnedFd) -> bool {
     let mut value = [0; 1];
     fs::fgetxattr(directory, OPAQUE, &mut value) == Ok(1) && value == *b"y"
@@ -373,9 +375,9 @@ pub(crate) fn hides_all(layer: &std::path::Path) -> bool {
     fs::open(layer, DIRECTORY, Mode::empty()).is_ok_and(|root| is_opaque(&root))
 }
 
-/// The attributes of a directory that are not overlay's.
+/// Returns the attributes of a directory, except overlay's own.
 pub(crate) fn read_xattrs(directory: &OwnedFd) -> Result<Vec<Xattr>, Errno> {
-    // As much as the kernel gives (`XATTR_LIST_MAX`, `XATTR_SIZE_MAX`).
+    // The kernel's maximum (`XATTR_LIST_MAX`, `XATTR_SIZE_MAX`).
     let mut names = vec![0; 64 << 10];
     let length = match fs::flistxattr(directory, &mut names) {
         Ok(length) => length,

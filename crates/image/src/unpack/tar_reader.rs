@@ -1,9 +1,9 @@
 //! Reads the members of a tar stream one by one, with bounds on everything it keeps in memory.
 //!
-//! The `tar` crate only writes here: it reads extended headers of any size into memory and hands out the
-//! holes of a sparse file as zeros to be read, so that a few hundred bytes could cost gigabytes or hours.
-//! Where parsers differ this one follows Go's `archive/tar`, since that is what image builders test against,
-//! and where Go gives up, GNU tar.
+//! The `tar` crate is used only for writing. Its reader loads extended headers of any size into
+//! memory and returns the holes of a sparse file as zeros, so a few hundred bytes could cost
+//! gigabytes or hours. Where parsers differ, this one follows Go's `archive/tar`, which image
+//! builders test against. Where Go fails, it follows GNU tar.
 
 use std::{
     collections::BTreeMap,
@@ -15,13 +15,14 @@ use super::{
     xattrs::xattrs,
 };
 
-/// Most bytes of one extended header, as in Go's `maxSpecialFileSize`.
+/// The maximum size of one extended header, as in Go's `maxSpecialFileSize`.
 const EXTENDED_MAX: u64 = 1 << 20;
-/// Most bytes of the records that hold for all members; `git archive` writes 50.
+/// The maximum size of the global PAX records. `git archive` writes 50 bytes.
 const GLOBAL_MAX: usize = 64 << 10;
-/// Most bytes behind the mark of the end: writers fill up a record, of a few MiB at the most.
+/// The maximum number of bytes after the end marker. Writers pad to a full record of at most a few
+/// MiB.
 const REST_MAX: u64 = 64 << 20;
-/// Most data regions of one sparse file; a map of this size is 4 MiB.
+/// The maximum number of data regions in a sparse file. A map of this size is 4 MiB.
 const EXTENTS_MAX: usize = 1 << 18;
 
 /// The stream is not a tar archive that this reader accepts.
@@ -41,7 +42,7 @@ pub enum TarError {
     Endless,
 }
 
-/// What a member is.
+/// The type of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     File,
@@ -76,13 +77,13 @@ pub struct Member {
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
     /// Length of the file once unpacked, holes included.
     pub size: u64,
-    /// Where the data goes; `None` when it is the whole file.
+    /// The data regions of a sparse file. `None` if the file is not sparse.
     pub extents: Option<Vec<Extent>>,
 }
 
 pub(super) type PaxRecords = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Iterates over members; [`Read`] gives the data of the current one.
+/// Iterates over members. [`Read`] returns the data of the current member.
 pub struct TarReader<R> {
     inner: R,
     /// Data of the current member not yet read.
@@ -117,7 +118,7 @@ impl<R: Read> TarReader<R> {
     )]
     pub fn next(&mut self) -> Result<Option<Member>, TarError> {
         let mut local = PaxRecords::new();
-        // The old GNU way to give maps of PAX sparse 0.0 repeats one key, so it is kept in order.
+        // PAX sparse format 0.0 stores its map by repeating a key, so the values are kept in order.
         let mut sparse_00 = Vec::new();
         let mut long_path = None;
         let mut long_link = None;
@@ -137,7 +138,7 @@ impl<R: Read> TarReader<R> {
             };
             let flag = header.flag();
             match flag {
-                // Solaris wrote the same before it was a standard.
+                // `X` is the flag that Solaris used before the standard.
                 b'x' | b'X' | b'g' => {
                     let data = self.read_extended(&header)?;
                     sparse_00.clear();
@@ -177,7 +178,7 @@ impl<R: Read> TarReader<R> {
         }
     }
 
-    /// Reads on to the end of the stream, so that whoever feeds it sees all of it taken.
+    /// Reads to the end of the stream, so that the producer sees all of it consumed.
     pub fn drain(&mut self) -> Result<(), TarError> {
         let read = io::copy(&mut (&mut self.inner).take(REST_MAX + 1), &mut io::sink())?;
         if read > REST_MAX {
@@ -211,10 +212,10 @@ impl<R: Read> TarReader<R> {
             b'2' => Kind::Symlink,
             b'3' => Kind::Char,
             b'4' => Kind::Block,
-            // The second is of incremental archives, with a list of names as its data.
+            // `D` occurs in incremental archives, with a list of names as its data.
             b'5' | b'D' => Kind::Directory,
             b'6' => Kind::Fifo,
-            // What a reader does not know it takes for a file (POSIX pax, "ustar Interchange Format").
+            // An unknown type is treated as a regular file (POSIX pax, "ustar Interchange Format").
             _ => Kind::File,
         };
         let number = |key: &str| pax_number(pax, key);
@@ -291,8 +292,8 @@ impl<R: Read> TarReader<R> {
         self.padding = size.wrapping_neg() % BLOCK as u64;
     }
 
-    /// Goes to where the next header begins. `false`: the archive ends before, in the padding. As Go's writers are often not closed,
-    /// its reader takes that for an end.
+    /// Advances to the next header. Returns `false` if the archive ends within the padding. Go's
+    /// reader accepts that as the end, because Go's writers are often not closed.
     fn skip_rest(&mut self) -> Result<bool, TarError> {
         let is_whole = self.skip(self.remaining)?;
         self.remaining = 0;
@@ -303,7 +304,7 @@ impl<R: Read> TarReader<R> {
         Ok(self.skip(padding)?)
     }
 
-    /// Whether there were as many bytes.
+    /// Skips `left` bytes. Returns `false` if the stream ends first.
     fn skip(&mut self, mut left: u64) -> io::Result<bool> {
         let mut sink = [0; 4 * BLOCK];
         while left > 0 {
@@ -366,7 +367,7 @@ impl<R: Read> TarReader<R> {
         Ok(Some((pairs(&map)?, real)))
     }
 
-    /// Format 1.0 keeps the map as decimal lines in front of the data, filled up to whole blocks.
+    /// Format 1.0 stores the map as decimal lines before the data, padded to whole blocks.
     fn read_sparse_map_10(&mut self) -> Result<Vec<u64>, TarError> {
         let mut block = [0; BLOCK];
         let mut at = BLOCK;
@@ -500,7 +501,7 @@ fn mtime(header: &Header, pax: &PaxRecords) -> Result<(i64, u32), TarError> {
     })
 }
 
-/// An owner as the kernel counts them. Some writers give -2 for nobody.
+/// Returns a user or group id as the kernel represents it. Some writers use -2 for `nobody`.
 fn owner(pax: &PaxRecords, key: &str, header: Option<i64>) -> Result<u32, TarError> {
     let text = pax.get(key.as_bytes()).filter(|value| !value.is_empty());
     let id = match text {

@@ -16,7 +16,7 @@ const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
 
-/// Deletes the directory or file `path`; a missing one is no error.
+/// Deletes the directory or file `path`. A missing path is not an error.
 pub(crate) fn remove_tree(path: &Path) -> Result<(), Errno> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(Errno::INVAL);
@@ -29,11 +29,10 @@ pub(crate) fn remove_tree(path: &Path) -> Result<(), Errno> {
     remove_tree_at(&parent, name.as_bytes())
 }
 
-/// Deletes `name` and all below it; a missing one is no error. Symbolic links are not followed.
+/// Deletes `name` recursively. A missing entry is not an error. Symbolic links are not followed.
 ///
-/// Directories within directories are first moved up beside their ancestor, so that two
-/// descriptors and no recursion suffice for a tree of any depth: an archive can build one deeper
-/// than the descriptor limit and the stack.
+/// Nested directories are first moved up, so that a tree of any depth needs only two descriptors
+/// and no recursion: an archive can contain a tree too deep for the descriptor limit or the stack.
 pub fn remove_tree_at(parent: &OwnedFd, name: &[u8]) -> Result<(), Errno> {
     match fs::unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
@@ -43,7 +42,8 @@ pub fn remove_tree_at(parent: &OwnedFd, name: &[u8]) -> Result<(), Errno> {
     let top = fs::openat(parent, name, DIRECTORY, Mode::empty())?;
     let mut moved = 0_u64;
     loop {
-        // Each round empties the directories now directly below `top`, moving theirs up.
+        // Each round empties the directories directly below `top`, and moves their subdirectories
+        // up.
         let before = moved;
         empty(&top, None, &mut moved)?;
         for child in subdirectories(&top)? {
@@ -57,7 +57,7 @@ pub fn remove_tree_at(parent: &OwnedFd, name: &[u8]) -> Result<(), Errno> {
     }
 }
 
-/// Unlinks what is no directory; moves directories that are not empty to `up`.
+/// Unlinks all entries except directories, and moves non-empty directories to `up`.
 fn empty(directory: &OwnedFd, up: Option<&OwnedFd>, moved: &mut u64) -> Result<(), Errno> {
     for (name, kind) in entries(directory)? {
         let name = name.as_c_str();

@@ -8,7 +8,7 @@ use super::tar_reader::PaxRecords;
 const ACL_VERSION: u32 = 2;
 const ACCESS: &[u8] = b"system.posix_acl_access";
 pub(super) const DEFAULT: &[u8] = b"system.posix_acl_default";
-/// No user or group is meant.
+/// The id of an entry that names no user or group.
 const NO_ID: u32 = u32::MAX;
 
 /// All attributes of a member: star's records, which Go and GNU tar write, and libarchive's.
@@ -44,7 +44,7 @@ pub(super) fn xattrs(pax: &PaxRecords) -> Vec<(Vec<u8>, Vec<u8>)> {
     found
 }
 
-/// `%20` and the like.
+/// Decodes percent escapes such as `%20`.
 fn unescape(name: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     let mut rest = name;
@@ -58,8 +58,8 @@ fn unescape(name: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A list in text, `user::rwx,user:1000:r--,…`, as the kernel keeps it. Users and groups by names alone are of another
-/// machine; a list that has one is none.
+/// Converts a textual ACL, `user::rwx,user:1000:r--,…`, to the kernel's format. Returns `None` if a
+/// user or group has only a name, because names are specific to another machine.
 fn acl(text: &[u8]) -> Option<Vec<u8>> {
     let text = std::str::from_utf8(text).ok()?;
     let mut entries: Vec<(u16, u16, u32)> = Vec::new();
@@ -69,10 +69,10 @@ fn acl(text: &[u8]) -> Option<Vec<u8>> {
         }
         let fields: Vec<&str> = entry.split(':').collect();
         let (kind, who, rights) = match fields.as_slice() {
-            // Some write no empty name for these.
+            // Some writers omit the empty name for these.
             [kind @ ("mask" | "m" | "other" | "o"), rights] => (*kind, "", *rights),
             [kind, who, rights] => (*kind, *who, *rights),
-            // star gives the number behind the name.
+            // star appends the numeric id.
             [kind, _, rights, id] => (*kind, *id, *rights),
             _ => return None,
         };
@@ -102,7 +102,7 @@ fn acl(text: &[u8]) -> Option<Vec<u8>> {
         }
         entries.push((tag, bits, id));
     }
-    // The kernel takes them in this order only.
+    // The kernel accepts entries only in this order.
     entries.sort_by_key(|(tag, _, id)| (*tag, *id));
     let mut list = ACL_VERSION.to_le_bytes().to_vec();
     for (tag, bits, id) in &entries {
@@ -113,8 +113,8 @@ fn acl(text: &[u8]) -> Option<Vec<u8>> {
     (!entries.is_empty()).then_some(list)
 }
 
-/// Whether an archive may set this. `trusted.overlay.*` and `user.overlay.*` steer overlay itself: a redirect could
-/// reach into other layers.
+/// Whether an archive may set this attribute. `trusted.overlay.*` and `user.overlay.*` control
+/// overlay itself: a redirect could reach into other layers.
 pub(super) fn is_safe(name: &[u8]) -> bool {
     !name.starts_with(b"trusted.overlay.") && !name.starts_with(b"user.overlay.")
 }

@@ -21,7 +21,7 @@ use shoal_types::{
 
 use crate::IdMap;
 
-/// Ports for those who name none (SwarmKit `portallocator.go`).
+/// The range for published ports that the spec leaves unspecified (SwarmKit `portallocator.go`).
 const DYNAMIC_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -58,21 +58,22 @@ pub(crate) enum AllocateError {
     NoSubnet { pools: String, prefix: u8 },
 }
 
-/// Network identifiers below are left to operators, and to a swarm of Docker's on the same machines, which begins at 4096.
+/// Lower VXLAN ids are left to operators, and to a Docker swarm on the same machines, which starts at 4096.
 const FIRST_VNI: u32 = 1 << 20;
 pub(crate) const LAST_VNI: u32 = (1 << 24) - 1;
 
 /// Name of the network that tasks without networks and ingress ports are in.
 pub(crate) const BRIDGE: &str = "bridge";
 
-/// Hands out addresses. What it remembers is only where to go on; what is taken stands in the state.
+/// Allocates addresses. It stores only where to continue searching; the state records which
+/// addresses are in use.
 #[derive(Debug, Default)]
 pub(crate) struct Allocator {
-    /// The last address given in each network, and when.
+    /// The last address allocated in each network, with its timestamp.
     cursors: IdMap<NetworkId, (Timestamp, Ipv4Addr)>,
-    /// Given in this pass to tasks that are not in the state yet.
+    /// Addresses allocated in this pass to tasks that are not in the state yet.
     reserved: HashSet<(NetworkId, Ipv4Addr), foldhash::fast::RandomState>,
-    /// Without a free address in this pass. A thousand services that wait for one are not a thousand searches.
+    /// Networks found to be full in this pass, so that the search is not repeated for every waiting service.
     used_up: BTreeSet<NetworkId>,
 }
 
@@ -88,7 +89,7 @@ impl Allocator {
         allocator
     }
 
-    /// Forgets what the last pass reserved: it is in the state by now, or was refused.
+    /// Clears the last pass's reservations, which have been committed or rejected by now.
     pub(crate) fn start_pass(&mut self) {
         self.reserved.clear();
         self.used_up.clear();
@@ -98,7 +99,7 @@ impl Allocator {
         self.note_task_at(task, task.meta.created_at);
     }
 
-    /// Takes note of a task that is made `at`.
+    /// Records the addresses of a task created at time `at`.
     pub(crate) fn note_task_at(&mut self, task: &Task, at: Timestamp) {
         for attachment in &task.attachments {
             self.note(attachment.network, attachment.addr, at);
@@ -118,7 +119,7 @@ impl Allocator {
         }
     }
 
-    /// What the endpoint of `service` should be: as it is, where that still fits the spec.
+    /// Returns the endpoint that `service` needs, keeping the allocations that still match its spec.
     pub(crate) fn endpoint(
         &mut self,
         state: &State,
@@ -155,7 +156,7 @@ impl Allocator {
         })
     }
 
-    /// An address in each network of a task made for `service` now; one in its host's network has none.
+    /// Allocates an address in each network of a new task of `service`. A task in the host network gets none.
     pub(crate) fn attachments(
         &mut self,
         state: &State,
@@ -194,7 +195,8 @@ impl Allocator {
         Ok(attachments)
     }
 
-    /// Where a user's container of `node` is in a network: where it was, or what it wishes.
+    /// Returns the address of a standalone container on `node`: the requested one, else its
+    /// previous one, else a free one.
     pub(crate) fn container(
         &mut self,
         state: &State,
@@ -240,7 +242,7 @@ impl Allocator {
         }
     }
 
-    /// The next free address after the one given last, starting over at the end.
+    /// Returns the next free address after the last one allocated, wrapping around at the end.
     fn address(&mut self, state: &State, network: &Network) -> Result<Ipv4Addr, AllocateError> {
         let range = network.spec.ipam.range.unwrap_or(network.subnet);
         let size = range.len();
@@ -283,8 +285,8 @@ impl Allocator {
     }
 }
 
-/// The change that makes a service. With its endpoint, where that is plain, the leader has one command
-/// less to add.
+/// Returns the change that creates a service. It includes the endpoint if that needs no allocation,
+/// which saves the leader a command.
 pub(crate) fn creation(id: ServiceId, spec: ServiceSpec) -> Change {
     let endpoint = obvious_endpoint(&spec).map(Box::new);
     let spec = Box::new(spec);
@@ -294,7 +296,7 @@ pub(crate) fn creation(id: ServiceId, spec: ServiceSpec) -> Change {
     }
 }
 
-/// The endpoint of a new service that leaves nothing to choose: it needs no address and no port number.
+/// Returns the endpoint of a new service if no address or port number has to be allocated.
 fn obvious_endpoint(spec: &ServiceSpec) -> Option<Endpoint> {
     let addressed = spec.endpoint.mode == EndpointMode::Vip && !spec.task.networks.is_empty();
     let chooses = addressed || publishes_ingress(&spec.endpoint.ports);
@@ -317,7 +319,7 @@ pub(crate) fn ingress(state: &State) -> Result<&Network, AllocateError> {
         .ok_or(AllocateError::NoIngress)
 }
 
-/// The ports of the spec; those without a number keep the one they have, or get a free one.
+/// Returns the spec's ports. A port without a published number keeps its current one, or gets a free one.
 fn ports(
     state: &State,
     service: &Service,
@@ -373,7 +375,7 @@ fn ports(
     Ok(ports)
 }
 
-/// What a network that is being made has taken already.
+/// The subnet and VXLAN id reserved for a network that is being created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub(crate) network: NetworkId,
@@ -407,7 +409,7 @@ pub(crate) fn free_subnet(
             let Some(candidate) = candidate else { break };
             match used.iter().find(|net| net.overlaps(candidate)) {
                 None => return Ok(candidate),
-                // A larger network is stepped over at once.
+                // Skip a larger network in one step.
                 Some(net) => index += (net.len() / size).max(1),
             }
         }
@@ -423,7 +425,7 @@ pub(crate) fn free_subnet(
     })
 }
 
-/// The lowest free network identifier.
+/// Returns the lowest free VXLAN id.
 pub(crate) fn free_vni(state: &State, claims: &[Claim]) -> Option<u32> {
     let used = state.networks().map(|network| network.vni);
     let used: BTreeSet<u32> = used.chain(claims.iter().map(|claim| claim.vni)).collect();

@@ -30,44 +30,44 @@ use crate::{
     schedule::NodeIndex,
 };
 
-/// Larger commands would hold up the log; smaller ones would pay for more entries than needed.
+/// The batch size. Larger commands would stall the log, and smaller ones would need more log entries.
 const CHANGES_PER_COMMAND: usize = 1000;
 
-/// A pass that has decided this much proposes it before it looks at further services.
+/// A pass with this many changes proposes them before it processes more services.
 const CHANGES_PER_PASS: usize = 8 * CHANGES_PER_COMMAND;
 
 #[derive(Debug, Default)]
 pub struct Brain {
     index: NodeIndex,
     allocator: Allocator,
-    /// Services to look at in the next pass.
+    /// Services to process in the next pass.
     services: BTreeSet<ServiceId>,
-    /// Nodes that changed in a way that may concern their tasks.
+    /// Nodes with a change that may affect their tasks.
     nodes: BTreeSet<NodeId>,
-    /// Wanted tasks without a node.
+    /// Tasks that should run and have no node.
     waiting: BTreeSet<TaskId>,
-    /// Services that the allocator could not serve.
+    /// Services whose addresses or ports could not be allocated.
     unserved: BTreeSet<ServiceId>,
-    /// Something was given back, or a node came: what waits is worth another try.
+    /// A resource was released or a node changed, so waiting tasks and services should be retried.
     retry: bool,
-    /// Look at the service again at this time.
+    /// The times at which services must be processed again.
     alarms: BTreeSet<(Timestamp, ServiceId)>,
     alarm_of: IdMap<ServiceId, Timestamp>,
     down: BTreeMap<NodeId, Timestamp>,
-    /// Since then time has passed evenly, as far as this leader knows: what is dated before it says
-    /// nothing about how long ago it was.
+    /// The time since which this leader has seen no clock jump. The age of earlier timestamps is
+    /// unreliable.
     even_since: Option<Timestamp>,
-    /// How long the tasks that were seen to end had been running.
+    /// The run time of each task that this leader saw end.
     ran: BTreeMap<TaskId, Duration>,
-    /// Services that the pass under way has more to decide about than it takes on.
+    /// Services that need more changes than fit in the current pass.
     unfinished: BTreeSet<ServiceId>,
-    /// Tasks of the last plan and their services, until it is committed or refused.
+    /// The tasks of the last plan and their services, kept until the plan is committed or rejected.
     tentative: Vec<(TaskId, ServiceId)>,
-    /// What the last plan is about, besides.
+    /// The services and nodes that the last plan processed.
     looked_at: (BTreeSet<ServiceId>, BTreeSet<NodeId>),
 }
 
-/// What a pass wants done, in this order, and when the next one is due at the latest.
+/// The result of a pass: the commands to propose, in order, and the deadline for the next pass.
 #[derive(Debug, Default)]
 pub struct Plan {
     pub commands: Vec<Command>,
@@ -75,7 +75,7 @@ pub struct Plan {
 }
 
 impl Brain {
-    /// A new leader looks at everything once.
+    /// Builds the indexes for a new leader. The first pass processes every object.
     pub fn new(state: &State) -> Self {
         let mut brain = Self {
             index: NodeIndex::new(state),
@@ -92,7 +92,7 @@ impl Brain {
         brain
     }
 
-    /// Looks at everything in the next pass.
+    /// Makes the next pass process every object.
     pub fn resync(&mut self, state: &State) {
         self.services.extend(state.services().map(|s| s.id));
         self.services.extend(state.tasks().map(|t| t.service));
@@ -100,12 +100,12 @@ impl Brain {
         self.retry = true;
     }
 
-    /// A clock was set forward: how long anything has waited is counted anew.
+    /// Restarts the measurement of waiting times after a clock was set forward.
     pub fn forget_time(&mut self) {
         self.even_since = None;
     }
 
-    /// Takes note of a committed change. Repetition does no harm.
+    /// Records a committed change. This is idempotent.
     pub fn observe(&mut self, change: &ObjectChange) {
         self.note(change);
         match change {
@@ -132,7 +132,7 @@ impl Brain {
         }
     }
 
-    /// Keeps the indices in step with a change, committed or drafted.
+    /// Updates the indexes for a committed or drafted change.
     fn note(&mut self, change: &ObjectChange) {
         match change {
             ObjectChange::Task { before, after } => self.note_task(before.as_ref(), after.as_ref()),
@@ -192,8 +192,8 @@ impl Brain {
         }
     }
 
-    /// The last plan was refused or may not have been committed: forgets what it assumed, and looks
-    /// again at what it was about.
+    /// Undoes the last plan's effect on the indexes, and queues its objects again. Call this if the
+    /// plan was rejected or may not have been committed.
     pub fn revert(&mut self, state: &State) {
         for (id, service) in std::mem::take(&mut self.tentative) {
             self.services.insert(service);
@@ -210,15 +210,15 @@ impl Brain {
             if let Some(node) = state.node(id) {
                 self.index.set_node(node);
             }
-            // What its end calls for may have been in the plan.
+            // The plan may have contained the changes that handle the node's failure.
             self.down.remove(id);
         }
         self.nodes.extend(nodes);
         self.retry = true;
     }
 
-    /// Decides everything that is due at `now`. `first` are changes that the decisions are to see,
-    /// such as a node's new status.
+    /// Plans everything that is due at `now`. The changes in `first`, such as a node's new status,
+    /// are applied before planning.
     pub fn decide(
         &mut self,
         state: &State,
@@ -226,7 +226,7 @@ impl Brain {
         now: Timestamp,
         rng: &mut impl Rng,
     ) -> Plan {
-        // Commands never date anything before what is dated already.
+        // Command timestamps never go backwards.
         let now = now.max(state.clock());
         self.even_since.get_or_insert(now);
         let mut draft = Draft::new(state.clone(), now);
@@ -268,7 +268,7 @@ impl Brain {
         }
     }
 
-    /// Tells whether the change fits the state.
+    /// Adds `change` to the draft, and returns whether the state accepted it.
     fn push(&mut self, draft: &mut Draft, change: Change) -> bool {
         let pushed = self.try_push(draft, change);
         if let Err(rejection) = &pushed {
@@ -345,7 +345,7 @@ impl Brain {
         }
     }
 
-    /// Gives the service what addresses and ports it lacks.
+    /// Allocates the service's missing addresses and ports.
     fn serve(&mut self, draft: &mut Draft, service: Arc<Service>) -> Arc<Service> {
         let (endpoint, err) = match self.allocator.endpoint(&draft.state, &service) {
             Ok(endpoint) => (Some(endpoint), String::new()),
@@ -367,7 +367,7 @@ impl Brain {
         }
         let service = draft.state.service(&service.id).cloned().unwrap_or(service);
         if service.err.is_empty() {
-            // Tasks may have been waiting for just this.
+            // Tasks may have been waiting for this endpoint.
             self.retry |= service.endpoint.is_some() && self.unserved.remove(&service.id);
         } else {
             self.unserved.insert(service.id);
@@ -449,9 +449,9 @@ impl Brain {
         self.push(draft, change);
     }
 
-    /// Back to the previous spec; when that is not possible any more the update stops where it is.
+    /// Rolls back to the previous spec, or pauses the update if that is no longer possible.
     fn roll_back(&mut self, draft: &mut Draft, service: &Service, update: UpdateStatus) {
-        // What was decided about the service in this pass may have touched it.
+        // Earlier changes in this pass may have raised the service's version.
         let current = draft.state.service(&service.id);
         let rollback = Change::RollbackService {
             id: service.id,
@@ -476,7 +476,7 @@ impl Brain {
     }
 }
 
-/// Cuts the draft into commands.
+/// Splits the draft into commands.
 fn into_commands(draft: Draft, now: Timestamp) -> Vec<Command> {
     let mut changes = draft.into_changes();
     let mut commands = Vec::new();
@@ -488,13 +488,13 @@ fn into_commands(draft: Draft, now: Timestamp) -> Vec<Command> {
     commands
 }
 
-/// The task wants a node and has none.
+/// Returns whether the task is waiting for a node.
 fn waits(task: &Task) -> bool {
     task.node.is_none() && task.desired.wants_run() && task.status.state <= TaskState::Pending
 }
 
-/// Whether a change of a task can make its service want something. A task on its way up does not,
-/// until it runs.
+/// Returns whether a task's change requires its service to be processed. The states of a starting
+/// task before `Running` do not.
 fn matters(before: Option<&Task>, after: Option<&Task>) -> bool {
     let (Some(before), Some(after)) = (before, after) else {
         return true;

@@ -18,7 +18,7 @@ impl Clock {
         }
     }
 
-    /// The time of day, which goes into commands. It may jump.
+    /// Returns the wall-clock time, which commands use. It may jump.
     #[expect(
         clippy::unused_self,
         reason = "a clock is read through its handle, whichever of the two times is wanted"
@@ -27,7 +27,7 @@ impl Clock {
         wall()
     }
 
-    /// A time that never jumps, for telling how long ago something was.
+    /// Returns the monotonic time, for measuring durations.
     pub(crate) fn steady(&self) -> Timestamp {
         self.origin_wall.after(self.origin.elapsed())
     }

@@ -34,7 +34,7 @@ impl Draft {
             self.state.version()
         };
         let (_applied, changed) = self.state.apply(version, &command)?;
-        // A change without an effect is not worth a place in the log.
+        // Keep changes that have no effect out of the log.
         if !changed.is_empty() {
             self.changes.append(&mut command.changes);
         }

@@ -17,22 +17,22 @@ use shoal_types::{
     wire::Farewell,
 };
 
-/// A node whose daemon ended in order is expected back within this: long enough to install another build and to start it
-/// on a busy machine. Its containers go on meanwhile.
+/// The time that a node has to reconnect after its daemon shut down cleanly: long enough to install
+/// another build and start it on a busy machine. Its containers keep running meanwhile.
 pub(crate) const RESTART: Duration = Duration::from_mins(1);
 
-/// By this message the next leader knows such a node. It is no state of its own, because managers of the release before
-/// could not read one.
+/// The status message that identifies a restarting node to the next leader. It is not a separate
+/// state, because managers of the previous release could not decode one.
 const RESTARTING: &str = "the daemon is restarting";
 
-/// How often an agent speaks, and how long it may be silent.
+/// The agents' heartbeat period and timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LivenessConfig {
-    /// What agents are asked for.
+    /// The heartbeat period requested from agents.
     pub heartbeat: Duration,
-    /// A node with a session is down after so long without a word.
+    /// A node with a session is marked down after this long without a message.
     pub silence: Duration,
-    /// A node without a session is down after this.
+    /// A node without a session is marked down after this long.
     pub reconnect: Duration,
 }
 
@@ -40,7 +40,7 @@ impl Default for LivenessConfig {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_secs(1),
-            // Five seconds without a link, the heartbeat that was due, and the way back.
+            // Covers a five-second network outage, the next heartbeat, and the time to recover.
             silence: Duration::from_secs(7),
             reconnect: Duration::from_secs(4),
         }
@@ -51,7 +51,7 @@ impl Default for LivenessConfig {
 pub struct Liveness {
     config: LivenessConfig,
     leader_since: Timestamp,
-    /// When the leader is known to have run last.
+    /// The last time at which the leader is known to have been running.
     pulse: Timestamp,
     nodes: BTreeMap<NodeId, Contact>,
 }
@@ -59,17 +59,17 @@ pub struct Liveness {
 #[derive(Debug)]
 struct Contact {
     heard: Timestamp,
-    /// The session that speaks for the node; `None` once it has ended.
+    /// The node's current session; `None` once it has ended.
     session: Option<u64>,
     /// When the last session ended.
     closed: Timestamp,
     addr: Option<String>,
-    /// What the node said before it fell silent; nothing it says after it but a new session takes that back.
+    /// The node's disconnection notice. Only a new session clears it; later messages do not.
     farewell: Option<Farewell>,
 }
 
 impl LivenessConfig {
-    /// What the cluster's own heartbeat period makes of these times: all of them are in proportion to it.
+    /// Scales all durations in proportion to the cluster's heartbeat period.
     #[must_use]
     pub fn in_cluster(self, state: &State) -> Self {
         let default = Cluster::HEARTBEAT_PERIOD;
@@ -82,27 +82,28 @@ impl LivenessConfig {
         }
     }
 
-    /// How often the leader must note that it runs; short enough for times that are made shorter later.
+    /// Returns how often the leader must record that it is running. The interval is short enough
+    /// even if the timeouts are reduced later.
     pub fn pulse(&self) -> Duration {
         let (min, max) = (Duration::from_millis(1), Duration::from_secs(1));
         (self.silence / 8).clamp(min, max)
     }
 
-    /// How long a node may stay away from a new leader.
+    /// Returns the time that a node has to connect to a new leader.
     fn grace(&self) -> Duration {
         self.silence * 3 / 2
     }
 }
 
 impl Contact {
-    /// When the node is given up if it is not heard before.
+    /// Returns the time at which the node is marked down unless a message arrives first.
     fn deadline(&self, config: &LivenessConfig) -> Timestamp {
         let silent = self.heard.after(config.silence);
         match (self.farewell, self.session) {
             (Some(Farewell::Restart), _) => self.closed.after(RESTART),
             (Some(Farewell::Shutdown | Farewell::Leave), _) => self.closed,
             (None, Some(_)) => silent,
-            // One that ended because the node was silent gives it no more time.
+            // A session that ended because the node was silent does not extend the deadline.
             (None, None) => silent.min(self.closed.after(config.reconnect)),
         }
     }
@@ -115,7 +116,7 @@ impl Contact {
     }
 }
 
-/// What people are told of a node in this state.
+/// Returns the status message shown to users for a node in this state.
 fn message(state: NodeState, farewell: Option<Farewell>) -> &'static str {
     match (state, farewell) {
         (NodeState::Down, Some(Farewell::Shutdown)) => "the machine was shut down",
@@ -130,14 +131,15 @@ fn message(state: NodeState, farewell: Option<Farewell>) -> &'static str {
     }
 }
 
-/// How much longer a node is waited for whose daemon restarts, as the leader before noted it.
+/// Returns the remaining time to wait for a restarting daemon, from the status that the previous
+/// leader recorded.
 fn restarts_for(status: &NodeStatus, wall: Timestamp) -> Duration {
     let is_restarting = status.state == NodeState::Disconnected && status.message == RESTARTING;
     let left = RESTART.saturating_sub(wall.since(status.since));
     if is_restarting { left } else { Duration::ZERO }
 }
 
-/// Whether the state says what the node said of itself.
+/// Returns whether `status` already reflects the node's disconnection notice.
 pub(crate) fn is_noted(status: &NodeStatus, farewell: Farewell) -> bool {
     match farewell {
         Farewell::Restart => {
@@ -161,8 +163,9 @@ impl Liveness {
         &self.config
     }
 
-    /// The times are these from now on. Who was not given up by the ones before gets all of the new ones,
-    /// because agents have yet to hear how often they are to speak; who was stays so until it is heard.
+    /// Replaces the timeouts. They restart for nodes that have not timed out, because agents have
+    /// not yet received the new heartbeat period. A node that has timed out stays down until it
+    /// sends a message.
     pub fn configure(&mut self, config: LivenessConfig, now: Timestamp) {
         if config == self.config {
             return;
@@ -178,7 +181,7 @@ impl Liveness {
         self.config = config;
     }
 
-    /// `session` speaks for the node from now on.
+    /// Records `session` as the node's current session.
     pub fn opened(&mut self, node: NodeId, session: u64, addr: Option<String>, now: Timestamp) {
         let contact = Contact {
             heard: now,
@@ -190,7 +193,7 @@ impl Liveness {
         self.nodes.insert(node, contact);
     }
 
-    /// The node said why it is about to fall silent.
+    /// Records the node's notice that it is about to disconnect.
     pub fn farewell(&mut self, node: NodeId, farewell: Farewell, now: Timestamp) {
         let contact = self.nodes.entry(node).or_insert(Contact {
             heard: now,
@@ -203,7 +206,8 @@ impl Liveness {
         contact.farewell = Some(farewell);
     }
 
-    /// Tells whether the node had been silent for so long that it may have been given up.
+    /// Records a message from the node. Returns whether its deadline had passed, so that it may be
+    /// marked down.
     pub fn heard(&mut self, node: NodeId, now: Timestamp) -> bool {
         let Some(contact) = self.nodes.get_mut(&node) else {
             return false;
@@ -213,8 +217,9 @@ impl Liveness {
         now >= deadline
     }
 
-    /// The leader runs. Comes at least every [`LivenessConfig::pulse`]; when it did not, the leader
-    /// stood still, and what was said to it meanwhile is still to be read.
+    /// Records that the leader is running. Must be called at least every [`LivenessConfig::pulse`].
+    /// A longer gap means that the leader was stalled and has not yet read the messages sent
+    /// meanwhile.
     pub fn pulse(&mut self, now: Timestamp) {
         let before = std::mem::replace(&mut self.pulse, now);
         let pause = now.since(before);
@@ -236,7 +241,7 @@ impl Liveness {
         }
     }
 
-    /// The session ended; ignored when a newer one speaks for the node already.
+    /// Records the end of `session`, unless the node already has a newer one.
     pub fn closed(&mut self, node: NodeId, session: u64, now: Timestamp) {
         if let Some(contact) = self.nodes.get_mut(&node)
             && contact.session == Some(session)
@@ -246,8 +251,8 @@ impl Liveness {
         }
     }
 
-    /// The statuses that have to change, and when to look again. `now` is by the clock of the other
-    /// methods, `wall` is what the new statuses are dated with.
+    /// Returns the status changes that are due, and the time at which to decide again. `now` is
+    /// monotonic, as in the other methods; `wall` is the timestamp for new statuses.
     pub fn decide(
         &self,
         state: &State,
@@ -261,7 +266,7 @@ impl Liveness {
             let (alive, deadline) = match contact {
                 None => {
                     let given_up = self.leader_since.after(self.config.grace());
-                    // The leader before noted the time, and its clock may be ahead of this one's.
+                    // The previous leader recorded the time, and its clock may be ahead of ours.
                     let restarted = now
                         .after(restarts_for(&node.status, wall))
                         .min(self.leader_since.after(RESTART));
@@ -272,7 +277,7 @@ impl Liveness {
             let wanted = if now >= deadline {
                 NodeState::Down
             } else if node.status.state == NodeState::Down && alive == NodeState::Disconnected {
-                // It was given up before it left; only a new session brings it back.
+                // The node was marked down before it disconnected; only a new session makes it ready again.
                 NodeState::Down
             } else {
                 alive
@@ -284,7 +289,7 @@ impl Liveness {
                 Some(Contact {
                     addr: Some(addr), ..
                 }) => addr.clone(),
-                // The leader's own agent calls from nowhere.
+                // The leader's own agent has no remote address.
                 Some(Contact {
                     session: Some(_), ..
                 }) => own_addr(node),
@@ -315,7 +320,7 @@ impl Liveness {
     }
 }
 
-/// Where other managers reach this one; as it was, when it has no others.
+/// Returns the IP address at which other managers reach this node, or its stored address if there is none.
 fn own_addr(node: &Node) -> String {
     let reached = node.manager.as_ref().map(|manager| &manager.addr);
     let reached = reached.and_then(|addr| addr.parse::<SocketAddr>().ok());

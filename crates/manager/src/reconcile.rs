@@ -52,7 +52,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
     }
 }
 
-/// One term. Returns when this manager turns out not to lead any more.
+/// Runs one term. Returns when this manager is no longer the leader.
 async fn lead(store: &Store, hub: &Hub) {
     let mut state = store.state();
     let mut feed = store.changes_after(state.version());
@@ -86,7 +86,7 @@ async fn lead(store: &Store, hub: &Hub) {
                 Ok(()) => {}
                 Err(ProposeError::NotLeader { .. } | ProposeError::Stopped) => return,
                 Err(ProposeError::Rejected(rejection)) => {
-                    // Somebody changed the object meanwhile: decide again from the newer state.
+                    // The object changed meanwhile, so plan again from the newer state.
                     tracing::debug!(error = %rejection, "plan rejected; planning again");
                     brain.revert(&store.state());
                     break;
@@ -132,11 +132,11 @@ pub struct Pace {
     jumped: bool,
 }
 
-/// A clock that gains more than this between two passes was set.
+/// A clock that gains more than this between two passes is assumed to have been set.
 const JUMP: Duration = Duration::from_secs(2);
 
 impl Pace {
-    /// Begins at `wall`; `steady` is by the clock that never jumps.
+    /// Starts at `wall`. `steady` is the current monotonic time.
     pub fn new(wall: Timestamp, steady: Timestamp) -> Self {
         Self {
             time: wall,
@@ -159,7 +159,7 @@ impl Pace {
         self.time
     }
 
-    /// Whether a clock was set forward since this was asked last.
+    /// Returns whether a clock was set forward since the last call.
     pub fn take_jump(&mut self) -> bool {
         std::mem::take(&mut self.jumped)
     }

@@ -12,11 +12,11 @@ use shoal_types::{
 use super::Brain;
 use crate::{draft::Draft, orchestrate};
 
-/// A node that has been down for so long will not say any more what became of its tasks.
+/// The tasks of a node that has been down this long are orphaned: it is not expected to report on them again.
 const ORPHAN_AFTER: Duration = Duration::from_hours(24);
 
 impl Brain {
-    /// Rejects the tasks that touched nodes may not keep, and finds the services that are concerned.
+    /// Rejects the tasks that changed nodes may not keep, and queues the affected services.
     pub(super) fn look_at_nodes(&mut self, draft: &mut Draft) {
         let due: Vec<NodeId> = self
             .down
@@ -60,7 +60,7 @@ impl Brain {
         self.services.extend(everywhere.map(|service| service.id));
     }
 
-    /// Gives users' containers, as the node names them, their addresses in networks of the cluster.
+    /// Allocates cluster network addresses to the standalone containers that the node reports.
     fn place_containers(&mut self, draft: &mut Draft, node: &Node) {
         let wishes = node.description.containers.iter();
         let place = |wish: &ContainerWish| ContainerPlace {
@@ -77,8 +77,8 @@ impl Brain {
         }
     }
 
-    /// When the tasks of a node that has been down since `down` are given up. Clocks that are set, or
-    /// differ between leaders, do not shorten the time.
+    /// Returns when the tasks of a node that has been down since `down` are orphaned. Clock jumps
+    /// and clock differences between leaders do not shorten the delay.
     pub(super) fn orphans_at(&self, down: Timestamp) -> Timestamp {
         let seen = self.even_since.map_or(down, |even| even.max(down));
         seen.after(ORPHAN_AFTER)

@@ -14,8 +14,7 @@ use crate::{
 };
 
 impl Brain {
-    /// Gives addresses and nodes to the tasks that were just made, and to those that wait when there is
-    /// new hope for them.
+    /// Assigns addresses and nodes to new tasks, and to waiting tasks if a retry is due.
     #[expect(clippy::vec_box, reason = "commands hold boxed tasks")]
     pub(super) fn place(&mut self, draft: &mut Draft, fresh: Vec<Box<Task>>) {
         let mut placers = IdMap::default();
@@ -34,8 +33,8 @@ impl Brain {
         }
     }
 
-    /// Adds a task that was just made. The allocator gives no address twice in a pass, and new tasks
-    /// are the last that a pass decides about.
+    /// Adds a new task. The allocator never returns an address twice in a pass, and a pass handles
+    /// new tasks last.
     fn create(&mut self, draft: &mut Draft, task: Box<Task>) {
         let (id, service, waits) = (task.id, task.service, waits(&task));
         self.allocator.note_task_at(&task, draft.now);
@@ -89,7 +88,7 @@ impl Brain {
         }
     }
 
-    /// New → Pending, or the reason why not.
+    /// Moves the task from `New` to `Pending`, or records why it cannot.
     pub(super) fn try_to_allocate(&mut self, draft: &Draft, task: &mut Task) {
         let service = draft.state.service(&task.service);
         let unserved = service.map_or("", |service| service.err.as_str());
@@ -109,7 +108,7 @@ impl Brain {
         }
     }
 
-    /// Pending → Assigned, or the reason why not.
+    /// Moves the task from `Pending` to `Assigned`, or records why it cannot.
     pub(super) fn try_to_place(
         &mut self,
         now: Timestamp,

@@ -8,18 +8,19 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// A host that is there refuses a connection at once.
+/// A reachable host refuses a connection at once.
 const LIMIT: Duration = Duration::from_secs(1);
-/// After a connection that was cut.
+/// The delay before the next attempt after a connection was closed.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Whether nobody listens at `addr` (`host:port`) any more, by its host's own word. A process that is being killed may
-/// lose its connections before its listener: for as long as that lasts, new ones are taken, only to be cut.
+/// Returns whether the host refuses connections to `addr` (`host:port`). A process that is being
+/// killed may lose its connections before its listener; until then, new connections are accepted
+/// and then closed.
 pub(super) async fn has_ended(addr: &str) -> bool {
     let look = async {
         loop {
             match TcpStream::connect(addr).await {
-                // Whoever lives waits for the first word, and that is ours.
+                // A live manager waits for the client to send first.
                 Ok(mut stream) => drop(stream.read_u8().await),
                 Err(error) => match error.kind() {
                     ErrorKind::ConnectionRefused => return true,

@@ -15,10 +15,10 @@ use tokio::time::{Instant, sleep};
 use super::{CallError, Port, Reach, is_manager, seen_from};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// What only this moment forbids is tried again for this long.
+/// How long to retry after transient failures.
 const PATIENCE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
-/// A new manager's port must answer within this.
+/// The timeout for connecting to a new manager's port.
 const REACH_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn serve(
@@ -31,8 +31,8 @@ pub(super) async fn serve(
     Ok(cluster::answer(stream, REQUEST_TIMEOUT, respond).await?)
 }
 
-/// Does what node `caller` asks for, if this manager leads. `remote` is where it calls from; `None` within this
-/// process.
+/// Handles the request of node `caller`, if this manager is the leader. `remote` is the caller's
+/// address; `None` within this process.
 pub(crate) async fn answer(
     port: &Port,
     caller: NodeId,
@@ -53,7 +53,7 @@ pub(crate) async fn answer(
         Some(remote) => seen_from(&addr, remote),
         None => addr,
     };
-    // Whoever leaves does not wait for the others to be back.
+    // A leaving manager does not wait for unreachable managers to return.
     let patience = match request {
         MemberRequest::Leave => PATIENCE / 5,
         _ => PATIENCE,
@@ -66,7 +66,7 @@ pub(crate) async fn answer(
             MemberRequest::Leave => leave(port, caller).await,
         };
         match done {
-            // Each of them finishes what an attempt before has begun.
+            // Every request resumes the work of an earlier attempt.
             Err(Refusal { is_momentary, .. })
                 if is_momentary && port.leads() && Instant::now() < end => {}
             done => break done,
@@ -75,11 +75,11 @@ pub(crate) async fn answer(
     };
     match done {
         Ok(()) => MemberAnswer::Done,
-        // It may be done again: what the last leader began, the next one goes on with.
+        // The request can be repeated: the next leader continues where this one stopped.
         Err(_) if !port.leads() || !port.store.leads() => MemberAnswer::Elsewhere {
             leader: port.leader(),
         },
-        // A refusal ends a join for good, so the new manager is told to ask again.
+        // A refusal ends a join permanently, so tell the new manager to retry.
         Err(Refusal {
             reason,
             is_momentary: true,
@@ -110,7 +110,7 @@ async fn add(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), 
         return Err(reason.into());
     }
     check_reachable(port, &reach, raft).await?;
-    // A manager that comes back with an empty disk is a new member; its old self will never answer.
+    // A manager that returns with an empty disk is a new member; its old member id will never answer.
     let before: Vec<RaftId> = members
         .iter()
         .filter(of_node)
@@ -145,8 +145,8 @@ async fn relocate(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result
     remember(port, node, raft, addr).await
 }
 
-/// A manager leaves. One that never was more than accepted is forgotten altogether, although its agent
-/// may have been here already.
+/// Removes a leaving manager. If it never joined the Raft group, its node is removed too, even if
+/// its agent has already connected.
 async fn leave(port: &Port, node: NodeId) -> Result<(), Refusal> {
     let has_no_place = |state: &State| state.node(&node).is_some_and(|n| n.manager.is_none());
     let never_came = has_no_place(&port.store.state());
@@ -163,7 +163,7 @@ async fn leave(port: &Port, node: NodeId) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Takes the node's members out of the group, and notes that it is no manager.
+/// Removes the node's members from the Raft group, and records that it is no longer a manager.
 pub(super) async fn remove(port: &Port, node: NodeId) -> Result<(), MembershipError> {
     for member in port.store.members() {
         if Reach::parse(&member.addr).is_some_and(|reach| reach.node == node) {
@@ -178,13 +178,13 @@ pub(super) async fn remove(port: &Port, node: NodeId) -> Result<(), MembershipEr
         }],
     };
     if let Err(error) = port.store.propose(command).await {
-        // The roles are compared with the group again and again.
+        // The roles are compared with the group repeatedly, so this is retried.
         tracing::warn!(node.id = %node, %error, "failed to record that the node is no longer a manager");
     }
     Ok(())
 }
 
-/// The leader must be able to call the new member, or the group would only get weaker by it.
+/// Checks that the leader can connect to the new member. An unreachable member would weaken the quorum.
 async fn check_reachable(port: &Port, reach: &Reach, raft: RaftId) -> Result<(), Refusal> {
     let purpose = Purpose::Raft {
         to: raft,
@@ -229,10 +229,11 @@ async fn remember(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result
     proposed.map(drop).map_err(|error| error.to_string().into())
 }
 
-/// Why the group is as it was.
+/// Why a membership change failed.
 struct Refusal {
     reason: String,
-    /// Another attempt may do: on a busy machine a leader's lease runs out between two heartbeats, and members answer late.
+    /// A retry may succeed: on a busy machine, the leader's lease can expire between two
+    /// heartbeats, and members answer late.
     is_momentary: bool,
 }
 

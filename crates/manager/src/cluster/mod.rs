@@ -164,7 +164,7 @@ pub(crate) enum CallError {
     Raft(#[from] shoal_raft_store::AnswerError),
 }
 
-/// The manager that leads, when one is known and is not this one.
+/// Returns the leader, if it is known and is another manager.
 pub(crate) fn leader(store: &Store) -> Option<ManagerPeer> {
     let Leadership::Follower { leader: Some(raft) } = *store.leadership().borrow() else {
         return None;
@@ -220,7 +220,7 @@ fn authority(state: &State) -> Option<Result<Authority, shoal_transport::ca::Aut
     (!trust.root_key.is_empty()).then(|| Authority::open(&trust.root_certificate, &trust.root_key))
 }
 
-/// `addr` with the caller's own address in place of an unspecified one.
+/// Returns `addr`, with an unspecified IP address replaced by the caller's.
 fn seen_from(addr: &str, remote: SocketAddr) -> String {
     match addr.parse::<SocketAddr>() {
         Ok(parsed) if parsed.ip().is_unspecified() => {

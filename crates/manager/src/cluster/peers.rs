@@ -27,16 +27,16 @@ use tokio::{
 
 use super::{CallError, ended::has_ended, pool::Pool};
 
-/// Of one message; larger than any command and what is sent with it.
+/// The size limit of a message; larger than any command with its metadata.
 const MAX_MESSAGE_BYTES: u32 = 256 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
-/// Messages of one connection that are being answered at once. Who sends more waits.
+/// The maximum number of concurrent requests per connection. Further requests wait.
 const AT_ONCE: usize = 16;
-/// Read from a connection at a time, if it has as much.
+/// The number of bytes to read from a connection at a time.
 const READ_BYTES: usize = 16 << 10;
 
-/// How a member is reached, as the group's membership carries it: `NODE@HOST:PORT`. The node is checked
-/// against the certificate of whoever answers.
+/// A member's address as stored in the Raft membership: `NODE@HOST:PORT`. The node id is checked
+/// against the peer's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reach {
     pub(crate) node: NodeId,
@@ -61,7 +61,7 @@ impl fmt::Display for Reach {
 
 type Key = (RaftId, Lane, String);
 
-/// Reaches other members by TLS.
+/// Connects to other members over TLS.
 pub(crate) struct TlsPeers {
     tls: ClusterTls,
     pool: Pool<Key, Stream>,
@@ -77,7 +77,7 @@ impl TlsPeers {
 
     async fn converse(&self, to: &Peer, request: &[u8]) -> Result<Vec<u8>, PeerError> {
         let key = (to.id, to.lane, to.addr.clone());
-        // A connection from the pool may have died since; a new one has not.
+        // A pooled connection may be stale, so retry on a new one if it fails.
         if let Some(mut stream) = self.pool.take(&key) {
             match exchange(&mut stream, request).await {
                 Ok(answer) => return self.finish(to, key, stream, answer),
@@ -205,11 +205,11 @@ enum Answer {
     Refused(String),
 }
 
-/// A connection of one's own.
+/// A dedicated connection, outside the pool.
 struct TlsLine {
     to: Peer,
     stream: Stream,
-    /// What was read and is not taken yet.
+    /// Bytes that were read but not consumed yet.
     read: BytesMut,
 }
 
@@ -249,7 +249,7 @@ impl Line for TlsLine {
 
 async fn exchange(stream: &mut Stream, request: &[u8]) -> io::Result<Answer> {
     send(stream, request).await?;
-    // One answer comes, so nothing is left over.
+    // Only one response arrives, so no bytes remain in the buffer.
     next_answer(stream, &mut BytesMut::new()).await
 }
 
@@ -259,7 +259,7 @@ async fn send(stream: &mut Stream, message: &[u8]) -> io::Result<()> {
     write_whole(stream, &mut framed).await
 }
 
-/// In one piece, for one TLS record where it fits.
+/// Writes the buffer in one call, so that it takes a single TLS record if it fits.
 async fn write_whole(stream: &mut Stream, framed: &mut BytesMut) -> io::Result<()> {
     stream.write_all_buf(framed).await?;
     stream.flush().await
@@ -288,7 +288,7 @@ async fn send_body(
         within(idle, stream.write_all(&chunk[..read])).await?;
     }
     within(idle, stream.flush()).await?;
-    // The other side puts it on its disk, and takes it over.
+    // The peer must write the snapshot to disk and install it.
     within(idle * 3, next_answer(stream, &mut BytesMut::new())).await
 }
 
@@ -312,8 +312,8 @@ fn put_answer(framed: &mut BytesMut, answer: &Result<Vec<u8>, AnswerError>) -> i
     }
 }
 
-/// The next message; `None` when the other side has hung up after the last one. What was read of it
-/// stays in `read`, so that it may be dropped at any await.
+/// Reads the next message, or returns `None` if the peer closed the connection between messages.
+/// Cancel-safe: a partial message stays in `read`.
 async fn next_message(stream: &mut Stream, read: &mut BytesMut) -> io::Result<Option<Vec<u8>>> {
     if !fill(stream, read, 4).await? {
         return Ok(None);
@@ -354,8 +354,8 @@ async fn next_answer(stream: &mut Stream, read: &mut BytesMut) -> io::Result<Ans
     })
 }
 
-/// Reads until `read` holds `length` bytes, growing it with what arrives; false when the stream ends
-/// before the first.
+/// Reads until `read` holds `length` bytes, growing it as data arrives. Returns false if the stream
+/// ends before the first byte.
 async fn fill(stream: &mut Stream, read: &mut BytesMut, length: usize) -> io::Result<bool> {
     while read.len() < length {
         read.reserve(READ_BYTES);
@@ -374,7 +374,7 @@ fn too_long(bytes: u64) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// Answers the messages of another member, until it hangs up.
+/// Answers another member's messages until it closes the connection.
 pub(super) async fn answer(
     store: &Store,
     to: RaftId,
@@ -397,7 +397,7 @@ async fn converse(store: &Store, stream: &mut Stream) -> Result<(), CallError> {
     let mut framed = BytesMut::new();
     let mut answers = FuturesOrdered::new();
     loop {
-        // What was read of a message is kept, and so are the answers that are being made.
+        // Cancel-safe: partial messages and pending responses are kept.
         tokio::select! {
             Some(answer) = answers.next() => {
                 put_answer(&mut framed, &answer)?;
@@ -410,11 +410,11 @@ async fn converse(store: &Store, stream: &mut Stream) -> Result<(), CallError> {
                 let message = match message {
                     Ok(Some(message)) => message,
                     Ok(None) => return Ok(()),
-                    // A process that is killed says no last word.
+                    // A killed process does not shut down TLS cleanly.
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
                     Err(error) => return Err(error.into()),
                 };
-                // They begin in the order in which they are pushed.
+                // The futures start in the order in which they are pushed.
                 answers.push_back(async move { store.answer(&message).await });
             }
         }
@@ -422,7 +422,7 @@ async fn converse(store: &Store, stream: &mut Stream) -> Result<(), CallError> {
 }
 
 async fn take_snapshot(store: &Store, mut stream: Stream) -> Result<(), CallError> {
-    // Not a byte more than that: what follows is the body's.
+    // Read exactly the message, because the snapshot's body follows it.
     let length = stream.read_u32().await?;
     if length > MAX_MESSAGE_BYTES {
         return Err(too_long(length.into()).into());
@@ -439,7 +439,7 @@ async fn take_snapshot(store: &Store, mut stream: Stream) -> Result<(), CallErro
     let mut framed = BytesMut::new();
     put_answer(&mut framed, &answer)?;
     write_whole(&mut stream, &mut framed).await?;
-    // What was not taken in of a body would be read as the next message.
+    // End the connection, or an unread part of the body would be parsed as the next message.
     answer.map(drop).map_err(Into::into)
 }
 

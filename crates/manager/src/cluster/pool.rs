@@ -5,15 +5,17 @@ use std::{collections::HashMap, hash::Hash, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::timeout};
 
-/// Connections kept for one key.
+/// The maximum number of idle connections per key.
 const KEPT: usize = 4;
-/// Connections to one key that are being made at once. Who comes meanwhile waits for one to be given back.
+/// The maximum number of concurrent connection attempts per key. Further callers wait for a
+/// connection to be returned.
 const MAKING: usize = 4;
-/// For one attempt. Longer than the patience of who asks: on a busy machine attempts that ended with it would
-/// never succeed. Not so long that those begun while a host was away delay the first after it is back.
+/// The connect timeout. It is longer than the caller's timeout, within which a busy machine might
+/// never connect. It is short enough that attempts started while a host was down do not delay the
+/// first one after it returns.
 const ATTEMPT: Duration = Duration::from_millis(800);
 
-/// Connections `S` by what they lead to.
+/// Connections of type `S`, keyed by destination.
 pub(super) struct Pool<K, S>(Arc<Mutex<HashMap<K, Entry<S>>>>);
 
 struct Entry<S> {
@@ -49,15 +51,16 @@ where
         keep(&self.0, key, stream);
     }
 
-    /// One of them is broken, so the others, of the same age, are as well.
+    /// Drops the key's idle connections. If one is broken, the others of the same age are too.
     pub(super) fn forget(&self, key: &K) {
         if let Some(entry) = self.0.lock().get_mut(key) {
             entry.idle.clear();
         }
     }
 
-    /// A new connection, made by `connect`. When the caller does not wait for it any longer, it is finished
-    /// all the same and kept for the next; `None` when it takes too long, or too many are being made.
+    /// Opens a connection with `connect`. If the caller stops waiting, the attempt continues and
+    /// the connection is added to the pool. Returns `None` on timeout, or if too many attempts are
+    /// in progress.
     pub(super) async fn make<E: Send + 'static>(
         &self,
         key: K,

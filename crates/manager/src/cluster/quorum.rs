@@ -19,29 +19,30 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Port, Reach};
 
-/// A leader speaks ten times a second; one that was silent for this long leads no more, or not this manager.
+/// A leader sends ten heartbeats a second. After this long without one, this manager counts as
+/// having no leader.
 const SILENCE: Duration = Duration::from_millis(1500);
-/// Without one for this long, the next election is taking longer than most.
+/// An election that lasts longer than this is unusually slow.
 const ELECTION: Duration = Duration::from_secs(1);
-/// How often a manager that follows a leader makes sure that it has been heard.
+/// How often a follower checks that it still hears from the leader.
 const LOOK: Duration = Duration::from_secs(1);
-/// A majority that has been away for this long is lost.
+/// The quorum is lost once a majority has been unreachable for this long.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// A host answers within this, or counts as one that does not.
+/// The timeout of a probe.
 const ANSWER: Duration = Duration::from_secs(1);
-/// Without a leader, before the others are looked for, and looked for again.
+/// The delay before each round of probes while there is no leader.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Too few managers answer to agree on anything.
+/// Too few managers are reachable to form a quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoQuorum {
-    /// How many managers have a vote.
+    /// The number of voting managers.
     pub managers: usize,
-    /// Those that do not answer.
+    /// The unreachable managers.
     pub missing: Vec<Missing>,
 }
 
-/// A manager that does not answer.
+/// An unreachable manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
     pub node: NodeId,
@@ -80,7 +81,7 @@ impl fmt::Display for NoQuorum {
 
 /// Keeps `port.quorum` up to date until `stop`.
 pub(crate) async fn watch(port: Arc<Port>, stop: CancellationToken) {
-    // Dropping it at any await loses nothing: each round looks at everything anew.
+    // Cancel-safe: each round checks everything again.
     stop.run_until_cancelled(look(&port)).await;
 }
 
@@ -92,12 +93,12 @@ async fn look(port: &Port) {
         let pause = if is_led(port, now).await {
             (leaderless_since, lost_since) = (None, None);
             port.quorum.send_if_modified(|lost| lost.take().is_some());
-            // Whoever leads learns of the loss of its majority by ceasing to lead.
+            // A leader that loses its majority steps down, so it need not poll.
             (!now.is_leader()).then_some(LOOK)
         } else if leaderless_since.get_or_insert_with(Instant::now).elapsed() < ELECTION {
             Some(PAUSE)
         } else {
-            // Somebody else may be elected meanwhile.
+            // A leader may be elected meanwhile.
             let lost = tokio::select! {
                 lost = look_for_all(port) => lost,
                 changed = leadership.changed() => match changed {
@@ -113,7 +114,7 @@ async fn look(port: &Port) {
             show(port, lost);
             Some(PAUSE)
         };
-        // Both only observe.
+        // Both arms are cancel-safe.
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },
             () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
@@ -121,7 +122,7 @@ async fn look(port: &Port) {
     }
 }
 
-/// Whether a leader is there and heard.
+/// Returns whether this manager is the leader or has recently heard from it.
 async fn is_led(port: &Port, leadership: Leadership) -> bool {
     match leadership {
         Leadership::Leader { .. } => true,
@@ -150,7 +151,7 @@ fn show(port: &Port, lost: Option<NoQuorum>) {
     });
 }
 
-/// Looks for every other manager; gives those that are not there if the others are no majority.
+/// Probes all other voters. Returns the unreachable ones if the rest are not a majority.
 async fn look_for_all(port: &Port) -> Option<NoQuorum> {
     // In local mode there are no others.
     port.tls.as_ref()?;
@@ -162,9 +163,9 @@ async fn look_for_all(port: &Port) -> Option<NoQuorum> {
     judge(voters.len(), missing, &port.store.state())
 }
 
-/// `None` when something listens where the manager should, else why not.
+/// Returns `None` if the member's port accepts a connection, and otherwise the reason for the failure.
 async fn look_for(member: &Member) -> Option<(Reach, String)> {
-    // One whose address nobody knows was never a member that others reach.
+    // A member without a known address was never reachable by others.
     let reach = Reach::parse(&member.addr)?;
     let why = match timeout(ANSWER, TcpStream::connect(&reach.addr)).await {
         Ok(Ok(_stream)) => return None,
@@ -185,9 +186,9 @@ fn reason(error: &io::Error) -> String {
     }
 }
 
-/// Whether the managers that answer are too few.
+/// Returns the loss of the quorum if too few managers are reachable.
 fn judge(managers: usize, missing: Vec<(Reach, String)>, state: &State) -> Option<NoQuorum> {
-    // One that is about to become a manager has no group yet.
+    // A node that is about to become a manager has no group yet.
     if managers == 0 || managers - missing.len() > managers / 2 {
         return None;
     }

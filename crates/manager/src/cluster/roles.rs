@@ -11,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Port, Reach, member};
 
-/// Before trying again what could not be done.
+/// The delay before a failed removal is retried.
 const RETRY: Duration = Duration::from_secs(1);
-/// After a change of the state, so that all the changes of a busy cluster are not looked at one by one.
+/// The delay after a state change, so that a busy cluster's changes are handled in batches.
 const GATHER: Duration = Duration::from_millis(100);
 
-/// Works while this manager leads, until `stop`.
+/// Runs whenever this manager is the leader, until `stop`.
 pub(crate) async fn run(port: Arc<Port>, stop: CancellationToken) {
     let mut states = port.store.watch();
     let mut leading = port.hub.sessions.leading();
@@ -35,7 +35,7 @@ pub(crate) async fn run(port: Arc<Port>, stop: CancellationToken) {
                 }
             }
         }
-        // All of them only observe.
+        // All arms are cancel-safe.
         tokio::select! {
             changed = states.changed() => {
                 let gathered = stop.run_until_cancelled(tokio::time::sleep(GATHER)).await;
@@ -56,11 +56,11 @@ fn members(port: &Port) -> BTreeSet<NodeId> {
     reach.map(|reach| reach.node).collect()
 }
 
-/// The nodes that are members of the group, or noted as such, and should not be.
+/// Returns the nodes that are members of the group, or recorded as managers, but should not be.
 fn surplus(state: &State, members: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let is_worker = |node: &NodeId| match state.node(node) {
         Some(node) => node.spec.role == Role::Worker,
-        // Removed; before the state knows any node, nothing can be said.
+        // The node was removed, unless the state has no nodes yet.
         None => state.nodes().next().is_some(),
     };
     let noted = state

@@ -5,7 +5,7 @@ use shoal_types::{TaskState, object::Task, spec::TaskSpec};
 use super::ServiceView;
 use crate::schedule::Constraint;
 
-/// The task was made from another spec, and the difference matters to it.
+/// Returns whether the task was created from another spec, and the difference affects it.
 pub(super) fn is_dirty(view: &ServiceView<'_>, task: &Task) -> bool {
     let service = view.service;
     if task.spec_version == service.spec_version {
@@ -16,7 +16,7 @@ pub(super) fn is_dirty(view: &ServiceView<'_>, task: &Task) -> bool {
     if task.endpoint.mode != endpoint.mode || task.endpoint.ports != endpoint.ports {
         return true;
     }
-    // Credentials are only needed until the image is there.
+    // Credentials are needed only until the image is pulled.
     let pulled = (TaskState::Ready..=TaskState::Running).contains(&task.status.state);
     if !equal_but_placement(&task.spec, wanted, pulled) {
         return true;
@@ -37,7 +37,7 @@ fn equal_but_placement(old: &TaskSpec, new: &TaskSpec, ignore_auth: bool) -> boo
     old == *new
 }
 
-/// The task's node meets the constraints that the service has now.
+/// Returns whether the task's node meets the service's current constraints.
 fn satisfies_placement(view: &ServiceView<'_>, task: &Task) -> bool {
     let constraints = Constraint::parse_all(&view.service.spec.task.placement.constraints);
     match (view.node_of(task), constraints) {

@@ -9,13 +9,13 @@ use shoal_types::{
 
 use crate::schedule::Constraint;
 
-/// What the rejected tasks are told.
+/// The status message of rejected tasks.
 pub(crate) const REJECTED: &str = "task rejected by constraint enforcer";
 pub(crate) const REASON: &str = "assigned node no longer meets constraints";
 
-/// The tasks that `node` may not keep: those whose constraints it fails, and those that its resources
-/// do not hold any more, the newest first. A task of an older spec is the updater's affair, unless the
-/// service's newer constraints let it stay anyway.
+/// Returns the tasks that `node` may not keep: those whose constraints it fails, and those that no
+/// longer fit its resources, newest first. A task with an older spec is left to the updater, unless
+/// the service's newer constraints let it stay anyway.
 pub(crate) fn enforce(state: &State, node: &Node) -> Vec<TaskId> {
     if node.spec.availability != Availability::Active {
         return Vec::new();

@@ -11,8 +11,8 @@ use shoal_types::{
 use super::{Choice, ServiceView, keeps_tasks, place::Place};
 use crate::schedule::Constraint;
 
-/// Keeps one task on each node that meets the constraints. A paused node keeps its task and gets no
-/// first one.
+/// Keeps one task on each node that meets the constraints. A paused node keeps its task, but gets
+/// none if it has none yet.
 pub(super) fn choose<'a>(view: &ServiceView<'_>, places: &[Place<'a>]) -> Choice<'a> {
     let eligible = eligible(view);
     let mut choice = Choice {
@@ -44,7 +44,7 @@ pub(super) fn choose<'a>(view: &ServiceView<'_>, places: &[Place<'a>]) -> Choice
     choice
 }
 
-/// Nodes that may have tasks of the service, whether they take new ones now or not, by id.
+/// Returns the nodes that may run the service, ordered by id, whether or not they accept new tasks.
 pub(super) fn eligible<'a>(view: &ServiceView<'a>) -> Vec<&'a Node> {
     let constraints = &view.service.spec.task.placement.constraints;
     let Ok(constraints) = Constraint::parse_all(constraints) else {

@@ -69,7 +69,7 @@ pub(super) fn decide(view: &ServiceView<'_>, plan: &mut ServicePlan) {
     reap::decide(view, &places, plan);
 }
 
-/// Replaces what failed in the place; tells whether something runs or will run there.
+/// Replaces failed tasks in the place. Returns whether a task runs or will run there.
 fn tend(view: &ServiceView<'_>, place: &Place<'_>, plan: &mut ServicePlan) -> bool {
     let (over, live): (Vec<_>, Vec<_>) = place.wanted().partition(|task| view.is_over(task));
     for task in &over {

@@ -38,15 +38,15 @@ pub(crate) struct ServiceView<'a> {
     pub(crate) service: &'a Service,
     pub(crate) tasks: Vec<Arc<Task>>,
     pub(crate) now: Timestamp,
-    /// Since then time has passed evenly; before, clocks may have been set.
+    /// The time since which no clock jump has been seen. Earlier timestamps may be unreliable.
     pub(crate) even_since: Timestamp,
-    /// How long the tasks that this leader saw end had been running.
+    /// The run time of each task that this leader saw end.
     pub(crate) ran: &'a BTreeMap<TaskId, Duration>,
-    /// Places are filled up to this number at a time.
+    /// The maximum number of places to fill in one plan.
     pub(crate) room: usize,
 }
 
-/// One thing to do about a service.
+/// One step of a service's plan.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     Create {
@@ -59,25 +59,25 @@ pub(crate) enum Action {
         task: TaskId,
         desired: Desired,
     },
-    /// The task is to be stopped and no node ever had it.
+    /// Marks a task as shut down that was never assigned to a node.
     Settle {
         task: TaskId,
     },
-    /// Its record goes.
+    /// Deletes the task's record.
     Forget {
         task: TaskId,
     },
     SetUpdate(UpdateStatus),
-    /// Back to the previous spec. Nothing else can be decided until that has happened.
+    /// Rolls back to the previous spec. Nothing else can be planned until this is done.
     Rollback(UpdateStatus),
 }
 
-/// What to do about a service now, and when to look again even if nothing changes.
+/// The actions that a service needs now, and when to plan again even if nothing changes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ServicePlan {
     pub(crate) actions: Vec<Action>,
     pub(crate) wake_at: Option<Timestamp>,
-    /// There was no room for all: decide again once this is done.
+    /// Not all places fit in this plan, so plan again after applying it.
     pub(crate) unfinished: bool,
 }
 
@@ -86,7 +86,7 @@ impl ServicePlan {
         self.actions.push(action);
     }
 
-    /// Looks again at `at`, if that is still to come.
+    /// Requests another pass no later than `at`.
     fn wake(&mut self, at: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
     }
@@ -99,7 +99,7 @@ impl ServicePlan {
         });
     }
 
-    /// Asks for `task` to end; a task that no node has ends by this.
+    /// Requests that `task` stop. A task without a node ends immediately.
     fn retire(&mut self, task: &Task, desired: Desired) {
         let unheard_of = task.node.is_none();
         if desired == Desired::Remove && (unheard_of || task.status.state.is_terminal()) {
@@ -139,7 +139,7 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
             plan.retire(task, *desired);
         }
     }
-    // What was asked to stop and has no node, or is only waiting for its record to go.
+    // Clean up tasks that should stop and have no node, or that only await deletion.
     let going: BTreeSet<&TaskPlace> = choice.surplus.iter().map(|(place, _)| place.at).collect();
     let staying = places.iter().filter(|place| !going.contains(place.at));
     for task in staying.flat_map(|place| place.tasks) {
@@ -165,7 +165,7 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
         plan.wake(at);
     }
     plan.actions.extend(steps.actions);
-    // `places` is in the order of the places, as `all` made it.
+    // `Place::all` returned `places` in sorted order.
     let known = |at: &TaskPlace| {
         let found = places.binary_search_by(|place| place.at.cmp(at));
         found.ok().map(|index| &places[index])
@@ -173,7 +173,7 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
     plan.unfinished = choice.missing.len() == view.room;
     for place in choice.missing {
         let stopping = known(&place).is_some_and(|p| p.stopping(view).next().is_some());
-        // A predecessor that is still stopping goes first.
+        // Wait for a predecessor that is still stopping.
         let desired = if stopping {
             Desired::Ready
         } else {
@@ -185,7 +185,7 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
     plan
 }
 
-/// Decides about the tasks of a service that is gone: they stop, and then their records go.
+/// Plans the tasks of a removed service: they are stopped, and then their records are deleted.
 pub(crate) fn decide_removed(tasks: &[Arc<Task>]) -> ServicePlan {
     let mut plan = ServicePlan::default();
     for task in tasks {
@@ -196,11 +196,11 @@ pub(crate) fn decide_removed(tasks: &[Arc<Task>]) -> ServicePlan {
 
 /// Which places a service fills.
 struct Choice<'a> {
-    /// Those that stay.
+    /// The places to keep.
     kept: Vec<Place<'a>>,
-    /// Those that go, and what their tasks become.
+    /// The places to remove, with the desired state for their tasks.
     surplus: Vec<(Place<'a>, Desired)>,
-    /// Those to be filled anew, as far as there is room.
+    /// The places that need a new task, up to the limit of one plan.
     missing: Vec<TaskPlace>,
 }
 
@@ -209,7 +209,7 @@ impl ServiceView<'_> {
         self.state.node(task.node.as_ref()?)
     }
 
-    /// The task runs no more, or its node must not or cannot run it.
+    /// Returns whether the task has ended, or its node must not or cannot run it.
     fn is_over(&self, task: &Task) -> bool {
         task.status.state.is_terminal() || self.has_lost_its_node(task)
     }
@@ -218,7 +218,7 @@ impl ServiceView<'_> {
         task.node.is_some() && self.node_of(task).is_none_or(|node| !keeps_tasks(node))
     }
 
-    /// Nothing of the task can be running any more, as far as anybody can tell.
+    /// Returns whether the task has stopped, as far as the manager can tell.
     fn has_stopped(&self, task: &Task) -> bool {
         task.status.state.is_terminal()
             || self
@@ -235,7 +235,7 @@ impl ServiceView<'_> {
     }
 }
 
-/// Whether tasks may stay on the node. A paused, silent or reconnecting node keeps what it has.
+/// Returns whether tasks may stay on the node. A paused, silent or reconnecting node keeps its tasks.
 pub(crate) fn keeps_tasks(node: &Node) -> bool {
     node.status.state != NodeState::Down && node.spec.availability != Availability::Drain
 }

@@ -16,7 +16,7 @@ pub(super) struct Place<'a> {
     pub(super) tasks: &'a [&'a Arc<Task>],
 }
 
-/// Sorts tasks as [`Place::all`] takes them.
+/// Sorts tasks into the order that [`Place::all`] requires.
 pub(super) fn by_place<'a>(tasks: impl IntoIterator<Item = &'a Arc<Task>>) -> Vec<&'a Arc<Task>> {
     fn order(task: &Task) -> (&TaskPlace, Timestamp, TaskId) {
         (&task.place, task.meta.created_at, task.id)
@@ -44,12 +44,12 @@ impl<'a> Place<'a> {
             .filter(|task| task.desired.wants_run())
     }
 
-    /// Wanted, and somewhere where they can run.
+    /// Returns the tasks that should run and have neither ended nor lost their node.
     pub(super) fn live(&self, view: &ServiceView<'_>) -> impl Iterator<Item = &'a Arc<Task>> {
         self.wanted().filter(|task| !view.is_over(task))
     }
 
-    /// Asked to stop, and maybe still running.
+    /// Returns the tasks that should stop and may still be running.
     pub(super) fn stopping(&self, view: &ServiceView<'_>) -> impl Iterator<Item = &'a Arc<Task>> {
         self.tasks
             .iter()
@@ -57,8 +57,8 @@ impl<'a> Place<'a> {
             .filter(|task| !task.desired.wants_run() && !view.has_stopped(task))
     }
 
-    /// The task with which the place has come to its end: the restart policy wants no other. The
-    /// place counts as filled, and an update still reaches it.
+    /// Returns the place's last task if it has ended and the restart policy allows no replacement.
+    /// The place counts as filled, and updates still apply to it.
     pub(super) fn finished(&self, view: &ServiceView<'_>) -> Option<&'a Arc<Task>> {
         if self.wanted().next().is_some() {
             return None;
@@ -73,9 +73,9 @@ impl<'a> Place<'a> {
             .any(|task| task.status.state == TaskState::Running)
     }
 
-    /// What fills the place was made from a spec that differs from the service's.
+    /// Returns whether the place's task was created from a spec that differs from the service's.
     pub(super) fn is_dirty(&self, view: &ServiceView<'_>) -> bool {
-        // Most places, most of the time. Where tasks are is not asked then.
+        // The common case, which needs no node lookups.
         let current = view.service.spec_version;
         if self.tasks.iter().all(|task| task.spec_version == current) {
             return false;

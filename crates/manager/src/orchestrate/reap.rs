@@ -4,8 +4,8 @@ use shoal_types::{TaskState, object::UpdateState, spec::ServiceMode};
 
 use super::{Action, ServicePlan, ServiceView, place::Place};
 
-/// Forgets the oldest ended tasks beyond the history limit, which counts the running one too. What a
-/// restart policy or a running update still counts is kept.
+/// Deletes the oldest ended tasks beyond the history limit, which includes the running task. Tasks
+/// that a restart policy or a running update still counts are kept.
 pub(super) fn decide(view: &ServiceView<'_>, kept: &[Place<'_>], plan: &mut ServicePlan) {
     let limit = view
         .state
@@ -34,11 +34,11 @@ pub(super) fn decide(view: &ServiceView<'_>, kept: &[Place<'_>], plan: &mut Serv
             n => limit.max(usize::try_from(n).unwrap_or(usize::MAX).saturating_add(1)),
         };
         let excess = place.tasks.len().saturating_sub(limit);
-        // The newest record stays even then: it may be what says that the place is finished.
+        // Always keep the newest record, because it may show that the place is finished.
         let older = &place.tasks[..place.tasks.len().saturating_sub(1)];
         let ended = older.iter().filter(|task| {
             let counted = updating && view.in_update(task);
-            // A job counts what it has completed.
+            // A job counts its completed tasks.
             let counted = counted || (is_job && task.status.state == TaskState::Complete);
             task.status.state.is_terminal() && !task.desired.wants_run() && !counted
         });

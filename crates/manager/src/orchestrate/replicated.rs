@@ -34,7 +34,7 @@ pub(super) fn choose<'a>(
         .filter(|place| !taken.contains(place))
         .take((wanted - filled.len()).min(view.room))
         .collect();
-    // The history of a slot that is filled again stays; that of any other empty slot goes.
+    // Keep the history of slots that are refilled, and delete that of other empty slots.
     let refilled: BTreeSet<&TaskPlace> = missing.iter().collect();
     let forgotten: Vec<Place<'_>> = empty
         .into_iter()
@@ -51,9 +51,9 @@ pub(super) fn choose<'a>(
     }
 }
 
-/// Puts what is to go first last: slots without a node or with several tasks, then the one more copy
-/// on a node than elsewhere; among equals one that does not run, then the highest number. What remains
-/// is balanced.
+/// Sorts the slots so that the last is removed first: slots without a node or with several tasks,
+/// then slots on the nodes with the most replicas. Ties go to a slot that is not running, then to
+/// the highest number. The remaining slots are balanced.
 fn sort_for_removal(view: &ServiceView<'_>, places: &mut Vec<Place<'_>>) {
     places.sort_by_key(|place| (Reverse(place.is_running(view)), place.at));
     let mut copies: BTreeMap<NodeId, u32> = BTreeMap::new();

@@ -10,15 +10,15 @@ use shoal_types::{
 
 use super::{Action, ServicePlan, ServiceView, dirty::is_dirty, place::Place, update::ran};
 
-/// A successor waits for its predecessor's end, but not for ever: so long beyond the predecessor's
-/// own grace period (SwarmKit `defaultOldTaskTimeout`).
+/// How long a successor waits for its predecessor to stop, in addition to the predecessor's grace
+/// period (SwarmKit `defaultOldTaskTimeout`).
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Replaces what is over, starts what waits, and stops what is superseded. Tells whether a
-/// replacement was made, after which nothing else is to be decided for the place.
+/// Replaces ended tasks, starts waiting tasks and stops superseded ones. Returns whether a
+/// replacement was created, in which case nothing else may be planned for the place.
 pub(super) fn tend(view: &ServiceView<'_>, place: &Place<'_>, plan: &mut ServicePlan) -> bool {
     let (over, live): (Vec<_>, Vec<_>) = place.wanted().partition(|task| view.is_over(task));
-    // An old task that serves on beside a failed start-first successor is no reason to hurry.
+    // The delay also applies if an old task still runs beside a failed start-first successor.
     if let Some(newest) = over.last()
         && live.iter().all(|task| is_dirty(view, task))
         && is_waiting(view, newest, plan)
@@ -27,7 +27,8 @@ pub(super) fn tend(view: &ServiceView<'_>, place: &Place<'_>, plan: &mut Service
     }
     let replacement = replacement(view, place, &over, &live);
     let replaced = replacement.is_some();
-    // One that leaves its node serves until its successor does, if there is to be one. Of several the newest.
+    // A task that is leaving its node keeps running until its successor runs, if it gets one. If
+    // there are several, only the newest does.
     let succeeded = live.iter().any(|t| t.status.state == TaskState::Running);
     let awaited = (replaced || !live.is_empty()) && !succeeded;
     let mut leaving = over.iter().rev().filter(|task| is_leaving(view, task));
@@ -45,8 +46,8 @@ pub(super) fn tend(view: &ServiceView<'_>, place: &Place<'_>, plan: &mut Service
     replaced
 }
 
-/// Whether a task that ended before it was to start keeps its place until then: one that cannot be prepared is tried again
-/// once for each delay, not as fast as it fails.
+/// Returns whether a task that ended before its start time keeps its place until then. This way, a
+/// task that cannot be prepared is retried once per restart delay, not as fast as it fails.
 pub(super) fn is_waiting(view: &ServiceView<'_>, task: &Task, plan: &mut ServicePlan) -> bool {
     let is_waiting =
         task.status.state.is_terminal() && view.now < task.not_before && !is_dirty(view, task);
@@ -56,7 +57,7 @@ pub(super) fn is_waiting(view: &ServiceView<'_>, task: &Task, plan: &mut Service
     is_waiting
 }
 
-/// The successor of the newest task that is over, if the place needs one.
+/// Returns the successor of the newest ended task, if the place needs one.
 fn replacement(
     view: &ServiceView<'_>,
     place: &Place<'_>,
@@ -64,9 +65,9 @@ fn replacement(
     live: &[&Arc<Task>],
 ) -> Option<Action> {
     let newest = over.last()?;
-    // An old task that lives on beside a failed start-first successor does not fill the place.
+    // An old task that still runs beside a failed start-first successor does not fill the place.
     let superseded = live.iter().any(|task| !is_dirty(view, task));
-    // One that leaves its node has its successor, if an outdated one, which is for the updater to replace.
+    // A task that is leaving its node already has a successor. If that is outdated, the updater replaces it.
     let outdated = !live.is_empty() && (is_dirty(view, newest) || is_leaving(view, newest));
     if superseded || outdated || !should_restart(view, newest, place) {
         return None;
@@ -84,9 +85,10 @@ fn replacement(
     })
 }
 
-/// When the successor of `task` may start. The restart delay keeps what fails from failing again and again; a task that ran on
-/// a node that is lost or removed did not fail. (SwarmKit makes the successors of lost nodes' tasks wait, and those of drained ones
-/// not.) Nor did the current spec fail when a task of another one did: its first task is no restart.
+/// Returns when the successor of `task` may start. The restart delay throttles repeated failures,
+/// so it does not apply to a task whose node was lost or removed. (SwarmKit applies it for lost
+/// nodes, but not for drained ones.) Nor does it apply if `task` had another spec: the current
+/// spec's first task is not a restart.
 pub(super) fn successor_start(view: &ServiceView<'_>, task: &Task) -> Timestamp {
     if is_dirty(view, task) {
         return Timestamp::EPOCH;
@@ -100,7 +102,7 @@ pub(super) fn successor_start(view: &ServiceView<'_>, task: &Task) -> Timestamp 
     } else {
         task.spec.restart.delay
     };
-    // A task that succeeds another is told by having such a time.
+    // A non-zero start time marks a task as a successor.
     Timestamp(view.now.after(delay).0.max(1))
 }
 
@@ -146,7 +148,7 @@ pub(super) fn promote(
         return;
     }
     let asked = task.not_before.max(task.meta.created_at);
-    // A clock that was set forward must not make a moment of it.
+    // A clock that was set forward must not shorten the wait.
     let waiting_since = asked.max(view.even_since);
     let deadline = place
         .stopping(view)
@@ -174,7 +176,7 @@ pub(super) fn promote(
     }
 }
 
-/// Whether the restart policy of `task`, which is over, wants a successor.
+/// Returns whether the restart policy of the ended `task` calls for a successor.
 pub(super) fn should_restart(view: &ServiceView<'_>, task: &Task, place: &Place<'_>) -> bool {
     let policy = &task.spec.restart;
     let allowed = match policy.condition {
@@ -185,14 +187,15 @@ pub(super) fn should_restart(view: &ServiceView<'_>, task: &Task, place: &Place<
     if !allowed || policy.max_attempts == 0 {
         return allowed;
     }
-    // A task that ran for the window was a success, and what failed before it counts no more. (SwarmKit counts the attempts
-    // within the window, of which there are never enough if the delay is as long.)
+    // A task that ran for the whole window counts as a success and resets the attempts. (SwarmKit
+    // counts the attempts within the window, so it never reaches the limit if the delay is as long
+    // as the window.)
     let is_success = |t: &&Arc<Task>| {
         let has_run = t.status.state.is_terminal() && ran(view, t) >= policy.window;
         !policy.window.is_zero() && has_run
     };
-    // A task that replaced an ended one has a time before which it must not start. The reaper keeps
-    // as many records as this needs.
+    // A task that replaced an ended one has a `not_before` time. The reaper keeps enough records
+    // for this count.
     let attempts = place
         .tasks
         .iter()

@@ -71,15 +71,15 @@ pub(super) fn decide(
     plan
 }
 
-/// How far the update in progress has come.
+/// The progress of the current update.
 struct Progress<'a> {
-    /// Places being replaced at the moment, or waiting out the delay afterwards.
+    /// Places that are being replaced, or are in the delay that follows.
     in_flight: u64,
     /// The newest task of each place that failed the update.
     failed: Vec<&'a Task>,
-    /// Places that the update has dealt with.
+    /// Places that the update has processed.
     places: u64,
-    /// All that the update made has run long enough.
+    /// All tasks that the update created have run long enough.
     settled: bool,
 }
 
@@ -135,7 +135,8 @@ impl<'a> Progress<'a> {
     }
 }
 
-/// How long the ended task ran, at the most: no longer than it lived, if this leader did not see it.
+/// Returns an upper bound on the ended task's run time. If this leader did not see it end, that is
+/// its lifetime.
 pub(super) fn ran(view: &ServiceView<'_>, task: &Task) -> Duration {
     if task.status.state == TaskState::Rejected {
         return Duration::ZERO;
@@ -158,8 +159,8 @@ fn config<'a>(view: &ServiceView<'a>) -> &'a UpdateConfig {
     }
 }
 
-/// How long a task must run to have been updated well; never shorter than the delay, or nobody would
-/// look at the last task before the next is replaced.
+/// Returns how long a task must run for its update to succeed. This is never shorter than the
+/// delay, so that a task is still monitored when the next one is replaced.
 fn monitor(config: &UpdateConfig) -> Duration {
     if config.delay >= config.monitor {
         config.delay + Duration::from_secs(1)
@@ -168,7 +169,7 @@ fn monitor(config: &UpdateConfig) -> Duration {
     }
 }
 
-/// Replaces as many of the `dirty` places as may be replaced at once, those that do not run first.
+/// Replaces as many `dirty` places as the parallelism allows, starting with those that are not running.
 fn step(
     view: &ServiceView<'_>,
     config: &UpdateConfig,
@@ -189,8 +190,8 @@ fn step(
     {
         let old: Vec<_> = place.live(view).collect();
         let start_first = config.order == UpdateOrder::StartFirst;
-        // Of several outdated tasks (an update overtaken by another) the best one keeps serving, unless one
-        // that leaves its node does.
+        // If an update interrupted another, there are several outdated tasks. The most advanced one
+        // keeps serving, unless a task that is leaving its node does.
         let served = place.wanted().any(|task| is_leaving(view, task));
         let keeper = old
             .iter()
@@ -201,7 +202,7 @@ fn step(
                 plan.retire(task, Desired::Shutdown);
             }
         }
-        // One that is asked to stop only now may run for a while, too.
+        // A task that this step stops may also keep running for a while.
         let superseded = old.len() > usize::from(keeper.is_some());
         let stopping = superseded || served || place.stopping(view).next().is_some();
         plan.create(
@@ -215,7 +216,7 @@ fn step(
     }
 }
 
-/// What the update's failures call for, if they are too many.
+/// Returns the failure action if the update has too many failures.
 fn react_to_failures(
     view: &ServiceView<'_>,
     config: &UpdateConfig,

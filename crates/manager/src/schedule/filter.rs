@@ -11,7 +11,7 @@ use super::{
     index::{NodeIndex, NodeInfo, host_ports, takes_new_tasks},
 };
 
-/// What a task asks of its node. Tasks of one service and spec ask the same.
+/// A task's requirements for its node. They are the same for all tasks of one service and spec.
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     pub(crate) service: ServiceId,
@@ -19,7 +19,7 @@ pub(crate) struct Request {
     reservations: Resources,
     /// `None` when they cannot be parsed: then no node matches.
     constraints: Option<Vec<Constraint>>,
-    /// The same as they were written.
+    /// The constraints in their original text.
     expressions: Vec<String>,
     platforms: Vec<Platform>,
     ports: Vec<(Protocol, u16)>,
@@ -29,7 +29,7 @@ pub(crate) struct Request {
     pub(crate) spread: Vec<String>,
 }
 
-/// The filters, in the order in which they are asked.
+/// The filters, in the order in which they are applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Filter {
     Ready,
@@ -127,8 +127,8 @@ fn platform_matches(wanted: &Platform, has: &Platform) -> bool {
     architecture && os
 }
 
-/// Why none of the nodes may run the task: `insufficient resources on 1 node; …`, the filter that
-/// keeps it off most nodes first. Empty when there are no nodes.
+/// Explains why no node may run the task, as in `insufficient resources on 1 node; …`. The filter
+/// that rejects the most nodes comes first. Empty if there are no nodes.
 pub(crate) fn explain<'a>(
     request: &Request,
     index: &NodeIndex,
@@ -150,8 +150,9 @@ pub(crate) fn explain<'a>(
     sentences.join("; ")
 }
 
-/// What is asked for that no node has: the constraints that none meets, resources beyond the largest node, and the names of
-/// those that other tasks have taken. How much they left is not told: it changes with each of them.
+/// Returns the requirements that no node meets: constraints, resources beyond the largest node's,
+/// and the names of resources that other tasks have used up. The remaining amounts are omitted,
+/// because they change with every task.
 pub(crate) fn unmet<'a>(
     request: &Request,
     nodes: impl Iterator<Item = &'a NodeInfo> + Clone,

@@ -17,20 +17,21 @@ use shoal_types::{
 
 use crate::IdMap;
 
-/// Failures of a service on a node count for this long against the node.
+/// How long a service's failure on a node counts against that node.
 const FAILURE_WINDOW: Duration = Duration::from_mins(5);
-/// So many failures within the window move a node behind all that have fewer.
+/// A node with this many failures within the window ranks behind all nodes with fewer.
 const FAILURE_LIMIT: u64 = 5;
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeIndex {
     nodes: IdMap<NodeId, NodeInfo>,
-    /// Nodes that take new tasks, by how many they have.
+    /// Nodes that accept new tasks, ordered by their number of tasks.
     ready: BTreeSet<(u64, NodeId)>,
     /// Nodes with at least one wanted task of the service.
     by_service: IdMap<ServiceId, IdMap<NodeId, u64>>,
-    /// What each unfinished task takes of its node. Sorted, so that tasks made together are found together, and because
-    /// a hash map grows by doubling: to move a million claims at once takes as long as many placements.
+    /// The resources that each unfinished task holds on its node. A sorted map keeps tasks created
+    /// together adjacent, and avoids a hash map's resizing: moving a million claims at once takes
+    /// as long as many placements.
     claims: BTreeMap<TaskId, Claim>,
     failures: IdMap<(ServiceId, Version), Vec<Failure>>,
     encrypted: BTreeSet<NetworkId>,
@@ -39,15 +40,15 @@ pub(crate) struct NodeIndex {
 #[derive(Debug)]
 pub(crate) struct NodeInfo {
     pub(crate) node: Arc<Node>,
-    /// The node was removed, and tasks of which nobody has seen the end still claim something of it.
+    /// The node was removed, but tasks that are not known to have ended still hold claims on it.
     removed: bool,
     pub(crate) nano_cpus_used: u64,
     pub(crate) memory_used: u64,
     pub(crate) generic_used: Vec<GenericResource>,
     ports: BTreeMap<(Protocol, u16), u32>,
-    /// Wanted tasks.
+    /// The number of tasks that should run.
     total: u64,
-    /// Unfinished tasks.
+    /// The number of unfinished tasks.
     claims: u64,
 }
 
@@ -55,11 +56,11 @@ pub(crate) struct NodeInfo {
 struct Claim {
     node: NodeId,
     service: ServiceId,
-    /// Still wanted, so that it counts in the rank; a task that is stopping only holds its resources.
+    /// The task should run, so it counts in the rank. A stopping task only holds its resources.
     wanted: bool,
     nano_cpus: u64,
     memory: u64,
-    /// Most tasks take none.
+    /// Generic resources and host ports, which most tasks do not use.
     special: Option<Box<Special>>,
 }
 
@@ -76,7 +77,7 @@ struct Failure {
     at: Timestamp,
 }
 
-/// Which of two nodes is better: the lesser one. Ends in the node's id, so ties never depend on chance.
+/// A node's rank; lower is better. The node id is compared last, so that ties are deterministic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     /// Recent failures of the same service and spec, 0 below [`FAILURE_LIMIT`].
@@ -113,7 +114,8 @@ impl NodeIndex {
         self.encrypted.remove(&id);
     }
 
-    /// Whether containers of the network on this node could not be reached from others: they say nothing in the clear.
+    /// Returns whether other nodes could not reach this node's containers in the network, because
+    /// it is encrypted and the node has no tunnel key.
     pub(crate) fn is_cut_off(&self, network: NetworkId, info: &NodeInfo) -> bool {
         self.encrypted.contains(&network)
             && info.node.description.extensions.tunnel_key.is_none()
@@ -156,7 +158,7 @@ impl NodeIndex {
         }
     }
 
-    /// Notes what `task` takes of its node now; nothing, once it has ended.
+    /// Records the resources that `task` holds on its node. An ended task holds none.
     pub(crate) fn set_task(&mut self, task: &Task) {
         let Some(node) = task.node else { return };
         if matches!(task.status.state, TaskState::Failed | TaskState::Rejected) {
@@ -168,7 +170,7 @@ impl NodeIndex {
         }
     }
 
-    /// Forgets what `task` takes of its node.
+    /// Releases the resources that `task` holds on its node.
     pub(crate) fn remove_task(&mut self, task: TaskId) {
         if let Some(claim) = self.claims.remove(&task) {
             let node = claim.node;
@@ -200,7 +202,7 @@ impl NodeIndex {
 
     fn claim(&mut self, task: TaskId, claim: Claim) {
         let node = claim.node;
-        // A node whose removal was seen before its tasks' end.
+        // The node's removal may be seen before its tasks end.
         let Some(info) = self.nodes.get_mut(&node) else {
             return;
         };
@@ -234,7 +236,7 @@ impl NodeIndex {
         entry.insert(claim);
     }
 
-    /// One wanted task of `service` less on `node`.
+    /// Decrements the count of `service`'s tasks on `node`.
     fn count_down(&mut self, service: ServiceId, node: NodeId) {
         let Some(nodes) = self.by_service.get_mut(&service) else {
             return;
@@ -278,7 +280,7 @@ impl NodeIndex {
         self.nodes.values().filter(|info| !info.removed)
     }
 
-    /// Nodes that take new tasks, the emptiest first, from after `cursor` on.
+    /// Returns the nodes after `cursor` that accept new tasks, emptiest first.
     pub(crate) fn ready_after(
         &self,
         cursor: Option<(u64, NodeId)>,
@@ -304,7 +306,7 @@ impl NodeIndex {
             .unwrap_or(0)
     }
 
-    /// Nodes on which tasks of this spec have failed so often that others come first.
+    /// Returns the nodes on which this spec has failed often enough to rank behind the others.
     pub(crate) fn failing(
         &self,
         service: ServiceId,
@@ -332,7 +334,7 @@ impl NodeIndex {
 }
 
 impl Claim {
-    /// What `task` takes of `node`, where it is; `None` when it has ended.
+    /// Returns the resources that `task` holds on `node`; `None` if it has ended.
     fn of(task: &Task, node: NodeId) -> Option<Self> {
         if task.status.state.is_terminal() {
             return None;
@@ -374,7 +376,7 @@ impl NodeInfo {
         self.ports.contains_key(&port)
     }
 
-    /// The named or counted things of the node that satisfy `wanted` and that nobody has.
+    /// Returns free named or discrete generic resources of the node that satisfy `wanted`.
     pub(crate) fn claim_generic(&self, wanted: &[GenericResource]) -> Option<Vec<GenericResource>> {
         let mut claimed = Vec::new();
         for want in wanted {
@@ -418,7 +420,7 @@ impl NodeInfo {
     }
 }
 
-/// Ports that the task takes on its node and that it named; those the node chooses cannot conflict.
+/// Returns the host ports that the task specifies. Ports that the node chooses cannot conflict.
 pub(crate) fn host_ports(ports: &[PortConfig]) -> Vec<(Protocol, u16)> {
     let host = ports
         .iter()

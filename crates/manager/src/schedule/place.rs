@@ -41,9 +41,9 @@ enum Branch {
 }
 
 struct Limb {
-    /// Value of the label that the nodes below here share; empty when they have none.
+    /// The label value that this branch's nodes share; empty if they lack the label.
     value: String,
-    /// Tasks of the service below here.
+    /// The number of the service's tasks in this branch.
     tasks: u64,
     branch: Branch,
 }
@@ -68,8 +68,8 @@ impl Placer {
         }
     }
 
-    /// Chooses a node for `task`, which asks for what the group asks for, and notes the claim in the
-    /// index. The error is Swarm's sentence.
+    /// Chooses a node for `task`, which must have the group's requirements, and records the claim
+    /// in the index. The error is Swarm's message.
     pub(crate) fn place(&mut self, index: &mut NodeIndex, task: &mut Task) -> Result<(), String> {
         if let Some(reason) = &self.exhausted {
             return Err(reason.clone());
@@ -97,7 +97,7 @@ impl Placer {
         Ok(())
     }
 
-    /// A node that was taken may be taken again, with its new rank.
+    /// Makes a chosen node available again, with its new rank.
     fn put_back(&mut self, index: &NodeIndex, node: NodeId) {
         let failures = self.failing.get(&node).copied().unwrap_or(0);
         let rank = index.rank(self.request.service, node, failures);
@@ -108,7 +108,7 @@ impl Placer {
         self.root.put_back(rank, &path);
     }
 
-    /// Places a task that may run on `node` alone. The error has no "no suitable node" around it.
+    /// Places a task that may run only on `node`. The error omits the "no suitable node" prefix.
     pub(crate) fn place_on(
         index: &mut NodeIndex,
         task: &mut Task,
@@ -136,7 +136,7 @@ fn assign(index: &mut NodeIndex, request: &Request, task: &mut Task, node: NodeI
 }
 
 impl Branch {
-    /// The best node that passes all filters; a node that fails one is not asked again, because
+    /// Returns the best node that passes all filters. A rejected node is not checked again, because
     /// nothing is freed while a group is placed.
     fn take(
         &mut self,
@@ -169,7 +169,7 @@ impl Branch {
             }
             Self::Leaf(heap) => pop_fitting(index, request, heap),
             Self::Split(limbs) => {
-                // Fewest tasks first; a limb that is full gives its share to the next.
+                // Try the branch with the fewest tasks first, and move on to the next if it is full.
                 let mut order: Vec<usize> = (0..limbs.len()).collect();
                 order.sort_by_key(|at| limbs[*at].tasks);
                 order.into_iter().find_map(|at| {
@@ -183,7 +183,7 @@ impl Branch {
 
     fn put_back(&mut self, rank: Rank, path: &[String]) {
         match self {
-            // Not ranked yet; it will be found with the others.
+            // The remaining nodes are not ranked yet; this one will be ranked with them.
             Self::Whole { rest: None, .. } => {}
             Self::Whole {
                 rest: Some(heap), ..
@@ -263,7 +263,7 @@ fn spread_values(node: &Node, spread: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// The node's value of a spread descriptor; other descriptors than labels do not tell nodes apart.
+/// Returns the node's value for a spread descriptor. Only label descriptors distinguish nodes.
 fn spread_value(node: &Node, descriptor: &str) -> String {
     let lower = descriptor.to_ascii_lowercase();
     let value = if lower.starts_with("node.labels.") {

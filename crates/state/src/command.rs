@@ -205,8 +205,8 @@ impl Change {
         }
     }
 
-    /// Returns the change that replaces the object of the same id, if it is still at `version`. Of a secret or config,
-    /// only the labels are replaced.
+    /// Returns the change that replaces the object with the same id, if it is still at `version`.
+    /// For a secret or config, only the labels are replaced.
     pub fn update_named(version: Version, object: AnyNamed) -> Self {
         if let AnyNamed::Secret(secret) = &object {
             Self::UpdateSecretLabels {

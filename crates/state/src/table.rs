@@ -16,7 +16,7 @@ use arrayvec::ArrayVec;
 /// A larger node is split in two. Nodes are small because copying one increments the reference count of every item in
 /// it.
 const NODE_MAX: usize = 16;
-/// A node that shrinks below this joins a neighbour that has room.
+/// A node that shrinks below this size is merged with a neighbour that has room.
 const NODE_MIN: usize = NODE_MAX / 4;
 
 /// Rows of `K` and `V`, sorted by key.
@@ -105,7 +105,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     }
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        // Nothing is copied for a row that is not there.
+        // Avoid copying nodes if the key is absent.
         self.get(key)?;
         let removed = Arc::make_mut(&mut self.root).remove(key)?;
         self.len -= 1;

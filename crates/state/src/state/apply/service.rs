@@ -62,7 +62,7 @@ pub(super) fn roll_back(
     check_version(Kind::Service, id, service.meta.version, version)?;
     let previous = service.previous.clone();
     let PreviousSpec { spec, version } = previous.ok_or(Rejection::NoPreviousSpec { id })?;
-    // With its old version, tasks that were created from the previous spec are up to date again.
+    // Restoring the old spec version makes the tasks of the previous spec up to date again.
     replace_spec(tx, service, *spec, version, Some(status.clone()))
 }
 

@@ -302,7 +302,7 @@ counter! {
     Version(u64),
     /// A replica's position in its service, from 1. It outlives the tasks that fill it.
     Slot(u64),
-    /// Numbers the assignment sets sent to one node. An agent refuses a set older than the one it has.
+    /// The sequence number of a node's assignment sets. An agent rejects a set older than its current one.
     Generation(u64),
 }
 

@@ -164,7 +164,7 @@ pub struct NodeDescription {
     pub plugins: Vec<(String, String)>,
     /// The address for traffic of cluster networks; `None` in local mode.
     pub data_addr: Option<IpAddr>,
-    /// The node's standalone containers that want to join cluster networks.
+    /// The requests to attach the node's standalone containers to cluster networks.
     #[serde(with = "format::since_5")]
     pub containers: Vec<ContainerWish>,
     #[serde(with = "format::since_6")]
@@ -330,7 +330,7 @@ pub struct Task {
     /// The service's labels, for templates.
     pub service_labels: BTreeMap<String, String>,
     pub spec_version: Version,
-    /// `None` until the scheduler has chosen.
+    /// `None` until the task is scheduled.
     pub node: Option<NodeId>,
     pub desired: Desired,
     pub status: TaskStatus,

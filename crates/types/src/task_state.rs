@@ -26,11 +26,11 @@ pub enum TaskState {
     Pending,
     /// Has a node; its agent has not seen it yet.
     Assigned,
-    /// The agent has it.
+    /// The agent has received the task.
     Accepted,
-    /// Image, network endpoint and volumes are being made ready.
+    /// The image, network endpoint and volumes are being prepared.
     Preparing,
-    /// Could start at once; waits until Running is desired.
+    /// Prepared; starts once the desired state is Running.
     Ready,
     /// Its process is being started, or is not healthy yet.
     Starting,
@@ -44,7 +44,7 @@ pub enum TaskState {
     Failed,
     /// Could not be started at all.
     Rejected,
-    /// Only ever desired: stop the task and forget it.
+    /// Only a desired state: stop the task and delete its record.
     Remove,
     /// Its node has been down or removed for so long that its state is unknown.
     Orphaned,
@@ -56,7 +56,7 @@ impl TaskState {
         self > Self::Running
     }
 
-    /// Docker's word for it in the API and in `service ps`.
+    /// Returns Docker's name for the state, as in the API and `service ps`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::New => "new",
@@ -93,21 +93,21 @@ pub enum Desired {
     Ready,
     /// Run.
     Running,
-    /// Run to the end (jobs).
+    /// Run to completion (jobs).
     Complete,
     /// Stop; keep the record as history.
     Shutdown,
-    /// Stop; the record goes too.
+    /// Stop, and delete the record.
     Remove,
 }
 
 impl Desired {
-    /// The task is wanted: preparing, running, or running to its end.
+    /// Returns whether the task should be prepared or running.
     pub fn wants_run(self) -> bool {
         self <= Self::Complete
     }
 
-    /// The same word as the [`TaskState`] of that name, as Docker shows a desired state.
+    /// Returns the [`TaskState`] of the same name, which is how Docker shows a desired state.
     pub fn as_state(self) -> TaskState {
         match self {
             Self::Ready => TaskState::Ready,
@@ -123,15 +123,15 @@ impl Desired {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStatus {
     pub state: TaskState,
-    /// When `state` was entered, by the clock of whoever set it.
+    /// When `state` was entered, by the clock of the node that set it.
     pub at: Timestamp,
     /// A short description of the current activity, such as "preparing" or "started".
     pub message: Cow<'static, str>,
     /// Why the task has not reached its desired state; empty if there is no error.
     pub err: String,
-    /// Present once the agent has made a container for the task.
+    /// Present once the agent has created a container for the task.
     pub container: Option<ContainerStatus>,
-    /// Host-mode ports, with the number the node chose when none was asked for.
+    /// Host-mode ports, including the numbers that the node chose for unspecified ones.
     pub ports: Vec<PortConfig>,
 }
 

@@ -1,8 +1,8 @@
 //! Placeholders in a task's environment, hostname and mounts (SwarmKit `template/`).
 //!
-//! SwarmKit runs Go templates over `.Service`, `.Node` and `.Task`. Specs in the field use plain
-//! references to these, and `index` for labels. That is what is understood here, with Go's comments and marks for trimmed space,
-//! and anything else is an error that names the expression.
+//! SwarmKit runs Go templates over `.Service`, `.Node` and `.Task`. Real specs use plain references
+//! to these, and `index` for labels. This module supports those, plus Go's comments and whitespace
+//! trim markers. Anything else is an error that names the expression.
 
 use crate::object::{NodeDescription, Task, TaskPlace};
 
@@ -18,13 +18,13 @@ pub enum TemplateError {
     Unclosed { text: String },
 }
 
-/// `text` as the container of `task` sees it, for people to read: as it is when it cannot be filled in, since
-/// then there is no container.
+/// Expands `text` for display. If expansion fails, the task has no container, and `text` is
+/// returned unchanged.
 pub fn expanded(text: &str, task: &Task, node: &NodeDescription) -> String {
     expand(text, task, node).unwrap_or_else(|_| text.to_owned())
 }
 
-/// `text` with every `{{…}}` replaced by what it names.
+/// Replaces every `{{…}}` in `text` with its value for `task`.
 pub fn expand(text: &str, task: &Task, node: &NodeDescription) -> Result<String, TemplateError> {
     let unclosed = || TemplateError::Unclosed {
         text: text.to_owned(),
@@ -37,8 +37,8 @@ pub fn expand(text: &str, task: &Task, node: &NodeDescription) -> Result<String,
     })
 }
 
-/// `text` with every `{{…}}` replaced by its value. `{{-` and `-}}` take the white space beside them away, and a comment is
-/// nothing.
+/// Replaces every `{{…}}` in `text` with its value. `{{-` and `-}}` trim the adjacent whitespace,
+/// and a comment expands to nothing.
 pub fn fill<E>(
     text: &str,
     unclosed: impl Fn() -> E,
@@ -75,7 +75,7 @@ pub fn fill<E>(
     Ok(out)
 }
 
-/// Whether `text` can be filled in for a task.
+/// Checks that `text` is a valid template for a task.
 pub fn check(text: &str) -> Result<(), TemplateError> {
     let unclosed = || TemplateError::Unclosed {
         text: text.to_owned(),
@@ -92,7 +92,7 @@ pub fn check(text: &str) -> Result<(), TemplateError> {
     filled.map(drop)
 }
 
-/// What `expression` names; `None` when it is nothing of these.
+/// Returns the value of `expression`; `None` if it is not a supported placeholder.
 pub fn value(expression: &str, task: &Task, node: &NodeDescription) -> Option<String> {
     Some(match Placeholder::parse(expression)? {
         Placeholder::ServiceId => task.service.to_string(),
@@ -111,7 +111,7 @@ pub fn value(expression: &str, task: &Task, node: &NodeDescription) -> Option<St
     })
 }
 
-/// What a placeholder can stand for.
+/// The supported placeholders.
 enum Placeholder<'a> {
     ServiceId,
     ServiceName,

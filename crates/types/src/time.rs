@@ -14,7 +14,7 @@ pub struct Timestamp(pub i64);
 impl Timestamp {
     pub const EPOCH: Self = Self(0);
 
-    /// Seconds and nanoseconds since the epoch, the pair that `clock_gettime(2)` gives.
+    /// Converts seconds and nanoseconds since the epoch, as `clock_gettime(2)` returns them.
     pub fn from_unix(seconds: i64, nanos: u32) -> Self {
         Self(
             seconds
@@ -23,7 +23,7 @@ impl Timestamp {
         )
     }
 
-    /// `self + duration`, stopping at the end of the range (the year 2262).
+    /// Returns `self + duration`, saturating at the end of the range (the year 2262).
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
         Self(
@@ -32,7 +32,7 @@ impl Timestamp {
         )
     }
 
-    /// `self - duration`, stopping at the beginning of the range (the year 1677).
+    /// Returns `self - duration`, saturating at the start of the range (the year 1677).
     #[must_use]
     pub fn before(self, duration: Duration) -> Self {
         Self(
@@ -41,7 +41,8 @@ impl Timestamp {
         )
     }
 
-    /// Time from `earlier` to `self`; zero when `earlier` is the later one (clocks differ between nodes).
+    /// Returns the time from `earlier` to `self`, or zero if `earlier` is later (clocks differ
+    /// between nodes).
     pub fn since(self, earlier: Self) -> Duration {
         let nanos = self.0.saturating_sub(earlier.0);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))

@@ -19,7 +19,7 @@ MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_REST
 pub struct ContainerSpec {
     /// Reference as the user (or the client, with a digest) wrote it.
     pub image: String,
-    /// Labels of the container, beside the service's own.
+    /// The container's labels, separate from the service's.
     pub labels: BTreeMap<String, String>,
     /// Replaces the image's entrypoint; its cmd is then dropped too.
     pub command: Vec<String>,
@@ -34,11 +34,11 @@ pub struct ContainerSpec {
     /// Supplementary groups, by name or number.
     pub groups: Vec<String>,
     pub privileges: Privileges,
-    /// Runs a small init as process 1, which forwards signals and reaps.
+    /// Runs a small init as process 1, which forwards signals and reaps zombies.
     pub init: Option<bool>,
-    /// Name or number; empty: the image's, else SIGTERM.
+    /// A signal name or number. If empty, the image's stop signal is used, or else SIGTERM.
     pub stop_signal: String,
-    /// Between the stop signal and SIGKILL.
+    /// The time between the stop signal and SIGKILL.
     pub stop_grace: Duration,
     pub tty: bool,
     pub open_stdin: bool,
@@ -165,7 +165,7 @@ pub struct Bind {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tmpfs {
-    /// 0: half of the machine's memory, as the kernel does it.
+    /// 0 selects the kernel's default, half of the machine's memory.
     pub size_bytes: u64,
     /// Permission bits; 0: 01777.
     pub mode: u32,
@@ -178,7 +178,8 @@ pub struct Tmpfs {
 pub struct HealthCheck {
     /// Docker's form: `["NONE"]`, `["CMD", …]`, `["CMD-SHELL", line]`; empty: the image's.
     pub test: Vec<String>,
-    /// Zero durations and retries: the image's, else 30 s, 30 s, 0 s, 5 s and 3.
+    /// A zero duration or retry count selects the image's value, or else 30 s, 30 s, 0 s, 5 s and
+    /// 3, in field order.
     pub interval: Duration,
     pub timeout: Duration,
     pub start_period: Duration,

@@ -11,7 +11,7 @@ use crate::{extension::NetworkSpecExtensions, format};
 pub struct NetworkSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
-    /// `overlay`, and `bridge` of the predefined network of that name; both are routed the same way.
+    /// `overlay`, or `bridge` for the predefined network of that name. Both are routed the same way.
     pub driver: String,
     pub driver_options: BTreeMap<String, String>,
     /// The network has no route to the outside.
@@ -66,7 +66,7 @@ impl NetworkSpec {
 pub struct Ipam {
     pub subnet: Option<Ipv4Net>,
     pub gateway: Option<Ipv4Addr>,
-    /// Task addresses are taken from here, a part of `subnet`.
+    /// The part of `subnet` from which task addresses are allocated.
     pub range: Option<Ipv4Net>,
 }
 
@@ -99,7 +99,7 @@ impl Ipv4Net {
         Ipv4Addr::from(mask(self.prefix).expect("the prefix was checked when this was made"))
     }
 
-    /// How many addresses it holds, network and broadcast address included.
+    /// Returns the number of addresses, including the network and broadcast addresses.
     pub fn len(self) -> u64 {
         1 << (32 - u32::from(self.prefix))
     }
@@ -109,7 +109,7 @@ impl Ipv4Net {
         false
     }
 
-    /// The address `index` after the first; `None` past the end.
+    /// Returns the address at offset `index`; `None` if that is outside the network.
     pub fn nth(self, index: u64) -> Option<Ipv4Addr> {
         let offset = u32::try_from(index).ok().filter(|_| index < self.len())?;
         u32::from(self.addr).checked_add(offset).map(Ipv4Addr::from)

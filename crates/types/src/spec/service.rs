@@ -72,19 +72,19 @@ impl<'a, K: NamedKind> From<&'a FileReference<Id<K>>> for Reference<'a> {
     }
 }
 
-/// How many tasks a service wants.
+/// How many tasks a service runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceMode {
-    /// This many, in slots 1..=replicas.
+    /// A fixed number of tasks, in slots 1..=replicas.
     Replicated { replicas: u64 },
     /// One on every node that the constraints allow.
     Global,
-    /// This many runs to the end, at most `max_concurrent` at once.
+    /// Runs `total_completions` tasks to completion, at most `max_concurrent` at once.
     ReplicatedJob {
         max_concurrent: u64,
         total_completions: u64,
     },
-    /// One run to the end on every node that the constraints allow.
+    /// Runs one task to completion on every node that the constraints allow.
     GlobalJob,
 }
 
@@ -164,11 +164,11 @@ pub enum GenericResource {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartPolicy {
     pub condition: RestartCondition,
-    /// Between the end of one task and the start of the next.
+    /// The time between the end of one task and the start of the next.
     pub delay: Duration,
     /// 0: no limit.
     pub max_attempts: u64,
-    /// Attempts are counted within this time; zero: for ever.
+    /// The period within which attempts are counted; zero means unlimited.
     pub window: Duration,
 }
 
@@ -195,7 +195,7 @@ pub enum RestartCondition {
 pub struct Placement {
     /// `key == value` or `key != value`, all of which must hold. Parsed by the manager.
     pub constraints: Vec<String>,
-    /// Labels over whose values tasks are spread evenly, the first one first.
+    /// Labels over whose values tasks are spread evenly, in order of precedence.
     pub spread: Vec<String>,
     /// 0: no limit.
     pub max_replicas_per_node: u64,
@@ -223,12 +223,12 @@ pub struct NetworkAttachmentSpec {
 pub struct UpdateConfig {
     /// Slots replaced at the same time; 0: all.
     pub parallelism: u64,
-    /// Between one batch and the next.
+    /// The time between two batches.
     pub delay: Duration,
     pub failure_action: FailureAction,
     /// A task that fails within this time of its start counts against the update.
     pub monitor: Duration,
-    /// 0 to 1; the update has failed when more than this share of its tasks have.
+    /// 0 to 1. The update fails if more than this fraction of its tasks fail.
     pub max_failure_ratio: f32,
     pub order: UpdateOrder,
 }
@@ -280,9 +280,9 @@ pub enum EndpointMode {
 pub struct PortConfig {
     pub name: String,
     pub protocol: Protocol,
-    /// In the container, 1–65535.
+    /// The port in the container, 1–65535.
     pub target: u16,
-    /// On the node; 0: chosen from 30000–32767 (ingress) or by the node (host).
+    /// The port on the node. If 0, it is allocated from 30000–32767 (ingress) or by the node (host).
     pub published: u16,
     pub mode: PublishMode,
 }
@@ -312,9 +312,9 @@ impl fmt::Display for Protocol {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PublishMode {
-    /// On every node, to any task.
+    /// Published on every node, and routed to any task.
     Ingress,
-    /// On the task's own node, to that task.
+    /// Published only on the task's node, and routed to that task.
     Host,
 }
 
@@ -345,11 +345,11 @@ impl Role {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Availability {
-    /// Takes tasks.
+    /// The node accepts new tasks.
     Active,
-    /// Keeps its tasks and takes no new ones.
+    /// The node keeps its tasks but accepts no new ones.
     Pause,
-    /// Its tasks move elsewhere.
+    /// The node's tasks are moved to other nodes.
     Drain,
 }
 

@@ -73,7 +73,7 @@ impl VolumeMount {
 /// Returns whether the host in `//host/share` has a port.
 fn has_port(device: &str) -> bool {
     let host = device.trim_start_matches('/').split('/').next();
-    // Colons are also in addresses of IPv6, which stand in brackets where a port may follow.
+    // IPv6 addresses also contain colons, but are in brackets where a port may follow.
     let after = host.map(|host| host.rsplit_once(']').map_or(host, |(_, after)| after));
     after.is_some_and(|after| after.contains(':'))
 }

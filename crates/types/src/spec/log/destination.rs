@@ -1,10 +1,10 @@
-//! Servers that take the output of containers, as the options of Docker's drivers name them.
+//! Log destinations, parsed from the options of Docker's log drivers.
 
 use std::path::PathBuf;
 
 use super::{LogDriver, LogDriverError};
 
-/// Where output goes besides the node's own files.
+/// Where output is sent, in addition to the node's own files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Destination {
     /// The journal of systemd on the node.
@@ -20,9 +20,9 @@ pub enum Destination {
     },
     Fluentd {
         to: Address,
-        /// Times are told to the nanosecond.
+        /// Timestamps have nanosecond precision.
         precise: bool,
-        /// What was sent counts once the server has said that it has it.
+        /// A record counts as delivered only once the server has acknowledged it.
         acknowledged: bool,
     },
 }
@@ -32,32 +32,32 @@ pub enum Address {
     Udp(Host),
     Tcp(Host),
     Tls(Host, Tls),
-    /// A socket of streams.
+    /// A stream socket.
     Unix(PathBuf),
-    /// A socket of datagrams.
+    /// A datagram socket.
     Unixgram(PathBuf),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
-    /// A name or an address, that of IPv6 without brackets.
+    /// A hostname or an IP address. An IPv6 address has no brackets.
     pub name: String,
     pub port: u16,
 }
 
-/// Files in PEM, on the node.
+/// Paths of PEM files on the node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// Who may have signed the server's certificate; `None`: the authorities that the system knows.
+    /// The CA certificates that verify the server; `None` uses the system's.
     pub ca: Option<PathBuf>,
-    /// Our certificate and its key.
+    /// The client certificate and its key.
     pub own: Option<(PathBuf, PathBuf)>,
     pub unchecked: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyslogFormat {
-    /// Without the host's name, as syslog(3) writes it.
+    /// Omits the hostname, as syslog(3) does.
     Local,
     Rfc3164,
     Rfc5424 {
@@ -72,7 +72,8 @@ pub enum Packing {
     Zlib(u32),
 }
 
-/// What all drivers take: which labels and variables go with each line, under which tag, and how much is kept on the node.
+/// The options that all drivers accept: the labels, environment variables and tag of each line, and
+/// the size of the local cache.
 pub(super) const COMMON: [&str; 11] = [
     "cache-compress",
     "cache-disabled",
@@ -119,7 +120,7 @@ const FLUENTD: [&str; 11] = [
     "fluentd-write-timeout",
 ];
 
-/// By number, as in RFC 5424.
+/// Indexed by facility number, as in RFC 5424.
 const FACILITIES: [&str; 24] = [
     "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv",
     "ftp", "", "", "", "", "local0", "local1", "local2", "local3", "local4", "local5", "local6",
@@ -130,7 +131,7 @@ const DAEMON: u8 = 3;
 type Result<T> = std::result::Result<T, LogDriverError>;
 
 impl Destination {
-    /// `None`: the driver is one that keeps output on the node alone.
+    /// Returns `None` if the driver stores output only on the node.
     pub(super) fn of(driver: &LogDriver) -> Option<Result<Self>> {
         Some(match driver.name.as_str() {
             "journald" => driver.only(&[]).map(|()| Self::Journald),
@@ -180,7 +181,7 @@ fn syslog(driver: &LogDriver) -> Result<Destination> {
                 return Err(driver.bad("syslog-tls-key", "requires syslog-tls-cert"));
             }
         },
-        // As in Docker: whatever is said, it means yes.
+        // As in Docker, any value enables this option.
         unchecked: file("syslog-tls-skip-verify").is_some(),
     };
     let schemes = ["udp", "tcp", "tcp+tls", "unix", "unixgram"];
@@ -201,7 +202,7 @@ fn gelf(driver: &LogDriver) -> Result<Destination> {
         to.ok_or_else(|| driver.bad(ADDRESS, "an address is required, such as udp://HOST:12201"))?;
     let level = match driver.option("gelf-compression-level") {
         "" => Some(1),
-        // -1 is the packer's own choice.
+        // The value -1 selects the default compression level.
         "-1" => Some(6),
         text => text.parse().ok().filter(|level| *level <= 9),
     };
@@ -229,7 +230,7 @@ fn gelf(driver: &LogDriver) -> Result<Destination> {
 fn fluentd(driver: &LogDriver) -> Result<Destination> {
     const ADDRESS: &str = "fluentd-address";
     driver.only(&FLUENTD)?;
-    // Only here may the way be left out.
+    // Only this driver allows an address without a scheme.
     let mut driver = driver.clone();
     if let Some(address) = driver.options.get_mut(ADDRESS)
         && !address.is_empty()
@@ -268,7 +269,7 @@ impl LogDriver {
         }
     }
 
-    /// Refuses options that neither all drivers nor this one take.
+    /// Rejects options that are neither common to all drivers nor in `own`.
     pub(super) fn only(&self, own: &[&str]) -> Result<()> {
         let is_known = |option: &&String| {
             let option = option.as_str();
@@ -290,7 +291,7 @@ impl LogDriver {
         }
     }
 
-    /// `SCHEME://HOST[:PORT]` or `SCHEME:///PATH`; `None`: nothing is said.
+    /// Parses `SCHEME://HOST[:PORT]` or `SCHEME:///PATH`. Returns `None` if the option is not set.
     fn address(
         &self,
         option: &'static str,

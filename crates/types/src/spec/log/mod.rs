@@ -1,4 +1,4 @@
-//! Where a container's output goes, as the user describes it in Docker's words.
+//! A container's logging configuration, in terms of Docker's log drivers.
 
 mod destination;
 mod tag;
@@ -9,30 +9,30 @@ pub use destination::{Address, Destination, Host, Packing, SyslogFormat, Tls};
 use serde::{Deserialize, Serialize};
 pub use tag::TagPart;
 
-/// A log driver by name, and its options; without a name the node's own one.
+/// A log driver's name and options. An empty name selects the node's default driver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogDriver {
     pub name: String,
     pub options: BTreeMap<String, String>,
 }
 
-/// What a [`LogDriver`] asks for. `None` is for what it does not say.
+/// The local retention that a [`LogDriver`] requests. Settings that it does not specify are `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogKeeping {
-    /// Nothing is kept, and there is nothing to read.
+    /// No output is stored, so none can be read.
     Nothing,
     Files {
-        /// Bytes after which a new file is begun; more than 0.
+        /// The size in bytes at which the file is rotated; more than 0.
         max_size: Option<u64>,
         /// How many files are kept, the current one included; at least 1.
         max_files: Option<u32>,
     },
 }
 
-/// There is no such driver or option, or the option has no such value.
+/// An unknown driver or option, or an invalid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogDriverError {
-    /// Docker's words, and no more: its clients compare them.
+    /// Exactly Docker's message, because its clients compare it.
     #[error("logger: no log driver named '{name}' is registered")]
     Driver { name: String },
     #[error("unknown log opt '{option}' for {driver} log driver: valid options are {known}")]
@@ -50,10 +50,10 @@ pub enum LogDriverError {
 }
 
 impl LogDriver {
-    /// Docker's driver that keeps nothing.
+    /// Docker's driver that discards all output.
     pub const NONE: &'static str = "none";
 
-    /// Those whose output can be read back, and then the others.
+    /// The names of the supported drivers.
     pub const NAMES: [&'static str; 7] = [
         "fluentd",
         "gelf",
@@ -64,14 +64,15 @@ impl LogDriver {
         "syslog",
     ];
 
-    /// Options of Docker's `json-file` that are taken and do nothing: they say what else is written beside each line.
+    /// Options of Docker's `json-file` that are accepted and ignored. They select extra attributes
+    /// for each line.
     const WITHOUT_EFFECT: [&'static str; 5] = ["env", "env-regex", "labels", "labels-regex", "tag"];
 
-    /// What the name and the options mean for the node's own files.
+    /// Returns the retention settings for the node's own log files.
     pub fn keeping(&self) -> Result<LogKeeping, LogDriverError> {
         self.check_mode()?;
-        // Docker's defaults of the driver `local`, and of what is kept of output that goes elsewhere; those of `json-file` are
-        // the node's.
+        // The `local` driver and the cache of forwarded output use Docker's defaults; `json-file`
+        // uses the node's.
         let own = (
             "max-size",
             "max-size must be a positive number, such as 10m",
@@ -79,7 +80,7 @@ impl LogDriver {
             "max-file must be a number and cannot be less than 1",
         );
         let (defaults, (size, no_size, files, no_files)) = match self.name.as_str() {
-            // Docker looks at no option of it, either.
+            // Docker also ignores this driver's options.
             Self::NONE => return Ok(LogKeeping::Nothing),
             "" | "json-file" => ((None, None), own),
             "local" => ((Some(20_000_000), Some(5)), own),
@@ -117,7 +118,8 @@ impl LogDriver {
         })
     }
 
-    /// Whether it can mean something on a node. Options without a name are for the driver that the node has.
+    /// Checks that the configuration can be valid on some node. Options without a driver name apply
+    /// to the node's default driver.
     pub fn check(&self) -> Result<(), LogDriverError> {
         let read = self.keeping();
         let fits = |name: &str| {
@@ -133,7 +135,7 @@ impl LogDriver {
         read.map(drop)
     }
 
-    /// Where output goes besides the node's files; `None`: nowhere.
+    /// Returns where output is sent in addition to the node's files, if anywhere.
     pub fn destination(&self) -> Result<Option<Destination>, LogDriverError> {
         match Destination::of(self) {
             Some(found) => {
@@ -147,7 +149,7 @@ impl LogDriver {
         }
     }
 
-    /// No container of ours ever waits for its log, so both modes are the same.
+    /// Validates the mode. Containers never block on logging, so both modes behave the same.
     fn check_mode(&self) -> Result<(), LogDriverError> {
         let mode = self.option("mode");
         if !matches!(mode, "" | "blocking" | "non-blocking") {
@@ -196,8 +198,8 @@ impl LogDriver {
         }
     }
 
-    /// The driver of a container on a node whose own one is `own`. As in Docker, options of the node's driver are for containers
-    /// with that driver which do not say otherwise.
+    /// Returns a container's effective driver on a node whose default is `own`. As in Docker, the
+    /// node's options are defaults for containers that use the same driver.
     pub fn on(driver: Option<&Self>, own: &Self) -> Self {
         let Some(driver) = driver else {
             return own.clone();
@@ -221,7 +223,8 @@ impl LogDriver {
     }
 }
 
-/// Bytes out of a number with an optional suffix, in powers of 1000 as Docker reads it here: `10m`, `1.5 GB`, `512`.
+/// Parses a size with an optional suffix into bytes: `10m`, `1.5 GB`, `512`. Suffixes are powers of
+/// 1000, as in Docker's log options.
 pub(super) fn human_size(text: &str) -> Option<u64> {
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.');
     let (number, suffix) = text.split_at(digits.unwrap_or(text.len()));

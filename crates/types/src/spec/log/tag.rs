@@ -1,9 +1,9 @@
-//! The option `tag`: by which name the lines of a container go to a server.
+//! The `tag` option, which identifies a container's lines at a log server.
 
 use super::{LogDriver, LogDriverError};
 use crate::template;
 
-/// What a tag can name of a container.
+/// A container property that a tag can refer to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TagPart<'a> {
     /// The first twelve digits.
@@ -40,7 +40,8 @@ impl<'a> TagPart<'a> {
 }
 
 impl LogDriver {
-    /// The option `tag` with what `value` gives for its parts; by default the container's short id.
+    /// Expands the `tag` option, calling `value` for each placeholder. The default is the
+    /// container's short id.
     pub fn tag(&self, value: impl Fn(TagPart<'_>) -> String) -> Result<String, LogDriverError> {
         const REASON: &str = "valid placeholders are {{.ID}}, {{.FullID}}, {{.Name}}, {{.ImageID}}, {{.ImageFullID}}, {{.ImageName}}, \
                               {{.Command}}, {{.DaemonName}} and {{index .ContainerLabels \"KEY\"}}";

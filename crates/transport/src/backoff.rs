@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use rand::{Rng, RngExt};
 
-/// Doubles from `first` to `cap`, and takes a random half of that off, so that a thousand agents
-/// that lost the same leader do not come back in the same instant.
+/// Exponential backoff from `first` to `cap`. Jitter shortens each delay by up to half, so that
+/// agents that lost the same leader do not all reconnect at once.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     first: Duration,
@@ -22,7 +22,7 @@ impl Backoff {
         }
     }
 
-    /// How long to wait after one more failure: between half of the current step and all of it.
+    /// Records a failure and returns the delay: between half of the current step and all of it.
     pub fn next(&mut self, rng: &mut impl Rng) -> Duration {
         let step = self
             .first
@@ -32,7 +32,7 @@ impl Backoff {
         step.mul_f64(rng.random_range(0.5..=1.0))
     }
 
-    /// It worked: the next failure starts from the first step again.
+    /// Resets the delay to the first step after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

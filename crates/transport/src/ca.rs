@@ -19,15 +19,15 @@ use crate::{
     token::JoinToken,
 };
 
-/// Certificates begin this long before they are issued, so that nodes whose clocks are a little
-/// behind can use them; SwarmKit's value.
+/// Certificates are backdated by this much, so that nodes whose clocks are slightly behind can use
+/// them. The value is SwarmKit's.
 pub(crate) const BACKDATE: Duration = Duration::from_hours(1);
 
 /// SwarmKit's name of the root, and a name that every manager's certificate carries.
 const ROOT_NAME: &str = "swarm-ca";
 /// 20 years.
 const ROOT_LIFE: Duration = Duration::from_hours(24 * 365 * 20);
-/// An uncompressed point on P-256: a mark and two coordinates.
+/// The size of an uncompressed point on P-256: a tag byte and two coordinates.
 const POINT_BYTES: usize = 65;
 
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// A new root: its certificate in DER, and its key in PKCS #8 DER.
+    /// Creates a root, and returns its certificate (DER) and its key (PKCS #8, DER).
     pub fn create(cluster: ClusterId, now: Timestamp) -> (Vec<u8>, Vec<u8>) {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
             .expect("a P-256 key can be made whenever there is memory and randomness");
@@ -176,7 +176,7 @@ pub fn digest(root_certificate: &[u8]) -> [u8; 32] {
     Sha256::digest(root_certificate).into()
 }
 
-/// SwarmKit's DNS names: the role, the node, and of managers that they speak for the CA.
+/// Returns SwarmKit's DNS names: the role, the node id and, for managers, the CA's name.
 fn names(identity: &Identity) -> Vec<String> {
     let mut names = vec![
         certificate::unit_of(identity.role).to_owned(),
@@ -196,7 +196,7 @@ fn name(parts: &[(DnType, &str)]) -> DistinguishedName {
     name
 }
 
-/// 127 random bits: positive, and never given twice.
+/// Returns a random 127-bit serial number, which is positive and in practice unique.
 fn serial() -> SerialNumber {
     let mut bytes: [u8; 16] = rand::random();
     bytes[0] = bytes[0] & 0x7f | 0x40;
@@ -213,7 +213,7 @@ fn validity(now: Timestamp, life: Duration) -> Validity {
 
 fn set_validity(params: &mut CertificateParams, validity: Validity) {
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    // X.509 has no parts of seconds, and rcgen no dates before the epoch that anyone has.
+    // X.509 times are whole seconds. Dates before the epoch do not occur in practice, and are clamped.
     let at = |time: Timestamp| epoch + Duration::from_secs(time.since(Timestamp::EPOCH).as_secs());
     params.not_before = at(validity.not_before);
     params.not_after = at(validity.not_after);

@@ -10,7 +10,7 @@ use crate::{
     stream::{self, Stream},
 };
 
-/// Largest question or answer. Questions come from nodes that nobody knows yet.
+/// The size limit of a request or response. Requests may come from unauthenticated nodes.
 const MESSAGE_BYTES: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]

@@ -14,7 +14,7 @@ pub(crate) fn now() -> Timestamp {
     Timestamp::EPOCH.after(since)
 }
 
-/// To the second, UTC: `2026-03-01T12:00:00Z`.
+/// Displays a timestamp in UTC, to the second: `2026-03-01T12:00:00Z`.
 #[derive(Debug, Clone, Copy)]
 pub struct Utc(pub Timestamp);
 

@@ -29,10 +29,10 @@ pub use listener::{ClusterListener, Incoming};
 
 pub use crate::call::{AskError, answer, ask};
 
-/// For TLS, the purpose and the answer to it; the listener gives as much.
+/// The timeout for the TLS handshake, the purpose and its answer. The listener uses the same timeout.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 
-/// Connects to managers, and listens as one, with the node's credentials of the moment.
+/// Connects to managers, and listens as one, with the node's current credentials.
 #[derive(Debug, Clone)]
 pub struct ClusterTls {
     credentials: watch::Receiver<Credentials>,
@@ -49,8 +49,8 @@ impl ClusterTls {
     }
 
     /// Connects to the manager at `addr` (`host:port`), which must be `expect` if given. The stream
-    /// begins after the manager has agreed to `purpose`. Takes at most 2 s for each address that the
-    /// host has, and 5 s after that.
+    /// starts after the manager has accepted `purpose`. Times out after 2 s per address of the
+    /// host, plus 5 s for the handshake.
     pub async fn connect(
         &self,
         addr: &str,
@@ -96,7 +96,8 @@ pub async fn connect_to_join(
     Ok((stream, root))
 }
 
-/// TCP, TLS, `check` of the server's certificates, the purpose, and the server's answer.
+/// Connects over TCP and TLS, runs `check` on the server's certificates, sends the purpose and
+/// reads the answer.
 async fn open<T>(
     addr: &str,
     config: Arc<ClientConfig>,
@@ -124,7 +125,8 @@ async fn open<T>(
             });
         }
         let checked = check(connection.peer_certificates().unwrap_or_default())?;
-        // A server that refused the certificate may be gone already; why, it says in its last words.
+        // A server that refused the certificate may have closed the connection already. Its last
+        // message has the reason.
         let sent = stream::write_frame(&mut stream, &purpose).await;
         let admission = stream::read_frame(&mut stream, FRAME_BYTES)
             .await
@@ -147,7 +149,7 @@ async fn open<T>(
     }
 }
 
-/// Whether the one who showed `chain` (signed by the root) is a manager that may be spoken to.
+/// Checks that `chain`, which the root signed, belongs to an acceptable manager.
 fn check_manager(
     addr: &str,
     chain: &[CertificateDer<'_>],

@@ -1,4 +1,4 @@
-//! How an agent reaches a manager, on whatever machine it is.
+//! Connects an agent to a local or remote manager.
 //!
 //! An agent reaches the manager in its own process through an in-process pipe, and other managers through the cluster
 //! port. The protocol is the same.
@@ -16,7 +16,8 @@ use crate::{
     stream::Stream,
 };
 
-/// Connections that wait to be accepted; an agent has one session at a time, and replies beside it.
+/// The number of connections that may wait to be accepted. An agent has one session at a time, plus
+/// reply streams.
 const BACKLOG: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
@@ -47,12 +48,12 @@ impl fmt::Display for Failures {
     }
 }
 
-/// Opens connections to a manager. A clone is a reference.
+/// Opens connections to a manager. Clones share their state.
 #[derive(Debug, Clone)]
 pub struct Dialer {
     local: Option<Local>,
     remote: Option<Remote>,
-    /// Where the latest session went: replies belong there and nowhere else.
+    /// The route of the latest session. Replies must go to the same manager.
     session: Arc<Mutex<Option<Way>>>,
 }
 
@@ -70,19 +71,19 @@ enum Way {
     Remote(ManagerPeer),
 }
 
-/// Takes the connections that are opened within this process.
+/// Accepts the connections that are opened within this process.
 #[derive(Debug)]
 pub struct Listener {
     local: mpsc::Receiver<(Purpose, Stream)>,
 }
 
-/// A dialer, and the listener it reaches.
+/// Returns an in-process dialer and its listener.
 pub fn local() -> (Dialer, Listener) {
     let (to, from) = mpsc::channel(BACKLOG);
     (Dialer::new(Some(to), None), Listener { local: from })
 }
 
-/// A dialer of managers on other machines, and the list of them, which is empty at first.
+/// Returns a dialer for managers on other machines, and its list of managers, which starts empty.
 pub fn remote(tls: ClusterTls) -> (Dialer, Managers) {
     let managers = Managers::default();
     let remote = Remote {
@@ -112,8 +113,8 @@ impl Dialer {
         self.dial_for(Purpose::Session).await
     }
 
-    /// Opens a connection for `purpose`. Tries one manager after the other; only a reply goes to the
-    /// one that holds the session and to no other.
+    /// Opens a connection for `purpose`, trying the managers in turn. A reply goes only to the
+    /// manager that holds the session.
     pub async fn dial_for(&self, purpose: Purpose) -> Result<Stream, DialError> {
         let ways = match purpose {
             Purpose::Reply { .. } => {
@@ -145,14 +146,14 @@ impl Dialer {
         })
     }
 
-    /// The manager that holds the session does not answer any more: the next one is to be with another.
+    /// Records that the session's manager has stopped answering, so that the next session uses another.
     pub fn session_is_silent(&self) {
         if let (Some(Way::Remote(peer)), Some(remote)) = (&*self.session(), &self.remote) {
             remote.managers.silent(peer.node);
         }
     }
 
-    /// The next session is to be with the manager of another node, if one is known.
+    /// Makes the next session prefer a manager on another node, if one is known.
     pub fn ask_another_node(&self) {
         let Some(remote) = &self.remote else { return };
         let here = remote.tls.credentials().identity().node;
@@ -161,12 +162,12 @@ impl Dialer {
         remote.managers.prefer(other);
     }
 
-    /// `None` for one that reaches only this node's own manager.
+    /// Returns the known managers; `None` if this dialer reaches only the local manager.
     pub fn managers(&self) -> Option<&Managers> {
         self.remote.as_ref().map(|remote| &remote.managers)
     }
 
-    /// The ways to a manager, in the order to try them in.
+    /// Returns the routes to managers, in the order in which to try them.
     fn ways(&self) -> Vec<Way> {
         let Some(remote) = &self.remote else {
             return vec![Way::Local];

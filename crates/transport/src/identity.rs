@@ -68,7 +68,7 @@ impl std::fmt::Debug for NodeKey {
     }
 }
 
-/// A node's key and certificate, and the root certificate of its cluster. A clone is a reference.
+/// A node's key and certificate, and the root certificate of its cluster. Clones share the data.
 #[derive(Clone)]
 pub struct Credentials(Arc<Inner>);
 
@@ -78,13 +78,13 @@ struct Inner {
     key: NodeKey,
     certificate: CertificateDer<'static>,
     root: CertificateDer<'static>,
-    /// Made when first used, then shared by all handshakes.
+    /// Created on first use, then shared by all handshakes.
     client: OnceLock<Arc<ClientConfig>>,
     server: OnceLock<Arc<ServerConfig>>,
 }
 
 impl Credentials {
-    /// Both certificates in DER. Fails unless the three fit together.
+    /// Both certificates are in DER. Fails unless the key, the certificate and the root match.
     pub fn new(
         key: NodeKey,
         certificate: Vec<u8>,
@@ -128,20 +128,21 @@ impl Credentials {
         self.0.validity
     }
 
-    /// DER.
+    /// Returns the root certificate in DER.
     pub fn root_certificate(&self) -> &[u8] {
         &self.0.root
     }
 
-    /// DER.
+    /// Returns the node's certificate in DER.
     pub fn certificate(&self) -> &[u8] {
         &self.0.certificate
     }
 
-    /// When to ask for the next certificate: a random point between 50 % and 80 % of the time from
-    /// issue to expiry, as SwarmKit does, so that nodes that joined together do not renew together.
+    /// Returns when to renew the certificate: at a random point between 50 % and 80 % of the time
+    /// from issue to expiry, as in SwarmKit, so that nodes that joined together do not renew
+    /// together.
     pub fn renew_at(&self, rng: &mut impl Rng) -> Timestamp {
-        // Not from `not_before`: it lies before the issue, by more than a short life is long.
+        // Do not measure from `not_before`: the backdating can exceed a short certificate's lifetime.
         let issued = self.not_before().after(BACKDATE).min(self.expires());
         let life = self.expires().since(issued);
         issued.after(life.mul_f64(rng.random_range(0.5..=0.8)))
@@ -153,7 +154,7 @@ impl Credentials {
         store::save(self, dir, None)
     }
 
-    /// The same with the key under `seal`.
+    /// Saves the credentials with the key encrypted by `seal`.
     pub fn save_sealed(&self, dir: &Path, seal: &Seal) -> std::io::Result<()> {
         store::save(self, dir, Some(seal))
     }
@@ -172,7 +173,7 @@ impl Credentials {
         PrivatePkcs8KeyDer::from(self.0.key.pkcs8().to_vec()).into()
     }
 
-    /// The root goes along, so that a node that joins can hold it against its token's digest.
+    /// The chain includes the root, so that a joining node can compare it with its token's digest.
     pub(crate) fn chain(&self) -> Vec<CertificateDer<'static>> {
         vec![self.0.certificate.clone(), self.0.root.clone()]
     }
@@ -201,7 +202,7 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// How long a certificate is good for when nothing else was said: Docker's 90 days.
+/// The default validity period of a certificate: 90 days, as in Docker.
 pub const DEFAULT_CERTIFICATE_LIFE: Duration = Duration::from_hours(2160);
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ impl Seal {
         [&MAGIC[..], &salt, &sealed].concat()
     }
 
-    /// The secret in `sealed`; `None` if it was closed with another seal, or is damaged.
+    /// Decrypts `sealed`. Returns `None` if it was encrypted with another seal, or is corrupt.
     pub fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
         let rest = sealed.strip_prefix(MAGIC)?;
         let (salt, rest) = rest.split_first_chunk::<SALT_BYTES>()?;

@@ -9,7 +9,7 @@ use shoal_types::{NodeId, wire::ManagerPeer};
 /// Weights run from `-WEIGHT` to `WEIGHT`.
 const WEIGHT: i32 = 128;
 
-/// Shared by everything on the node that connects to managers. A clone is a reference.
+/// The known managers, shared by everything on the node that connects to them. Clones share the list.
 #[derive(Debug, Clone, Default)]
 pub struct Managers(Arc<Mutex<Table>>);
 
@@ -20,13 +20,13 @@ impl Managers {
         self.table().set(peers);
     }
 
-    /// The manager to try first: the leader, as far as anyone said. It need not be one of the list,
-    /// which may be older.
+    /// Sets the manager to try first: the last reported leader. It need not be in the list, which
+    /// may be outdated.
     pub fn prefer(&self, leader: Option<ManagerPeer>) {
         self.table().preferred = leader;
     }
 
-    /// By node.
+    /// Returns the managers, ordered by node id.
     pub fn list(&self) -> Vec<ManagerPeer> {
         let table = self.table();
         table.known.iter().map(|known| known.peer.clone()).collect()
@@ -36,8 +36,8 @@ impl Managers {
         self.table().preferred.clone()
     }
 
-    /// The manager could not be connected to, or did not do as a manager should. It is tried later
-    /// than others, and no longer first.
+    /// Records that the manager was unreachable or misbehaved. It is no longer preferred, and is
+    /// tried later than others.
     pub fn failed(&self, node: NodeId) {
         self.table().observe(node, -WEIGHT);
     }
@@ -51,7 +51,7 @@ impl Managers {
         self.table().observe(node, WEIGHT);
     }
 
-    /// All of them, in the order to try them in.
+    /// Returns all managers, in the order in which to try them.
     pub(crate) fn order(&self, rng: &mut impl Rng) -> Vec<ManagerPeer> {
         self.table().order(rng)
     }
@@ -92,7 +92,7 @@ impl Table {
             .collect();
     }
 
-    /// Half of the weight is the latest observation, as in SwarmKit's `remotes`.
+    /// Averages the weight with the latest observation, as in SwarmKit's `remotes`.
     fn observe(&mut self, node: NodeId, observed: i32) {
         if let Some(known) = self.known.iter_mut().find(|known| known.peer.node == node) {
             known.weight = i32::midpoint(known.weight, observed);
@@ -109,8 +109,8 @@ impl Table {
         }
     }
 
-    /// The preferred one, then the others at random: each next one with a probability that grows with
-    /// its weight, and is never zero.
+    /// Returns the preferred manager, then the others in weighted random order. No manager has a
+    /// probability of zero.
     fn order(&self, rng: &mut impl Rng) -> Vec<ManagerPeer> {
         let mut order: Vec<ManagerPeer> = self.preferred.iter().cloned().collect();
         let mut rest: Vec<&Known> = self

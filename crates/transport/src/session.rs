@@ -102,7 +102,7 @@ impl<In: DeserializeOwned, S: AsyncRead> Receiver<In, S> {
         match self.frames.next().await {
             None => Ok(None),
             Some(Ok(frame)) => Ok(Some(codec::decode(&frame)?)),
-            // TLS tells an end from a cut.
+            // TLS distinguishes a clean close from an interrupted connection.
             Some(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Err(ReceiveError::Cut)
             }

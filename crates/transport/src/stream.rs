@@ -55,7 +55,7 @@ pub(crate) async fn read_frame<T: DeserializeOwned>(
     if length > limit {
         return Err(ReceiveError::TooLong { length, limit });
     }
-    // The other end says how long it is: memory is given out as the bytes come.
+    // The peer controls the length, so allocate memory only as the bytes arrive.
     let mut body = Vec::with_capacity(length.min(FIRST_BYTES));
     let read = stream
         .take(u64::try_from(length).expect("usize fits into 64 bits"))

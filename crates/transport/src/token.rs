@@ -1,7 +1,7 @@
 //! Join tokens, in Docker's shape: `SWMTKN-1-<digest>-<secret>`.
 //!
-//! The digest tells a node which root certificate to trust before it has seen one; the secret tells
-//! the cluster that the node may join, and as what. Both are base 36, padded with zeros.
+//! The digest identifies the root certificate that a joining node should trust. The secret
+//! authorises the node to join, and determines its role. Both are in base 36, padded with zeros.
 
 use std::{fmt, str::FromStr};
 
@@ -91,7 +91,7 @@ pub fn same_secret(a: &[u8; 16], b: &[u8; 16]) -> bool {
     std::hint::black_box(differences) == 0
 }
 
-/// The number that `bytes` are, big-endian, in `digits` digits.
+/// Encodes `bytes`, a big-endian number, as `digits` base-36 digits.
 fn to_base36<const N: usize>(mut bytes: [u8; N], digits: usize) -> String {
     let mut text = vec![0; digits];
     for digit in text.iter_mut().rev() {
@@ -106,7 +106,7 @@ fn to_base36<const N: usize>(mut bytes: [u8; N], digits: usize) -> String {
     text.into_iter().map(char::from).collect()
 }
 
-/// The inverse; `None` for another length, another digit, or a number of more than `N` bytes.
+/// Decodes base 36. Returns `None` for a wrong length, an invalid digit, or a number larger than `N` bytes.
 fn from_base36<const N: usize>(text: &str, digits: usize) -> Option<[u8; N]> {
     if text.len() != digits {
         return None;

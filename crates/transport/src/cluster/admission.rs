@@ -55,8 +55,8 @@ impl From<&Refusal> for Admission {
     }
 }
 
-/// Decides on a connection for `purpose` from whoever holds `certificate` (signed by the root; all
-/// else about it is judged here) to a manager of `ours` at `now`.
+/// Decides whether a manager of cluster `ours` admits a connection for `purpose` at `now`. TLS has
+/// verified the root's signature on `certificate`; everything else is checked here.
 pub(super) fn admit(
     certificate: Option<&Certificate>,
     purpose: Purpose,

@@ -28,7 +28,7 @@ pub enum ConnectError {
     },
     #[error("{addr} is not the cluster port of a manager: it does not speak the protocol")]
     NotShoal { addr: String },
-    /// Docker's words.
+    /// Docker's message.
     #[error(
         "{addr}: remote CA does not match fingerprint. Expected: {}",
         hex::encode(expected)
@@ -124,8 +124,8 @@ impl ConnectError {
         )
     }
 
-    /// From an error of the TLS handshake, or of reading after it: with TLS 1.3 the server judges the
-    /// client's certificate when the client believes the handshake to be over.
+    /// Converts an error of the TLS handshake, or of a read after it: in TLS 1.3, the server
+    /// verifies the client's certificate after the client has finished its handshake.
     pub(super) fn from_io(addr: &str, digest: Option<[u8; 32]>, error: io::Error) -> Self {
         let addr = addr.to_owned();
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
@@ -144,7 +144,7 @@ impl ConnectError {
                     expected: digest.unwrap_or_default(),
                 }
             }
-            // Whatever is wrong with it, this swarm's root gives no such certificate.
+            // Whatever the defect, this swarm's root would not have issued the certificate.
             rustls::Error::InvalidCertificate(_) => Self::ForeignCa {
                 addr,
                 source: tls.clone(),

@@ -25,17 +25,17 @@ use crate::{
     stream::{self, Stream},
 };
 
-/// Handshakes at once. More wait in the kernel's queue: a crowd of agents that come back together is
-/// served in order, and none of their work is thrown away.
+/// The maximum number of concurrent handshakes. Further connections wait in the kernel's queue, so
+/// agents that reconnect together are served in order and no work is wasted.
 const HANDSHAKES: usize = 256;
-/// For want of file descriptors or memory the next `accept` would fail as well.
+/// The delay after a failed `accept`. Without file descriptors or memory, an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long, and for how many bytes, a refused client is listened to: closing on bytes unread would
-/// reset the connection, and the reason could be lost on its way.
+/// The time and byte limits for draining a refused connection. Closing it with unread data would
+/// reset it, and the client might not receive the reason.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 64 << 10;
 
-/// A connection that was let in.
+/// An accepted connection.
 pub struct Incoming {
     /// The identity in the node's certificate; `None` only if `purpose` is [`Purpose::Join`].
     pub identity: Option<Identity>,
@@ -83,7 +83,7 @@ impl ClusterListener {
         let mut handshakes = JoinSet::new();
         loop {
             tokio::select! {
-                // All three are cancel-safe: no connection is lost between two passes.
+                // All three arms are cancel-safe, so no connection is lost between iterations.
                 () = stop.cancelled() => return,
                 Some(ended) = handshakes.join_next() => {
                     if let Err(error) = ended {
@@ -117,7 +117,7 @@ impl ClusterListener {
     }
 }
 
-/// Why a connection came to nothing.
+/// Why a connection was not established.
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
     #[error("the handshake timed out after {} s", .0.as_secs_f32())]
@@ -147,11 +147,11 @@ enum Rejection {
 impl Rejection {
     fn log(&self, remote: SocketAddr) {
         match self {
-            // Port checks of load balancers and monitors do this all day.
+            // Load balancers and monitors do this routinely to check the port.
             Self::Silent => {
                 tracing::debug!(peer.addr = %remote, "cluster connection closed without data, probably by a port check");
             }
-            // After this node stood still, all those who could not wait for it.
+            // After this node was stalled, this happens for every client that timed out.
             Self::Tls { source, .. } if source.kind() == io::ErrorKind::UnexpectedEof => {
                 tracing::debug!(peer.addr = %remote, "the peer closed the cluster connection");
             }
@@ -182,7 +182,7 @@ async fn receive(
     if tcp.peek(&mut [0]).await.map_err(Rejection::Socket)? == 0 {
         return Err(Rejection::Silent);
     }
-    // The certificate of this moment.
+    // Use the current certificate.
     let own = tls.credentials();
     let acceptor = TlsAcceptor::from(own.server_config());
     let mut stream = match acceptor.accept(tcp).into_fallible().await {
@@ -232,7 +232,8 @@ async fn receive(
     }
 }
 
-/// Tells the client why, and ends TLS and TCP in order. Errors mean that it has gone already.
+/// Sends the reason to the client, and shuts down TLS and TCP cleanly. An error means that the
+/// client has already disconnected.
 async fn refuse(mut stream: TlsStream<TcpStream>, refusal: &Refusal) {
     drop(stream::write_frame(&mut stream, &Admission::from(refusal)).await);
     drop(stream.shutdown().await);

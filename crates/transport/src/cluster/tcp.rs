@@ -1,4 +1,4 @@
-//! TCP connections that notice when the other machine is gone.
+//! TCP connections that detect a dead peer.
 
 use std::{io, net::SocketAddr, os::fd::AsFd, time::Duration};
 
@@ -16,22 +16,22 @@ use tokio::{
 
 use super::ConnectError;
 
-/// For one address. On a network of one's own an answer takes milliseconds, and a dead manager must
-/// not hold up the attempt at the next.
+/// The connect timeout per address. A private network answers in milliseconds, and a dead manager
+/// must not delay the attempt on the next one.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-/// Bytes that stay unacknowledged, or keepalives unanswered, for this long end the connection.
+/// A connection is closed if data or keepalives stay unacknowledged for this long.
 const DEAD_AFTER_MS: u32 = 10_000;
-/// The same for a session: a link that comes back is used sooner by a new connection than by an old
-/// one, whose next attempt to be heard may be as far away as the link was gone.
+/// The same timeout for a session. After an outage, a new connection recovers sooner than an old
+/// one, whose next retransmission may be as far off as the outage was long.
 const SESSION_DEAD_AFTER_MS: u32 = 2_000;
-/// An idle connection is probed after this time, and then as often.
+/// The idle time before the first keepalive probe, and the interval between probes.
 const PROBE_SECONDS: u32 = 3;
-/// Connections that wait to be accepted: every agent of a large cluster at once, after a manager's
-/// restart. The kernel caps it at `net.core.somaxconn`.
+/// The listen backlog, large enough for all agents of a large cluster after a manager's restart.
+/// The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: u32 = 4096;
 
-/// Little is said at a time here, and of little that is lost nothing that follows tells the sender. What stays unacknowledged is sent
-/// again after the same short time, six times, before the pauses double.
+/// Retransmits six times at a constant interval before exponential backoff starts. These
+/// connections send little data, so no later segment reveals a loss to the sender.
 #[derive(Debug, Clone, Copy)]
 struct SteadyRetries;
 setsockopt_impl!(
@@ -42,7 +42,7 @@ setsockopt_impl!(
     SetBool
 );
 
-/// Has a connection that a session runs over be given up sooner than others.
+/// Sets the shorter timeout for a connection that carries a session.
 pub(super) fn for_session(stream: &TcpStream) -> io::Result<()> {
     Ok(setsockopt(
         stream,
@@ -51,7 +51,7 @@ pub(super) fn for_session(stream: &TcpStream) -> io::Result<()> {
     )?)
 }
 
-/// Connects to the first address of `addr` that takes the connection.
+/// Connects to the first address of `addr` that accepts the connection.
 pub(super) async fn connect(addr: &str) -> Result<TcpStream, ConnectError> {
     let unreachable = |source| ConnectError::Unreachable {
         addr: addr.to_owned(),
@@ -86,7 +86,7 @@ async fn connect_to(target: SocketAddr) -> io::Result<TcpStream> {
     socket.connect(target).await
 }
 
-/// A listener that takes its address over from a predecessor whose connections still linger.
+/// Listens on `addr`, even if connections of a previous listener still linger there.
 pub(super) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket_for(addr)?;
     socket.set_reuseaddr(true)?;
@@ -94,7 +94,7 @@ pub(super) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Sets up a connection that was accepted.
+/// Configures an accepted connection.
 pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     watch_peer(stream)

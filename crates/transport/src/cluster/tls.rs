@@ -31,12 +31,12 @@ use crate::{
 /// Protocol of the cluster port, for ALPN (RFC 7301).
 pub(super) const ALPN: &[u8] = b"shoal/1";
 
-/// The name that every manager's certificate carries; which manager it is, is checked by its id.
+/// Returns the name in every manager's certificate. A specific manager is verified by its node id.
 pub(super) fn server_name() -> ServerName<'static> {
     ServerName::try_from("swarm-manager").expect("a DNS name")
 }
 
-/// What a manager offers to those that connect.
+/// Returns the TLS configuration of a manager's listener.
 pub(crate) fn server_config(credentials: &Credentials) -> ServerConfig {
     let provider = provider();
     let chain = WebPkiClientVerifier::builder_with_provider(
@@ -58,7 +58,7 @@ pub(crate) fn server_config(credentials: &Credentials) -> ServerConfig {
     config
 }
 
-/// What a node shows and accepts when it connects.
+/// Returns the TLS configuration for a node's outgoing connections.
 pub(crate) fn client_config(credentials: &Credentials) -> ClientConfig {
     let verifier = SignedServer {
         trust: Trust::Root(roots(credentials.root())),
@@ -74,7 +74,8 @@ pub(crate) fn client_config(credentials: &Credentials) -> ClientConfig {
     finish(config)
 }
 
-/// For a node that has no certificate, and knows of the root its SHA-256 alone.
+/// Returns the TLS configuration for a joining node, which has no certificate and knows only the
+/// root's SHA-256.
 pub(super) fn joining_config(digest: [u8; 32]) -> ClientConfig {
     let verifier = SignedServer {
         trust: Trust::Digest(digest),
@@ -95,12 +96,12 @@ fn finish(mut config: ClientConfig) -> ClientConfig {
     config
 }
 
-/// Named here and nowhere else, so that nothing depends on what the process installed as default.
+/// The only place that selects the provider, so that nothing depends on the process-wide default.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-/// Whether `root` signed `certificate`, at whatever time.
+/// Returns whether `root` signed `certificate`, ignoring the validity period.
 pub(crate) fn is_signed_by(certificate: &CertificateDer<'_>, root: &CertificateDer<'_>) -> bool {
     signed_by_one_of(certificate, &roots(root)).is_ok()
 }
@@ -118,7 +119,7 @@ pub(super) fn find_root<'c, 'd>(
 #[error("no certificate matches the digest in the join token")]
 pub(super) struct OtherDigest;
 
-/// A root that cannot be used leaves the store empty, which trusts nobody.
+/// An invalid root leaves the store empty, so no certificate is trusted.
 fn roots(root: &CertificateDer<'_>) -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates([root.clone().into_owned()]);

@@ -22,7 +22,7 @@ pub enum CertificateError {
     Foreign { part: &'static str, found: String },
 }
 
-/// From when to when a certificate is good, both ends included.
+/// A certificate's validity period, inclusive at both ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
     pub not_before: Timestamp,
@@ -41,7 +41,7 @@ impl fmt::Display for Validity {
     }
 }
 
-/// A node's certificate, read but not verified.
+/// A node's certificate, parsed but not verified.
 #[derive(Debug)]
 pub(crate) struct Certificate {
     pub(crate) identity: Identity,
@@ -108,7 +108,7 @@ pub(crate) fn validity(x509: &X509Certificate<'_>) -> Validity {
     }
 }
 
-/// The one attribute of this kind: two would let two readers see two different nodes.
+/// Returns the only attribute of this kind. With duplicates, two parsers could see different nodes.
 fn only<'a>(
     part: &'static str,
     mut attributes: impl Iterator<Item = &'a x509_parser::x509::AttributeTypeAndValue<'a>>,

@@ -30,7 +30,7 @@ const SET: &str = "set-";
 const CERTIFICATE: &str = "node.crt";
 const KEY: &str = "node.key";
 const ROOT: &str = "ca.crt";
-/// In the place of `PRIVATE KEY`.
+/// The PEM label of an encrypted key, instead of `PRIVATE KEY`.
 const SEALED: &str = "SHOAL LOCKED KEY";
 
 #[derive(Debug, thiserror::Error)]
@@ -73,11 +73,11 @@ pub(super) fn save(credentials: &Credentials, dir: &Path, seal: Option<&Seal>) -
     let name = format!("{SET}{:016x}", rand::random::<u64>());
     let set = dir.join(&name);
     let written = write_set(credentials, &set, seal)
-        // The set must be reachable on disk before anything names it.
+        // The set must be durable before a link points to it.
         .and_then(|()| sync(dir))
         .and_then(|()| point(dir, CURRENT, &name));
     if let Err(error) = written {
-        // Nothing names it, and it holds a key.
+        // No link points to the set, and it contains a private key.
         drop(fs::remove_dir_all(&set));
         return Err(error);
     }
@@ -114,7 +114,7 @@ fn write_set(credentials: &Credentials, set: &Path, seal: Option<&Seal>) -> io::
     sync(set)
 }
 
-/// Makes `dir/name` a link to `target`, in one step whatever was there.
+/// Atomically creates or replaces `dir/name` with a link to `target`.
 fn point(dir: &Path, name: &str, target: &str) -> io::Result<()> {
     let new = dir.join(format!("{SET}{:016x}.link", rand::random::<u64>()));
     symlink(target, &new)?;
@@ -125,7 +125,7 @@ fn sync(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Removes the sets that `current` does not name: older ones, and what a crash left.
+/// Removes the sets that `current` does not point to: older ones, and leftovers of a crash.
 fn sweep(dir: &Path, keep: &str) {
     let Ok(entries) = fs::read_dir(dir) else {
         return;
@@ -163,7 +163,7 @@ pub(super) fn load(
             }
         };
         let loaded = load_set(&dir.join(&name), seal);
-        // A set that is replaced while it is read is swept away: then there is a newer one.
+        // A set may be replaced and deleted while it is being read. Retry with the newer one.
         let replaced = || fs::read_link(&current).is_ok_and(|now| now != name);
         match loaded {
             Err(CredentialsError::Read { .. }) if replaced() => {}
@@ -211,7 +211,7 @@ fn damaged(set: &Path, name: &str, what: &'static str) -> CredentialsError {
     }
 }
 
-/// What is in the armour with this label.
+/// Decodes the PEM block with this label.
 fn disarm(label: &str, text: &[u8]) -> Option<Vec<u8>> {
     let text = std::str::from_utf8(text).ok()?;
     let body = text.strip_prefix(&format!("-----BEGIN {label}-----\n"))?;
@@ -219,7 +219,7 @@ fn disarm(label: &str, text: &[u8]) -> Option<Vec<u8>> {
     BASE64_STANDARD.decode(body.replace('\n', "")).ok()
 }
 
-/// RFC 7468.
+/// Encodes `der` as PEM (RFC 7468).
 fn armour(label: &str, der: &[u8]) -> String {
     let body = BASE64_STANDARD.encode(der);
     let mut text = format!("-----BEGIN {label}-----\n");

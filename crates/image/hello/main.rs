@@ -97,7 +97,11 @@ impl Gauge {
             if left.is_zero() {
                 return false;
             }
-            count = self.changed.wait_timeout(count, left).unwrap_or_else(|e| e.into_inner()).0;
+            count = self
+                .changed
+                .wait_timeout(count, left)
+                .unwrap_or_else(|e| e.into_inner())
+                .0;
         }
         true
     }
@@ -182,17 +186,31 @@ fn main() -> ExitCode {
     }
     drop(listener);
     let drained = connections.wait_empty(Instant::now() + DRAIN);
-    log(if drained { "hello: stopped" } else { "hello: stopped with requests unanswered" });
+    log(if drained {
+        "hello: stopped"
+    } else {
+        "hello: stopped with requests unanswered"
+    });
     ExitCode::SUCCESS
 }
 
 /// Waits for `fd`. Returns `false` on the stop signal or a timeout.
 fn wait_readable(fd: i32, wake: i32, timeout: Option<Duration>) -> bool {
     let mut fds = [
-        sys::PollFd { fd, events: sys::POLLIN, revents: 0 },
-        sys::PollFd { fd: wake, events: sys::POLLIN, revents: 0 },
+        sys::PollFd {
+            fd,
+            events: sys::POLLIN,
+            revents: 0,
+        },
+        sys::PollFd {
+            fd: wake,
+            events: sys::POLLIN,
+            revents: 0,
+        },
     ];
-    let timeout = timeout.map_or(-1, |time| i32::try_from(time.as_millis()).unwrap_or(i32::MAX));
+    let timeout = timeout.map_or(-1, |time| {
+        i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
+    });
     // SAFETY: the array outlives the call and its length is given.
     let ready = unsafe { sys::poll(fds.as_mut_ptr(), fds.len() as u64, timeout) };
     ready > 0 && fds[0].revents != 0
@@ -241,7 +259,9 @@ fn serve(stream: TcpStream, peer: SocketAddr, wake: i32) {
             Err(_) => return,
         };
         if request.expects_continue
-            && (&stream).write_all(b"HTTP/1.1 100 Continue\r\n\r\n").is_err()
+            && (&stream)
+                .write_all(b"HTTP/1.1 100 Continue\r\n\r\n")
+                .is_err()
         {
             return;
         }
@@ -353,7 +373,11 @@ fn skip_body(reader: &mut BufReader<&TcpStream>, body: &Body) -> io::Result<()> 
     let end = || io::Error::from(io::ErrorKind::UnexpectedEof);
     let skip = |reader: &mut BufReader<&TcpStream>, length: u64| -> io::Result<()> {
         let skipped = io::copy(&mut reader.take(length), &mut io::sink())?;
-        if skipped == length { Ok(()) } else { Err(end()) }
+        if skipped == length {
+            Ok(())
+        } else {
+            Err(end())
+        }
     };
     match *body {
         Body::None => Ok(()),
@@ -397,9 +421,13 @@ fn answer(stream: &TcpStream, request: &Request, client: SocketAddr) -> io::Resu
         Some(rest) => rest.find('/').map_or("/", |at| &rest[at..]),
         None => request.target.as_str(),
     };
-    let (path, query) = path_and_query.split_once('?').unwrap_or((path_and_query, ""));
+    let (path, query) = path_and_query
+        .split_once('?')
+        .unwrap_or((path_and_query, ""));
     let number = |key: &str| -> Option<u64> {
-        let pair = query.split('&').find_map(|pair| pair.strip_prefix(key)?.strip_prefix('='));
+        let pair = query
+            .split('&')
+            .find_map(|pair| pair.strip_prefix(key)?.strip_prefix('='));
         pair?.parse().ok()
     };
     let mut out = io::BufWriter::with_capacity(64 * 1024, stream);
@@ -415,7 +443,9 @@ fn answer(stream: &TcpStream, request: &Request, client: SocketAddr) -> io::Resu
         },
         _ => {
             if path == "/slow" {
-                thread::sleep(Duration::from_millis(number("ms").unwrap_or(1000).min(SLOW_MAX)));
+                thread::sleep(Duration::from_millis(
+                    number("ms").unwrap_or(1000).min(SLOW_MAX),
+                ));
             }
             let text = who(client, path);
             ("200 OK", text.len() as u64, Some(text))
@@ -424,7 +454,11 @@ fn answer(stream: &TcpStream, request: &Request, client: SocketAddr) -> io::Resu
     // Checked again after a delay, because a connection kept open after the stop signal would be cut off.
     let keep = request.keep_alive && !STOPPING.load(Ordering::SeqCst);
     let connection = if keep { "keep-alive" } else { "close" };
-    let kind = if body.is_some() { "text/plain; charset=utf-8" } else { "application/octet-stream" };
+    let kind = if body.is_some() {
+        "text/plain; charset=utf-8"
+    } else {
+        "application/octet-stream"
+    };
     write!(
         out,
         "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: {connection}\r\n\r\n"
@@ -436,7 +470,9 @@ fn answer(stream: &TcpStream, request: &Request, client: SocketAddr) -> io::Resu
                 let block = [b'.'; 16 * 1024];
                 let mut left = length;
                 while left > 0 {
-                    let n = usize::try_from(left).unwrap_or(block.len()).min(block.len());
+                    let n = usize::try_from(left)
+                        .unwrap_or(block.len())
+                        .min(block.len());
                     out.write_all(&block[..n])?;
                     left -= n as u64;
                 }
@@ -445,12 +481,20 @@ fn answer(stream: &TcpStream, request: &Request, client: SocketAddr) -> io::Resu
     }
     out.flush()?;
     let code = &status[..3];
-    log(&format!("{} {} {code} client={client}", request.method, request.target));
+    log(&format!(
+        "{} {} {code} client={client}",
+        request.method, request.target
+    ));
     Ok(keep)
 }
 
 fn who(client: SocketAddr, path: &str) -> String {
-    let variable = |name| env::var(name).ok().filter(|v| !v.is_empty()).unwrap_or("-".to_owned());
+    let variable = |name| {
+        env::var(name)
+            .ok()
+            .filter(|v| !v.is_empty())
+            .unwrap_or("-".to_owned())
+    };
     format!(
         "hostname: {}\ntask: {}\nnode: {}\nclient: {client}\npath: {path}\n",
         hostname(),
@@ -468,7 +512,11 @@ fn hostname() -> String {
         return String::from_utf8_lossy(&name[..end]).into_owned();
     }
     let file = fs::read_to_string("/etc/hostname").unwrap_or_default();
-    if file.trim().is_empty() { "-".to_owned() } else { file.trim().to_owned() }
+    if file.trim().is_empty() {
+        "-".to_owned()
+    } else {
+        file.trim().to_owned()
+    }
 }
 
 /// An IPv4 client of a dual-stack socket appears as `::ffff:1.2.3.4`.

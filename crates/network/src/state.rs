@@ -47,25 +47,25 @@ pub(crate) struct State {
     paths: Paths,
     reach: Reach,
     pub(crate) reserved: Reserved,
-    /// What the host's table has for programs that listen at one address of a published port.
+    /// The host table's entries for programs that listen on a published port at a specific address.
     left: Vec<tables::host::Entry>,
     pub(crate) networks: BTreeMap<String, Network>,
-    /// Where the packets between nodes travel; `None`: in the host's namespace.
+    /// The namespace that carries traffic between nodes; `None` means the host's.
     underlay: Option<Underlay>,
     /// The WireGuard tunnel for encrypted networks.
     pub(crate) sealed: Sealed,
-    /// The other nodes, as of the last look at the addresses of this host.
+    /// The other nodes at the time when this host's addresses were last read.
     peers: BTreeSet<IpAddr>,
     addresses: BTreeSet<IpAddr>,
     pub(crate) dns: Dns,
     /// Owners of the addresses that were attached through this datapath, by network and address.
     pub(crate) attached: BTreeMap<(String, Ipv4Addr), Attached>,
-    /// The uplinks that networks had when the host was last looked through for others and was rid of them. To list its
-    /// interfaces takes longer than a change of endpoints.
+    /// The uplinks in use when stray ones were last removed from the host. Cached because listing
+    /// the host's interfaces takes longer than an endpoint change.
     swept: Option<BTreeSet<Slot>>,
-    /// Of networks that are gone.
+    /// The kernel work counted for networks that have been removed.
     past_work: KernelWork,
-    /// Whether anything was ever applied: before that nothing is desired, and nothing differs.
+    /// Whether a state has been applied. Before that, there is no desired state to differ from.
     applied: bool,
 }
 
@@ -158,7 +158,7 @@ impl State {
                 Ok(ports) => entries.extend(ports.host),
                 Err(error) => {
                     errors.push(error);
-                    // Whatever was done before the error is compared again.
+                    // The apply may have been partial, so compare everything next time.
                     if let Some(network) = self.networks.get_mut(id) {
                         network.forget_base();
                     }
@@ -166,7 +166,8 @@ impl State {
                 }
             }
         }
-        // A container's own port is held by a socket at its address, which looks like a program's.
+        // A container's published port is reserved by a socket on its address, which looks like
+        // another program's.
         let published: BTreeSet<_> = entries.iter().filter_map(Entry::one_address).collect();
         let left = self.reserved.left().difference(&published).copied();
         self.left = left.map(Entry::to_itself).collect();
@@ -190,7 +191,7 @@ impl State {
         errors
     }
 
-    /// Has the host's firewall let through what it would drop by default.
+    /// Makes the host's firewall accept forwarded traffic that it would drop by default.
     fn accept_forwarded(
         &mut self,
         networks: &BTreeMap<String, Arc<NetworkState>>,
@@ -204,7 +205,7 @@ impl State {
         }));
     }
 
-    /// Leaves those subnets alone that the host reaches by other ways: such a network has everything but `host_access`.
+    /// Disables `host_access` for networks whose subnet the host already reaches by another route.
     fn leave_subnets(
         &mut self,
         networks: &mut BTreeMap<String, Arc<NetworkState>>,
@@ -277,13 +278,14 @@ impl State {
         Some(self.config.uplink_addresses(uplink).0)
     }
 
-    /// What packets to other nodes are sent from, when it is not the node's address.
+    /// Returns the source address of packets to other nodes, if it is not the node's address.
     fn sender(&self) -> Option<Ipv4Addr> {
         self.underlay.as_ref().map(|underlay| underlay.local)
     }
 
-    /// Has the host lead the packets of other nodes to where they travel now. They ask so often that it would go on for ever to
-    /// lead them to where they travelled when the first of them came.
+    /// Deletes the host's unanswered tracked connections between nodes, so that other nodes'
+    /// packets reach the current underlay. They arrive so often that the stale entries would never
+    /// expire.
     fn forget_ways(
         &mut self,
         sender_before: Option<Ipv4Addr>,
@@ -309,14 +311,14 @@ impl State {
         apart::network(networks, &self.addresses)
     }
 
-    /// What cannot be read stays as it was.
+    /// Reads the host's addresses, and keeps the previous ones on failure.
     fn look_at_addresses(&mut self) {
         if let Ok(addresses) = self.host.route.addresses() {
             self.addresses = addresses.into_iter().map(|(_, addr, _)| addr).collect();
         }
     }
 
-    /// Makes the namespace that packets between nodes travel in, and has the tunnels made there.
+    /// Creates the namespace that carries traffic between nodes, so that the tunnels are created there.
     fn apply_underlay(
         &mut self,
         state: &Arc<NetworkState>,
@@ -339,7 +341,7 @@ impl State {
         Ok(ports)
     }
 
-    /// Has encrypted networks reach other nodes, or be alone on this one.
+    /// Connects encrypted networks to other nodes, or confines them to this node if that fails.
     fn apply_sealed(
         &mut self,
         networks: &mut BTreeMap<String, Arc<NetworkState>>,
@@ -356,7 +358,7 @@ impl State {
         };
         let done = match &wanted {
             Some(wanted) => self.sealed.apply(wanted, underlay),
-            // One that is left alone may need it.
+            // An untouched network may still need the tunnel.
             None if !untouched.is_empty() => Ok(()),
             None => self.sealed.remove(),
         };
@@ -384,7 +386,8 @@ impl State {
         self.look_at_addresses();
     }
 
-    /// What cannot be read stays as it was: any MTU is better than no interface.
+    /// Reads the host's MTUs, and keeps the previous ones on failure: a stale MTU is better than no
+    /// interface.
     fn refresh_mtu(&mut self) {
         if let Ok(mtu) = self.host.mtu() {
             let narrow = std::mem::take(&mut self.mtu.narrow);
@@ -420,7 +423,7 @@ impl State {
     /// Probes the other nodes and returns those that do not reply.
     pub(crate) fn silent_nodes(&mut self) -> BTreeSet<IpAddr> {
         let is_mesh = |network: &&mut Network| network.state.as_ref().is_some_and(|s| s.is_mesh());
-        // Every node has it, and no other for certain.
+        // Only the ingress network is certain to exist on every node.
         let Some(ingress) = self.networks.values_mut().find(is_mesh) else {
             return BTreeSet::new();
         };
@@ -434,7 +437,7 @@ impl State {
     }
 }
 
-/// The namespace that packets of `state`'s containers travel in to other nodes.
+/// Returns the namespace that carries the traffic of `state`'s containers to other nodes.
 fn underlay<'a>(
     state: &NetworkState,
     host: &'a Host,

@@ -66,7 +66,7 @@ impl State {
             }
         }
         let used = self.used_uplinks();
-        // Whatever failed may have left something.
+        // A failed step may have left something behind.
         if errors.is_empty() && self.swept.as_ref() == Some(&used) {
             return;
         }
@@ -157,7 +157,7 @@ pub(crate) fn remove_all(config: &NetworkConfig) -> Vec<KernelError> {
                 Err(error) => errors.push(error),
             }
             errors.extend(host.restore_forwarding().err());
-            // Last, as it keeps apart what is not to be forwarded.
+            // Delete the table last, because it blocks traffic that must not be forwarded.
             errors.extend(host.delete_table().err());
         }
         Err(error) => errors.push(KernelError::new("netlink socket", &error)),
@@ -185,11 +185,11 @@ pub(crate) fn remove_all(config: &NetworkConfig) -> Vec<KernelError> {
     errors
 }
 
-/// Removes the interface to other nodes from the namespace pinned at `pin`, if there are such.
+/// Removes the tunnel interface from the namespace pinned at `pin`, if both exist.
 fn remove_tunnel(pin: &Path) -> Result<(), KernelError> {
     match sys::open_pinned(pin) {
         Ok(Some(namespace)) => overlay::remove(namespace.as_fd()),
-        // Without a namespace there is nothing in it; what else is wrong, its removal says.
+        // Without a namespace there is no tunnel. Other errors are reported when the pin is removed.
         _ => Ok(()),
     }
 }

@@ -35,7 +35,7 @@ impl State {
             })?;
             self.networks.insert(id.to_owned(), network);
         }
-        // The same state again needs no more than this one comparison.
+        // An unchanged state needs only this one comparison.
         let last = self.networks[id].state.clone();
         let state = &last
             .clone()
@@ -54,14 +54,15 @@ impl State {
         };
         let network = self.networks.get_mut(id).expect("inserted above");
         if !departed.lost.is_empty() {
-            // While there still is a way to them, which swallows what is sent: who tries to connect is
-            // sent to others by the next try, instead of being told that there is no way.
+            // Do this while the routes to lost backends still exist and silently drop packets. A
+            // client's retry then reaches another backend, instead of failing with "no route to
+            // host".
             network
                 .apply_table(&self.config, state, &ports.network)
                 .map_err(failed("load the table"))?;
             let forgotten = network.forget_connections_to(&departed.lost, Connections::All);
             errors.extend(forgotten.err().map(failed("forget connections")));
-            // The table's state is known by now, that of the ways is not.
+            // The table's state is known now, but that of the routes is not.
             network.forget_base();
         }
         network
@@ -70,7 +71,7 @@ impl State {
         network
             .apply_table(&self.config, state, &ports.network)
             .map_err(failed("load the table"))?;
-        // The network is as desired; what fails from here on is told, and takes no ports away.
+        // The network is set up. Later failures are reported, but do not unpublish its ports.
         for (addrs, which) in [
             (departed.ended, Connections::All),
             (departed.silent, Connections::Unanswered),
@@ -79,7 +80,7 @@ impl State {
             errors.extend(forgotten.err().map(failed("forget connections")));
         }
         if let Err(error) = self.dns.serve(id, state, network.namespace()) {
-            // Connections work without names; the rest goes on.
+            // Connections work without DNS, so continue.
             let source = KernelError::new("name server at 127.0.0.11", &error);
             errors.push(failed("serve names")(source));
         }

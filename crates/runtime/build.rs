@@ -5,7 +5,7 @@ use std::{env, path::PathBuf, process::Command};
 fn main() {
     println!("cargo:rerun-if-changed=init/main.rs");
     let variable = |name: &str| env::var(name).unwrap_or_else(|_| panic!("cargo sets {name}"));
-    // The machine's `cc` links for the machine alone.
+    // The host's `cc` can link only for the host.
     let linker = if variable("TARGET") == variable("HOST") {
         "-Clink-args=-static -nostdlib"
     } else {

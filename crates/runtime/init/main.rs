@@ -84,7 +84,11 @@ unsafe fn spawn(mut args: List, env: List) -> usize {
                 (b'-', _) if *option.add(1) == 0 => break,
                 // Orphans are always reaped, and nothing is logged.
                 (b's' | b'v' | b'w', _) => {}
-                _ => exit(2, b"docker-init: only the options -s, -v and -w are supported\n", 1),
+                _ => exit(
+                    2,
+                    b"docker-init: only the options -s, -v and -w are supported\n",
+                    1,
+                ),
             }
         }
         if (*args).is_null() {
@@ -92,7 +96,15 @@ unsafe fn spawn(mut args: List, env: List) -> usize {
         }
         let (all, mut before) = (u64::MAX, 0_u64);
         call(PRCTL, [SET_CHILD_SUBREAPER, 1, 0, 0]);
-        call(SIGPROCMASK, [SET_MASK, &raw const all as usize, &raw mut before as usize, 8]);
+        call(
+            SIGPROCMASK,
+            [
+                SET_MASK,
+                &raw const all as usize,
+                &raw mut before as usize,
+                8,
+            ],
+        );
         match call(CLONE, [SIGCHLD as usize, 0, 0, 0]) {
             0 => {
                 call(SIGPROCMASK, [SET_MASK, &raw const before as usize, 0, 8]);
@@ -182,7 +194,7 @@ fn exit(stream: usize, message: &[u8], code: usize) -> ! {
 
 unsafe fn call(number: Call, [a, b, c, d]: [usize; 4]) -> isize {
     let result;
-    // SAFETY: these are the registers of syscall(2); the caller answers for the arguments.
+    // SAFETY: these are the registers of syscall(2); the caller is responsible for the arguments.
     unsafe {
         #[cfg(target_arch = "x86_64")]
         asm!("syscall", inlateout("rax") number.0 => result, in("rdi") a, in("rsi") b, in("rdx") c, in("r10") d,

@@ -1,16 +1,17 @@
-//! Containers: an OCI spec in, a container out.
+//! Runs containers from OCI specs.
 //!
-//! A daemon holds a [`Runtime`], a client of one small *supervisor* process per node, which makes the containers, is their
-//! parent, writes their logs and remembers how they ended ([`supervisor_main`]). What this crate keeps true:
+//! A daemon holds a [`Runtime`], a client of one small *supervisor* process per node. The supervisor creates the
+//! containers, is their parent, writes their logs and records their exit statuses ([`supervisor_main`]). This crate
+//! guarantees:
 //!
 //! - Containers outlive the daemon and the supervisor; a new supervisor adopts them with their output and exit statuses.
-//! - What is asked for happens or is refused by name ([`InvalidSpec`]); nothing of a spec is silently left out.
+//! - Every part of a spec is applied or rejected by name ([`InvalidSpec`]); none is silently ignored.
 //! - Every operation is idempotent by container id, and a failed one leaves nothing behind: no process, mount, cgroup,
 //!   FIFO or directory.
-//! - A container's mounts live in its own mount namespace and go with it.
-//! - Clients that read a container's output or run processes in it slow down that container alone.
+//! - A container's mounts live in its own mount namespace and disappear with it.
+//! - Clients that read a container's output or run processes in it can slow down only that container.
 //!
-//! It knows containers only: no task, service, node, registry or network. Whoever attaches a network does so between
+//! The crate has no concept of tasks, services, nodes, registries or networks. Callers attach a network between
 //! [`Runtime::create`] and [`Runtime::start`], through the network namespace in [`Sandbox`].
 
 mod cgroup;

@@ -10,7 +10,7 @@ pub(crate) struct Paths {
 }
 
 impl Paths {
-    /// For what lies below the exec root only.
+    /// Creates a value that is valid only for paths below the exec root.
     pub(crate) fn of_exec_root(exec_root: PathBuf) -> Self {
         Self {
             exec_root,
@@ -30,7 +30,8 @@ impl Paths {
         self.state_root.join("supervisor.log")
     }
 
-    /// The batch of output being written, and the bytes of it; see `supervisor::journal`.
+    /// Describes the batch of output being written, whose bytes are in the spool; see
+    /// `supervisor::journal`.
     pub(crate) fn journal(&self) -> PathBuf {
         self.exec_root.join("journal")
     }
@@ -53,7 +54,7 @@ impl Paths {
         self.exec_root.join("warm")
     }
 
-    /// A sandbox, as the container it may become: it has a bundle and no state yet.
+    /// The paths of a sandbox, laid out like a container's. It has a bundle and no state yet.
     pub(crate) fn sandbox(&self, name: &str) -> ContainerPaths {
         ContainerPaths {
             bundle: self.sandboxes().join(name),
@@ -67,13 +68,14 @@ impl Paths {
         self.state_root.join("containers")
     }
 
-    /// The layer below every image's. It has what is mounted over in every container, so that nothing is made in a
-    /// container's own layer for it; and it is with that on one file system, where an overlay's files show one device.
+    /// The base layer below every image. It contains the standard mount points, so that they are not created in a
+    /// container's writable layer. It is on the same file system as that layer, so that an overlay's files report one
+    /// device.
     pub(crate) fn base(&self) -> PathBuf {
         self.state_root.join("base")
     }
 
-    /// Directories on their way out; what is left here after a crash is removed at the next start.
+    /// Directories that are being deleted. Leftovers from a crash are removed at the next start.
     pub(crate) fn trash(&self) -> PathBuf {
         self.state_root.join("removing")
     }
@@ -99,7 +101,7 @@ pub(crate) struct ContainerPaths {
 }
 
 impl ContainerPaths {
-    /// How the names of [`Self::session`] begin.
+    /// The prefix of the file names of [`Self::session`].
     pub(crate) const SESSION_PREFIX: &'static str = "session-";
 
     /// The record of a process that was started in the container; see `supervisor::session`.
@@ -111,17 +113,19 @@ impl ContainerPaths {
         self.bundle.join("record.json")
     }
 
-    /// What later processes of the container have of its first one; see `plan::Confinement`.
+    /// The settings that later processes inherit from the container's first one; see
+    /// `plan::Confinement`.
     pub(crate) fn confinement(&self) -> PathBuf {
         self.bundle.join("confinement.json")
     }
 
-    /// Here stands the name of the container's cgroups when it is not the id; see [`Self::group`].
+    /// Contains the name of the container's cgroups if it differs from the id; see [`Self::group`].
     pub(crate) fn group_name(&self) -> PathBuf {
         self.bundle.join("group")
     }
 
-    /// How the container's cgroups are called. Those of a sandbox cannot be renamed when a container moves in.
+    /// The name of the container's cgroups. A sandbox's cgroups cannot be renamed when a container takes it
+    /// over.
     pub(crate) fn group(&self) -> String {
         std::fs::read_to_string(self.group_name()).unwrap_or_else(|_| self.id.clone())
     }
@@ -140,42 +144,42 @@ impl ContainerPaths {
         self.bundle.join("stdin")
     }
 
-    /// Takes the sizes of the container's terminal, if it has one; see `supervisor::relay`.
+    /// The FIFO for resizing the container's terminal, if it has one; see `supervisor::relay`.
     pub(crate) fn sizes(&self) -> PathBuf {
         self.bundle.join("sizes")
     }
 
-    /// One byte here releases a created container.
+    /// Writing one byte to this FIFO starts a created container.
     pub(crate) fn start_fifo(&self) -> PathBuf {
         self.bundle.join("start")
     }
 
-    /// Through this one the container's process says that it is ready, or why it is not.
+    /// The FIFO on which the container's process reports readiness or a failure.
     pub(crate) fn report_fifo(&self) -> PathBuf {
         self.bundle.join("report")
     }
 
-    /// Where the container's own files are mounted while it is being made, in its mount namespace alone.
+    /// The mount point of the container's own files during creation, only in its mount namespace.
     pub(crate) fn files(&self) -> PathBuf {
         self.bundle.join("files")
     }
 
-    /// Where what it binds is mounted for another runtime.
+    /// The directory in which bind sources are mounted for an external runtime.
     pub(crate) fn bound(&self) -> PathBuf {
         self.bundle.join("bound")
     }
 
-    /// Here another runtime notes the first process of a container.
+    /// The file in which an external runtime writes the pid of the container's first process.
     pub(crate) fn pid_file(&self) -> PathBuf {
         self.bundle.join("pid")
     }
 
-    /// Exists if a container that another runtime made has wanted more memory than there was for it.
+    /// Exists if a container of an external runtime was OOM-killed.
     pub(crate) fn oom_killed(&self) -> PathBuf {
         self.bundle.join("oom-killed")
     }
 
-    /// The first process of a container that another runtime made.
+    /// Reads the pid of the first process of an external runtime's container.
     pub(crate) fn first_process(&self) -> Option<u32> {
         let text = std::fs::read_to_string(self.pid_file()).ok()?;
         text.trim().parse().ok()
@@ -186,7 +190,7 @@ impl ContainerPaths {
         self.bundle.join("replay")
     }
 
-    /// The line of a stream that has no end yet.
+    /// The incomplete last line of a stream.
     pub(crate) fn partial_line(&self, stream: crate::Stream) -> PathBuf {
         self.bundle.join(format!("{}.partial", stream.name()))
     }
@@ -215,12 +219,12 @@ impl ContainerPaths {
         self.state.join("work")
     }
 
-    /// Exists while it is to be found out whether the layer is still mounted; see `child::overlay`.
+    /// Exists until it has been checked that the layer is no longer mounted; see `child::overlay`.
     pub(crate) fn trial(&self) -> PathBuf {
         self.state.join("trial")
     }
 
-    /// The boot id (random(4)) of the machine when the writable layer was made.
+    /// Contains the boot id (random(4)) from when the writable layer was created.
     pub(crate) fn boot(&self) -> PathBuf {
         self.state.join("boot")
     }

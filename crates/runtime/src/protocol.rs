@@ -1,8 +1,9 @@
-//! What daemon and supervisor say to each other: JSON frames over a unix stream socket, descriptors beside them.
+//! The protocol between the daemon and the supervisor: JSON frames and file descriptors over a unix stream
+//! socket.
 //!
-//! A frame is a length (four bytes, little-endian) and as many bytes of JSON. Requests carry a sequence number, which the
-//! reply repeats; replies come in any order. Descriptors travel with the first byte of the frame that announces them.
-//! Every request but two is idempotent, so a client whose connection broke just asks again.
+//! A frame is a length (four bytes, little-endian) followed by that many bytes of JSON. A reply repeats its request's
+//! sequence number, and replies may arrive in any order. Descriptors are sent with the first byte of the frame that
+//! announces them. All requests except two are idempotent, so a client retries after a broken connection.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -17,13 +18,12 @@ use serde::{Deserialize, Serialize};
 use crate::plan::{ExecPlan, Plan, SessionPlan};
 use crate::{ContainerState, ExitStatus, Started};
 
-/// What both sides must agree on; raised with every change that the other side would misunderstand. [`Request::Hello`] and
-/// [`Request::Upgrade`] with their replies only ever get more fields, each with a default: they are how sides that disagree
-/// come to agree.
+/// The protocol version, increased with every incompatible change. [`Request::Hello`], [`Request::Upgrade`] and their
+/// replies may only gain fields with defaults, because they are used to resolve a version mismatch.
 pub(crate) const PROTOCOL: u32 = 4;
 
-/// Which build an executable is: the version of this code, and size and modification time of the file, which stay the same
-/// however it is run (a copy in memory has them too).
+/// Identifies the build of an executable by this crate's version and the file's size and modification time. These do not
+/// depend on how it is run: a copy in memory has them too.
 pub(crate) fn build_of(exe: &Path) -> io::Result<String> {
     let file = fs::metadata(exe)?;
     let (seconds, nanoseconds) = (file.mtime(), file.mtime_nsec());
@@ -47,7 +47,8 @@ pub(crate) struct Frame<T> {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// First on every connection: exit statuses the daemon saw while nobody else looked.
+    /// The first request on every connection, with the exit statuses that the daemon saw while no
+    /// supervisor ran.
     Hello {
         exits: Vec<(String, i32)>,
     },
@@ -85,18 +86,18 @@ pub(crate) enum Request {
     Delete {
         id: String,
     },
-    /// Runs a process in a running container; the answer comes when it and all that it started has ended. It is not
-    /// idempotent, so it is never asked again, and who asks is asked for by [`Reply::Hello`] whether it is known.
+    /// Runs a process in a running container, and replies when it and its descendants have exited. It is not
+    /// idempotent, so it is never retried. [`Reply::Hello`] reports whether the supervisor supports it.
     Exec {
         id: String,
         plan: ExecPlan,
     },
-    /// The root of a container that has a process; otherwise there is nothing mounted, and the answer is [`Reply::Done`].
+    /// Opens the root of a container that has a process. Otherwise nothing is mounted, and the reply is [`Reply::Done`].
     Root {
         id: String,
     },
-    /// What a container writes from now on, in the frames of Docker's multiplexed streams, or as it is if it comes from a
-    /// terminal. The answer has a socket to read it from.
+    /// Streams a container's output from now on, in Docker's multiplexed frames, or raw for a terminal. The reply carries
+    /// a socket to read it from.
     Attach {
         id: String,
         stdout: bool,
@@ -105,17 +106,17 @@ pub(crate) enum Request {
         #[serde(default)]
         resumable: bool,
     },
-    /// Starts a process in a running container; the answer comes when its program runs. As [`Request::Exec`], it is never
-    /// asked again.
+    /// Starts a process in a running container, and replies when its command runs. Like [`Request::Exec`], it is never
+    /// retried.
     StartSession {
         id: String,
         plan: Box<SessionPlan>,
     },
     WaitForSession(SessionId),
-    /// Go on as another executable, in the same process and with the same children.
+    /// Switches to another executable, in the same process and with the same children.
     Upgrade {
         exe: std::path::PathBuf,
-        /// That one knows [`Request::StartSession`], and goes on with what was started.
+        /// The new executable supports [`Request::StartSession`] and adopts running sessions.
         #[serde(default)]
         adopts_sessions: bool,
     },
@@ -132,16 +133,16 @@ pub(crate) enum Reply {
         /// See [`build_of`].
         #[serde(default)]
         build: String,
-        /// It knows [`Request::Exec`], which only daemons before protocol 4 need to ask.
+        /// The supervisor supports [`Request::Exec`]. Only daemons before protocol 4 need to check.
         #[serde(default)]
         exec: bool,
     },
-    /// With what [`Reply::Held`] has, and the network namespace.
+    /// Carries the descriptors of [`Reply::Held`] and the network namespace.
     Created {
         pid: u32,
         root: bool,
     },
-    /// With the pidfd, the `root` directory if that is to be held, and the two FIFOs.
+    /// Carries the pidfd, the root directory if `root` is set, and the two FIFOs.
     Held {
         root: bool,
     },
@@ -151,21 +152,22 @@ pub(crate) enum Reply {
     State(Option<ContainerState>),
     Exited(ExitStatus),
     Executed(ExecResult),
-    /// With the daemon's ends of the process's streams.
+    /// Carries the daemon's ends of the process's streams.
     Running(SessionId),
-    /// The exit code of a process in a container, or 128 and the number of the signal that ended it.
+    /// The exit code of a process in a container, or 128 plus the number of the signal that killed
+    /// it.
     Ended(i32),
-    /// With a socket that carries the frames of both streams, and the replay file, in which they begin at `start`.
+    /// Carries a socket with the frames of both streams, and the replay file, in which they begin at `start`.
     Attached {
         start: u64,
         terminal: bool,
     },
-    /// With the descriptors asked for.
+    /// Carries the requested descriptors.
     Descriptors,
     Failed(Failure),
 }
 
-/// A process that was started in a container, as nothing else is known while the machine runs.
+/// Identifies a process that was started in a container. It is unique until the next reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionId {
     pub(crate) pid: u32,
@@ -176,28 +178,28 @@ pub(crate) struct SessionId {
 /// How a process in a container ended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ExecResult {
-    /// Its exit code, or 128 and the number of the signal that ended it.
+    /// Its exit code, or 128 plus the number of the signal that killed it.
     pub(crate) code: i32,
-    /// The first bytes of what it wrote.
+    /// The first bytes of its output.
     pub(crate) output: Vec<u8>,
-    /// It wrote more than was to be kept.
+    /// Its output exceeded the limit.
     pub(crate) truncated: bool,
-    /// It took too long and was killed.
+    /// It timed out and was killed.
     pub(crate) timed_out: bool,
 }
 
-/// Why the supervisor could not do what was asked.
+/// Why a request failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Failure {
     /// There is no such container.
     NotFound,
-    /// The container is not in a state for this; the text says in which one it is.
+    /// The container is in the wrong state, which the text names.
     State(String),
-    /// The program could not be started, or the container never will be what it was to be.
+    /// The command could not be started, or creation failed permanently.
     Start { message: String, exit_code: i32 },
     /// A step of the work failed; the text names it and its cause.
     Step(String),
-    /// A process in a container was killed because this supervisor goes on as another build.
+    /// A process in a container was killed because the supervisor is being upgraded.
     Interrupted,
 }
 
@@ -218,14 +220,14 @@ pub(crate) fn encode<T: Serialize>(sequence: u64, fds: usize, body: &T) -> Vec<u
     bytes
 }
 
-/// Collects what was received until whole frames can be taken out.
+/// Buffers received bytes and descriptors until a frame is complete.
 #[derive(Default)]
 pub(crate) struct Decoder {
     pub(crate) bytes: Vec<u8>,
     pub(crate) fds: VecDeque<OwnedFd>,
 }
 
-/// The stream does not follow the protocol; the connection is of no more use.
+/// The stream violates the protocol, so the connection is unusable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProtocolError {
     #[error("a frame of {0} bytes exceeds the size limit")]

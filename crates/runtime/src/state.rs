@@ -30,37 +30,37 @@ impl Stream {
 pub struct Started {
     /// The container's first process, in the daemon's pid namespace.
     pub pid: u32,
-    /// When it was released.
+    /// When it was started.
     pub started_at: Timestamp,
 }
 
 /// How a container ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitStatus {
-    /// The program's exit code; 128 + n when signal n ended it; 255 when nobody saw it end.
+    /// The program's exit code: 128 + n if signal n killed it, or 255 if the status is unknown.
     pub code: i32,
     /// The kernel killed a process of the container because it reached its memory limit.
     pub oom_killed: bool,
-    /// When its program was started; `None` when it never was, or that was not kept.
+    /// When its program was started; `None` if it never started or the time was not recorded.
     #[serde(default)]
     pub started_at: Option<Timestamp>,
-    /// When the supervisor learnt of it.
+    /// When the supervisor detected the exit.
     pub at: Timestamp,
     /// Why the container never ran, or why `code` is not the program's own.
     pub reason: Option<String>,
 }
 
-/// Where a container is in its life.
+/// A container's lifecycle phase.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Made, waiting to be started.
+    /// Created and waiting to be started.
     Created {
         /// Its first process.
         pid: u32,
     },
     /// Started and not yet ended.
     Running(Started),
-    /// Ended; still there until it is deleted.
+    /// Exited. The container exists until it is deleted.
     Exited(ExitStatus),
 }
 
@@ -69,9 +69,9 @@ pub enum Phase {
 pub struct ContainerState {
     /// The id it was created with.
     pub id: String,
-    /// Where it is in its life.
+    /// Its lifecycle phase.
     pub phase: Phase,
-    /// Its processes are stopped until [`crate::Runtime::unpause`].
+    /// Its processes are frozen until [`crate::Runtime::unpause`].
     #[serde(default)]
     pub paused: bool,
 }

@@ -12,9 +12,10 @@ const READ: u32 = 2;
 const WRITE: u32 = 4;
 const ALL: u32 = MKNOD | READ | WRITE;
 
-/// Compiles the rules; the last one that matches decides, and what none matches is allowed (as in a fresh v1 group).
+/// Compiles the rules. The last matching rule decides, and access that matches none is allowed, as in a new v1
+/// group.
 ///
-/// An allowing rule matches when it covers all of the access asked for, a denying one when it covers any of it.
+/// An allow rule matches if it covers all of the requested access, and a deny rule if it covers any of it.
 pub(super) fn program(rules: &[DeviceRule]) -> Vec<u64> {
     // r1 = context; r2 = access, r3 = type, r4 = major, r5 = minor, r6 = scratch, r0 = result.
     let mut code = vec![
@@ -29,7 +30,7 @@ pub(super) fn program(rules: &[DeviceRule]) -> Vec<u64> {
         let block = block(rule);
         let unconditional = block.len() == 2;
         code.extend(block);
-        // What follows an unconditional rule can never run, which the verifier refuses.
+        // Code after an unconditional rule is unreachable, which the verifier rejects.
         if unconditional {
             return code;
         }
@@ -91,7 +92,7 @@ fn verdict(allow: bool) -> Vec<u64> {
     ]
 }
 
-/// Packs a `struct bpf_insn` as it lies in memory of a little-endian machine.
+/// Packs a `struct bpf_insn` in its little-endian memory layout.
 fn instruction(code: u8, destination: u8, source: u8, offset: i16, value: u32) -> u64 {
     let [o0, o1] = offset.to_le_bytes();
     let [v0, v1, v2, v3] = value.to_le_bytes();

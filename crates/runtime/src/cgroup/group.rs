@@ -11,19 +11,19 @@ use rustix::process::Pid;
 
 use super::{CgroupError, INNER, KEEPER, failed, make_dir, open_dir};
 
-/// How the groups of later processes of a container are called, below the container's.
+/// The name prefix of the groups for a container's exec processes, below the container's group.
 const EXEC_PREFIX: &str = "shoal-exec-";
 
 /// The groups of one container.
 #[derive(Debug)]
 pub(crate) struct Cgroup {
     pub(crate) v2: Option<PathBuf>,
-    /// Directories in v1 hierarchies with the controllers each stands for.
+    /// The directories in v1 hierarchies, each with its controllers.
     pub(crate) v1: Vec<(String, PathBuf)>,
 }
 
 impl Cgroup {
-    /// Without v1 groups that were not made.
+    /// Drops the v1 groups that do not exist.
     pub(crate) fn existing(mut self) -> Self {
         self.v1.retain(|(_, path)| path.is_dir());
         self
@@ -38,8 +38,8 @@ impl Cgroup {
         pids.iter().map(number).collect()
     }
 
-    /// Makes a group below this one, in which a later process of the container can be killed with all that it starts:
-    /// in the v2 tree, or without one in the first v1 hierarchy. Limits are those of the container.
+    /// Creates a child group, so that an exec process can be killed with its descendants. It is in the v2 tree, or
+    /// else in the first v1 hierarchy. The container's limits apply.
     pub(crate) fn make_exec(&self, number: u64) -> Result<Self, CgroupError> {
         let name = format!("{EXEC_PREFIX}{number}");
         let mut group = Self {
@@ -55,7 +55,8 @@ impl Cgroup {
         Ok(group)
     }
 
-    /// What [`Self::make_exec`] of this group made and was not removed, by a dead supervisor or because it was busy.
+    /// Returns the groups that [`Self::make_exec`] created and that were left behind, by a dead supervisor or
+    /// because they were busy.
     pub(crate) fn execs(&self) -> Vec<Self> {
         let path = self.v2.as_ref();
         let path = path.or_else(|| self.v1.first().map(|(_, path)| path));
@@ -85,7 +86,8 @@ impl Cgroup {
             .collect()
     }
 
-    /// The part of the group that no other process shares: what may be killed and removed.
+    /// Returns the part of the group that no other process shares, which is safe to kill and
+    /// remove.
     pub(crate) fn own_part(&self) -> Self {
         match &self.v2 {
             Some(path) => Self {
@@ -99,7 +101,8 @@ impl Cgroup {
         }
     }
 
-    /// Makes the group of the container's keeper; `None` without a v2 tree, where it needs none.
+    /// Creates and opens the group of the container's keeper. Returns `None` without a v2 tree,
+    /// where it needs none.
     pub(crate) fn open_keeper(&self) -> Result<Option<OwnedFd>, CgroupError> {
         let beside = self.v2.as_ref().map(|own| own.with_file_name(KEEPER));
         let open = |group: PathBuf| {
@@ -144,7 +147,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Stops or continues every process of the container.
+    /// Freezes or thaws every process of the container.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<(), CgroupError> {
         let Some(v2) = &self.v2 else {
             let source = io::Error::from(io::ErrorKind::Unsupported);
@@ -157,7 +160,7 @@ impl Cgroup {
         fs::write(&file, if frozen { "1" } else { "0" }).map_err(failed("write", &file))
     }
 
-    /// Whether all processes have stopped; the kernel does not wait for them.
+    /// Whether all processes are frozen. Freezing is asynchronous.
     pub(crate) fn stands_still(&self) -> bool {
         let file = self.v2.as_ref().map(|v2| v2.join("cgroup.events"));
         let text = file.and_then(|file| fs::read_to_string(file).ok());
@@ -171,7 +174,8 @@ impl Cgroup {
         text.is_some_and(|text| text.trim() == "1")
     }
 
-    /// The same groups, but in the v2 tree the one below where a process of the container is.
+    /// Returns the same groups, with the v2 group replaced by the descendant that contains a
+    /// process.
     pub(crate) fn of_process(&self, pid: u32) -> Self {
         let own = self.v2.as_ref().and_then(|own| {
             let name = own.file_name()?.to_str()?;
@@ -186,7 +190,7 @@ impl Cgroup {
         }
     }
 
-    /// Whether the kernel killed a process of the container for want of memory.
+    /// Whether the OOM killer killed a process of the container.
     pub(crate) fn oom_killed(&self) -> bool {
         let v2 = self.v2.iter().map(|path| path.join("memory.events"));
         let v1 = self
@@ -208,7 +212,7 @@ impl Cgroup {
         remove_all(paths, patience)
     }
 
-    /// The same with the group of the container's keeper, which has ended, and the one around both.
+    /// Removes the groups, as well as the group of the exited keeper and the parent of both.
     pub(crate) fn remove_with_keeper(&self, patience: Duration) -> Result<(), CgroupError> {
         let paths = self.v2.iter().chain(self.v1.iter().map(|(_, path)| path));
         let paths = paths.clone().filter(|path| path.ends_with(INNER));
@@ -242,7 +246,8 @@ fn thaw(group: &Path) {
     }
 }
 
-/// Moves all processes of a container into another of its groups, those too that they start meanwhile.
+/// Moves all processes of a container into another of its groups, including those that are forked
+/// meanwhile.
 pub(super) fn move_processes(from: &Cgroup, into: &Path) -> Result<(), CgroupError> {
     let file = into.join("cgroup.procs");
     let mut moved = BTreeSet::new();
@@ -257,7 +262,7 @@ pub(super) fn move_processes(from: &Cgroup, into: &Path) -> Result<(), CgroupErr
         }
         for pid in left {
             match fs::write(&file, pid.to_string()) {
-                // It has ended.
+                // The process has exited.
                 Err(error) if error.raw_os_error() == Some(libc::ESRCH) => {}
                 other => other.map_err(failed("move a process to", &file))?,
             }
@@ -281,7 +286,7 @@ fn remove_all<'a>(
                 {
                     std::thread::sleep(Duration::from_micros(200));
                 }
-                // The container made groups of its own: their processes are dead, the directories are not gone.
+                // The container created child groups, which outlive their processes.
                 Err(error)
                     if error.raw_os_error() == Some(libc::EBUSY) && remove_children(path) => {}
                 Err(error) => return Err(failed("remove", path)(error)),

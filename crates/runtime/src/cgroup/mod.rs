@@ -1,9 +1,9 @@
-//! Control groups of containers: `<mount>/<parent>/<id>` in the v2 tree, and in every v1 hierarchy that the host mounts.
-//! The name of a group may also be a path from the mount, `/<any>/<id>`: then its user chose the parent.
+//! The cgroups of containers: `<mount>/<parent>/<id>` in the v2 tree and in every v1 hierarchy that the host mounts. A
+//! group's name may also be a path from the mount, `/<any>/<id>`, if the user chose the parent.
 //!
 //! - Each container has a v2 directory whenever a v2 tree is mounted, with or without controllers: `cgroup.kill`,
 //!   `cgroup.freeze`, `CLONE_INTO_CGROUP` and device programs work on any v2 tree.
-//! - Nobody writes a foreign pid into `cgroup.procs`: that takes a global lock and an RCU grace period (5 ms). The child
+//! - Creation writes no foreign pid to `cgroup.procs`, which takes a global lock and an RCU grace period (5 ms). The child
 //!   is cloned into its v2 group and writes `0` into the `tasks` file of each v1 group itself (0.2 ms).
 //! - Directories are found from the id alone, so whatever a dead supervisor left can be removed.
 
@@ -55,8 +55,8 @@ const CONTROLLERS: [&str; 15] = [
     "rdma",
 ];
 
-/// How the group of a container is called that another runtime makes, and beside it that of its keeper: the limits are not for this
-/// one, and the kernel wants no processes in a group with others below it.
+/// The group names of an external runtime's container and of its keeper. They are siblings, because the limits must not apply to
+/// the keeper, and the kernel allows no processes in a group that has children.
 const INNER: &str = "shoal-inner";
 const KEEPER: &str = "shoal-keeper";
 
@@ -106,8 +106,8 @@ impl CgroupHost {
         Ok(host)
     }
 
-    /// Finds the trees in `/proc/self/mountinfo`. The mount points are taken as the roots, so in a container or cgroup
-    /// namespace the groups are made below what is visible there.
+    /// Finds the trees in `/proc/self/mountinfo`. The mount points count as the roots, so in a container or cgroup
+    /// namespace the groups are created below the visible root.
     pub(crate) fn find(parent: &str) -> Result<Self, CgroupError> {
         let path = Path::new("/proc/self/mountinfo");
         let text = fs::read_to_string(path).map_err(failed("read", path))?;
@@ -133,7 +133,7 @@ impl CgroupHost {
         })
     }
 
-    /// Makes a v2 group for the groups of containers, and hands the controllers we use down to it.
+    /// Creates the parent v2 group of containers, and enables the required controllers down to it.
     fn make_parent(&self, path: &Path) -> Result<(), CgroupError> {
         let Some((root, controllers)) = &self.v2 else {
             return Ok(());
@@ -173,7 +173,7 @@ impl CgroupHost {
         Ok(())
     }
 
-    /// Where the group of a name is below the root of a tree.
+    /// Returns the path of a named group, relative to the root of a tree.
     fn place(&self, name: &str) -> PathBuf {
         match name.strip_prefix('/') {
             Some(path) => path.into(),
@@ -181,13 +181,14 @@ impl CgroupHost {
         }
     }
 
-    /// The name of a container's groups if another runtime makes it: their path from the roots of the trees.
+    /// Returns the group name for an external runtime's container: its path from the root of each tree.
     pub(crate) fn name_of_inner(&self, name: &str) -> String {
         let path = Path::new("/").join(self.place(name)).join(INNER);
         path.to_string_lossy().into_owned()
     }
 
-    /// The group directly below our parent that a group is, or is in; `None`: it is elsewhere.
+    /// Returns the direct child of our parent that is or contains a group, or `None` if the group
+    /// is elsewhere.
     pub(crate) fn leftover(&self, name: &str) -> Option<String> {
         let place = self.place(name);
         let below = place.strip_prefix(&self.parent).ok()?;
@@ -218,9 +219,9 @@ impl CgroupHost {
         }
     }
 
-    /// The groups that a container has now: a change of its limits may have made more of them than it began with.
+    /// Returns a container's current groups. An update of its limits may have created additional ones.
     pub(crate) fn again(&self, group: &Cgroup) -> Option<Cgroup> {
-        // Of the v2 tree there is one.
+        // The v2 group never changes.
         if self.v1.is_empty() {
             return None;
         }
@@ -238,7 +239,7 @@ impl CgroupHost {
             .is_some_and(|(_, names)| names.iter().any(|name| name == controller))
     }
 
-    /// Makes the container's groups with their limits. On an error the caller removes what exists with [`Cgroup::remove`].
+    /// Creates the container's groups with their limits. On failure, the caller cleans up with [`Cgroup::remove`].
     pub(crate) fn create(
         &mut self,
         name: &str,
@@ -250,7 +251,7 @@ impl CgroupHost {
         Ok(group)
     }
 
-    /// Changes the limits of a container with the groups `group`; what is `None` stays.
+    /// Changes the limits of a container's groups. A limit that is `None` is left unchanged.
     pub(crate) fn update(
         &self,
         name: &str,
@@ -311,7 +312,7 @@ impl CgroupHost {
             if has("cpuset") {
                 write::v1("cpuset", &path, &Limits::default())?;
             }
-            // Beside a device program, the v1 rules only make `devices.list` tell the truth.
+            // With a device program, the v1 rules only keep `devices.list` accurate.
             if has("devices") && (!devices_done || device::is_allow_list(devices)) {
                 device::write_v1(&path, devices)?;
             }
@@ -324,7 +325,7 @@ impl CgroupHost {
     pub(crate) fn limit(&self, group: &Cgroup, limits: &Limits) -> Result<(), CgroupError> {
         self.write(group, limits)?;
         let parent = group.v2.as_deref().and_then(Path::parent);
-        // What a user's own group is promised is for its user to say.
+        // The memory protection of a user-chosen parent is left to the user.
         if let Some(parent) = parent.filter(|parent| parent.ends_with(&self.parent))
             && limits.memory_reservation.is_some()
             && self.v2_has("memory")
@@ -334,7 +335,7 @@ impl CgroupHost {
         Ok(())
     }
 
-    /// The same, and nothing into the groups above.
+    /// Writes the limits without changing any parent group.
     fn write(&self, group: &Cgroup, limits: &Limits) -> Result<(), CgroupError> {
         if let Some(v2) = &group.v2 {
             write::v2(v2, limits, |controller| self.v2_has(controller))?;
@@ -347,7 +348,8 @@ impl CgroupHost {
         write::huge_pages(group, limits)
     }
 
-    /// Attaches a device program. `false`: this kernel has none, use the v1 controller.
+    /// Attaches a device program. Returns `false` if the kernel does not support them, so the v1
+    /// controller must be used.
     fn attach_devices(&mut self, group: &Path, rules: &[DeviceRule]) -> Result<bool, CgroupError> {
         if !self.programs.contains_key(rules) {
             match bpf::load_device_program(&device::program(rules)) {
@@ -363,7 +365,7 @@ impl CgroupHost {
         Ok(true)
     }
 
-    /// The ids of all groups below our parent: what a dead supervisor may have left.
+    /// Returns the ids of all groups below our parent, which a dead supervisor may have left.
     pub(crate) fn leftovers(&self) -> Vec<String> {
         let v2 = self.v2.as_ref().map(|(root, _)| root);
         let mut ids: Vec<String> = v2
@@ -384,7 +386,7 @@ impl CgroupHost {
     pub(crate) fn remove_parent(&self) {
         let v2 = self.v2.as_ref().map(|(root, _)| root);
         for root in v2.into_iter().chain(self.v1.values()) {
-            // EBUSY or ENOENT: not ours to remove, or nothing there.
+            // EBUSY and ENOENT are expected: the group is in use or does not exist.
             let _ = fs::remove_dir(root.join(&self.parent));
         }
     }
@@ -414,7 +416,7 @@ fn make_dir(path: &Path) -> Result<(), CgroupError> {
     }
 }
 
-/// A group with all that it is in.
+/// Creates a group and its ancestors.
 fn make_dirs(path: &Path) -> Result<(), CgroupError> {
     fs::create_dir_all(path).map_err(failed("create", path))
 }
@@ -425,13 +427,14 @@ fn open_dir(path: &Path) -> Result<OwnedFd, CgroupError> {
         .map_err(|errno| failed("open", path)(io::Error::from(errno)))
 }
 
-/// Moves the processes of a group that must hand controllers down into a leaf below it, as a container's init has to.
+/// Moves a group's processes into a leaf below it, so that it can delegate controllers. A container's init must do
+/// the same.
 fn move_processes_to_leaf(group: &Path) -> Result<(), CgroupError> {
     let leaf = group.join("shoal-host");
     make_dir(&leaf)?;
     let file = leaf.join("cgroup.procs");
     for pid in pids(group) {
-        // A process that ended meanwhile (ESRCH) or a kernel thread (EINVAL) is not in the way.
+        // Processes that have exited (ESRCH) and kernel threads (EINVAL) do not prevent delegation.
         let _ = fs::write(&file, pid.as_raw_nonzero().to_string());
     }
     Ok(())

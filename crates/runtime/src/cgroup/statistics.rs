@@ -5,50 +5,50 @@ use std::fs;
 
 use super::Cgroup;
 
-/// What a container has used and may use, as the kernel counts it. What it does not count is 0, `None` or empty.
+/// A container's resource usage and limits. Values that the kernel does not track are 0, `None` or empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Processor time.
+    /// CPU time.
     pub processor: CpuStatistics,
     /// Memory.
     pub memory: MemoryStatistics,
-    /// Processes and threads that there are now.
+    /// The current number of processes and threads.
     pub pids: u64,
-    /// The most there may be; `None`: any number.
+    /// The limit on processes and threads; `None` if unlimited.
     pub pids_limit: Option<u64>,
     /// Bytes read from and written to block devices.
     pub block_bytes: Vec<BlockStatistic>,
-    /// The same in operations.
+    /// Read and write operations on block devices.
     pub block_operations: Vec<BlockStatistic>,
 }
 
-/// Times are nanoseconds.
+/// CPU usage. Times are in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CpuStatistics {
-    /// All the time used.
+    /// Total CPU time.
     pub total: u64,
-    /// By the programs themselves.
+    /// Time in user mode.
     pub user: u64,
-    /// By the kernel for them.
+    /// Time in kernel mode.
     pub kernel: u64,
-    /// The total by processor; cgroup v1 alone has it.
+    /// Total time per CPU; only with cgroup v1.
     pub per_processor: Vec<u64>,
-    /// How many processors the machine has running.
+    /// The number of online CPUs.
     pub online: u32,
-    /// Periods in which a limit was looked at.
+    /// The number of quota enforcement periods.
     pub periods: u64,
-    /// Those in which it was reached.
+    /// The number of periods in which the container was throttled.
     pub throttled_periods: u64,
-    /// For how long the container had to wait because of that.
+    /// The total time for which the container was throttled.
     pub throttled_time: u64,
 }
 
-/// Sizes are bytes.
+/// Memory usage. Sizes are in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryStatistics {
-    /// Used now, file pages included.
+    /// Current usage, including the page cache.
     pub usage: u64,
-    /// The most that was ever used; `None`: a kernel before 5.19 with cgroup v2.
+    /// Peak usage; `None` with cgroup v2 before Linux 5.19.
     pub highest_usage: Option<u64>,
     /// `None`: no limit.
     pub limit: Option<u64>,
@@ -58,7 +58,7 @@ pub struct MemoryStatistics {
     pub details: BTreeMap<String, u64>,
 }
 
-/// What was done with one device.
+/// One I/O counter of a block device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockStatistic {
     /// The device's major number.
@@ -87,7 +87,7 @@ impl Statistics {
     }
 }
 
-/// v1 hierarchies are asked first: a controller is in one of them or in the v2 tree.
+/// Reads v1 hierarchies first: a controller is either in one of them or in the v2 tree.
 struct Files<'a>(&'a Cgroup);
 
 impl Files<'_> {
@@ -107,7 +107,7 @@ impl Files<'_> {
 
     fn processor(&self) -> CpuStatistics {
         const PER_MICROSECOND: u64 = 1000;
-        // On a v2 tree, even one without controllers.
+        // This file exists in every v2 tree, even without controllers.
         let all = keys(&self.v2("cpu.stat").unwrap_or_default());
         let time = |file: &str, key: &str| {
             let microseconds = || {
@@ -134,7 +134,7 @@ impl Files<'_> {
     }
 
     fn memory(&self) -> MemoryStatistics {
-        /// What v1 says when there is no limit: the largest number, in whole pages of any size.
+        /// The v1 value for no limit: the largest number, rounded down to whole pages of any size.
         const NO_LIMIT: u64 = i64::MAX as u64 >> 16 << 16;
         let value = |v1: &str, v2: &str| number(self.either("memory", v1, v2));
         let events = || keys(&self.v2("memory.events").unwrap_or_default());
@@ -170,7 +170,7 @@ impl Files<'_> {
     }
 }
 
-/// Lists the processors that run, as `0-3,6`.
+/// Lists the online CPUs, such as `0-3,6`.
 const ONLINE: &str = "/sys/devices/system/cpu/online";
 
 fn online(list: &str) -> u32 {
@@ -182,7 +182,7 @@ fn online(list: &str) -> u32 {
     list.trim().split(',').filter_map(count).sum()
 }
 
-/// `None` for `max` too.
+/// Parses a number. Returns `None` for `max`.
 fn number(text: Option<String>) -> Option<u64> {
     text?.trim().parse().ok()
 }
@@ -206,7 +206,7 @@ fn device(text: &str) -> Option<(u64, u64)> {
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-/// Lines as `8:0 Read 4096`, and a last one for all devices.
+/// Parses lines such as `8:0 Read 4096`. The last line is the total of all devices.
 fn block_v1(text: &str) -> Vec<BlockStatistic> {
     let statistic = |line: &str| {
         let mut words = line.split(' ');
@@ -221,7 +221,7 @@ fn block_v1(text: &str) -> Vec<BlockStatistic> {
     text.lines().filter_map(statistic).collect()
 }
 
-/// Lines as `8:0 rbytes=4096 wbytes=0 …`.
+/// Parses lines such as `8:0 rbytes=4096 wbytes=0 …`.
 fn block_v2(text: &str, names: [(&str, &str); 3]) -> Vec<BlockStatistic> {
     let mut all = Vec::new();
     for line in text.lines() {

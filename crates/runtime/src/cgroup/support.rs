@@ -13,7 +13,7 @@ use super::parse_mounts;
 pub struct LimitSupport {
     pub memory: bool,
     pub swap: bool,
-    /// And its period.
+    /// The CPU quota and its period.
     pub cpu_quota: bool,
     pub cpu_shares: bool,
     pub cpuset: bool,
@@ -25,7 +25,7 @@ pub struct LimitSupport {
 }
 
 impl LimitSupport {
-    /// Asks the cgroup trees of this machine; nothing is supported where none can be read.
+    /// Inspects this machine's cgroup trees. If none is readable, no limit is supported.
     pub fn of_kernel() -> Self {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let (v2, v1) = parse_mounts(&mounts);
@@ -39,7 +39,7 @@ impl LimitSupport {
         let in_v2 = |name: &str| controllers.split_whitespace().any(|known| known == name);
         let in_v1 =
             |name: &str, file: &str| v1.get(name).is_some_and(|root| root.join(file).exists());
-        // The root of the tree has no files of limits.
+        // The root of the tree has no limit files.
         let is_below_root = |root: Option<&Path>, file: &str| {
             let groups = root.and_then(|root| fs::read_dir(root).ok());
             let mut groups = groups.into_iter().flatten().flatten();

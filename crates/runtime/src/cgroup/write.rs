@@ -7,7 +7,7 @@ use std::path::Path;
 use super::{Cgroup, CgroupError, failed};
 use crate::plan::{Limits, ThrottleKind};
 
-/// Writes what v2 controllers `has` are for.
+/// Writes the limits of the v2 controllers for which `has` returns true.
 pub(super) fn v2(
     group: &Path,
     limits: &Limits,
@@ -114,7 +114,7 @@ pub(super) fn v2(
     Ok(())
 }
 
-/// Protects as much memory of the group `parent` as the groups below it are promised: the kernel counts no more than that.
+/// Sets the memory protection of `parent` to the sum of its children's, because the kernel caps theirs at the parent's.
 pub(super) fn protect_below(parent: &Path) -> Result<(), CgroupError> {
     let entries = fs::read_dir(parent).map_err(failed("read", parent))?;
     let groups = entries.flatten().map(|entry| entry.path());
@@ -128,7 +128,7 @@ pub(super) fn protect_below(parent: &Path) -> Result<(), CgroupError> {
     }
 }
 
-/// Writes what the v1 controller `controller` is for.
+/// Writes the limits of one v1 controller.
 pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), CgroupError> {
     let put = |file: &str, text: String| put(group, file, &text);
     match controller {
@@ -141,7 +141,8 @@ pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), 
                 Some(swap) => optional(put("memory.memsw.limit_in_bytes", swap.to_string())),
                 None => Ok(()),
             };
-            // The second includes the first and may at no time be below it: when both grow, it goes first.
+            // The swap limit includes the memory limit and must never be below it, so it is written first
+            // when both grow.
             if set_memory().is_err() {
                 set_swap()?;
                 set_memory()?;
@@ -187,7 +188,8 @@ pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), 
                 ("cpuset.cpus", &limits.cpuset_cpus),
                 ("cpuset.mems", &limits.cpuset_mems),
             ] {
-                // A v1 cpuset is empty, and takes no process, until it is filled from above.
+                // A new v1 cpuset is empty and accepts no process until it is filled from its
+                // parent.
                 inherit(parent, file)?;
                 match list {
                     Some(list) => put(file, list.clone())?,
@@ -263,12 +265,13 @@ pub(super) fn huge_pages(group: &Cgroup, limits: &Limits) -> Result<(), CgroupEr
     Ok(())
 }
 
-/// A weight of 10 to 1000 as one of 1 to 10000; runc's conversion.
+/// Converts a weight of 10 to 1000 to one of 1 to 10000, as runc does.
 pub(crate) fn io_weight(weight: u16) -> u64 {
     1 + u64::from(weight).saturating_sub(10) * 9999 / 990
 }
 
-/// Writes to the first of these files that there is: each scheduler has its own, and some have none.
+/// Writes to the first of these files that exists. Each I/O scheduler has its own, and some have
+/// none.
 fn first(group: &Path, files: [(&str, String); 2]) -> Result<(), CgroupError> {
     let mut files = files.iter();
     match files.find(|(file, _)| group.join(file).exists()) {
@@ -302,7 +305,7 @@ pub(crate) fn with_current(group: &Cgroup, change: &Limits) -> Limits {
     limits
 }
 
-/// The first word of a file of limits.
+/// Returns the first word of a limit file.
 fn current(group: &Path, file: &str) -> Option<String> {
     let text = fs::read_to_string(group.join(file)).ok()?;
     text.split_whitespace().next().map(str::to_owned)
@@ -328,7 +331,7 @@ fn inherit(group: &Path, file: &str) -> Result<(), CgroupError> {
     if !text.trim().is_empty() {
         return Ok(());
     }
-    // That of the root is never empty.
+    // The root's list is never empty.
     let parent = group.parent().expect("a container's group has a parent");
     inherit(parent, file)?;
     let above = parent.join(file);
@@ -336,7 +339,7 @@ fn inherit(group: &Path, file: &str) -> Result<(), CgroupError> {
     put(group, file, text.trim())
 }
 
-/// A file that some kernels lack: the limit has no meaning there.
+/// Ignores a missing file: some kernels do not support the limit.
 fn optional(result: Result<(), CgroupError>) -> Result<(), CgroupError> {
     match result {
         Err(error) if error.source.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -346,7 +349,7 @@ fn optional(result: Result<(), CgroupError>) -> Result<(), CgroupError> {
 
 fn put(group: &Path, file: &str, text: &str) -> Result<(), CgroupError> {
     let path = group.join(file);
-    // Never create: a file that is not there is a controller that is not there.
+    // Never create the file: if it is missing, so is the controller.
     fs::OpenOptions::new()
         .write(true)
         .open(&path)

@@ -1,14 +1,14 @@
 //! Sets up the first process of an OCI bundle's container, between clone3(2) and exec.
 //!
-//! As in the engine's containers the process is a copy of the runtime, already in its namespaces and v2 cgroup. It speaks with
-//! its maker over a socket until it is made, and with whoever starts it through two FIFOs:
+//! As in the engine's containers, the process is a copy of the runtime, already in its namespaces and v2 cgroup. It
+//! communicates with its parent over a socket during creation, and with the `start` command through two FIFOs:
 //!
-//! - it says [`HOOKS`] when all is mounted and the host's tree is still in reach, and [`READY`] when it waits to be started;
-//!   each time it goes on when it gets a byte back, and ends when its maker has gone;
-//! - a byte from the start FIFO releases it; the report FIFO closes when the program runs, or says why it does not.
+//! - it sends [`HOOKS`] when all mounts exist and the host's root is still reachable, and [`READY`] when it waits to be started;
+//!   each time it continues when it receives a byte, and exits if its parent is gone;
+//! - a byte from the start FIFO starts it; the report FIFO closes when the program runs, or carries the failure.
 //!
-//! In a user namespace the process keeps the host's root as its user, which may see the paths of the host, until the sources of
-//! all mounts are open. Then it becomes the namespace's root, to which what it makes belongs.
+//! In a user namespace, the process stays the host's root user, which can access the host's paths, until all mount sources are
+//! open. It then becomes the namespace's root user, which owns the files that it creates.
 
 use std::convert::Infallible;
 use std::fs;
@@ -32,29 +32,29 @@ use crate::plan::{BundlePlan, BundleProcess, ProcessPlan};
 use crate::sys::mount::MountAttributes;
 use crate::sys::process;
 
-/// The byte that asks the maker to run its hooks.
+/// The byte that asks the parent to run its hooks.
 pub(crate) const HOOKS: u8 = b'H';
 
 /// The inputs of the first process of a bundle's container.
 pub(crate) struct BundleSetup<'a> {
     pub(crate) plan: &'a BundlePlan,
-    /// The container's groups, of which some are made, and some may be never.
+    /// The container's groups. Some of them may not exist.
     pub(crate) cgroup: Cgroup,
-    /// The other end of this socket is the maker's.
+    /// The socket to the parent.
     pub(crate) maker: OwnedFd,
     pub(crate) start: &'a Path,
     pub(crate) report: &'a Path,
-    /// Takes the other end of the terminal, if there is to be one.
+    /// Receives the master side of the terminal, if there is one.
     pub(crate) console: Option<OwnedFd>,
     /// How many descriptors after the standard ones the program keeps.
     pub(crate) kept: u32,
-    /// Change the root without pivot_root(2), which does not take the root of a RAM disk away.
+    /// Change the root without pivot_root(2), which cannot detach the root of a RAM disk.
     pub(crate) no_pivot: bool,
     pub(crate) own_keyring: bool,
     pub(crate) state: HookState<'a>,
 }
 
-/// Becomes the container. Never returns; a failure goes to the maker, and once the container is made to the report FIFO.
+/// Becomes the container. Never returns; a failure is reported to the parent, or after creation to the report FIFO.
 pub(crate) fn run(making: BundleSetup<'_>) -> ! {
     process::reset_signals();
     let mut maker = fs::File::from(making.maker);
@@ -74,7 +74,7 @@ pub(crate) fn run(making: BundleSetup<'_>) -> ! {
                 .map(|path| open_fifo(path).context(|| format!("open {}", path.display())));
             let pipes = (start?, report?);
             let console = making.console.as_ref().map(AsFd::as_fd);
-            // The maker has made our users and groups by then.
+            // The parent sends this byte after it has written the ID mappings.
             if maker.read_exact(&mut [0]).is_err() {
                 process::exit_now(255);
             }
@@ -82,7 +82,7 @@ pub(crate) fn run(making: BundleSetup<'_>) -> ! {
             let unprotected = build(plan, &cgroup, &making.state, making.no_pivot, &mut maker)?;
             let user = settle(plan, console, making.own_keyring)?;
             unprotected.protect()?;
-            // Whoever starts the container is told as soon as possible that there is nothing to start.
+            // Report a missing command as early as possible.
             exec::find(&plan.process.plan.args[0], &plan.process.plan.env)?;
             Ok((pipes, user))
         });
@@ -96,7 +96,8 @@ pub(crate) fn run(making: BundleSetup<'_>) -> ! {
     fail(&failure, &mut report)
 }
 
-/// Says a byte to the maker and waits for the answer. Without a maker nobody knows this process.
+/// Sends a byte to the parent and waits for the reply. Exits if the parent is gone, because nothing
+/// would track this process.
 fn ask(maker: &mut fs::File, byte: u8) {
     let answered = maker
         .write_all(&[byte])
@@ -106,7 +107,7 @@ fn ask(maker: &mut fs::File, byte: u8) {
     }
 }
 
-/// Builds the root and makes it ours.
+/// Builds the root and enters it.
 fn build(
     plan: &BundlePlan,
     cgroup: &Cgroup,
@@ -121,7 +122,7 @@ fn build(
         unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "create a cgroup namespace".to_owned())?;
     }
     let sources = sources::sources(&container.mounts)?;
-    // No device can be made in a user namespace: those of the host are shown.
+    // Devices cannot be created in a user namespace, so the host's are bind mounted.
     let devices = match &plan.mappings {
         Some(_) => Some(devices::host_devices(&container.devices)?),
         None => None,
@@ -207,7 +208,7 @@ fn run_hooks(
         .map_err(|error| ChildFailure::new(error.to_string()))
 }
 
-/// All that is left to do with the powers of the maker. The root is ours.
+/// Performs the remaining privileged setup, after entering the root.
 fn settle(
     plan: &BundlePlan,
     console: Option<BorrowedFd<'_>>,
@@ -243,7 +244,7 @@ fn settle(
         process::new_session_keyring(&format!("_ses.{}", container.id))
             .context(|| "create a session keyring".to_owned())?;
     }
-    // The program may be given by a path from there.
+    // The program's path may be relative to the working directory.
     enter_cwd(cwd)?;
     Ok(user)
 }
@@ -282,7 +283,7 @@ fn begin(
     )
 }
 
-/// Gives up what the program is not to have, and executes it.
+/// Drops the privileges that the program must not have, and executes it.
 pub(super) fn become_program(
     process: &BundleProcess,
     seccomp: Option<&crate::SeccompFilter>,

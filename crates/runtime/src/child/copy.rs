@@ -1,6 +1,7 @@
 //! Copies a directory tree of an image, with all file metadata.
 //!
-//! Devices stay behind: a volume is a directory of the host, whose users could open them there.
+//! Devices are not copied, because a volume is a host directory in which the host's users could
+//! open them.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -17,15 +18,15 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// Attributes of the overlay's own are no part of what it shows.
+/// The prefixes of overlayfs's internal extended attributes, which are not copied.
 const OVERLAYS: [&[u8]; 2] = [b"trusted.overlay.", b"user.overlay."];
 
-/// Of an attribute, and of the names of all of a file.
+/// The maximum size of an extended attribute, and of a file's list of attribute names.
 const LONGEST: usize = 1 << 16;
 
 struct TreeCopy<'a> {
     root: BorrowedFd<'a>,
-    /// Of files with several names, by device and number: where the first one went.
+    /// The path of the first copy of each hard-linked file, by device and inode.
     linked: HashMap<(u64, u64), PathBuf>,
 }
 
@@ -55,7 +56,7 @@ impl TreeCopy<'_> {
             let path = path.join(OsStr::from_bytes(name.to_bytes()));
             self.entry(from, to, name, path)?;
         }
-        // Last, since what is made in it changes its times.
+        // Last, because creating entries changes the directory's times.
         keep(from, to)
     }
 
@@ -87,7 +88,7 @@ impl TreeCopy<'_> {
                 keep_unopened(to, name, &stat)
             }
             FileType::Fifo | FileType::Socket => {
-                // It may be another one a moment later, so its mode is not changed but made.
+                // The node could be replaced before a chmod, so it is created with its final mode.
                 let umask = rustix::process::umask(Mode::empty());
                 let made =
                     rustix::fs::mknodat(to, name, kind, Mode::from_raw_mode(stat.st_mode), 0);
@@ -108,7 +109,8 @@ impl TreeCopy<'_> {
         }
     }
 
-    /// Gives the file that was copied to `first` one more name. Others may have the mount already: no link is followed.
+    /// Creates a hard link to the copy at `first`. Symbolic links are not followed, because others may already use the
+    /// mount.
     fn link(&self, first: &Path, to: &OwnedFd, name: &std::ffi::CStr) -> io::Result<()> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
@@ -123,7 +125,7 @@ impl TreeCopy<'_> {
     }
 }
 
-/// Gives `to` all attributes of `from`. The owner comes first: the kernel then clears bits of the mode, and capabilities.
+/// Copies all attributes of `from` to `to`. The owner is set first, because that clears mode bits and capabilities.
 pub(super) fn keep(from: &impl AsFd, to: &impl AsFd) -> io::Result<()> {
     let stat = rustix::fs::fstat(from)?;
     let (user, group) = owner(&stat);

@@ -64,7 +64,7 @@ pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> 
     link_devices(root)
 }
 
-/// Makes the links of a `/dev`.
+/// Creates the standard links in `/dev`.
 pub(super) fn link_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
     let dev = ensure_directory(root, "/dev").context(|| "open /dev".to_owned())?;
     for (name, to) in DEV_LINKS {
@@ -74,8 +74,8 @@ pub(super) fn link_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
     Ok(())
 }
 
-/// The host's devices in place of those that [`default_devices`] and [`make_device`] would make: each with its path in the
-/// container, and whether it is one of the former.
+/// Returns the host's devices to mount instead of those that [`default_devices`] and [`make_device`] would create. Each
+/// has its path in the container, and whether it is a default device.
 pub(super) fn host_devices(
     asked_for: &[DeviceNode],
 ) -> Result<Vec<(Source, String, bool)>, ChildFailure> {
@@ -107,7 +107,7 @@ pub(super) fn make_device(root: BorrowedFd<'_>, device: &DeviceNode) -> Result<(
     let mode = Mode::from_raw_mode(device.mode & 0o7777);
     let number = rustix::fs::makedev(device.major, device.minor);
     match rustix::fs::mknodat(&parent, name, kind, mode, number) {
-        // One of the defaults, asked for again: replace it, its mode and owner may differ.
+        // The spec repeats a default device. Replace it, because its mode and owner may differ.
         Err(Errno::EXIST) => {
             rustix::fs::unlinkat(&parent, name, AtFlags::empty()).context(what)?;
             rustix::fs::mknodat(&parent, name, kind, mode, number).context(what)?;

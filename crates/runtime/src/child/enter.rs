@@ -1,8 +1,8 @@
 //! Sets up an additional process in a running container, between clone3(2) and exec.
 //!
-//! The process is a copy of the supervisor, already in the container's pid namespace and in a v2 cgroup of its own below the
-//! container's. Whatever of the host it still holds goes before it looks at anything inside: all descriptors but its own
-//! pipes, and `/proc/<pid>` (not dumpable until the exec), which the container's processes see from the first moment.
+//! The process is a copy of the supervisor, already in the container's pid namespace and in its own v2 cgroup below the
+//! container's. The container's processes can see it immediately. So before it accesses anything inside, it closes all
+//! descriptors except its own pipes, and hides `/proc/<pid>` by becoming non-dumpable until the exec.
 
 use std::fs;
 use std::io::Write;
@@ -25,23 +25,22 @@ pub(crate) struct ExecSetup<'a> {
     /// The groups of this process.
     pub(crate) cgroup: &'a Cgroup,
     pub(crate) streams: Streams,
-    /// A socket that gives the byte to begin with, and takes the failure, if there is one; it closes when the program is
-    /// executed.
+    /// A socket that delivers the start byte and receives any failure. It closes when the program is executed.
     pub(crate) report: OwnedFd,
 }
 
-/// What a process reads from and writes to.
+/// The standard streams of a process.
 pub(crate) enum Streams {
-    /// Its standard streams; what is `None` is `/dev/null`.
+    /// Its standard streams; `None` means `/dev/null`.
     Pipes([Option<OwnedFd>; 3]),
-    /// A terminal of its own, whose other end goes to the report.
+    /// A new terminal, whose master side is sent over the report socket.
     Terminal(Option<TerminalSize>),
 }
 
 /// Becomes the program. Never returns; a failure is written to the report.
 pub(crate) fn enter(entry: ExecSetup<'_>) -> ! {
     let (report, streams) = (entry.report, entry.streams);
-    // Nothing of the supervisor's may be seen from inside, neither through a descriptor nor through /proc.
+    // The container must not reach the supervisor's resources through a descriptor or through /proc.
     let hidden = process::set_not_dumpable().and_then(|()| {
         let null = fs::OpenOptions::new()
             .read(true)
@@ -49,7 +48,7 @@ pub(crate) fn enter(entry: ExecSetup<'_>) -> ! {
             .open("/dev/null")?;
         let [input, output, errors] = match &streams {
             Streams::Pipes(pipes) => pipes.each_ref().map(|pipe| pipe.as_ref().map(AsFd::as_fd)),
-            // Until there is one.
+            // Use /dev/null until the terminal exists.
             Streams::Terminal(_) => [None; 3],
         };
         rustix::stdio::dup2_stdin(input.unwrap_or_else(|| null.as_fd()))?;
@@ -60,7 +59,7 @@ pub(crate) fn enter(entry: ExecSetup<'_>) -> ! {
     });
     let streams = match streams {
         Streams::Pipes(pipes) => {
-            // Their numbers are closed already.
+            // Their descriptors are already closed.
             std::mem::forget(pipes);
             Streams::Pipes([None, None, None])
         }
@@ -84,7 +83,7 @@ pub(crate) fn enter(entry: ExecSetup<'_>) -> ! {
         .and_then(|user| exec::become_program(entry.process, &user, &mut report))
     });
     let text = serde_json::to_vec(&failure).unwrap_or_default();
-    // The reader may be gone; the exit code is all that is left to say then.
+    // If the reader is gone, only the exit code reports the failure.
     let _ = report.write_all(&text);
     process::exit_now(failure.exit_code)
 }
@@ -98,7 +97,7 @@ fn go_in(
     report: BorrowedFd<'_>,
 ) -> Result<user::User, ChildFailure> {
     rustix::process::setsid().context(|| "create a session".to_owned())?;
-    // All of this is done through the host's files, which are out of sight afterwards.
+    // These steps need the host's files, which are inaccessible afterwards.
     join_v1(cgroup)?;
     let score = plan.oom_score_adj.unwrap_or(0);
     let _ = fs::write("/proc/self/oom_score_adj", score.to_string());
@@ -120,7 +119,7 @@ fn go_in(
     hand_over(&user).context(|| "change the owner of the standard streams".to_owned())?;
     let mut go = [0];
     if !matches!(rustix::io::read(report, &mut go), Ok(1)) {
-        // The supervisor has gone, and nobody knows this process.
+        // The supervisor has exited, so nothing would track this process.
         process::exit_now(255);
     }
     process::new_session_keyring("_ses.exec").context(|| "create a session keyring".to_owned())?;
@@ -128,7 +127,8 @@ fn go_in(
     Ok(user)
 }
 
-/// Lets the program's user open `/dev/stdout` and its like again. `/dev/null` is the host's.
+/// Lets the program's user reopen `/dev/stdout` and the other standard streams. `/dev/null` belongs
+/// to the host.
 fn hand_over(user: &user::User) -> rustix::io::Result<()> {
     let streams = [
         rustix::stdio::stdin(),

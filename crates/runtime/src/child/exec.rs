@@ -45,14 +45,16 @@ pub(super) fn become_program(
     let error = process::execve(&c_path, &args, &env);
     let failure = exec_failure(&path, &error);
     if plan.init {
-        // We are not the container's first process: say it here, and let init pass the code on.
+        // This is not the container's first process, so report the failure here and let init
+        // forward the exit code.
         let _ = report.write_all(&serde_json::to_vec(&failure).unwrap_or_default());
         process::exit_now(failure.exit_code);
     }
     Err(failure)
 }
 
-/// Finds the program as a shell would; errors in the words of Go's `exec.LookPath`, which Docker's users know.
+/// Finds the program as a shell would. Errors use the wording of Go's `exec.LookPath`, which Docker's users
+/// know.
 pub(super) fn find(name: &str, env: &[String]) -> Result<String, ChildFailure> {
     let missing = |message: String| ChildFailure {
         exit_code: 127,

@@ -13,10 +13,10 @@ use super::{ChildFailure, Context};
 use crate::plan::ContainerFile;
 use crate::sys::mount::{self as attribute, MountAttributes, set_attributes};
 
-/// Writes the files; the detached mounts of them, in their order.
+/// Writes the files, and returns a detached mount for each, in order.
 ///
-/// The tmpfs is mounted at `place`, seen by this mount namespace alone, until the host's tree is left: before Linux 6.15
-/// only what is mounted can be cloned.
+/// The tmpfs stays mounted at `place`, only in this mount namespace, until the host's root is detached.
+/// Before Linux 6.15, only attached mounts can be cloned.
 pub(super) fn make(files: &[ContainerFile], place: &Path) -> Result<Vec<OwnedFd>, ChildFailure> {
     if files.is_empty() {
         return Ok(Vec::new());
@@ -49,7 +49,7 @@ fn make_tmpfs() -> io::Result<OwnedFd> {
     let context = rmount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     rmount::fsconfig_set_string(context.as_fd(), "source", "tmpfs")?;
     rmount::fsconfig_set_string(context.as_fd(), "mode", "0700")?;
-    // Unknown before Linux 6.4, and then the other options stand.
+    // Unsupported before Linux 6.4. The other options still apply.
     let _ = rmount::fsconfig_set_flag(context.as_fd(), "noswap");
     rmount::fsconfig_create(context.as_fd())?;
     let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
@@ -64,6 +64,6 @@ fn write(directory: BorrowedFd<'_>, name: &str, file: &ContainerFile) -> io::Res
     opened.write_all(&file.data)?;
     let (uid, gid) = (Uid::from_raw(file.uid), Gid::from_raw(file.gid));
     rustix::fs::fchown(&opened, Some(uid), Some(gid))?;
-    // After the owner, whose change takes the set-id bits away.
+    // Set after the owner, because changing the owner clears the set-id bits.
     Ok(rustix::fs::fchmod(&opened, Mode::from_raw_mode(file.mode))?)
 }

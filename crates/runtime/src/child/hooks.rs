@@ -14,16 +14,16 @@ use serde_json::json;
 use super::{ChildFailure, Context, describe};
 use crate::plan::{HookPlan, Plan};
 
-/// The version of the OCI spec whose words the hooks are told in.
+/// The OCI spec version of the documents that hooks receive.
 const VERSION: &str = "1.2.0";
 
-/// `root` is the container's, in its bundle.
+/// Runs the hooks. `root` is the container's root in its bundle.
 pub(super) fn run(plan: &Plan, root: &Path) -> Result<(), ChildFailure> {
     if plan.hooks.is_empty() {
         return Ok(());
     }
     let bundle = root.parent().unwrap_or(root);
-    // Where hooks look for the root, and for what the program is to have.
+    // Hooks read the root and the program's settings from this file.
     let config = json!({
         "ociVersion": VERSION,
         "root": {"path": root, "readonly": plan.readonly_root},
@@ -32,7 +32,7 @@ pub(super) fn run(plan: &Plan, root: &Path) -> Result<(), ChildFailure> {
     });
     let path = bundle.join("config.json");
     fs::write(&path, config.to_string()).context(|| format!("write {}", path.display()))?;
-    // As the host numbers it: its /proc is still there.
+    // This is the host's pid, because the host's /proc is still mounted.
     let pid = fs::read_link("/proc/self").context(|| "read /proc/self".to_owned())?;
     let pid: Option<u32> = pid.to_str().and_then(|pid| pid.parse().ok());
     let state = json!({
@@ -45,7 +45,7 @@ pub(super) fn run(plan: &Plan, root: &Path) -> Result<(), ChildFailure> {
     for hook in &plan.hooks {
         let name = hook.path.display();
         let ran = run_one(hook, &state.to_string());
-        // It would be no better the next time.
+        // A retry would fail too.
         let (status, said) = ran.map_err(|error| {
             ChildFailure::new(format!(
                 "failed to run the hook {name}: {}",
@@ -60,9 +60,9 @@ pub(super) fn run(plan: &Plan, root: &Path) -> Result<(), ChildFailure> {
     Ok(())
 }
 
-/// How the hook ended, and what it complained of.
+/// Runs a hook, and returns its exit status and standard error.
 fn run_one(hook: &HookPlan, state: &str) -> io::Result<(ExitStatus, String)> {
-    // A pipe would be held open by whatever the hook leaves behind.
+    // The hook's background processes would keep a pipe open.
     let mut errors: fs::File =
         rustix::fs::memfd_create("hook", MemfdFlags::CLOEXEC).map(Into::into)?;
     let mut command = Command::new(&hook.path);
@@ -77,7 +77,7 @@ fn run_one(hook: &HookPlan, state: &str) -> io::Result<(ExitStatus, String)> {
         .stderr(errors.try_clone()?);
     let mut child = command.spawn()?;
     if let Some(mut input) = child.stdin.take() {
-        // One that does not read it has no need of it.
+        // A hook need not read its input.
         let _ = input.write_all(state.as_bytes());
     }
     let status = wait(&mut child, hook.timeout)?;

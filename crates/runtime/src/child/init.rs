@@ -1,8 +1,8 @@
-//! A container's own init: process 1 that reaps orphans, forwards signals and ends with the program's status.
+//! The built-in init: process 1, which reaps orphans, forwards signals and exits with the program's status.
 //!
-//! It is the process that built the container, with the program's user, capabilities and filter. Its memory is a copy of the
-//! supervisor's, so it is not dumpable. But programs write to `/proc/1/fd/1` and read `/proc/1/environ`: so it executes a tiny
-//! program (`init/main.rs`), which has nothing to hide. Where a filter or the kernel forbids that, it does the same work itself.
+//! It is the process that set up the container, and has the program's user, capabilities and filter. Its memory is a copy of the
+//! supervisor's, so it is not dumpable. But programs write to `/proc/1/fd/1` and read `/proc/1/environ`, so it executes a tiny
+//! program (`init/main.rs`) that holds no secrets. If a filter or the kernel forbids that, it does the same work itself.
 
 use std::convert::Infallible;
 use std::ffi::CString;
@@ -34,9 +34,10 @@ pub(super) fn file() -> ContainerFile {
 
 /// Forks, and returns in the child once the parent is init. Called with all signals blocked.
 pub(super) fn start(args: &[CString], env: &[CString]) -> io::Result<()> {
-    // Before there is a program that could look. An exec makes a process dumpable again.
+    // Set before any program could inspect this process. An exec makes it dumpable again.
     process::set_not_dumpable()?;
-    // Else it shows the supervisor's arguments, which name paths of the node. Without /proc they cannot be read.
+    // Hide the supervisor's arguments, which contain the node's paths. Without /proc this fails, but they are
+    // unreadable too.
     let _ = process::show_as(PATH.as_bytes());
     let (mut reader, writer) = io::pipe()?;
     let Some(program) = process::fork()? else {
@@ -51,7 +52,7 @@ pub(super) fn start(args: &[CString], env: &[CString]) -> io::Result<()> {
 
 fn execute(program: i32, args: &[CString], env: &[CString]) -> io::Result<Infallible> {
     let flags = MemfdFlags::ALLOW_SEALING | MemfdFlags::CLOEXEC;
-    // Before Linux 6.3 there is no such flag, and every one can be executed.
+    // Before Linux 6.3 this flag does not exist, and every memfd is executable.
     let made = memfd_create("init", flags | MemfdFlags::EXEC);
     let mut file = File::from(made.or_else(|_| memfd_create("init", flags))?);
     file.write_all(PROGRAM)?;
@@ -86,7 +87,7 @@ fn run(program: i32) -> ! {
     }
 }
 
-/// Reaps whatever has ended. The program's code, when it was among them.
+/// Reaps all exited children. Returns the program's exit code if it was among them.
 fn reap(program: Pid) -> Option<i32> {
     while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
         if pid == program {

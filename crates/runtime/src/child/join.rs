@@ -1,7 +1,7 @@
 //! Sets up an additional process in an OCI bundle's container, between clone3(2) and exec.
 //!
-//! The process is a copy of the runtime, already in the container's pid namespace and v2 cgroup, and not dumpable since before
-//! it was cloned: the container's processes, who see it from the first moment, reach nothing of the host through it.
+//! The process is a copy of the runtime, already in the container's pid namespace and v2 cgroup. The container's processes can
+//! see it immediately, but it is non-dumpable from the start, so they cannot reach the host through it.
 
 use std::convert::Infallible;
 use std::fs;
@@ -26,14 +26,14 @@ pub(crate) struct BundleExecSetup<'a> {
     /// The container has a user namespace of its own.
     pub(crate) other_users: bool,
     pub(crate) cgroup: &'a Cgroup,
-    /// The other end of this socket is the maker's. It closes when the program is executed.
+    /// The socket to the parent. It closes when the program is executed.
     pub(crate) maker: OwnedFd,
     pub(crate) console: Option<OwnedFd>,
     /// How many descriptors after the standard ones the program keeps.
     pub(crate) kept: u32,
 }
 
-/// Becomes the program. Never returns; a failure goes to the maker.
+/// Becomes the program. Never returns; a failure is reported to the parent.
 pub(crate) fn join(joining: BundleExecSetup<'_>) -> ! {
     process::reset_signals();
     let mut maker = fs::File::from(joining.maker);
@@ -55,14 +55,15 @@ pub(crate) fn join(joining: BundleExecSetup<'_>) -> ! {
             console,
         )
     });
-    // Of the host's. What is left open besides closes when the program is executed, before which nobody can look.
+    // This descriptor belongs to the host. The others close on exec, and the process cannot be inspected before
+    // then.
     drop(joining.container);
     let ended = entered.and_then(|user| -> Result<Infallible, ChildFailure> {
         let answered = maker
             .write_all(&[READY])
             .and_then(|()| maker.read_exact(&mut [0]));
         if answered.is_err() {
-            // Nobody knows this process.
+            // The parent has exited, so nothing would track this process.
             process::exit_now(255);
         }
         become_program(

@@ -14,11 +14,11 @@ use super::sources::{self, Source};
 use super::{ChildFailure, Context, in_root};
 use crate::plan::MountPlan;
 
-/// The kernel takes no longer text for one option.
+/// The kernel's length limit for one option.
 const LONGEST_OPTION: usize = 255;
 
-/// What is at `path` in an image of these layers, top first; empty: all of it. To be called when the root is mounted, and before
-/// anything is mounted in it.
+/// Returns a mount of `path` in an image with these layers, top first. An empty path means the whole image. Call it after the
+/// root is mounted, and before anything is mounted in it.
 pub(super) fn source(
     lower: &[String],
     path: &str,
@@ -27,13 +27,14 @@ pub(super) fn source(
 ) -> Result<Source, ChildFailure> {
     let what = || format!("mount an image on {}", mount.target);
     let tree = match lower {
-        // The kernel makes no overlay of one directory.
+        // The kernel cannot create an overlay of a single directory.
         [only] => {
             let layer = in_root::open_directory(&view.layers.join(only)).context(what)?;
             cloned(&layer, path)
         }
         _ => overlay(lower, view).and_then(|image| {
-            // Only what is mounted can be cloned before Linux 6.15. Nobody else sees what is mounted over the root here.
+            // Before Linux 6.15, only attached mounts can be cloned. This mount over the root is private to this
+            // namespace.
             let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
             rmount::move_mount(&image, "", CWD, &view.root, flags)?;
             let tree = cloned(&image, path);
@@ -58,7 +59,7 @@ fn cloned(image: &OwnedFd, path: &str) -> io::Result<OwnedFd> {
 }
 
 fn overlay(lower: &[String], view: &RootDirectories) -> io::Result<OwnedFd> {
-    // Layers are named from there.
+    // Layer names are relative to this directory.
     rustix::process::chdir(&view.layers)?;
     let context = rmount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let all = lower.join(":");

@@ -2,14 +2,15 @@
 
 use std::{fs::File, io::Read as _};
 
-/// Holds the first line of a script, and the headers of a program with the name of its loader.
+/// Enough bytes for the first line of a script, or for a program's headers with the name of its
+/// loader.
 const HEAD: u64 = 4096;
 const ELF: &[u8] = b"\x7fELF";
 const PT_INTERP: usize = 3;
 
 /// `errno` is that of execve(2).
 pub(super) fn why_not(path: &str, errno: i32) -> Option<String> {
-    // With these it is a regular file. A FIFO would never open.
+    // These errors imply a regular file. Opening a FIFO would block.
     if !matches!(errno, libc::ENOENT | libc::ENOEXEC) {
         return None;
     }
@@ -64,7 +65,7 @@ fn processor(machine: usize) -> &'static str {
     }
 }
 
-/// Little-endian, as all processors that run here.
+/// Reads a little-endian number. All supported CPUs are little-endian.
 fn number(bytes: &[u8], at: usize, length: usize) -> Option<usize> {
     let digits = bytes.get(at..)?.get(..length)?.iter().rev();
     Some(digits.fold(0, |sum, byte| sum << 8 | usize::from(*byte)))

@@ -1,15 +1,15 @@
 //! Sets up a container from inside its process, between clone3(2) and the exec of its command.
 //!
-//! The process is a copy of the single-threaded supervisor, already in its namespaces and v2 cgroup. It builds its world in
-//! the order below, says "ready" through the report FIFO, gives up its powers, waits for one byte from the start FIFO and
-//! executes the program. A process whose filter would not let it wait keeps its powers until then. Both FIFOs are held open
-//! read-write, so a supervisor that dies meanwhile can be replaced.
+//! The process is a copy of the single-threaded supervisor, already in its namespaces and v2 cgroup. It sets up the
+//! container in the order below, reports readiness on the report FIFO, drops its privileges, waits for one byte from the
+//! start FIFO and executes the program. If its filter would forbid waiting, it drops its privileges after the wait. Both
+//! FIFOs are held open read-write, so a supervisor that dies meanwhile can be replaced.
 //!
-//! Order that matters:
-//! - cgroups before the cgroup namespace, whose root is where its maker stands;
+//! Ordering constraints:
+//! - cgroups before the cgroup namespace, whose root is its creator's current cgroup;
 //! - host paths (bind sources, FIFOs, layers) are opened before `pivot_root`;
 //! - sysctls and the working directory before `/proc/sys` and the root become read-only;
-//! - without `no_new_privileges` a filter needs `CAP_SYS_ADMIN`, so it comes before capabilities go; with it, as late as
+//! - without `no_new_privileges` a filter needs `CAP_SYS_ADMIN`, so it comes before capabilities are dropped; with it, as late as
 //!   possible, so that it need not allow what the runtime itself does.
 
 mod bundle;
@@ -65,17 +65,17 @@ pub(crate) use sources::copy_up;
 use rootfs::RootDirectories;
 use sandbox::Stage;
 
-/// The byte that says a container is ready to be started.
+/// The byte that reports that a container is ready to be started.
 pub(crate) const READY: u8 = b'R';
 
-/// Why a container could not be made or started, as it crosses from the child to the supervisor.
+/// Why a container could not be created or started, as the child reports it to the supervisor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ChildFailure {
     /// What failed, with its cause, in Docker's words where Docker has some.
     pub(crate) message: String,
     /// The exit code Docker gives such a container: 127 not found, 126 not executable, 128 otherwise.
     pub(crate) exit_code: i32,
-    /// It is for what was asked, and will be the same next time, as far as can be told.
+    /// The request caused the failure, so a retry will probably fail too.
     #[serde(default)]
     pub(crate) is_lasting: bool,
 }
@@ -108,7 +108,7 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
     }
 }
 
-/// Whether an OS error speaks of what was wanted, and not of what the machine has left.
+/// Whether an OS error was caused by the request rather than by a shortage of resources.
 fn is_lasting(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData
         || matches!(
@@ -139,8 +139,8 @@ pub(crate) fn describe(error: &io::Error) -> String {
         .unwrap_or_default()
 }
 
-/// Becomes the container. Never returns; a failure is written to the report FIFO. `descriptors` is the limit of open files
-/// unless the plan has one; `relay` takes the other end of the terminal, if there is to be one.
+/// Becomes the container. Never returns; a failure is written to the report FIFO. `descriptors` is the open file limit
+/// unless the plan sets one. `relay` receives the master side of the terminal, if there is one.
 pub(crate) fn run(
     plan: &Plan,
     paths: &ContainerPaths,
@@ -148,9 +148,10 @@ pub(crate) fn run(
     descriptors: &Rlimit,
     relay: Option<OwnedFd>,
 ) -> ! {
-    // Inherited descriptors would keep the supervisor's sockets alive after it.
+    // Inherited descriptors would keep the supervisor's sockets open after it exits.
     let kept: Vec<BorrowedFd<'_>> = relay.iter().map(AsFd::as_fd).collect();
-    // Others may see this process from the beginning, and its memory is the supervisor's.
+    // In a shared pid namespace, other processes can see this one, and its memory is a copy of the
+    // supervisor's.
     let hidden = if plan.namespaces.owns(libc::CLONE_NEWPID) {
         Ok(())
     } else {
@@ -185,7 +186,7 @@ fn build(
 
 fn fail(failure: &ChildFailure, report: &mut fs::File) -> ! {
     let text = serde_json::to_vec(failure).unwrap_or_default();
-    // The reader may be gone; the exit code is all that is left to say then.
+    // If the reader is gone, only the exit code reports the failure.
     let _ = report.write_all(&text);
     process::exit_now(failure.exit_code)
 }
@@ -194,14 +195,14 @@ fn open_fifo(path: &Path) -> io::Result<fs::File> {
     fs::OpenOptions::new().read(true).write(true).open(path)
 }
 
-/// What connects the container's process with the supervisor, beside the report.
+/// The channels between the container's process and the supervisor, other than the report.
 struct Pipes {
     start: fs::File,
     null: fs::File,
     output: [fs::File; 2],
-    /// The container's input, open both ways and for reading only.
+    /// The container's input, opened read-write and read-only.
     input: [fs::File; 2],
-    /// Whoever looks after the terminal, if there is to be one.
+    /// The socket to the terminal relay, if there is a terminal.
     relay: Option<OwnedFd>,
 }
 
@@ -213,7 +214,7 @@ impl Pipes {
             open_fifo(&paths.fifo(Stream::Stdout)).context(|| "open the stdout FIFO".to_owned())?,
             open_fifo(&paths.fifo(Stream::Stderr)).context(|| "open the stderr FIFO".to_owned())?,
         ];
-        // For reading only second: that waits for a writer.
+        // The read-only end is opened second, because that blocks until there is a writer.
         let input = [
             open_fifo(&paths.input()).context(|| "open the stdin FIFO".to_owned())?,
             fs::File::open(paths.input()).context(|| "open the stdin FIFO".to_owned())?,
@@ -228,7 +229,7 @@ impl Pipes {
     }
 }
 
-/// Takes its place in session, groups and namespaces.
+/// Creates a session, and joins the cgroups and namespaces.
 fn settle(namespaces: &Namespaces, cgroup: &Cgroup) -> Result<(), ChildFailure> {
     rustix::process::setsid().context(|| "create a session".to_owned())?;
     join_v1(cgroup)?;
@@ -238,7 +239,7 @@ fn settle(namespaces: &Namespaces, cgroup: &Cgroup) -> Result<(), ChildFailure> 
     for (flag, path) in &namespaces.joined {
         let what = || format!("join the namespace {}", path.display());
         let namespace = fs::File::open(path).context(what)?;
-        // The flag has the kernel refuse a namespace of another type.
+        // The flag makes the kernel reject a namespace of another type.
         let flag = i32::try_from(*flag)
             .map_err(io::Error::other)
             .context(what)?;
@@ -247,7 +248,7 @@ fn settle(namespaces: &Namespaces, cgroup: &Cgroup) -> Result<(), ChildFailure> 
     Ok(())
 }
 
-/// Makes all that is the plan's own, and becomes its program.
+/// Performs the plan-specific setup, and executes the program.
 fn complete(
     plan: &Plan,
     view: &RootDirectories,
@@ -264,12 +265,12 @@ fn complete(
     names(plan)?;
     rootfs::enter(plan, view, cgroup, stage.as_ref())?;
     let is_staged = stage.is_some();
-    // The rest of the stage is dropped here: nothing of the host is to be left in reach.
+    // The rest of the stage is dropped here, so that nothing of the host stays reachable.
     let deferred = sysctl::write(&plan.sysctls, stage.map(|stage| stage.sysctls))?;
     if plan.namespaces.owns(libc::CLONE_NEWNET) && !is_staged {
         process::loopback_up().context(|| "bring up the loopback interface".to_owned())?;
     }
-    // Docker makes a missing working directory, as root, with the umask of the daemon.
+    // Docker creates a missing working directory, as root, with the daemon's umask.
     let made = fs::create_dir_all(&plan.process.cwd);
     if !is_staged {
         rootfs::hide(&plan.readonly_paths, &plan.masked_paths)?;
@@ -294,7 +295,7 @@ fn complete(
         Some(relay) => Some(terminal::make(relay.as_fd(), plan.process.terminal_size)?),
         None => None,
     };
-    // A pipe without a name: to open a FIFO again as /dev/stdin would wait for a writer that may have gone. The daemon gets its
+    // An anonymous pipe, because reopening a FIFO as /dev/stdin would wait for a writer that may be gone. The daemon opens its
     // end through /proc before the start.
     let once = (plan.process.input == Input::Once)
         .then(io::pipe)
@@ -306,11 +307,12 @@ fn complete(
     let [input, out, err] = match (&terminal, plan.process.input) {
         (Some(terminal), _) => [terminal; 3],
         (None, Input::Nothing) => [&pipes.null, out, err],
-        // A process with a FIFO open both ways is its own writer, and never sees the end. The pipe's writer goes with the exec.
+        // A process that has a FIFO open read-write is its own writer and never sees end of file. The pipe's writer closes on
+        // exec.
         (None, Input::Open | Input::Once) => [own_input, out, err],
     };
     for file in [own_input, out, err] {
-        // So that /dev/stdout and its like can be opened again by the user the program runs as.
+        // Lets the program's user reopen /dev/stdout and the other standard streams.
         rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None)
             .context(|| "change the owner of the FIFOs".to_owned())?;
     }
@@ -323,11 +325,11 @@ fn complete(
     report
         .write_all(&[READY])
         .context(|| "report readiness".to_owned())?;
-    // It goes with the exec, while somebody waits for the program; what is still needed comes back page by page.
+    // Release the pages now, because the exec would otherwise do it while a client waits. Those still needed are
+    // faulted back in.
     memory::forget_program();
     let filter = plan.seccomp.as_ref();
-    // Whoever made the container may take a while to start it, but then nobody shall wait for this. What goes wrong with
-    // it is for the start to tell.
+    // Drop privileges while waiting for the start, so that the start is faster. A failure is reported by the start.
     let confined = (deferred.is_none() && filter.is_none_or(|filter| filter.lets_wait))
         .then(|| confine(&plan.process, filter, &user, 0));
     (&pipes.start)
@@ -338,7 +340,7 @@ fn complete(
     exec::become_program(&plan.process, &user, report)
 }
 
-/// To be called in every container, since the supervisor's own low score is inherited. Lowering it needs
+/// Must be called in every container, because the supervisor's low score is inherited. Lowering it needs
 /// `CAP_SYS_RESOURCE`, which a daemon in a container may lack.
 fn set_oom_score(score: i32) {
     let _ = fs::write("/proc/self/oom_score_adj", score.to_string());
@@ -362,7 +364,7 @@ fn names(plan: &Plan) -> Result<(), ChildFailure> {
     Ok(())
 }
 
-/// Sets a limit; one above our own hard limit is lowered to it where the kernel lets us raise nothing.
+/// Sets a limit. If raising limits is not permitted, it is capped at this process's hard limit.
 fn set_rlimit(resource: u32, soft: u64, hard: u64) -> Result<(), ChildFailure> {
     let result = match process::set_rlimit(resource, soft, hard) {
         Err(error) if error.raw_os_error() == Some(libc::EPERM) => process::rlimit(resource)
@@ -381,7 +383,7 @@ fn enter_cwd(cwd: &str) -> Result<bool, ChildFailure> {
     Ok(is_entered)
 }
 
-/// Refuses a working directory outside of the root, which would be a way out (CVE-2024-21626).
+/// Rejects a working directory outside the root, which would allow an escape (CVE-2024-21626).
 fn check_cwd(cwd: &str) -> Result<(), ChildFailure> {
     std::env::current_dir().map(drop).map_err(|_| {
         ChildFailure::new(format!(
@@ -390,7 +392,8 @@ fn check_cwd(cwd: &str) -> Result<(), ChildFailure> {
     })
 }
 
-/// Gives up everything the program is not to have. It keeps so many descriptors after the standard ones.
+/// Drops the privileges that the program must not have. It keeps `kept` descriptors after the standard
+/// ones.
 fn confine(
     process: &ProcessPlan,
     seccomp: Option<&SeccompFilter>,
@@ -403,13 +406,14 @@ fn confine(
         None => Ok(()),
     };
     if let Some(profile) = &process.apparmor {
-        // While the file is still ours, and no filter is in the way. It counts from the exec on.
+        // Set while this process still owns the file and has no filter. The profile applies from
+        // the exec on.
         procfs::set_apparmor_profile(profile)
             .context(|| format!("apply the AppArmor profile {profile:?}"))?;
     }
     // As in runc, the runtime tries first: the program's user may lack access to its own working directory.
     let is_in_cwd = enter_cwd(&process.cwd)?;
-    // A filter need not allow it.
+    // Done before loading the filter, which may forbid it.
     process::cloexec_from(3 + kept)
         .context(|| "set close-on-exec on file descriptors".to_owned())?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(process.umask));

@@ -21,12 +21,12 @@ use crate::plan::{Layer, Rootfs};
 /// How long a layer may take to be unmounted: a slow disk may have much to write.
 const RELEASE_PATIENCE: Duration = Duration::from_mins(2);
 
-/// An overlay that was mounted before its container was known, by device and inode of its directories, the writable one last.
-/// Nothing else gets these numbers while it is mounted, even if a directory is removed.
+/// An overlay that was mounted before its container was known, identified by the device and inode of its directories, the
+/// writable one last. These numbers are not reused while it is mounted, even if a directory is removed.
 pub(super) struct PremountedOverlay(Vec<(u64, u64)>);
 
 impl PremountedOverlay {
-    /// Mounts the layers a container is expected to have. `None`: they cannot be mounted, or not any more.
+    /// Mounts the layers that a container is expected to use. Returns `None` if they cannot be mounted.
     pub(super) fn ahead(
         lower: &[String],
         view: &RootDirectories,
@@ -41,7 +41,7 @@ impl PremountedOverlay {
         Ok(Some(Self(directories)))
     }
 
-    /// Mounts another above it, unless it is what the container is to have.
+    /// Mounts another overlay over this one, unless it already matches the container.
     pub(super) fn become_of(
         &self,
         lower: &[String],
@@ -52,7 +52,7 @@ impl PremountedOverlay {
         if self.0 == wanted && layer == Layer::Volatile {
             return Ok(());
         }
-        // The container may have a writable layer of its own, which is kept.
+        // The container may have its own writable layer, which must be kept.
         if self.0.last() == wanted.last() {
             renew(view)?;
         }
@@ -66,7 +66,8 @@ fn directories(lower: &[String], view: &RootDirectories) -> io::Result<Vec<(u64,
     layers.chain([view.upper.clone()]).map(inode).collect()
 }
 
-/// Makes the directories that an overlay has written to anew: the kernel mounts no other with them.
+/// Recreates the directories that an overlay has written to, because the kernel refuses to reuse
+/// them.
 fn renew(view: &RootDirectories) -> Result<(), ChildFailure> {
     for directory in [&view.upper, &view.work] {
         fs::remove_dir_all(directory)
@@ -93,10 +94,10 @@ pub(super) fn mount(
     let lower = || lower.iter().map(String::as_str).chain([base.as_ref()]);
     let (upper, work) = (view.upper.to_string_lossy(), view.work.to_string_lossy());
     let escaped: Vec<String> = lower().map(|name| escape(name, "\\:,")).collect();
-    // Otherwise the kernel writes back everything that waits for the disk below the upper directory, whoever wrote it, before
-    // the layer is unmounted.
+    // Without `volatile`, unmounting first flushes all dirty data of the upper directory's file system, whichever process
+    // wrote it.
     let volatile = layer == Layer::Volatile;
-    // Where the kernel notes a rename or a change of mode without copying, no image could be made of the layer alone.
+    // If the kernel recorded renames and mode changes without copying, the layer alone could not become an image.
     let options = format!(
         "{}redirect_dir=off,metacopy=off,lowerdir={},upperdir={},workdir={}",
         if volatile { "volatile," } else { "" },
@@ -146,20 +147,20 @@ pub(super) fn mount(
     by_parts().context(what)
 }
 
-/// Mounts the root of a container that does not run, attached nowhere: it goes with its descriptor. To be called on a thread
-/// that has no other use, since it ends up in a mount namespace of its own.
+/// Mounts the root of a container that is not running. The mount is detached and lasts as long as its descriptor. Call it on
+/// a dedicated thread, because it moves the thread into a new mount namespace.
 ///
-/// It is volatile, so that letting go of it waits for no disk. What is written there is as safe as after any write without an
-/// fsync.
+/// The mount is volatile, so releasing it does not wait for the disk. Data written to it is as durable as any write without
+/// an fsync.
 pub(crate) fn mount_detached(
     rootfs: &Rootfs,
     paths: &ContainerPaths,
 ) -> Result<OwnedFd, ChildFailure> {
-    // It takes a working directory of its own along.
+    // This also unshares the thread's working directory.
     unshare(CloneFlags::CLONE_NEWNS).context(|| "create a mount namespace".to_owned())?;
     rootfs::make_private()?;
     let view = RootDirectories {
-        // Nobody else sees what is mounted over it here.
+        // The mount over it is private to this namespace.
         root: paths.upper(),
         ..RootDirectories::of_host(rootfs, paths)
     };
@@ -168,12 +169,12 @@ pub(crate) fn mount_detached(
     rmount::open_tree(CWD, &view.root, flags).context(|| "open the container's root".to_owned())
 }
 
-/// Waits until the writable layer is mounted nowhere else: an earlier container's may still be on its way to the disk, and the
-/// kernel would mount it again with no more than a warning.
+/// Waits until the writable layer is not mounted elsewhere. An earlier container's mount may still be flushing, and the kernel
+/// would only warn about a second mount.
 fn await_release(view: &RootDirectories) -> Result<(), ChildFailure> {
     let what = || "wait until the container's layer is unmounted".to_owned();
     let deadline = Instant::now() + RELEASE_PATIENCE;
-    // Each time the kernel complains in its log.
+    // Each check writes to the kernel log.
     let mut pause = Duration::from_millis(5);
     while is_mounted(&view.upper, &view.trial).context(what)? {
         if Instant::now() > deadline {
@@ -186,8 +187,8 @@ fn await_release(view: &RootDirectories) -> Result<(), ChildFailure> {
     fs::remove_dir_all(&view.trial).context(what)
 }
 
-/// Whether `upper` is the writable layer of an overlay. The kernel tells only whoever mounts another one of it and asks for
-/// an `index`: so it is tried as the lower layer of one that is never used, in the directory `trial`.
+/// Whether `upper` is the writable layer of an overlay. The kernel reveals this only when another overlay with `index` uses
+/// the directory, so this tries it as the lower layer of a throwaway overlay in `trial`.
 fn is_mounted(upper: &Path, trial: &Path) -> io::Result<bool> {
     let (own, work) = (trial.join("upper"), trial.join("work"));
     for directory in [&own, &work] {
@@ -208,7 +209,7 @@ fn is_mounted(upper: &Path, trial: &Path) -> io::Result<bool> {
         rmount::fsconfig_create(context.as_fd())
     };
     let is_mounted = mount() == Err(Errno::BUSY);
-    // One that was used by a volatile mount cannot be used again.
+    // A work directory that a volatile mount used cannot be reused.
     fs::remove_dir_all(work)?;
     Ok(is_mounted)
 }

@@ -1,8 +1,9 @@
-//! The container's file system: overlay, mounts, devices, `pivot_root`, then what is hidden or made read-only.
+//! Builds the container's file system: the overlay, mounts, devices, `pivot_root`, then masked and read-only
+//! paths.
 //!
-//! Everything is mounted in the container's own mount namespace and goes with it. Targets are resolved with
-//! `openat2(RESOLVE_IN_ROOT)`, so no symbolic link of an image reaches out of its root; sources are cloned as detached
-//! mounts (`open_tree`) before the host's tree is left.
+//! All mounts are in the container's mount namespace and disappear with it. Targets are resolved with
+//! `openat2(RESOLVE_IN_ROOT)`, so an image's symbolic links cannot lead out of its root. Sources are cloned as
+//! detached mounts (`open_tree`) before the host's root is detached.
 
 use std::ffi::CString;
 use std::fs;
@@ -31,7 +32,7 @@ pub(crate) const ETC: [&str; 3] = ["hostname", "hosts", "resolv.conf"];
 
 /// The directories that form the root, as the container's process sees them.
 pub(super) struct RootDirectories {
-    /// What the names of layers are relative to.
+    /// The directory that layer names are relative to.
     pub(super) layers: PathBuf,
     pub(super) upper: PathBuf,
     pub(super) work: PathBuf,
@@ -41,14 +42,14 @@ pub(super) struct RootDirectories {
     pub(super) etc: PathBuf,
     /// The lowest layer; see [`make_base`].
     pub(super) base: PathBuf,
-    /// The root is mounted here,
+    /// The mount point of the root.
     pub(super) root: PathBuf,
-    /// and the files the container is given here, which does not exist yet.
+    /// The mount point of the container's secrets and configs. It does not exist yet.
     pub(super) files: PathBuf,
 }
 
 impl RootDirectories {
-    /// The host's.
+    /// Returns the paths on the host.
     pub(super) fn of_host(rootfs: &Rootfs, paths: &ContainerPaths) -> Self {
         Self {
             layers: rootfs.layers_dir.clone(),
@@ -63,14 +64,14 @@ impl RootDirectories {
     }
 }
 
-/// Makes the layer below every image's, if there is none: a directory with what every container has something mounted on.
-/// What is missing in it is made in the container's own layer.
+/// Creates the base layer below every image if it is missing. It contains the standard mount points; any others are
+/// created in the container's writable layer.
 pub(crate) fn make_base(base: &Path) -> io::Result<()> {
     fs::create_dir_all(base.join("etc"))?;
     // A base layer from release 0.2.0 or earlier has the marker, but not this link. A failure is ignored: the link exists, or
     // the disk is full, and then the supervisor must start so that containers can be removed.
     let _ = symlink("/proc/mounts", base.join("etc/mtab"));
-    // Scripts look for it to know that they are in a container. Made last.
+    // Scripts check this file to detect a container. It is created last.
     let marker = base.join(".dockerenv");
     if !marker.exists() {
         for name in ETC {
@@ -84,7 +85,7 @@ pub(crate) fn make_base(base: &Path) -> io::Result<()> {
     fs::set_permissions(marker, fs::Permissions::from_mode(0o755))
 }
 
-/// Builds the root and makes it ours. Mounts of a sandbox are taken from its `stage`; then `groups` are not needed.
+/// Builds the root and enters it. A sandbox's mounts are taken from its `stage`, and `groups` are then not needed.
 pub(super) fn enter(
     plan: &Plan,
     view: &RootDirectories,
@@ -158,7 +159,8 @@ pub(super) fn enter(
     pivot(&view.root)
 }
 
-/// Where one of [`ETC`] is mounted; `None`: a mount or file of the user's own is there.
+/// Returns the mount target of one of [`ETC`], or `None` if a mount or file of the user replaces
+/// it.
 pub(super) fn own_etc(plan: &Plan, name: &str) -> Option<String> {
     let target = format!("/etc/{name}");
     (!is_taken(plan, &target)).then_some(target)
@@ -182,13 +184,13 @@ fn mount_file(root: BorrowedFd<'_>, tree: BorrowedFd<'_>, path: &str) -> Result<
     attach_to(tree, target.as_fd()).context(|| format!("mount the file {path}"))
 }
 
-/// Makes what is mounted everywhere in this mount namespace its own affair.
+/// Makes all mounts in this mount namespace private.
 pub(super) fn make_private() -> Result<(), ChildFailure> {
     let flags = rmount::MountPropagationFlags::PRIVATE | rmount::MountPropagationFlags::REC;
     rmount::mount_change("/", flags).context(|| "make mounts private".to_owned())
 }
 
-/// Makes a mounted directory the root, and takes the old one out of sight.
+/// Makes a mounted directory the root, and detaches the old root.
 pub(super) fn pivot(root: &Path) -> Result<(), ChildFailure> {
     rustix::process::chdir(root).context(|| "enter the root".to_owned())?;
     // With both arguments "." the old root is stacked on the new one, from where it can be detached (pivot_root(2)).
@@ -266,7 +268,7 @@ fn covered_mode(
     (!is_leftover(&resolve(root, target).ok()?)).then_some(mode & 0o7777)
 }
 
-/// Mounts what a sandbox has of its shape into a root that waits for a container's.
+/// Creates the mounts of a sandbox's shape on its temporary root.
 pub(super) fn mount_staged(
     root: BorrowedFd<'_>,
     mounts: &[MountPlan],
@@ -278,7 +280,7 @@ pub(super) fn mount_staged(
     unprotected.protect()
 }
 
-/// Makes a directory of the host's visible below a root.
+/// Bind mounts a host directory below a root.
 pub(super) fn show(root: BorrowedFd<'_>, source: &Path, target: &str) -> Result<(), ChildFailure> {
     place(
         root,
@@ -287,7 +289,7 @@ pub(super) fn show(root: BorrowedFd<'_>, source: &Path, target: &str) -> Result<
     )
 }
 
-/// Hides and write-protects paths of the container's.
+/// Masks and write-protects paths in the container.
 pub(super) fn hide(readonly: &[String], masked: &[String]) -> Result<(), ChildFailure> {
     for path in readonly {
         let what = || format!("make {path} read-only");
@@ -323,8 +325,8 @@ pub(super) fn protect_root() -> Result<(), ChildFailure> {
     set_attributes(root.as_fd(), attributes, false).context(what)
 }
 
-/// Covers a file with `/dev/null` and a directory with an empty read-only tmpfs: with one for all, since making and unmaking
-/// each takes longer than the rest.
+/// Covers a file with `/dev/null`, or a directory with an empty read-only tmpfs. All directories share one tmpfs, because
+/// creating and destroying one is the slowest step.
 fn mask(path: &str, empty: &mut Option<OwnedFd>) -> io::Result<()> {
     let is_dir = match fs::metadata(path) {
         Ok(metadata) => metadata.is_dir(),
@@ -350,7 +352,7 @@ fn mask(path: &str, empty: &mut Option<OwnedFd>) -> io::Result<()> {
             MountAttrFlags::MOUNT_ATTR_RDONLY,
         )?;
         attach(tree.as_fd(), CWD, path)?;
-        // Only what is mounted can be cloned before Linux 6.15.
+        // Before Linux 6.15, only attached mounts can be cloned.
         *empty = Some(tree);
         Ok(())
     } else {
@@ -359,7 +361,8 @@ fn mask(path: &str, empty: &mut Option<OwnedFd>) -> io::Result<()> {
             OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
             Mode::empty(),
         )?;
-        // An image may bring its own /dev: a link or file there must not be what covers a secret.
+        // An image may bring its own /dev, and a link or regular file there must not be used as the
+        // mask.
         if rustix::fs::fstat(&null)?.st_rdev != rustix::fs::makedev(1, 3) {
             return Err(io::Error::other("/dev/null is not the null device"));
         }
@@ -376,7 +379,8 @@ fn mount_filesystem(
     source: &str,
     data: &str,
 ) -> Result<OwnedFd, ChildFailure> {
-    /// fsconfig(2) takes no longer value. mount(2) takes a page of options, which the layers of an overlay may need.
+    /// The length limit of an fsconfig(2) value. mount(2) accepts a page of options, which an overlay's layers may
+    /// need.
     const MAX_VALUE: usize = 255;
     let what = || format!("mount {kind} on {}", mount.target);
     if kind == "overlay" && data.split(',').any(|option| option.len() > MAX_VALUE) {
@@ -441,7 +445,7 @@ pub(super) fn clone_cgroups(
     };
     if cgroup.v1.is_empty() {
         let is_of_host = !namespaces.cgroup && namespaces.joined.is_empty();
-        // In the host's namespace a process finds its group by the path from the top.
+        // In the host's cgroup namespace, a process finds its group by the path from the root.
         let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
         let top = |path: &Path| {
             let of_tree = |other: &&Path| device(other) == device(path);
@@ -498,7 +502,7 @@ fn mount_cgroups(
     set_attributes(top.as_fd(), mount.attributes, false).context(what)
 }
 
-/// Shows a terminal of the container, which is the root, as its console.
+/// Mounts a terminal on `/dev/console`. The container's root must have been entered.
 pub(super) fn show_as_console(terminal: &str) -> Result<(), ChildFailure> {
     let what = || "mount /dev/console".to_owned();
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;

@@ -29,7 +29,7 @@ impl Source {
         attach_to(self.tree.as_fd(), target)
     }
 
-    /// Mounts it at a path where nothing is yet.
+    /// Mounts the source at a path that does not exist yet.
     pub(super) fn attach_at(&self, path: &Path) -> io::Result<()> {
         if self.is_dir {
             fs::create_dir(path)?;
@@ -41,7 +41,7 @@ impl Source {
     }
 }
 
-/// The host's paths that are mounted, each beside its mount.
+/// Returns the cloned host source of each mount that has one.
 pub(super) fn sources(mounts: &[MountPlan]) -> Result<Vec<Option<Source>>, ChildFailure> {
     let source = |mount: &MountPlan| match &mount.kind {
         MountKind::Bind { source, recursive } => clone_source(source, *recursive, mount).map(Some),
@@ -55,8 +55,8 @@ pub(super) fn sources(mounts: &[MountPlan]) -> Result<Vec<Option<Source>>, Child
     mounts.iter().map(source).collect()
 }
 
-/// Finds what is bound of images, and fills empty directories with what the image has in their place: to be called when the root
-/// is mounted, before anything is mounted over it.
+/// Opens the sources that come from images, and populates empty volumes from the image. Call it after the root is mounted, and
+/// before anything is mounted over it.
 pub(super) fn complete_sources(
     mounts: &[MountPlan],
     sources: &mut [Option<Source>],
@@ -76,8 +76,8 @@ pub(super) fn complete_sources(
     Ok(())
 }
 
-/// Clones what is to be bound. A path below `/proc/PID/root` is looked up among the mounts of that process, which the kernel
-/// clones only there; and links in it lead where they do for that process, never to the host's files.
+/// Clones a bind source. A path below `/proc/PID/root` is resolved in that process's mount namespace, the only one in which
+/// the kernel can clone it. Its links resolve as they do for that process, never to the host's files.
 pub(super) fn clone_source(
     source: &Path,
     recursive: bool,
@@ -108,7 +108,7 @@ fn among_others(source: &Path) -> Option<(PathBuf, PathBuf)> {
     Some((namespace, Path::new("/").join(path)))
 }
 
-/// Clones what is below a directory. Others may write there, so no link leads out of it.
+/// Clones a path below a directory. Others may write there, so links may not lead out of it.
 fn clone_within(
     directory: &Path,
     path: &str,
@@ -160,7 +160,7 @@ fn clone_path(source: &Path, recursive: bool, mount: &MountPlan) -> Result<Sourc
     Ok(cloned)
 }
 
-/// Gives a cloned mount its attributes.
+/// Sets the attributes of a cloned mount.
 pub(super) fn set_up(tree: OwnedFd, mount: &MountPlan) -> Result<Source, ChildFailure> {
     let what = || format!("set up the mount on {}", mount.target);
     let metadata = rustix::fs::fstat(&tree).context(what)?;
@@ -194,7 +194,7 @@ pub(super) fn set_up(tree: OwnedFd, mount: &MountPlan) -> Result<Source, ChildFa
     })
 }
 
-/// A mount of the runtime's own, to set up a source for.
+/// Returns the plan of a mount that the runtime itself adds.
 pub(super) fn own_mount(target: &str) -> MountPlan {
     MountPlan {
         target: target.to_owned(),
@@ -206,7 +206,7 @@ pub(super) fn own_mount(target: &str) -> MountPlan {
     }
 }
 
-/// Mounts a source where it belongs.
+/// Mounts a source at its target.
 pub(super) fn place(
     root: BorrowedFd<'_>,
     source: &Source,
@@ -223,8 +223,7 @@ pub(super) fn place(
     attach_to(source.tree.as_fd(), directory.as_fd()).context(|| what() + hint)
 }
 
-/// Copies the image's directory at the mount's target into `volume`, if that is empty. Two containers that do so at the same
-/// time wait for each other.
+/// Copies the image's directory at the mount's target into `volume`, if that is empty. Concurrent copies are serialized.
 pub(crate) fn copy_up(
     root: BorrowedFd<'_>,
     target: &str,

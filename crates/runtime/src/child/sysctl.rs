@@ -59,7 +59,7 @@ fn interface(path: &str) -> Option<&str> {
 fn report(path: &str, result: io::Result<()>) -> Result<(), ChildFailure> {
     let what = || format!("write sysctl {}", path.replace('/', "."));
     match result {
-        // Clients take the system's message for a missing program.
+        // Clients would mistake the OS error message for a missing program.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let reason = interface(path).map_or_else(
                 || "the kernel has no such sysctl for containers".to_owned(),

@@ -10,15 +10,15 @@ use super::{ChildFailure, Context, rootfs};
 use crate::TerminalSize;
 use crate::sys::{fdpass, terminal};
 
-/// Makes a terminal in the container's own devpts: the session's, and `/dev/console` too, as in Docker. Its other end goes to
-/// `relay`.
+/// Creates a terminal in the container's devpts, as the controlling terminal and as `/dev/console`, like Docker. Its master
+/// side is sent to `relay`.
 pub(super) fn make(
     relay: BorrowedFd<'_>,
     size: Option<TerminalSize>,
 ) -> Result<fs::File, ChildFailure> {
     let master = open_master()?;
     let make = || -> io::Result<(OwnedFd, String)> {
-        // Open before the relay reads: a terminal that nobody has open is at its end.
+        // Opened before the relay reads, because a terminal that is not open reads as ended.
         let own = terminal::open_peer(master.as_fd())?;
         terminal::control(own.as_fd())?;
         if let Some(size) = size {
@@ -34,8 +34,8 @@ pub(super) fn make(
     Ok(own.into())
 }
 
-/// Makes a terminal, has it be the standard streams of this process, and sends its other end to a caller of the OCI runtime,
-/// with the name that it has in the container. That of the first process is the console.
+/// Creates a terminal as this process's standard streams, and sends its master side and its name in the container to the
+/// caller of the OCI runtime. The first process's terminal is also the console.
 pub(super) fn make_for_caller(
     caller: BorrowedFd<'_>,
     size: Option<TerminalSize>,
@@ -52,7 +52,7 @@ pub(super) fn make_for_caller(
         .context(what)
 }
 
-/// Has the terminal behind a master be the standard streams of this process; its name.
+/// Makes the terminal behind a master this process's standard streams, and returns its name.
 fn become_terminal(master: BorrowedFd<'_>, size: Option<TerminalSize>) -> io::Result<String> {
     let own = terminal::open_peer(master)?;
     terminal::control(own.as_fd())?;
@@ -65,7 +65,7 @@ fn become_terminal(master: BorrowedFd<'_>, size: Option<TerminalSize>) -> io::Re
     Ok(format!("/dev/pts/{}", terminal::number(master)?))
 }
 
-/// Makes a terminal for another process of the container, and has it be that process's standard streams.
+/// Creates a terminal as the standard streams of an additional process in the container.
 pub(super) fn make_for_session(
     size: Option<TerminalSize>,
     report: BorrowedFd<'_>,

@@ -14,7 +14,7 @@ use crate::plan::ProcessPlan;
 /// The largest `/etc/passwd` or `/etc/group` that is read, as in Docker.
 const MAX_FILE_SIZE: u64 = 10 << 20;
 
-/// Who the program runs as.
+/// The user that the program runs as.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) uid: u32,
@@ -29,7 +29,7 @@ pub(super) fn resolve(process: &ProcessPlan) -> Result<User, ChildFailure> {
     resolve_below(process, root.as_fd())
 }
 
-/// The same in a root that is not ours.
+/// Resolves the user in a root that this process has not entered.
 pub(super) fn resolve_below(
     process: &ProcessPlan,
     root: BorrowedFd<'_>,
@@ -67,7 +67,7 @@ fn read(root: BorrowedFd<'_>, path: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Who a caller of the OCI runtime wants: the numbers are what they are, whatever the container's files say of them.
+/// Returns the user for a caller of the OCI runtime. The IDs are used as given, regardless of the container's files.
 pub(super) fn of_numbers(process: &ProcessPlan) -> User {
     let root = in_root::open_directory(Path::new("/"));
     let passwd = root.and_then(|root| read(root.as_fd(), "/etc/passwd"));
@@ -91,8 +91,8 @@ pub(super) fn of_numbers(process: &ProcessPlan) -> User {
     }
 }
 
-/// The rules of runc's `libcontainer/user`: a word is looked up as a name and as a number, and taken as a number only when
-/// there is no such name. Groups of a user count only when no group is asked for.
+/// Follows runc's `libcontainer/user`: a value is looked up as a name and as an ID, and counts as an ID only if no such
+/// name exists. The user's groups apply only if no group is given.
 fn resolve_in(process: &ProcessPlan, passwd: &str, group: &str) -> Result<User, ChildFailure> {
     let by_number = process.user.is_empty() && (process.uid, process.gid) != (0, 0);
     let words = if by_number {

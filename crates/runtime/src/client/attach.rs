@@ -49,12 +49,12 @@ struct Reader {
 }
 
 impl Runtime {
-    /// The container's output from now on: frames as in Docker's multiplexed stream (one byte, 1 or 2, for the stream, three
-    /// that are 0, four of big-endian length, the bytes), or the bytes alone when it has a terminal, whose output counts as
-    /// standard output.
+    /// Streams the container's output from now on, in Docker's multiplexed frames: one byte for the stream (1 or 2), three
+    /// zero bytes, a four-byte big-endian length, and the data. A terminal's output is not framed and counts as standard
+    /// output.
     ///
-    /// The stream ends when the container has exited, all is read, and [`Self::wait`] answers at once. A reader that stops
-    /// reading blocks the container after 1 MB. Nothing is missed of a container that is not started yet.
+    /// The stream ends once the container has exited and all output is read; [`Self::wait`] then returns immediately. A
+    /// reader that stops reading blocks the container after 1 MB. Attaching before the start misses no output.
     pub async fn attach(
         &self,
         id: &str,

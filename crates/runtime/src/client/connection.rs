@@ -18,7 +18,7 @@ use crate::sys::fdpass;
 
 type AttachReply = (Reply, Vec<OwnedFd>);
 
-/// The connection broke before the answer came; asking again on another one is safe.
+/// The connection broke before the reply arrived. Retrying on a new connection is safe.
 #[derive(Debug)]
 pub(super) struct Disconnected;
 
@@ -74,7 +74,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Hands whole replies to their askers. `false`: the stream makes no sense any more.
+    /// Delivers complete replies to their callers. Returns `false` if the stream is corrupt.
     fn take_replies(&self, decoder: &mut Decoder) -> bool {
         loop {
             match decoder.next::<Reply>() {
@@ -85,7 +85,7 @@ impl Connection {
                         .as_mut()
                         .and_then(|map| map.remove(&frame.sequence));
                     if let Some(asker) = asker {
-                        // The asker may have stopped waiting.
+                        // The caller may have stopped waiting.
                         let _ = asker.send((frame.body, fds));
                     }
                 }
@@ -101,7 +101,7 @@ impl Connection {
         self.lock().is_some()
     }
 
-    /// Fails everyone who waits.
+    /// Fails all pending requests.
     fn close(&self) {
         self.lock().take();
         self.end.send_replace(true);
@@ -133,8 +133,8 @@ impl Connection {
         };
         let frame = encode(sequence, 0, request);
         let mut writer = self.writer.lock().await;
-        // A frame cut off by cancellation would garble the stream, so it is not sent from the caller's future in parts: a
-        // short one goes out in one write; after a partial one the connection is given up.
+        // A frame that is cut off by cancellation would corrupt the stream. A short frame is sent in one write; after a
+        // partial write, cancellation closes the connection.
         let guard = CloseOnDrop(Some(self));
         let written = writer.write_all(&frame).await;
         guard.disarm();
@@ -149,7 +149,7 @@ impl Connection {
     }
 }
 
-/// Takes a request out of the pending ones when its caller goes away.
+/// Removes a pending request when its caller is cancelled.
 struct CancelOnDrop<'a> {
     connection: &'a Connection,
     sequence: u64,

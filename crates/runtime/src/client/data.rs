@@ -12,23 +12,23 @@ use super::runtime::Runtime;
 use crate::paths::Paths;
 use crate::protocol::Request;
 
-/// What [`Runtime::delete_keeping`] leaves.
+/// The data that [`Runtime::delete_keeping`] keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Keep {
     /// The log files.
     pub log: bool,
-    /// The writable layer; a container of the same id created later finds it again.
+    /// The writable layer. A later container with the same id reuses it.
     pub layer: bool,
 }
 
-/// Where the files of a container lie on the node; they need not be there.
+/// The paths of a container's files on the node. The files need not exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DataPaths {
     /// The current file of its output.
     pub log: PathBuf,
-    /// Its own files of `/etc`: `hostname`, `hosts`, `resolv.conf`.
+    /// Its own `/etc` files: `hostname`, `hosts`, `resolv.conf`.
     pub etc: PathBuf,
-    /// What it wrote, and what overlayfs keeps beside that.
+    /// Its writable layer, followed by the overlayfs work directory.
     pub upper: PathBuf,
     pub work: PathBuf,
 }
@@ -49,12 +49,12 @@ impl Runtime {
         }
     }
 
-    /// Kills and removes the container with all its data. An id that does not exist is deleted already.
+    /// Kills and removes the container with all its data. An unknown id counts as already deleted.
     pub async fn delete(&self, id: &str) -> Result<(), DeleteError> {
         self.delete_keeping(id, Keep::default()).await
     }
 
-    /// Kills and removes the container, except for what is to be kept.
+    /// Kills and removes the container, except for the data that `keep` selects.
     pub fn delete_keeping<'a>(
         &'a self,
         id: &'a str,
@@ -77,13 +77,14 @@ impl Runtime {
         })
     }
 
-    /// Bytes of the files that the container wrote, each counted once; it may go on writing meanwhile. Blocks.
+    /// Returns the size in bytes of the container's writable layer, counting each file once. The container may
+    /// keep writing meanwhile. This call blocks.
     pub fn layer_size(&self, id: &str) -> io::Result<u64> {
         tree_size(self.inner.paths.container(id).upper())
     }
 }
 
-/// Removes what a deletion that was cut short had put aside.
+/// Removes the leftovers of interrupted deletions.
 pub(super) fn empty_trash(paths: &Paths) -> Result<(), OpenError> {
     let trash = paths.trash();
     match std::fs::remove_dir_all(&trash) {
@@ -95,7 +96,7 @@ pub(super) fn empty_trash(paths: &Paths) -> Result<(), OpenError> {
     }
 }
 
-/// Bytes below a directory, as the lengths of files say.
+/// Sums the lengths of the files below a directory.
 fn tree_size(root: PathBuf) -> io::Result<u64> {
     use std::os::unix::fs::MetadataExt;
     let mut open = vec![root];
@@ -108,7 +109,7 @@ fn tree_size(root: PathBuf) -> io::Result<u64> {
             other => other?,
         };
         for entry in entries.flatten() {
-            // Of a link itself, not of what it points to.
+            // This does not follow symbolic links.
             let Ok(metadata) = entry.metadata() else {
                 continue;
             };
@@ -122,7 +123,7 @@ fn tree_size(root: PathBuf) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Removes a container's data: set aside by one rename first, so that a crash leaves nothing half there.
+/// Removes a container's data. It is renamed first, so that a crash leaves no partial state.
 fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<(), DeleteError> {
     let failed = |path: &Path| {
         let path = path.to_path_buf();
@@ -133,12 +134,12 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     };
-    // A full disk may have no room to put anything aside, and removal must work there.
+    // A rename may fail on a full disk, where removal must still work.
     let put_aside = |from: &Path, to: &Path| std::fs::rename(from, to).or_else(|_| remove(from));
     if keep == Keep::default() && std::fs::rename(state, aside).is_ok() {
         return std::fs::remove_dir_all(aside).map_err(failed(aside));
     }
-    // There is no state, or no place to put it aside yet.
+    // The state is missing, or the trash directory does not exist yet.
     let _ = std::fs::create_dir_all(aside);
     if keep == Keep::default() {
         put_aside(state, &aside.join("state")).map_err(failed(state))?;

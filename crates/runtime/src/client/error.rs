@@ -36,7 +36,7 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-    /// The supervisor ran and refused to serve.
+    /// The supervisor ran but failed to start.
     #[error("failed to start the supervisor: {0}")]
     Refused(String),
     /// The socket exists but does not accept connections.

@@ -1,4 +1,4 @@
-//! Processes run in containers beside their own.
+//! Runs additional processes in containers.
 
 use std::time::Duration;
 
@@ -12,37 +12,37 @@ use crate::protocol::{Failure, Reply, Request};
 pub struct ExecSpec {
     /// The program and its arguments.
     pub args: Vec<String>,
-    /// `NAME=value`, over the container's environment.
+    /// `NAME=value` entries that override the container's environment.
     pub env: Vec<String>,
-    /// Docker's user words; `None`: the container's user.
+    /// The user, in Docker's syntax; `None` for the container's user.
     pub user: Option<String>,
     /// An absolute path in the container; `None`: the container's working directory.
     pub cwd: Option<String>,
-    /// After this the process and all that it started are killed; `None`: never.
+    /// The time after which the process and its descendants are killed; `None` for no timeout.
     pub timeout: Option<Duration>,
-    /// How many bytes of output are kept: the first ones, of both streams as they were written. 16 MiB at most.
+    /// How many bytes to keep from the start of the combined output. At most 16 MiB.
     pub output_limit: usize,
 }
 
 /// How a process ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExecOutcome {
-    /// Its exit code, or 128 and the number of the signal that ended it.
+    /// Its exit code, or 128 plus the number of the signal that killed it.
     pub status: i32,
-    /// What it wrote.
+    /// Its output.
     pub output: Vec<u8>,
-    /// It wrote more than was to be kept.
+    /// Its output exceeded the limit.
     pub truncated: bool,
-    /// It took too long and was killed.
+    /// It timed out and was killed.
     pub timed_out: bool,
 }
 
 impl Runtime {
-    /// Runs a process in a running container, with everything the container's first process has: namespaces, cgroups,
-    /// root, environment, capabilities, filter, limits. Returns when it and all that it started has ended.
+    /// Runs a process in a running container, with the first process's namespaces, cgroups, root, environment,
+    /// capabilities, seccomp filter and limits. Returns when the process and its descendants have exited.
     ///
-    /// It is killed when this runtime's process ends, when the supervisor is replaced ([`ExecError::Interrupted`]) and when
-    /// the container ends. A caller that stops waiting does not end it: its timeout does.
+    /// It is killed when this runtime's process exits, when the supervisor is replaced ([`ExecError::Interrupted`]) and
+    /// when the container exits. Cancelling the call does not kill it, but its timeout still applies.
     pub async fn exec(&self, container: &str, spec: ExecSpec) -> Result<ExecOutcome, ExecError> {
         let plan = plan(spec)?;
         let request = Request::Exec {

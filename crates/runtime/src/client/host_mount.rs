@@ -1,8 +1,7 @@
 //! File systems that are mounted on the node for containers to share.
 //!
-//! They are mounted where the supervisor finds what containers bind, which need not be the daemon's own mount namespace: a
-//! daemon may have been started in another one than the supervisor that outlived its predecessor. What is mounted is
-//! always asked of the kernel.
+//! They are mounted in the supervisor's mount namespace, where bind sources are resolved. The daemon may be in a different
+//! one, because the supervisor can outlive the daemon that started it. The list of mounts is always read from the kernel.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,15 +16,16 @@ use rustix::mount::{self, MountFlags, MountPropagationFlags, UnmountFlags};
 use super::error::{HostMountError, OpenError};
 use super::runtime::Runtime;
 
-/// What is to be mounted on a directory of the node.
+/// A file system to mount on a directory of the node.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HostMount {
     /// A device, an export, or with the option `bind` a directory.
     pub source: String,
     pub target: PathBuf,
-    /// The file system, as in `/proc/filesystems`; with the option `bind` it does not matter.
+    /// The file system type, as in `/proc/filesystems`. Ignored with the option `bind`.
     pub kind: String,
-    /// Words between commas, as in mount(8); those that are no flags go to the file system. They may hold a password.
+    /// Comma-separated options, as in mount(8). Options that are not flags go to the file system. They may contain a
+    /// password.
     pub options: String,
 }
 
@@ -41,18 +41,18 @@ impl std::fmt::Debug for HostMount {
 }
 
 impl Runtime {
-    /// Mounts a file system for the containers that are made from now on. A server that does not answer can make this take
-    /// minutes; who stops waiting does not stop the kernel.
+    /// Mounts a file system for containers that are created from now on. This can take minutes if a server does not
+    /// respond, and cancelling the call does not cancel the mount.
     pub async fn mount(&self, wanted: HostMount) -> Result<(), HostMountError> {
         self.among_mounts(move || mount(&wanted)).await
     }
 
-    /// Unmounts all that is mounted on `target`. Containers that have it keep it until they end.
+    /// Unmounts all mounts on `target`. Containers that use them keep them until they exit.
     pub async fn unmount(&self, target: PathBuf) -> Result<(), HostMountError> {
         let work = move || loop {
             match mount::unmount(&target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
                 Ok(()) => {}
-                // Nothing is mounted there any more, or no such directory is there.
+                // No mount is left, or the directory does not exist.
                 Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => return Ok(()),
                 Err(errno) => return Err(errno.into()),
             }
@@ -60,7 +60,7 @@ impl Runtime {
         self.among_mounts(work).await
     }
 
-    /// What is mounted on `target`. It stays usable while the descriptor is open.
+    /// Opens the mount on `target`. It stays usable while the descriptor is open.
     pub async fn open_mounted(&self, target: PathBuf) -> Result<OwnedFd, HostMountError> {
         self.among_mounts(move || {
             let root = File::open(target)?;
@@ -75,7 +75,7 @@ impl Runtime {
         .await
     }
 
-    /// The directories below `directory` on which something is mounted. Asks no file system.
+    /// Lists the mount points below `directory`, without accessing their file systems.
     pub async fn mounts_below(&self, directory: &Path) -> Result<Vec<PathBuf>, HostMountError> {
         if self.is_fake() {
             return Ok(Vec::new());
@@ -84,7 +84,7 @@ impl Runtime {
         below(directory, &pid.to_string()).map_err(HostMountError::Kernel)
     }
 
-    /// Does something in the supervisor's mount namespace, on a thread of its own.
+    /// Runs `work` in the supervisor's mount namespace, on a dedicated thread.
     pub(super) async fn among_mounts<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -93,10 +93,10 @@ impl Runtime {
         let (sender, result) = tokio::sync::oneshot::channel();
         let enter_and_work = move || {
             let result = enter(pid).and_then(|()| work());
-            // Nobody may wait any more.
+            // The caller may have stopped waiting.
             let _ = sender.send(result);
         };
-        // None of the executor's: it ends in another namespace, and may be held up by a server.
+        // Not an executor thread, because it stays in another namespace and may block on a server.
         std::thread::Builder::new()
             .name("mount".to_owned())
             .spawn(enter_and_work)
@@ -111,7 +111,7 @@ impl Runtime {
     }
 }
 
-/// The directories below `directory` on which this process sees something mounted: what they hold would go with the directory.
+/// Lists this process's mount points below `directory`. Deleting the directory would delete their contents.
 pub fn own_mounts_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
     below(directory, "self")
 }
@@ -125,7 +125,7 @@ fn below(directory: &Path, process: &str) -> io::Result<Vec<PathBuf>> {
     }
 }
 
-/// The mounts below `real`, which the kernel knows without symbolic links, as who calls it `directory` does.
+/// Returns the mount points below the canonical path `real`, with that prefix replaced by `directory`.
 fn within(mountinfo: &[u8], real: &Path, directory: &Path) -> Vec<PathBuf> {
     let below = |target: PathBuf| Some(target.strip_prefix(real).ok()?.to_owned());
     let below = targets(mountinfo).filter_map(below);
@@ -133,7 +133,7 @@ fn within(mountinfo: &[u8], real: &Path, directory: &Path) -> Vec<PathBuf> {
     below.map(|path| directory.join(path)).collect()
 }
 
-/// Has this thread see the mounts that a process sees.
+/// Moves this thread into the mount namespace of a process.
 pub(super) fn enter(pid: u32) -> io::Result<()> {
     let theirs = format!("/proc/{pid}/ns/mnt");
     if fs::read_link(&theirs)? == fs::read_link("/proc/thread-self/ns/mnt")? {
@@ -145,7 +145,7 @@ pub(super) fn enter(pid: u32) -> io::Result<()> {
     Ok(setns(namespace, CloneFlags::CLONE_NEWNS)?)
 }
 
-/// Flags that are a mount's own, not its file system's.
+/// The flags that belong to a mount rather than to its file system.
 const OF_MOUNT: MountFlags = MountFlags::RDONLY
     .union(MountFlags::NOSUID)
     .union(MountFlags::NODEV)
@@ -169,7 +169,7 @@ fn mount(wanted: &HostMount) -> io::Result<()> {
         if let Some(propagation) = words.propagation {
             mount::mount_change(&wanted.target, propagation)?;
         }
-        // The first call looks at no other flag of a bind mount (mount(2)).
+        // The first call ignores all other flags of a bind mount (mount(2)).
         let is_bind = words.flags.contains(MountFlags::BIND);
         if is_bind && words.flags.intersects(OF_MOUNT) {
             let flags = MountFlags::BIND | words.flags & OF_MOUNT;
@@ -178,7 +178,7 @@ fn mount(wanted: &HostMount) -> io::Result<()> {
         Ok(())
     };
     rest().map_err(|errno| {
-        // Half of what was asked for is nothing.
+        // Do not leave a partly configured mount.
         let _ = mount::unmount(&wanted.target, UnmountFlags::DETACH);
         errno.into()
     })
@@ -261,7 +261,7 @@ fn targets(mountinfo: &[u8]) -> impl Iterator<Item = PathBuf> {
         .map(unescaped)
 }
 
-/// A path as it was before the kernel wrote blanks and the like as numbers.
+/// Decodes the kernel's octal escapes in a path, such as those of spaces.
 pub(super) fn unescaped(field: &[u8]) -> PathBuf {
     let mut path = Vec::with_capacity(field.len());
     let mut rest = field;

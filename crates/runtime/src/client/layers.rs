@@ -11,7 +11,7 @@ use super::runtime::Runtime;
 use crate::{Phase, Rootfs};
 
 impl Runtime {
-    /// As [`Self::root`], but without what is mounted below it: neither volumes, nor `/proc`, nor files of the engine's own.
+    /// Like [`Self::root`], but without the mounts below it, such as volumes, `/proc` and the engine's own files.
     pub async fn bare_root(&self, id: &str, rootfs: &Rootfs) -> Result<OwnedFd, OperationError> {
         let root = self.root(id, rootfs).await?;
         let pid = match self.state(id).await?.map(|state| state.phase) {
@@ -35,7 +35,7 @@ impl Runtime {
         })
     }
 
-    /// The layer below every image's, in which is what every container has something mounted on.
+    /// Returns the base layer below every image, which contains the standard mount points.
     pub fn base_layer(&self) -> PathBuf {
         self.inner.paths.base()
     }

@@ -25,7 +25,7 @@ use crate::protocol::{PROTOCOL, Reply, Request};
 use crate::supervisor::{ALREADY_RUNNING, TRY_AGAIN};
 use crate::sys::process::pidfd_exit_status;
 
-/// For how long a request is tried again on new connections.
+/// How long a request is retried on new connections.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 pub(super) const FIRST_BACKOFF: Duration = Duration::from_millis(5);
 pub(super) const LONGEST_BACKOFF: Duration = Duration::from_secs(1);
@@ -40,7 +40,8 @@ pub(super) struct Inner {
     peer: Mutex<Peer>,
     pub(super) stopping: AtomicBool,
     pub(super) trash_number: AtomicU64,
-    /// Descriptors of running containers: their exit statuses and unread output outlive a supervisor's death by them.
+    /// Descriptors of running containers, which preserve their exit statuses and unread output if the supervisor
+    /// dies.
     held: Mutex<HashMap<String, Held>>,
     pub(super) layers: Layers,
     pub(super) watches: Watches,
@@ -55,7 +56,7 @@ pub(super) struct Peer {
 
 struct Held {
     pidfd: OwnedFd,
-    /// Open only so that the kernel keeps what is in them.
+    /// Held open only so that the kernel keeps their unread data.
     _outputs: Vec<OwnedFd>,
 }
 
@@ -76,7 +77,8 @@ impl Inner {
         }
     }
 
-    /// Asks until there is an answer: all requests are idempotent, so a broken connection is not an error.
+    /// Retries a request until it gets a reply. The requests are idempotent, so a broken connection is not
+    /// an error.
     pub(super) async fn ask(
         self: &Arc<Self>,
         request: &Request,
@@ -104,7 +106,7 @@ impl Inner {
                     }
                 }
             }
-            // A call that lived for a while was not part of a streak of failures.
+            // A long-lived call resets the backoff.
             if attempt.elapsed() > LONGEST_BACKOFF {
                 (failing_since, backoff) = (None, FIRST_BACKOFF);
             }
@@ -116,7 +118,7 @@ impl Inner {
         }
     }
 
-    /// The open connection, or a new one to the living or a new supervisor.
+    /// Returns the open connection, or connects to the supervisor, starting one if needed.
     pub(super) async fn connect(self: &Arc<Self>) -> Result<Arc<Connection>, OpenError> {
         if self.fake.is_some() {
             return Err(OpenError::Fake);
@@ -149,7 +151,8 @@ impl Inner {
         Connection::open(socket, move || reconnect(weak)).await
     }
 
-    /// Tells the supervisor which ends we saw, and takes descriptors of containers we hold none of.
+    /// Reports the observed exits to the supervisor, and fetches the descriptors of containers that
+    /// are not held yet.
     async fn greet(&self, connection: &Connection) -> Result<(), OpenError> {
         let gone = |_: Disconnected| OpenError::Ended;
         let exits = {
@@ -175,7 +178,7 @@ impl Inner {
         self.supervisor_pid.store(pid, Ordering::Relaxed);
         *self.peer.lock() = Peer { protocol, build };
         if protocol != PROTOCOL {
-            // It is about to be upgraded; what follows is for its successor.
+            // The supervisor is about to be upgraded, so the rest is done with its successor.
             return Ok(());
         }
         let (reply, _) = connection.call(&Request::List).await.map_err(gone)?;
@@ -192,7 +195,7 @@ impl Inner {
             let request = Request::Hold {
                 id: state.id.clone(),
             };
-            // One that ended meanwhile needs no holding.
+            // A container that has exited since has no descriptors to hold.
             if let (Reply::Held { root }, fds) = connection.call(&request).await.map_err(gone)? {
                 self.hold(state.id, fds, root);
             }
@@ -200,7 +203,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Of the supervisor last connected to.
+    /// Returns the pid of the most recently connected supervisor.
     pub(super) fn supervisor_pid(&self) -> u32 {
         self.supervisor_pid.load(Ordering::Relaxed)
     }
@@ -210,7 +213,8 @@ impl Inner {
         peer.clone()
     }
 
-    /// Keeps what a supervisor's death must not cost. With `root`, the second descriptor is the container's root.
+    /// Holds the descriptors that must survive the supervisor's death. With `root`, the second one is the
+    /// container's root.
     pub(super) fn hold(&self, id: String, fds: Vec<OwnedFd>, root: bool) {
         let mut fds = fds.into_iter();
         if let Some(pidfd) = fds.next() {
@@ -230,8 +234,8 @@ impl Inner {
         self.held.lock().remove(id);
     }
 
-    /// Ends the supervisors that clients cannot use: their exec root was emptied under them, or the state root was moved
-    /// away. The next supervisor adopts the containers whose records are left, and ends the others.
+    /// Kills the supervisors that clients cannot use, because their exec root was emptied or their state root was moved.
+    /// The next supervisor adopts the containers that still have records, and kills the others.
     pub(super) async fn end_lost(&self) -> Result<(), OpenError> {
         let config = &self.config;
         for supervisor in running_supervisors().map_err(OpenError::Find)? {
@@ -253,11 +257,11 @@ impl Inner {
         Ok(())
     }
 
-    /// Runs the executable; it returns when the supervisor, a process of its own session, serves.
+    /// Runs the executable, which exits once the supervisor accepts connections in its own session.
     async fn start_supervisor(&self) -> Result<(), OpenError> {
         let config = &self.config;
         let output = tokio::process::Command::new(&config.supervisor_exe)
-            // Containers come from it, and its variables may hold secrets.
+            // Containers are cloned from the supervisor, and the environment may contain secrets.
             .env_clear()
             .arg("supervisor")
             .arg("--exec-root")
@@ -296,7 +300,8 @@ impl Inner {
     }
 }
 
-/// Has a new supervisor as soon as one dies, since output waits for it; until it works, or nobody holds the runtime.
+/// Replaces a dead supervisor immediately, because container output waits for it. Retries until it succeeds or the
+/// runtime is dropped.
 fn reconnect(inner: Weak<Inner>) {
     tokio::spawn(async move {
         let mut backoff = FIRST_BACKOFF;

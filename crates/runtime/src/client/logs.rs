@@ -1,4 +1,5 @@
-//! Reading logs: Docker's JSON lines from the files themselves, so that neither daemon nor supervisor need to have lived.
+//! Reads logs in Docker's JSON format directly from their files, so they stay readable after a daemon or supervisor
+//! restart.
 
 mod since;
 
@@ -23,19 +24,19 @@ use crate::{ExitStatus, Stream};
 
 /// How much is read at a time.
 const CHUNK: usize = 64 * 1024;
-/// More files than any rotation keeps: where looking for older ones ends.
+/// The upper bound when searching for rotated files. No rotation keeps this many.
 const MOST_FILES: u32 = 10_000;
 
-/// Which lines of a log, and whether to wait for more.
+/// Selects the lines of a log, and whether to wait for more.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogOptions {
-    /// Go on until the container has ended.
+    /// Keep streaming until the container exits.
     pub follow: bool,
     /// Only lines at or after this.
     pub since: Option<Timestamp>,
     /// Only lines at or before this.
     pub until: Option<Timestamp>,
-    /// Only the last so many of the lines there are.
+    /// Only this many lines from the end of the existing log.
     pub tail: Option<usize>,
     /// Standard output.
     pub stdout: bool,
@@ -91,7 +92,7 @@ enum State {
     Done,
 }
 
-/// The answer to one question, however often its asker looks whether it has come: each wait is kept by the supervisor.
+/// One wait request that is reused across polls, because the supervisor stores every wait that it receives.
 type Ending = Pin<Box<dyn Future<Output = Result<ExitStatus, WaitError>> + Send>>;
 
 struct Reader {
@@ -100,14 +101,14 @@ struct Reader {
     /// Files still to be read, the oldest first; the last one is the current log.
     files: VecDeque<Arc<File>>,
     offset: u64,
-    /// Where the newest file ended when reading began: what is written later is for those who follow.
+    /// The end of the newest file when reading began. Later lines are read only when following.
     end: Option<u64>,
     partial: Vec<u8>,
     ready: VecDeque<LogLine>,
     watch: Option<Watch>,
-    /// The container's end, when following.
+    /// Completes when the container exits, if following.
     ending: Ending,
-    /// The container has ended: what is in the files is all there will be.
+    /// The container has exited, so the files are complete.
     ended: bool,
     /// A line after `until` was seen.
     past_end: bool,
@@ -146,8 +147,8 @@ async fn begin(
         partial: Vec::new(),
         ready: VecDeque::new(),
         watch,
-        // Asks nothing until it is first polled. From then on it goes on by itself: a reader that waits for something else
-        // must not keep the connection's turn, for which all others wait.
+        // The request is sent on the first poll and then runs in its own task. Otherwise a reader that stops polling it
+        // could keep the connection locked and block all other requests.
         ending: Box::pin(async move {
             let wait = tokio::spawn(async move { runtime.wait(&id).await });
             let ended = AbortOnDropHandle::new(wait).await;
@@ -164,8 +165,8 @@ async fn begin(
 
 /// Opens the log's files, the oldest first; with `after`, only those newer than that inode.
 ///
-/// They may be rotated meanwhile, the oldest first: then one of them is missing for a moment, and one is found again under its
-/// next name.
+/// A concurrent rotation renames the files, oldest first. One file may then be missing briefly, and another may be found
+/// twice.
 fn open_from(log: &Path, after: Option<u64>) -> io::Result<VecDeque<Arc<File>>> {
     let mut files = VecDeque::new();
     let mut last = None;
@@ -199,8 +200,8 @@ fn length(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.len())
 }
 
-/// Where the last `tail` of the wanted lines begin: the file, by its place, and the offset in it. `None`: there are not so many.
-/// Reads from the end, which is at `newest` in the last file, and no more than it needs.
+/// Returns the file index and offset at which the last `tail` matching lines begin, or `None` if there are fewer. Reads
+/// backwards from `newest` in the last file, and only as far as needed.
 fn start_of_tail(
     files: &VecDeque<Arc<File>>,
     newest: u64,
@@ -208,12 +209,12 @@ fn start_of_tail(
     tail: usize,
 ) -> io::Result<Option<(usize, u64)>> {
     let mut left = tail;
-    // Of which streams the end of a line was seen.
+    // Whether a line ending was seen, for each stream.
     let mut seen = [false; 2];
     for (place, file) in files.iter().enumerate().rev() {
         let is_newest = place + 1 == files.len();
         let mut start = if is_newest { newest } else { length(file)? };
-        // What is not looked at yet of the file from `start` on, up to the end of a line once one was found.
+        // The unscanned bytes from `start` on. Once a newline was found, they end with one.
         let mut rest = Vec::new();
         loop {
             let is_line = rest.last() == Some(&b'\n');
@@ -285,7 +286,7 @@ impl Reader {
                 Ok(())
             }
             Ok(None) => Ok(()),
-            // The only file of a log was emptied meanwhile.
+            // A single-file log was truncated meanwhile.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
             Err(error) => Err(self.failed(error)),
         }
@@ -313,7 +314,8 @@ impl Reader {
         }
     }
 
-    /// Reads the next chunk, turning to newer files. `false`: there is no more at the moment.
+    /// Reads the next chunk, moving on to newer files. Returns `false` if no more data is available
+    /// now.
     async fn read_more(&mut self) -> Result<bool, LogError> {
         loop {
             let Some(file) = self.files.front().map(Arc::clone) else {
@@ -338,7 +340,7 @@ impl Reader {
                 let mut buffer = vec![0; wanted];
                 let count = handle.read_at(&mut buffer, offset)?;
                 buffer.truncate(count);
-                // The only file of a log is emptied when it is full.
+                // A single-file log is truncated when it is full.
                 let length = length(&handle)?;
                 Ok((buffer, (count == 0 && length < offset).then_some(length)))
             });
@@ -361,7 +363,7 @@ impl Reader {
                     if newer.is_empty() {
                         return Ok(false);
                     }
-                    // It may have grown between our last look and its rotation.
+                    // It may have grown between the last read and its rotation.
                     let grown =
                         file.metadata().map_err(|source| self.failed(source))?.len() > self.offset;
                     self.files.extend(newer);
@@ -395,7 +397,7 @@ impl Reader {
         let mut rest = std::mem::take(&mut self.partial);
         let mut start = 0;
         while let Some(length) = rest[start..].iter().position(|byte| *byte == b'\n') {
-            // A line a machine crash cut in two is no line.
+            // Skip a line that a machine crash cut off.
             if let Some(line) = parse(&rest[start..start + length]) {
                 self.take_line(line);
             }
@@ -420,7 +422,7 @@ impl Reader {
         let until = self.options.until;
         let deadline = async {
             match until {
-                // Nothing that comes after this moment is wanted.
+                // Stop waiting at `until`.
                 Some(until) => {
                     let left = until.duration_since(Timestamp::now()).unsigned_abs();
                     tokio::time::sleep(if until < Timestamp::now() {
@@ -433,7 +435,8 @@ impl Reader {
                 None => std::future::pending().await,
             }
         };
-        // All arms are cancel-safe: a change is remembered, time is a level, and the wait is kept.
+        // All arms are cancel-safe: a change stays pending, the deadline is absolute, and the wait
+        // future is stored.
         tokio::select! {
             () = watch.changed() => {}
             ended = &mut self.ending => match ended {

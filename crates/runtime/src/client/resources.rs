@@ -1,5 +1,5 @@
-//! What a container uses and may use. The groups are read and written here, not by the supervisor: counting and reclaiming
-//! memory can take the kernel a while.
+//! The resource usage and limits of containers. The client accesses the cgroups instead of the supervisor, because
+//! accounting and reclaiming memory can be slow.
 
 use oci_spec::runtime::LinuxResources;
 
@@ -11,25 +11,25 @@ use crate::supervisor::chain;
 use crate::{Phase, Statistics};
 
 impl Runtime {
-    /// All processes of the container, as the host numbers them.
+    /// Returns the host pids of the container's processes.
     pub async fn processes(&self, id: &str) -> Result<Vec<u32>, OperationError> {
         let work = |_: &CgroupHost, _: &str, group: &Cgroup| Ok(group.processes());
         let mut processes = self.with_groups(id, work).await?;
-        // It stands in the container's group and outside of the container.
+        // The keeper is in the container's cgroup but outside the container.
         if let Some(keeper) = keeper(&self.inner.paths.container(id)) {
             processes.remove(&keeper);
         }
         Ok(processes.into_iter().collect())
     }
 
-    /// What the container has used, by its cgroups.
+    /// Returns the container's resource usage from its cgroups.
     pub async fn statistics(&self, id: &str) -> Result<Statistics, OperationError> {
         let work = |_: &CgroupHost, _: &str, group: &Cgroup| Ok(Statistics::of(group));
         self.with_groups(id, work).await
     }
 
-    /// Changes the limits of a container (`linux.resources` of the OCI spec); what is `None` stays. They are the container's
-    /// until it ends.
+    /// Changes a container's limits (`linux.resources` of the OCI spec) until it exits. A limit that is `None` is left
+    /// unchanged.
     pub async fn update(&self, id: &str, resources: &LinuxResources) -> Result<(), OperationError> {
         let limits = crate::plan::change(resources)
             .map_err(|error| OperationError::Step(error.to_string()))?;
@@ -38,7 +38,7 @@ impl Runtime {
         self.with_groups(id, work).await
     }
 
-    /// Does something with the groups of a container that has not ended.
+    /// Runs `work` on the cgroups of a container that has not exited.
     async fn with_groups<T: Send + 'static>(
         &self,
         id: &str,
@@ -75,7 +75,7 @@ impl Runtime {
     }
 }
 
-/// The process that keeps a container of another runtime.
+/// Returns the keeper process of an external runtime's container.
 fn keeper(own: &ContainerPaths) -> Option<u32> {
     let record: serde_json::Value =
         serde_json::from_slice(&std::fs::read(own.record()).ok()?).ok()?;

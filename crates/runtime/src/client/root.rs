@@ -43,12 +43,12 @@ impl Population {
 }
 
 impl Runtime {
-    /// The root directory of a container, to read and write below with `openat2(2)` and `RESOLVE_IN_ROOT`: links in it are the
-    /// container's, and lead anywhere otherwise.
+    /// Opens the root directory of a container. Access it with `openat2(2)` and `RESOLVE_IN_ROOT`, because the container
+    /// controls its links and they could otherwise lead anywhere.
     ///
-    /// Of a container that runs, or waits to be started, it has all that is mounted there. Of one that has ended, or was never
-    /// made, it is `rootfs` below the container's own layer, which is mounted until the descriptor is dropped: that must be
-    /// before the next [`Self::create`] of the id, which waits for it, and before [`Self::delete`] and another call of this.
+    /// For a created or running container, it includes all mounts. For one that has exited or was never created, it is the
+    /// container's writable layer over `rootfs`, mounted until the descriptor is dropped. Drop it before the next
+    /// [`Self::create`] of the id, which waits for it, before [`Self::delete`], and before calling this again.
     pub async fn root(&self, id: &str, rootfs: &Rootfs) -> Result<OwnedFd, OperationError> {
         if crate::plan::check_id(id).is_err() {
             return Err(OperationError::NotFound(id.to_owned()));
@@ -95,7 +95,7 @@ impl Runtime {
         })
     }
 
-    /// Where the writable layer of a container is: what it changed of its image, as overlayfs notes it. It need not exist.
+    /// Returns the path of a container's writable layer, which holds its changes in overlayfs format. It need not exist.
     pub fn layer(&self, id: &str) -> PathBuf {
         self.inner.paths.container(id).upper()
     }

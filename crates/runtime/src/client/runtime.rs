@@ -26,12 +26,12 @@ use crate::{
     SeccompFilter, Signal, Started,
 };
 
-/// After so long without an answer of the supervisor, whoever waits for it is told, and again.
+/// The interval between warnings while the supervisor does not respond.
 const SILENCE: Duration = Duration::from_secs(10);
 /// The longest path a unix socket can have (unix(7)), without its final NUL.
 const SOCKET_PATH_LIMIT: usize = 107;
 
-/// Where a runtime keeps its things.
+/// The configuration of a runtime.
 #[derive(Clone, Debug)]
 pub struct RuntimeConfig {
     /// Sockets, FIFOs and bundles; a tmpfs, or anything that is empty after a reboot.
@@ -44,35 +44,37 @@ pub struct RuntimeConfig {
     pub cgroup_parent: String,
 }
 
-/// A container to be made.
+/// A request to create a container.
 #[derive(Clone, Debug)]
 pub struct CreateRequest {
     /// 64 lower-case hex digits.
     pub id: String,
-    /// Decides everything that is not below. See [`crate::default_spec`]. A bind mount of `/proc/PID/root/…` shares what another
-    /// container has mounted there, such as its `/dev/shm`.
+    /// Defines everything that the other fields do not. See [`crate::default_spec`]. A bind mount of `/proc/PID/root/…` shares
+    /// another container's mount, such as its `/dev/shm`.
     pub spec: Spec,
     /// The image's layers.
     pub rootfs: Rootfs,
-    /// How long what the container writes is to last.
+    /// The lifetime of the writable layer.
     pub layer: Layer,
-    /// Docker's user words: ``""``, `user`, `uid`, `user:group`, `uid:gid`. Empty: the numbers of the spec.
+    /// The user in Docker's syntax: ``""``, `user`, `uid`, `user:group`, `uid:gid`. If empty, the spec's
+    /// IDs apply.
     pub user: String,
     /// Supplementary groups, by name or number.
     pub groups: Vec<String>,
     /// `/etc/hostname`, `/etc/hosts`, `/etc/resolv.conf`.
     pub etc: EtcFiles,
-    /// Files of its own, kept nowhere else.
+    /// Files that exist only in the container.
     pub files: Vec<ContainerFile>,
     /// How much output is kept.
     pub log: LogConfig,
-    /// A ready filter, such as [`crate::default_seccomp`]'s; or use `linux.seccomp` of the spec, or have none.
+    /// A compiled filter, such as that of [`crate::default_seccomp`]. If `None`, the spec's `linux.seccomp`
+    /// applies, if any.
     pub seccomp: Option<Arc<SeccompFilter>>,
     /// Run a small init as process 1.
     pub init: bool,
-    /// What the program reads, unless it has a terminal (`process.terminal` of the spec).
+    /// The program's standard input, unless it has a terminal (`process.terminal` of the spec).
     pub input: Input,
-    /// Another OCI runtime that makes the container in our place, by the path of its program.
+    /// The path of an external OCI runtime that creates the container instead.
     pub runtime: Option<PathBuf>,
 }
 
@@ -101,9 +103,9 @@ impl std::fmt::Debug for Runtime {
 }
 
 impl Runtime {
-    /// Connects to the living supervisor or starts one, which adopts what a dead one left. A living one of another build goes
-    /// on as the configured executable first; its containers do not notice. When a supervisor dies meanwhile, the next one is
-    /// tried.
+    /// Connects to the running supervisor, or starts one that adopts any existing containers. A running supervisor of another
+    /// build is first upgraded to the configured executable, without affecting its containers. If a supervisor dies
+    /// meanwhile, the next one is tried.
     pub fn open(config: RuntimeConfig) -> BoxFuture<'static, Result<Self, OpenError>> {
         Box::pin(async move {
             let runtime = Self::new(config, None)?;
@@ -123,7 +125,8 @@ impl Runtime {
         })
     }
 
-    /// Waits for as long as the supervisor does not answer: it keeps the containers. Whoever waits is told why.
+    /// Waits without a timeout for an unresponsive supervisor, because it owns the containers. Logs the reason
+    /// while waiting.
     async fn find_supervisor_patiently(&self) -> Result<(), OpenError> {
         let mut found = std::pin::pin!(self.find_supervisor());
         loop {
@@ -196,8 +199,8 @@ impl Runtime {
         Ok(())
     }
 
-    /// Makes a container up to, and without, the execution of its program. An id that is already created or running gives
-    /// the same sandbox again.
+    /// Creates a container without executing its program. If the id is already created or running, returns the same
+    /// sandbox.
     pub fn create(&self, request: CreateRequest) -> BoxFuture<'_, Result<Sandbox, CreateError>> {
         Box::pin(async move {
             let plan = Plan::new(request)?;
@@ -222,7 +225,8 @@ impl Runtime {
         })
     }
 
-    /// Lets a created container execute its program. Starting a running one again gives the same answer.
+    /// Executes the program of a created container. Starting a running container returns the same result
+    /// again.
     pub fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Started, StartError>> {
         Box::pin(async move {
             let (reply, _) = self
@@ -253,12 +257,13 @@ impl Runtime {
         .await
     }
 
-    /// Sends SIGKILL to every process of the container. One that has ended is killed already.
+    /// Sends SIGKILL to every process of the container. Succeeds if the container has already
+    /// exited.
     pub async fn kill(&self, id: &str) -> Result<(), OperationError> {
         self.done(id, &Request::Kill { id: id.to_owned() }).await
     }
 
-    /// Stops every process of the container where it is.
+    /// Freezes every process of the container.
     pub async fn pause(&self, id: &str) -> Result<(), OperationError> {
         self.done(
             id,
@@ -270,7 +275,7 @@ impl Runtime {
         .await
     }
 
-    /// Lets a paused container go on.
+    /// Resumes a paused container.
     pub async fn unpause(&self, id: &str) -> Result<(), OperationError> {
         self.done(
             id,
@@ -282,7 +287,7 @@ impl Runtime {
         .await
     }
 
-    /// All containers, in the order they were made or adopted.
+    /// Lists all containers, in the order they were created or adopted.
     pub async fn list(&self) -> Result<Vec<ContainerState>, OperationError> {
         match self.inner.ask(&Request::List).await?.0 {
             Reply::States(states) => Ok(states),
@@ -290,7 +295,7 @@ impl Runtime {
         }
     }
 
-    /// The ids of which there is state on disk (a log, a writable layer) but no container: kept by
+    /// Lists the ids that have state on disk (a log, a writable layer) but no container: kept by
     /// [`Self::delete_keeping`], or left by a reboot. Their logs can be read, and [`Self::delete`] removes them.
     pub async fn remains(&self) -> Result<Vec<String>, OperationError> {
         match self.inner.ask(&Request::Remains).await?.0 {
@@ -299,7 +304,7 @@ impl Runtime {
         }
     }
 
-    /// One container; `None` when there is none of this id.
+    /// Returns a container's state, or `None` if it does not exist.
     pub async fn state(&self, id: &str) -> Result<Option<ContainerState>, OperationError> {
         match self
             .inner
@@ -312,7 +317,7 @@ impl Runtime {
         }
     }
 
-    /// Waits until the container has ended, across deaths of the supervisor. One that has ended already is answered at once.
+    /// Waits until the container exits, even across supervisor restarts. Returns immediately if it has already exited.
     pub fn wait<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<ExitStatus, WaitError>> {
         Box::pin(async move {
             match self
@@ -330,8 +335,8 @@ impl Runtime {
         })
     }
 
-    /// The container's network namespace, while its first process lives: from the moment when [`Self::create`] has sent its
-    /// request, long before that is answered, unless another runtime makes the container.
+    /// Opens the container's network namespace, while its first process lives. It is available as soon as [`Self::create`]
+    /// has sent its request, unless an external runtime creates the container.
     pub async fn netns(&self, id: &str) -> Result<OwnedFd, OperationError> {
         match self
             .inner
@@ -343,7 +348,8 @@ impl Runtime {
         }
     }
 
-    /// The container's output. Following ends when the container has ended and all is read.
+    /// Streams the container's log. Following ends once the container has exited and all output is
+    /// read.
     pub fn logs(
         &self,
         id: &str,
@@ -357,7 +363,7 @@ impl Runtime {
         )
     }
 
-    /// The pid of the supervisor last connected to; `None` when it has gone.
+    /// Returns the pid of the most recently connected supervisor, or `None` if it has exited.
     pub async fn supervisor_pid(&self) -> Option<u32> {
         let connected = self
             .inner
@@ -369,8 +375,8 @@ impl Runtime {
         connected.then(|| self.inner.supervisor_pid())
     }
 
-    /// Has the supervisor go on as `exe`, in the same process: it stays the parent of its containers, and no output is lost.
-    /// Returns when the new one serves.
+    /// Makes the supervisor execute `exe` in the same process, so it stays the parent of its containers and no output is
+    /// lost. Returns when the new supervisor accepts requests.
     pub fn upgrade<'a>(&'a self, exe: &'a Path) -> BoxFuture<'a, Result<(), OperationError>> {
         Box::pin(async move {
             let old = self.inner.connect().await?;
@@ -380,7 +386,7 @@ impl Runtime {
                 adopts_sessions: true,
             };
             match old.call(&request).await {
-                // The old one's connections end with it.
+                // The upgrade closes the old supervisor's connections.
                 Ok((Reply::Done, _)) => old.closed().await,
                 Ok((other, _)) => return Err(unexpected("", other)),
                 Err(Disconnected) => {}
@@ -397,14 +403,14 @@ impl Runtime {
         })
     }
 
-    /// Ends the supervisor, when no container is left, and waits until it and its cgroups are gone.
+    /// Stops the supervisor if no container is left, and waits until it and its cgroups are gone.
     pub fn shutdown_supervisor(&self) -> BoxFuture<'_, Result<(), OperationError>> {
         Box::pin(async move {
             let connection = self.inner.connect().await?;
             self.inner.stopping.store(true, Ordering::Relaxed);
             let result = self.done("", &Request::Shutdown).await;
             match result {
-                // Its connections end with it.
+                // The connection closes when the supervisor exits.
                 Ok(()) => connection.closed().await,
                 Err(_) => self.inner.stopping.store(false, Ordering::Relaxed),
             }
@@ -412,7 +418,7 @@ impl Runtime {
         })
     }
 
-    /// Asks once: for what must not be done twice. `None`: the connection broke, and what was asked for may have begun.
+    /// Sends a non-idempotent request once. Returns `None` if the connection broke; the operation may have begun.
     pub(super) async fn ask_once(
         &self,
         request: &Request,

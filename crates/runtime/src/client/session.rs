@@ -24,31 +24,31 @@ use crate::sys::terminal;
 pub struct ExecStart {
     /// The program and its arguments.
     pub args: Vec<String>,
-    /// `NAME=value`, over the container's environment.
+    /// `NAME=value` entries that override the container's environment.
     pub env: Vec<String>,
-    /// Docker's user words; `None`: the container's user.
+    /// The user, in Docker's syntax; `None` for the container's user.
     pub user: Option<String>,
     /// An absolute path in the container; `None`: the container's working directory.
     pub cwd: Option<String>,
-    /// With all capabilities. The container's seccomp filter stays.
+    /// Grant all capabilities. The container's seccomp filter still applies.
     pub privileged: bool,
-    /// With a terminal of its own. The next three do not count then.
+    /// Allocate a terminal. `stdin`, `stdout` and `stderr` are then ignored.
     pub terminal: bool,
-    /// The terminal's first size.
+    /// The terminal's initial size.
     pub size: Option<TerminalSize>,
     /// Connect standard input; otherwise there is nothing to read.
     pub stdin: bool,
-    /// Connect standard output; otherwise it is lost.
+    /// Connect standard output; otherwise it is discarded.
     pub stdout: bool,
-    /// Connect standard error; otherwise it is lost.
+    /// Connect standard error; otherwise it is discarded.
     pub stderr: bool,
 }
 
 /// A process that was started. Dropping this does not end it.
 pub struct RunningExec {
-    /// Its number on the host.
+    /// Its pid on the host.
     pub pid: u32,
-    /// Its streams, to be taken out (`std::mem::take`). When they are dropped, a terminal hangs up, and pipes break.
+    /// Its streams, to be moved out with `std::mem::take`. Dropping them hangs up the terminal or breaks the pipes.
     pub streams: ExecStreams,
     runtime: Runtime,
     container: String,
@@ -56,18 +56,18 @@ pub struct RunningExec {
     terminal: Weak<AsyncFd<OwnedFd>>,
 }
 
-/// What a process reads and writes.
+/// The streams of a process.
 #[derive(Debug)]
 pub enum ExecStreams {
     /// Its terminal.
     Terminal(ExecTerminal),
-    /// Its standard streams, those that are connected.
+    /// Its connected standard streams.
     Pipes {
-        /// It reads what is written here.
+        /// Standard input.
         stdin: Option<pipe::Sender>,
-        /// Ends when the process and all that it left in the background have closed it.
+        /// Standard output. Ends when the process and its background processes have closed it.
         stdout: Option<pipe::Receiver>,
-        /// The same.
+        /// Standard error. Ends like standard output.
         stderr: Option<pipe::Receiver>,
     },
 }
@@ -83,15 +83,15 @@ impl Default for ExecStreams {
     }
 }
 
-/// The other end of a process's terminal: reads what it shows, writes what is typed.
+/// The master side of a process's terminal.
 #[derive(Debug)]
 pub struct ExecTerminal(Arc<AsyncFd<OwnedFd>>);
 
 impl Runtime {
-    /// Starts a process in a running container, beside its own and with everything that has: namespaces, cgroups, root,
-    /// environment, capabilities, filter, limits. Returns when its program runs.
+    /// Starts an additional process in a running container, with the first process's namespaces, cgroups, root,
+    /// environment, capabilities, seccomp filter and limits. Returns when its program runs.
     ///
-    /// It lives on when this runtime's process ends, but for what becomes of a program whose pipes or terminal close.
+    /// It outlives this runtime's process, unless the closing of its pipes or terminal makes it exit.
     pub fn start_exec<'a>(
         &'a self,
         container: &'a str,
@@ -143,9 +143,8 @@ impl Runtime {
 }
 
 impl RunningExec {
-    /// Waits for the process to end: its exit code, or 128 and the number of the signal that ended it; 255 when no
-    /// supervisor saw its end. What it left in the background lives on until the container ends. The code is remembered for
-    /// a minute.
+    /// Waits for the process to exit. Returns its exit code, 128 plus the number of the signal that killed it, or 255 if no
+    /// supervisor saw the exit. Its background processes live until the container exits. The code is kept for a minute.
     pub fn wait(&self) -> BoxFuture<'static, Result<i32, ExecError>> {
         let (runtime, session) = (self.runtime.clone(), self.session);
         let container = self.container.clone();
@@ -159,7 +158,7 @@ impl RunningExec {
         })
     }
 
-    /// Gives the process's terminal a size.
+    /// Resizes the process's terminal.
     pub fn resize(&self, size: TerminalSize) -> io::Result<()> {
         let Some(open) = self.terminal.upgrade() else {
             let text = "the process has no terminal, or it was closed";
@@ -246,7 +245,7 @@ impl AsyncRead for ExecTerminal {
                     buffer.advance(count);
                     Ok(())
                 }
-                // Nobody has it open any more.
+                // No process has the terminal open any more.
                 Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => Ok(()),
                 Ok(Err(error)) => Err(error),
             });

@@ -21,21 +21,21 @@ use crate::paths::ContainerPaths;
 pub struct TerminalSize {
     /// Lines.
     pub rows: u16,
-    /// Characters in each.
+    /// Characters per line.
     pub columns: u16,
 }
 
-/// Writes to what a container reads. Writing fails with [`io::ErrorKind::BrokenPipe`] once nobody can read it any more.
+/// Writes to a container's input. Fails with [`io::ErrorKind::BrokenPipe`] once no reader is left.
 #[derive(Debug)]
 pub struct InputWriter(pipe::Sender);
 
 impl Runtime {
-    /// Writes to the container's standard input, or to its terminal. With [`crate::Input::Once`] the input ends when no
-    /// writer is left, and writers are to be asked for between [`Self::create`] and [`Self::start`].
+    /// Opens the container's standard input, or its terminal, for writing. With [`crate::Input::Once`], the input ends
+    /// when no writer is left, so open writers between [`Self::create`] and [`Self::start`].
     pub async fn input(&self, id: &str) -> Result<InputWriter, OperationError> {
         let own = self.bundle(id)?;
         let mut path = own.input();
-        // Until its start the process is ours, and so are its descriptors.
+        // Until the start, the process runs our code, so its descriptors can be trusted.
         if let Ok(Some(state)) = self.state(id).await
             && let Phase::Created { pid } = state.phase
             && let stdin = format!("/proc/{pid}/fd/0")
@@ -49,14 +49,14 @@ impl Runtime {
         }
     }
 
-    /// Gives the container's terminal a size.
+    /// Resizes the container's terminal.
     pub async fn resize(&self, id: &str, size: TerminalSize) -> Result<(), OperationError> {
         let own = self.bundle(id)?;
         let fifo = OpenOptions::new()
             .write(true)
             .custom_flags(libc::O_NONBLOCK)
             .open(own.sizes());
-        // So few bytes are written as a whole or not at all (pipe(7)).
+        // A write this small is atomic (pipe(7)).
         match fifo.and_then(|mut fifo| fifo.write_all(&size.to_bytes())) {
             Ok(()) => Ok(()),
             Err(error) => Err(self.refusal(id, "has no terminal", error).await),
@@ -70,7 +70,7 @@ impl Runtime {
         }
     }
 
-    /// Why a FIFO of a container cannot be written to.
+    /// Returns the error for a failed write to a container's FIFO.
     async fn refusal(&self, id: &str, lacks: &str, error: io::Error) -> OperationError {
         let phase = match self.state(id).await {
             Ok(Some(state)) => state.phase,
@@ -81,7 +81,7 @@ impl Runtime {
             _ if matches!(phase, Phase::Exited(_)) => {
                 OperationError::State("the container is not running".to_owned())
             }
-            // It is not there, or nobody has its other end open.
+            // The FIFO does not exist or has no reader.
             Some(libc::ENOENT | libc::ENXIO) => {
                 OperationError::State(format!("the container {lacks}"))
             }

@@ -1,8 +1,8 @@
 //! Unmounts the kept layers of exited containers, which flushes them to disk.
 //!
-//! When the kernel unmounts a layer that is kept, it first writes back everything that waits for the disk, whoever wrote it;
-//! and whoever lets go of the layer last waits for that. So that a container's end does not, we hold its root until then. What
-//! has ended meanwhile is let go of together: for the second layer there is not much left to write.
+//! Unmounting a kept layer first flushes all dirty data to the disk, including that of other processes, and blocks the process
+//! that drops the last reference. The client holds the container's root so that this does not delay the container's exit.
+//! Roots are released in batches, because little is left to flush after the first.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use super::discovery::has_ended;
 use super::streams::watched;
 
-/// How often ended containers' layers are let go of.
+/// How often the layers of exited containers are released.
 const PERIOD: Duration = Duration::from_secs(2);
 
 pub(super) struct Layers {
@@ -27,7 +27,7 @@ pub(super) struct Layers {
 struct Layer {
     /// The container's first process.
     process: OwnedFd,
-    /// Somebody waits for it.
+    /// Notified when a caller waits for the unmount.
     hurry: Arc<Notify>,
     /// Closes when it is unmounted.
     unmounted: watch::Receiver<()>,
@@ -45,7 +45,7 @@ impl Default for Layers {
 impl Layers {
     /// Takes the root directory of a running container, and its first process.
     pub(super) fn hold(&self, id: &str, pidfd: &OwnedFd, root: OwnedFd) {
-        // Without descriptors it is unmounted at the container's end.
+        // If descriptors run out, the layer is unmounted when the container exits.
         let (Ok(process), Ok(ended)) = (pidfd.try_clone(), pidfd.try_clone()) else {
             return;
         };
@@ -57,12 +57,13 @@ impl Layers {
             if let Ok(ended) = watched(ended, Interest::READABLE) {
                 let _ = ended.readable().await;
             }
-            // Neither is anything lost with, if the other comes first.
+            // Both arms are cancel-safe.
             tokio::select! {
                 () = tokio::time::sleep(until_next(began.elapsed())) => {}
                 () = asked.notified() => {}
             }
-            // None of the executor's threads, for whose end a daemon waits. Without one it is done here.
+            // Not an executor thread, because the daemon waits for those at shutdown. If spawning fails,
+            // the root is dropped here.
             let thread = std::thread::Builder::new().name("unmount".to_owned());
             let _ = thread.spawn(move || {
                 drop(root);
@@ -79,8 +80,8 @@ impl Layers {
         mounted.insert(id.to_owned(), layer);
     }
 
-    /// Waits until the layer of an ended container is unmounted, as far as we hold it. The container's next process makes sure,
-    /// but by questions that the kernel notes in its log.
+    /// Waits until this client has released the layer of an exited container. The container's next process also checks that it
+    /// is unmounted, but that check writes to the kernel log.
     pub(super) async fn unmounted(&self, id: &str) {
         let unmounted = {
             let mounted = self.mounted.lock();
@@ -91,13 +92,13 @@ impl Layers {
             })
         };
         if let Some(mut unmounted) = unmounted {
-            // Nothing is ever sent: its end is the answer.
+            // Nothing is ever sent: closing the channel is the signal.
             let _ = unmounted.changed().await;
         }
     }
 }
 
-/// The same moments for everybody.
+/// Returns the time until the next period begins, which is the same for all containers.
 fn until_next(elapsed: Duration) -> Duration {
     let over = elapsed.as_millis() % PERIOD.as_millis();
     PERIOD.saturating_sub(Duration::from_millis(u64::try_from(over).unwrap_or(0)))

@@ -1,4 +1,4 @@
-//! Tells followers of logs that there is more to read: one inotify instance for all of them, since the kernel gives a user 128.
+//! Notifies log followers of new data. They share one inotify instance, because the kernel allows 128 per user.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 
 use super::streams::watched;
 
-/// There is an instance as long as anybody watches.
+/// The inotify instance, which exists while there is a watch.
 #[derive(Default)]
 pub(super) struct Watches(Mutex<Weak<Instance>>);
 
@@ -26,7 +26,7 @@ struct Instance {
     reading: AbortHandle,
 }
 
-/// Who watches a directory, by its number in the instance.
+/// The watchers of each directory, by watch descriptor.
 type Watchers = Mutex<HashMap<i32, Vec<Arc<Notify>>>>;
 
 /// A directory that is watched until this is dropped.
@@ -37,12 +37,13 @@ pub(super) struct Watch {
 }
 
 impl Watches {
-    /// Watches a directory for files that grow, come or are moved there.
+    /// Watches a directory for files that grow, are created or are moved into it.
     pub(super) fn watch(&self, directory: &Path) -> io::Result<Watch> {
         let instance = self.instance()?;
         let changed = Arc::new(Notify::new());
         let changes = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO;
-        // Together: another watch of the same directory has the same number, and may be ending.
+        // Locked first, because another watch of the same directory has the same descriptor and may
+        // be dropped concurrently.
         let mut watchers = instance.watchers.lock();
         let number = inotify::add_watch(instance.inotify.get_ref(), directory, changes)?;
         watchers.entry(number).or_default().push(changed.clone());
@@ -74,7 +75,7 @@ impl Watches {
 }
 
 impl Watch {
-    /// Waits until something has changed since the last time this was asked.
+    /// Waits until the directory has changed since the previous call.
     pub(super) async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -89,7 +90,7 @@ impl Drop for Watch {
         of_directory.retain(|other| !Arc::ptr_eq(other, &self.changed));
         if of_directory.is_empty() {
             watchers.remove(&self.number);
-            // It went with the directory, if that is gone.
+            // This fails if the directory was deleted, which already removed the watch.
             let _ = inotify::remove_watch(self.instance.inotify.get_ref(), self.number);
         }
     }
@@ -110,7 +111,7 @@ async fn read(inotify: Arc<AsyncFd<OwnedFd>>, watchers: Arc<Watchers>) {
             let told: Vec<Arc<Notify>> = if event.events().contains(ReadFlags::QUEUE_OVERFLOW) {
                 watchers.values().flatten().cloned().collect()
             } else if event.events().contains(ReadFlags::IGNORED) {
-                // The directory is gone, and its number may be another's soon.
+                // The directory was deleted, and its watch descriptor may be reused.
                 watchers.remove(&event.wd()).unwrap_or_default()
             } else {
                 watchers.get(&event.wd()).cloned().unwrap_or_default()

@@ -18,31 +18,32 @@ use crate::child::{BundleSetup, become_bundle};
 use crate::plan::{BundlePlan, InvalidSpec, device_rules};
 use crate::sys::process::{self, Cloned, clone_child};
 
-/// Where containers have their cgroups whose spec does not say it.
+/// The parent cgroup of containers whose spec names no cgroup.
 pub(super) const CGROUPS: &str = "shoal-oci";
 
 /// How long the groups of an ended container may be busy.
 pub(super) const CGROUP_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What the maker of a container asks for beside its spec.
+/// The options for creating a container, in addition to its spec.
 #[derive(Clone, Debug)]
 pub struct CreateOptions {
     /// The directory with `config.json`.
     pub bundle: PathBuf,
-    /// Who takes the terminal of a process that has one.
+    /// The receiver of the process's terminal, if it has one.
     pub console: Console,
-    /// Gets the number of the container's first process.
+    /// The file that receives the PID of the container's first process.
     pub pid_file: Option<PathBuf>,
     /// Change the root without pivot_root(2), for a bundle on a RAM disk.
     pub no_pivot: bool,
-    /// Leave the container the caller's session keyring.
+    /// Let the container inherit the caller's session keyring.
     pub no_new_keyring: bool,
     /// How many descriptors after the standard ones, and after those of systemd, the program keeps.
     pub preserve_fds: u32,
 }
 
 impl Containers {
-    /// Makes a container, which then waits for [`Containers::start`]. On an error nothing of it is left.
+    /// Creates a container, which then waits for [`Containers::start`]. On failure, nothing is left
+    /// behind.
     pub fn create(&self, id: &str, options: &CreateOptions) -> Result<SpawnedProcess, BundleError> {
         let bundle = absolute(&options.bundle)?;
         let (spec, warnings) = read_spec(&bundle)?;
@@ -95,7 +96,7 @@ impl Containers {
         made.map(|made| SpawnedProcess { warnings, ..made })
     }
 
-    /// Where the container's cgroups are, and who makes them.
+    /// Returns the container's cgroup path, and its scope if systemd creates it.
     fn cgroup(&self, id: &str, plan: &BundlePlan) -> Result<(String, Option<Scope>), BundleError> {
         let path = &plan.cgroups_path;
         if self.uses_systemd {
@@ -195,7 +196,7 @@ impl PendingContainer<'_> {
             let uid = mapped.map_or(Some(uid), |mappings| mappings.host_uid(uid));
             uid.into_iter().for_each(parent::hand_over_streams);
         }
-        // Others may see the process before it has hidden itself, and its memory is ours.
+        // The child is visible before it can hide itself, and its memory is a copy of ours.
         process::set_not_dumpable().context(|| "make the runtime non-dumpable".to_owned())?;
         let (own, other) = UnixStream::pair().context(|| "create a socket".to_owned())?;
         let mut flags = plan.container.namespaces.clone_flags;
@@ -249,7 +250,8 @@ impl PendingContainer<'_> {
         Ok(())
     }
 
-    /// Removes all that was made. The first error is the one to tell.
+    /// Removes everything that was created. Errors are ignored, so that the original one is
+    /// reported.
     fn undo(&self) {
         let _ = super::lifecycle::clear(&self.record);
         if self.ran_hooks {

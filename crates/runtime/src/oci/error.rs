@@ -6,17 +6,17 @@ use std::path::PathBuf;
 use crate::InvalidSpec;
 use crate::cgroup::CgroupError;
 
-/// Why something was not done. Callers look for some of these texts: containerd for "does not exist" and "not running", podman
-/// for what becomes of a program that cannot be executed.
+/// Why a command failed. Callers match some of these messages: containerd looks for "does not exist" and "not running", and
+/// podman for the errors of a program that cannot be executed.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
     /// There is no container of this id.
     #[error("container does not exist")]
     Missing,
-    /// There is one already.
+    /// A container with this id already exists.
     #[error("container with given ID already exists")]
     Exists,
-    /// An id names directories and cgroups.
+    /// The id is not a valid name for directories and cgroups.
     #[error(
         "invalid container ID {0:?}: it must match [a-zA-Z0-9_][a-zA-Z0-9_+.-]* and have at most 255 characters"
     )]
@@ -30,25 +30,25 @@ pub enum BundleError {
         #[source]
         source: shoal_go_json::ReadError,
     },
-    /// What is asked for cannot be done.
+    /// The spec is invalid or unsupported.
     #[error(transparent)]
     Spec(#[from] InvalidSpec),
-    /// The container is in another state than is needed.
+    /// The container is in the wrong state.
     #[error("{0}")]
     State(String),
-    /// The options of a command do not go together.
+    /// The options of a command conflict.
     #[error("{0}")]
     Options(&'static str),
-    /// The container's process says why it is none, or a hook of the container failed.
+    /// The container's process reported a setup failure, or a hook in the container failed.
     #[error("unable to start container process: {0}")]
     Process(String),
-    /// A cgroup could not be made, read, changed or removed.
+    /// A cgroup could not be created, read, changed or removed.
     #[error("{0}")]
     Cgroup(String),
     /// A hook failed.
     #[error(transparent)]
     Hook(#[from] super::hooks::HookError),
-    /// A step that does not depend on the spec.
+    /// A step that does not depend on the spec failed.
     #[error(transparent)]
     Step(#[from] StepError),
 }

@@ -17,18 +17,18 @@ use crate::child::{BundleExecSetup, join};
 use crate::plan::BundleProcess;
 use crate::sys::process::{self, Cloned, clone_child};
 
-/// What is to run, and how.
+/// The options for running an additional process.
 #[derive(Clone, Debug)]
 pub struct ExecOptions {
-    /// The process; [`Containers::process`] has the container's own to begin with.
+    /// The process to run. [`Containers::process`] returns the container's as a template.
     pub process: Process,
-    /// Who takes its terminal, if it has one.
+    /// The receiver of its terminal, if it has one.
     pub console: Console,
-    /// Gets the number of the process.
+    /// The file that receives its PID.
     pub pid_file: Option<PathBuf>,
     /// How many descriptors after the standard ones, and after those of systemd, the program keeps.
     pub preserve_fds: u32,
-    /// Start it in a paused container, too, where it waits with the others.
+    /// Start it even in a paused container, where it is frozen with the other processes.
     pub ignore_paused: bool,
 }
 
@@ -93,7 +93,7 @@ fn clone_process(
     let (_, group) = record.groups()?;
     let group = group.of_process(first.pid);
     let directory = group.open_v2()?;
-    // The container's processes see it as soon as it is there, and its memory is ours.
+    // The container's processes can see the child immediately, and its memory is a copy of ours.
     process::set_not_dumpable().context(|| "make the runtime non-dumpable".to_owned())?;
     let (own, other) = UnixStream::pair().context(|| "create a socket".to_owned())?;
     let visit = NamespaceGuard::pids_of(container.as_fd())?;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use oci_spec::runtime::{Hook, Hooks};
 use rustix::fs::MemfdFlags;
 
-/// How often it is looked whether a hook with a timeout has ended.
+/// How often a hook with a timeout is polled.
 const INTERVAL: Duration = Duration::from_millis(2);
 
 /// A hook that failed.
@@ -19,39 +19,39 @@ pub enum HookError {
     /// It could not be run.
     #[error("error running {name} hook {}: {}", path.display(), crate::child::describe(source))]
     Run {
-        /// The point of the container's life.
+        /// The lifecycle stage.
         name: &'static str,
         /// The program.
         path: PathBuf,
-        /// Why not.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
     /// It ended with an error.
     #[error("error running {name} hook {}: {status}, output: {said}", path.display())]
     Failed {
-        /// The point of the container's life.
+        /// The lifecycle stage.
         name: &'static str,
         /// The program.
         path: PathBuf,
         /// How it ended.
         status: ExitStatus,
-        /// What it wrote to its standard error.
+        /// Its standard error.
         said: String,
     },
-    /// It was killed.
+    /// It timed out and was killed.
     #[error("error running {name} hook {}: timed out after {seconds} s", path.display())]
     Late {
-        /// The point of the container's life.
+        /// The lifecycle stage.
         name: &'static str,
         /// The program.
         path: PathBuf,
-        /// What the spec gives it.
+        /// The timeout from the spec.
         seconds: u64,
     },
 }
 
-/// What hooks are told of their container, but for its process.
+/// The container state that hooks receive, except for the PID.
 #[derive(Clone, Copy)]
 pub(crate) struct HookState<'a> {
     pub(crate) version: &'a str,
@@ -80,7 +80,7 @@ impl HookState<'_> {
     }
 }
 
-/// Whether the maker has hooks to run while the container's process waits.
+/// Whether the parent has hooks to run while the container's process waits.
 pub(crate) fn has_any_before_pivot(hooks: &Hooks) -> bool {
     let lists = [hooks.prestart(), hooks.create_runtime()];
     lists.into_iter().flatten().any(|list| !list.is_empty())
@@ -115,10 +115,11 @@ fn run_one(name: &'static str, hook: &Hook, state: &str) -> Result<(), HookError
     }
 }
 
-/// Runs a program to its end. No status: it was killed at its timeout.
+/// Runs a hook until it exits. The status is `None` if it timed out and was killed.
 fn execute(hook: &Hook, state: &str) -> io::Result<(Option<ExitStatus>, String)> {
     let file = |name| rustix::fs::memfd_create(name, MemfdFlags::CLOEXEC).map(File::from);
-    // Files, so that neither a hook that does not read nor one that writes much has anybody wait.
+    // Files instead of pipes, so that a hook that reads nothing or writes a lot cannot cause
+    // blocking.
     let (mut input, mut errors) = (file("state")?, file("errors")?);
     input.write_all(state.as_bytes())?;
     input.rewind()?;
@@ -154,7 +155,7 @@ fn execute(hook: &Hook, state: &str) -> io::Result<(Option<ExitStatus>, String)>
     };
     let mut said = String::new();
     errors.rewind()?;
-    // What is no text is of no use in a message.
+    // Output that is not UTF-8 is left out of the message.
     let _ = errors.read_to_string(&mut said);
     Ok((status, said))
 }

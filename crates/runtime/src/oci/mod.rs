@@ -1,4 +1,4 @@
-//! Containers without a supervisor, as callers of an OCI runtime want them: each belongs to the process that asked for it.
+//! The OCI runtime interface: containers without a supervisor, each owned by the process that requested it.
 //!
 //! ```text
 //! create ──▶ created ──start──▶ running ⇄ paused (pause, resume)
@@ -6,12 +6,12 @@
 //!               └──────delete──────┴──its program ends──▶ stopped ──delete──▶ (gone)
 //! ```
 //!
-//! What this module keeps true:
+//! This module guarantees:
 //!
-//! - Nothing runs between two commands but the container's own processes. Where a container stands is asked of the kernel each
-//!   time: a command that was killed half-way leaves nothing that `delete` does not remove.
-//! - A container has a directory below [`Containers::new`]'s root, which appears complete and at once ([`record`]).
-//! - Errors say what runc's say where callers look for words of it.
+//! - Only the container's own processes run between two commands. A container's status is read from the kernel each
+//!   time, and `delete` removes everything that an interrupted command left behind.
+//! - A container has a directory below [`Containers::new`]'s root, which is created atomically ([`record`]).
+//! - Error messages match runc's wherever callers parse them.
 //!
 //! The container's side is in `child::bundle` and `child::join`, which share their steps with the engine's containers.
 
@@ -37,8 +37,8 @@ pub use record::{BundleState, BundleStatus};
 
 pub use crate::plan::KNOWN_OPTIONS as MOUNT_OPTIONS;
 
-/// Executes this program again from a file that no container can write to (CVE-2019-5736), unless that is what runs. To be
-/// called first by whoever makes containers or processes in them.
+/// Re-executes this program from a file that no container can write to (CVE-2019-5736), unless it already runs from one.
+/// Call it first in any process that creates containers or processes in them.
 pub fn protect_program() -> std::io::Result<()> {
     crate::supervisor::protect::ensure()
 }
@@ -56,8 +56,8 @@ pub struct Containers {
 }
 
 impl Containers {
-    /// `root` is made when it is needed. With `uses_systemd`, systemd makes the cgroups, and the path that a spec has for them
-    /// is `slice:prefix:name`.
+    /// `root` is created when needed. With `uses_systemd`, systemd creates the cgroups, and a spec's cgroup path has the form
+    /// `slice:prefix:name`.
     pub fn new(root: PathBuf, uses_systemd: bool) -> Self {
         Self { root, uses_systemd }
     }

@@ -1,7 +1,7 @@
 //! The state of a container between commands: a directory with its record and its FIFOs.
 //!
-//! The record says what was made; whether that runs is asked of the kernel. A container waits for its start for as long as its
-//! process has the start FIFO open.
+//! The record lists what was created, and the kernel is queried for whether it runs. A container is waiting to be started
+//! while its process has the start FIFO open.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,17 +19,17 @@ use crate::SeccompFilter;
 use crate::cgroup::{Cgroup, CgroupHost};
 use crate::plan::DeviceRule;
 
-/// How a container stands.
+/// The status of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BundleStatus {
-    /// Somebody is making it.
+    /// It is being created.
     Creating,
     /// It waits to be started.
     Created,
     /// Its program runs.
     Running,
-    /// Its processes are stopped for a while.
+    /// Its processes are frozen.
     Paused,
     /// It has no process.
     Stopped,
@@ -47,32 +47,32 @@ impl std::fmt::Display for BundleStatus {
     }
 }
 
-/// What callers are told of a container, in the fields that runc has.
+/// The state of a container, with the same fields as in runc.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BundleState {
-    /// The version that its spec is of.
+    /// The OCI version of its spec.
     pub oci_version: String,
     /// Its id.
     pub id: String,
     /// Its first process; 0 when that has ended.
     pub pid: u32,
-    /// How it stands.
+    /// Its status.
     pub status: BundleStatus,
     /// The directory of its spec.
     pub bundle: PathBuf,
     /// Its root on the host.
     pub rootfs: PathBuf,
-    /// When it was made.
+    /// When it was created.
     pub created: String,
     /// The annotations of its spec.
     #[serde(skip_serializing_if = "serde_json::Value::is_null")]
     pub annotations: serde_json::Value,
-    /// Who made it.
+    /// The user that created it.
     pub owner: String,
 }
 
-/// A process as nothing else is known while the machine runs.
+/// Identifies a process. It is unique until the next reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProcessId {
     pub(super) pid: u32,
@@ -80,7 +80,7 @@ pub(super) struct ProcessId {
 }
 
 impl ProcessId {
-    /// `None`: it has ended, and nobody needs to wait for it.
+    /// Returns `None` if the process has exited and was reaped.
     pub(super) fn of(pid: u32) -> Option<Self> {
         crate::supervisor::start_time(pid).map(|start_time| Self { pid, start_time })
     }
@@ -100,16 +100,16 @@ pub(super) struct Record {
     pub(super) rootfs: PathBuf,
     pub(super) created: String,
     pub(super) annotations: serde_json::Value,
-    /// Below the root of every cgroup tree.
+    /// The cgroup path, relative to the root of each hierarchy.
     pub(super) cgroup: String,
     /// The unit of systemd that the cgroup belongs to.
     pub(super) unit: Option<String>,
     pub(super) maker: ProcessId,
-    /// `None` until the container is made.
+    /// `None` until the container is created.
     pub(super) process: Option<ProcessId>,
     pub(super) own_pids: bool,
     pub(super) own_users: bool,
-    /// What later processes have of the first one.
+    /// The settings that later processes inherit from the first one.
     pub(super) spec: Process,
     pub(super) seccomp: Option<SeccompFilter>,
     pub(super) hooks: Hooks,
@@ -184,7 +184,7 @@ impl StateDirectory {
         self.0.join("state.json")
     }
 
-    /// Fails when nobody waits for a byte.
+    /// Opens the start FIFO. Fails if no process is waiting on it.
     pub(super) fn open_start(&self) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         Ok(rustix::fs::open(self.start(), flags, Mode::empty())?.into())
@@ -195,8 +195,8 @@ impl StateDirectory {
         let save = || -> io::Result<()> {
             let fresh = self.0.join("state.json.new");
             fs::write(&fresh, serde_json::to_vec(record)?)?;
-            // ext4 writes a file to the disk that is renamed over another, and its removal then waits for that. No record
-            // outlives a reboot.
+            // ext4 flushes a file that is renamed over another, and removing it then waits for the disk. Records need not
+            // survive a reboot.
             match rustix::fs::renameat_with(CWD, &fresh, CWD, &path, RenameFlags::EXCHANGE) {
                 Ok(()) => fs::remove_file(fresh),
                 Err(_) => fs::rename(fresh, &path),
@@ -219,9 +219,10 @@ impl StateDirectory {
         })
     }
 
-    /// Removes all that is known of the container.
+    /// Removes the container's state.
     pub(super) fn remove(&self) -> Result<(), BundleError> {
-        // Without its record there is no container, whatever is left if we are killed here.
+        // The record is removed first, so the container is gone even if this process is killed
+        // midway.
         for path in [self.record(), self.start(), self.report()] {
             let _ = fs::remove_file(path);
         }
@@ -251,7 +252,7 @@ impl Containers {
         Ok((place, record))
     }
 
-    /// Finds a container that nobody else changes meanwhile.
+    /// Finds a container and locks it against concurrent changes.
     pub(super) fn lock(&self, id: &str) -> Result<(StateDirectory, Record, Lock), BundleError> {
         let place = self.place(id)?;
         let what = || format!("lock {}", place.0.display());
@@ -262,7 +263,7 @@ impl Containers {
             other => other.context(what)?,
         };
         rustix::fs::flock(&directory, FlockOperation::LockExclusive).context(what)?;
-        // Whoever had it may have removed the container.
+        // The previous holder of the lock may have removed the container.
         let record = place.read()?;
         let lock = Lock {
             _directory: directory,
@@ -270,7 +271,7 @@ impl Containers {
         Ok((place, record, lock))
     }
 
-    /// Makes the directory of a container with its first record.
+    /// Creates the directory of a container with its first record.
     pub(super) fn begin(&self, record: &Record) -> Result<StateDirectory, BundleError> {
         let place = self.place(&record.id)?;
         let fresh = StateDirectory(self.root.join(format!(".new-{}", std::process::id())));
@@ -318,13 +319,13 @@ impl Containers {
         Ok(states)
     }
 
-    /// How a container stands.
+    /// Returns the state of a container.
     pub fn state(&self, id: &str) -> Result<BundleState, BundleError> {
         let (place, record) = self.find(id)?;
         Ok(record.state(&place))
     }
 
-    /// What the container's first process was asked to be, for others that are to be like it.
+    /// Returns the spec of the container's first process, as a template for additional processes.
     pub fn process(&self, id: &str) -> Result<Process, BundleError> {
         Ok(self.find(id)?.1.spec)
     }
@@ -337,7 +338,7 @@ fn is_taken(error: &io::Error) -> bool {
     )
 }
 
-/// The characters are those that runc takes.
+/// Accepts the same characters as runc.
 fn check_id(id: &str) -> Result<(), BundleError> {
     let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     let is_valid = id.starts_with(is_word)
@@ -351,7 +352,7 @@ fn check_id(id: &str) -> Result<(), BundleError> {
     Err(BundleError::Id(id.to_owned()))
 }
 
-/// A path for [`Record::rootfs`] and its like.
+/// Canonicalizes a path, for [`Record::rootfs`] and similar fields.
 pub(super) fn absolute(path: &Path) -> Result<PathBuf, BundleError> {
     fs::canonicalize(path).context(|| format!("open {}", path.display()))
 }

@@ -1,7 +1,7 @@
-//! Cgroups that systemd makes, which has to own the tree on a machine that it runs: a transient scope for each container.
+//! Creates cgroups through systemd, which must own the cgroup tree on its hosts. Each container gets a transient scope.
 //!
-//! systemd is asked over its own socket in the messages of D-Bus (D-Bus specification, "Message Protocol"): one call of
-//! `org.freedesktop.systemd1.Manager` each, so that there is no need of a bus.
+//! The calls go to systemd's private socket as D-Bus messages (D-Bus specification, "Message Protocol"). Each is a
+//! single call to `org.freedesktop.systemd1.Manager`, so no bus is needed.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -15,7 +15,7 @@ use crate::plan::InvalidSpec;
 
 const SOCKET: &str = "/run/systemd/private";
 
-/// How long systemd may take for an answer, and for the scope after it.
+/// The timeout for systemd's reply, and then for the scope to appear.
 const PATIENCE: Duration = Duration::from_secs(25);
 
 /// The scope of a container.
@@ -26,7 +26,7 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    /// From `slice:prefix:name`, as callers write the path of a cgroup that systemd makes.
+    /// Parses `slice:prefix:name`, the form of a cgroup path with systemd.
     pub(super) fn new(path: &str, id: &str) -> Result<Self, BundleError> {
         if path.is_empty() {
             let (slice, unit) = ("system.slice".to_owned(), format!("shoal-{id}.scope"));
@@ -59,7 +59,8 @@ impl Scope {
         })
     }
 
-    /// The scope's cgroup. A slice is below those whose names its own begins with (systemd.slice(5)).
+    /// Returns the scope's cgroup path. A slice is nested in the slices whose names are prefixes of
+    /// its own (systemd.slice(5)).
     pub(super) fn path(&self) -> String {
         let name = self.slice.trim_end_matches(".slice");
         let mut path = String::new();
@@ -95,13 +96,13 @@ impl Scope {
             ] {
                 properties.property(name, "b", |value| value.number(1));
             }
-            // Nothing of a container whose processes were killed is to stay with systemd.
+            // systemd must also unload the unit if the container's processes were killed.
             properties.property("CollectMode", "s", |value| value.text("inactive-or-failed"));
             properties.limits(limits);
         });
         call.array(8, |_| {});
         manager("StartTransientUnit", "ssa(sv)a(sa(sv))", &call.bytes).context(what)?;
-        // The answer says that it is going to do so.
+        // The reply only confirms that the job was queued.
         let file = format!("/proc/{pid}/cgroup");
         let deadline = Instant::now() + PATIENCE;
         let place = format!("/{}", self.unit);
@@ -128,7 +129,7 @@ pub(super) fn set_properties(unit: &str, limits: &[Property]) -> Result<(), Bund
         .context(|| format!("set the limits of {unit} in systemd"))
 }
 
-/// Ends a unit. It has no processes, so systemd may have done it already.
+/// Stops a unit. It has no processes, so systemd may have stopped it already.
 pub(super) fn forget(unit: &str) {
     let mut call = Body::default();
     call.text(unit);
@@ -141,7 +142,7 @@ fn manager(method: &str, signature: &str, body: &[u8]) -> io::Result<()> {
     let mut socket = UnixStream::connect(SOCKET)?;
     socket.set_read_timeout(Some(PATIENCE))?;
     let user = rustix::process::getuid().as_raw().to_string();
-    // Each digit in hexadecimal, which is 3 before it.
+    // Hex-encode the ASCII digits, which puts a 3 before each.
     let user: String = user.chars().flat_map(|digit| ['3', digit]).collect();
     socket.write_all(format!("\0AUTH EXTERNAL {user}\r\n").as_bytes())?;
     let mut reader = BufReader::new(socket.try_clone()?);
@@ -188,11 +189,11 @@ fn message(method: &str, signature: &str, body: &[u8]) -> Vec<u8> {
     header.bytes
 }
 
-/// Reads a message: `true` for the end of the call, `false` for something else that systemd tells.
+/// Reads a message. Returns `true` for the reply to the call, and `false` for any other message.
 fn is_answer(socket: &mut impl Read) -> io::Result<bool> {
     const RETURN: u8 = 2;
     const ERROR: u8 = 3;
-    /// The most that a message has (D-Bus specification).
+    /// The maximum size of a message (D-Bus specification).
     const LIMIT: usize = 128 << 20;
     let mut head = [0; 16];
     socket.read_exact(&mut head)?;
@@ -222,7 +223,7 @@ fn is_answer(socket: &mut impl Read) -> io::Result<bool> {
     }
 }
 
-/// Values as D-Bus writes them, each at a multiple of its size.
+/// Values in the D-Bus wire format, each aligned to its size.
 #[derive(Default)]
 struct Body {
     bytes: Vec<u8>,
@@ -233,7 +234,7 @@ impl Body {
         self.bytes.resize(self.bytes.len().next_multiple_of(to), 0);
     }
 
-    /// A number, or a truth value.
+    /// Writes a number or a boolean.
     fn number(&mut self, value: u32) {
         self.align(4);
         self.bytes.extend(value.to_le_bytes());
@@ -256,7 +257,7 @@ impl Body {
     fn array(&mut self, to: usize, fill: impl FnOnce(&mut Self)) {
         self.number(0);
         let length_at = self.bytes.len() - 4;
-        // What comes before the first element does not count.
+        // The padding before the first element is not part of the length.
         self.align(to);
         let start = self.bytes.len();
         fill(self);

@@ -1,4 +1,5 @@
-//! A bundle's `config.json` as a plan: what containers of the engine have, and what only callers of an OCI runtime ask for.
+//! Converts a bundle's `config.json` to a plan: the settings of engine containers, plus those that only OCI runtime callers
+//! use.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -14,29 +15,29 @@ use super::{
 };
 use crate::CreateRequest;
 
-/// A container whose root is a directory of the caller's.
+/// A container whose root is a directory that the caller provides.
 #[derive(Debug)]
 pub(crate) struct BundlePlan {
-    /// Its layers, files of `/etc` and log mean nothing here.
+    /// Its layers, `/etc` files and log are unused here.
     pub(crate) container: Plan,
     pub(crate) process: BundleProcess,
     pub(crate) root: PathBuf,
-    /// Where the caller wants the container's cgroups; empty: anywhere.
+    /// The requested path of the container's cgroups; empty for the default.
     pub(crate) cgroups_path: String,
-    /// `MS_*` flags for the container's root, once it is the root.
+    /// `MS_*` propagation flags for the container's root, applied after it becomes the root.
     pub(crate) propagation: Option<u64>,
-    /// The container has a user namespace of its own with these users and groups.
+    /// The ID mappings, if the container has its own user namespace.
     pub(crate) mappings: Option<Mappings>,
     pub(crate) hooks: Hooks,
 }
 
-/// A process of such a container, its first one or another.
+/// Any process of such a container.
 #[derive(Clone, Debug)]
 pub(crate) struct BundleProcess {
     pub(crate) plan: ProcessPlan,
 }
 
-/// Which users and groups of the host those of a user namespace are.
+/// Maps the users and groups of a user namespace to those of the host.
 #[derive(Clone, Debug)]
 pub(crate) struct Mappings {
     pub(crate) uids: Vec<LinuxIdMapping>,
@@ -100,7 +101,7 @@ impl BundlePlan {
 impl BundleProcess {
     pub(crate) fn new(process: &Process) -> Result<Self, InvalidSpec> {
         let mut plan = prepare::process_plan(process, String::new(), Vec::new())?;
-        // The kernel takes no others, and the spec that runc writes has some.
+        // The kernel rejects other ambient capabilities, and runc's default spec contains some.
         let sets = &mut plan.capabilities;
         sets.ambient &= sets.permitted & sets.inheritable;
         plan.env = without_duplicates(&plan.env);
@@ -109,7 +110,7 @@ impl BundleProcess {
 }
 
 impl Mappings {
-    /// The host's number of a user in the container.
+    /// Returns the host uid of a user in the container.
     pub(crate) fn host_uid(&self, uid: u32) -> Option<u32> {
         self.uids.iter().find_map(|range| {
             let distance = uid.checked_sub(range.container_id())?;
@@ -117,7 +118,7 @@ impl Mappings {
         })
     }
 
-    /// As `/proc/PID/uid_map` takes them (user_namespaces(7)).
+    /// Formats ranges for `/proc/PID/uid_map` (user_namespaces(7)).
     pub(crate) fn lines(ranges: &[LinuxIdMapping]) -> String {
         let line = |range: &LinuxIdMapping| {
             let (inside, outside) = (range.container_id(), range.host_id());
@@ -139,7 +140,7 @@ fn without_duplicates(env: &[String]) -> Vec<String> {
     env
 }
 
-/// Later versions of the same major one ask for what is refused by name, if it is not known.
+/// Accepts later minor versions, because their unsupported fields are rejected by name.
 fn check_version(version: &str) -> Result<(), InvalidSpec> {
     // runc also runs specs without a version, or with one from before 1.0.
     if version.is_empty() || version.starts_with("0.") || version.starts_with("1.") {
@@ -179,7 +180,7 @@ fn all(hooks: &Hooks) -> impl Iterator<Item = (&'static str, &Hook)> {
         .flat_map(|(field, list)| list.iter().flatten().map(move |hook| (field, hook)))
 }
 
-/// The caller may mount what it likes: all of the host is its own.
+/// Allows any mount, because the caller already controls the host.
 fn mount_plan(mut mount: Mount, bundle: &Path) -> Result<MountPlan, InvalidSpec> {
     let options = mount.options().iter().flatten();
     let is_bind = mount.typ().as_deref() == Some("bind")
@@ -224,7 +225,8 @@ fn mappings(linux: &mut Linux) -> Result<Option<Mappings>, InvalidSpec> {
     }
 }
 
-/// Nothing but what the spec allows, and the devices that every container has, whatever it says.
+/// Denies all devices except those that the spec allows and the default ones, which are always
+/// allowed.
 fn device_rules(container: &Plan) -> Result<Vec<super::DeviceRule>, InvalidSpec> {
     let usual = default::device_rules();
     let usual: Result<Vec<_>, _> = usual.iter().map(limits::device_rule).collect();
@@ -235,7 +237,7 @@ fn device_rules(container: &Plan) -> Result<Vec<super::DeviceRule>, InvalidSpec>
     Ok(rules)
 }
 
-/// The namespaces as if those that are joined were the container's own: whoever gives them has made them for it.
+/// Treats joined namespaces as the container's own, because the caller created them for it.
 fn reached(namespaces: &Namespaces) -> Namespaces {
     let joined = namespaces.joined.iter().map(|(flag, _)| flag);
     Namespaces {
@@ -262,7 +264,7 @@ fn flags(word: &str) -> Result<u64, InvalidSpec> {
     Ok(flags)
 }
 
-/// What is left of a spec as the engine would ask for it.
+/// Wraps the remainder of a spec in an engine request.
 fn request(spec: Spec) -> CreateRequest {
     CreateRequest {
         id: "0".repeat(64),

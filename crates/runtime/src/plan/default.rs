@@ -9,7 +9,7 @@ use oci_spec::runtime::{
     Process, RootBuilder, Spec, User,
 };
 
-/// The spec of a container that asks for nothing special. It has no seccomp section: the caller adds the filter of
+/// Returns the default spec of a container. It has no seccomp section: the caller adds the filter of
 /// [`crate::default_seccomp`] to the request, or leaves the container unconfined.
 pub fn default_spec() -> Spec {
     let mut spec = Spec::default();
@@ -188,7 +188,7 @@ fn masked_paths() -> Vec<String> {
         "/sys/devices/virtual/powercap",
         "/sys/firmware",
     ];
-    /// How often the processors were too hot tells one container what others do.
+    /// The CPUs' thermal throttling counters are a side channel between containers.
     static THROTTLED: LazyLock<Vec<String>> = LazyLock::new(|| {
         let processors = fs::read_dir("/sys/devices/system/cpu");
         let processors = processors.into_iter().flatten().flatten();
@@ -202,7 +202,8 @@ fn masked_paths() -> Vec<String> {
     always.chain(THROTTLED.iter().cloned()).collect()
 }
 
-/// Nothing, then what runc and Docker allow everyone: making any node, and using the harmless ones.
+/// Denies all devices, then allows the defaults of runc and Docker: creating any node, and using
+/// the harmless ones.
 pub(super) fn device_rules() -> Vec<LinuxDeviceCgroup> {
     let rule = |allow: bool,
                 kind: LinuxDeviceType,

@@ -7,9 +7,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 use super::prepare::InvalidSpec;
 
-/// A file whose content the container gets read-only, from a tmpfs that no other process sees: it is never on a disk, nor
-/// swapped where the kernel can do without (`noswap`, Linux 6.4), and goes with the container. A file of the same path in the
-/// image or in a mount is covered.
+/// A read-only file in a container, on a tmpfs that no other process sees. It is never written to disk, is not swapped if the
+/// kernel supports `noswap` (Linux 6.4), and is removed with the container. It hides a file of the same path in the image or
+/// in a mount.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerFile {
     /// Absolute path in the container.
@@ -25,7 +25,7 @@ pub struct ContainerFile {
     pub data: Vec<u8>,
 }
 
-/// Without the content, which may be a secret.
+/// Omits the content, which may be a secret.
 impl fmt::Debug for ContainerFile {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
@@ -51,7 +51,7 @@ pub(super) fn check(file: &ContainerFile) -> Result<(), InvalidSpec> {
     if file.mode > 0o7777 {
         return Err(invalid("the mode has more than permission bits"));
     }
-    // As an id, the largest number means "leave it as it is" to the kernel.
+    // The kernel treats the largest ID as "leave unchanged".
     if file.uid == u32::MAX || file.gid == u32::MAX {
         return Err(invalid("4294967295 is not a valid user or group ID"));
     }

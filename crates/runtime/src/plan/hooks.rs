@@ -1,5 +1,5 @@
-//! Programs of the host that finish a container's root, as vendors have them for their devices: `createContainer` of the OCI
-//! spec.
+//! The `createContainer` hooks of the OCI spec: host programs that complete a container's root, such as those of device
+//! vendors.
 
 use std::path::PathBuf;
 
@@ -11,14 +11,14 @@ use super::InvalidSpec;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HookPlan {
     pub(crate) path: PathBuf,
-    /// With the name that the program is called by.
+    /// Includes the program's name.
     pub(crate) args: Vec<String>,
     pub(crate) env: Vec<(String, String)>,
-    /// After so many seconds it is killed, and the container is not made.
+    /// The timeout in seconds, after which the hook is killed and creation fails.
     pub(crate) timeout: Option<u32>,
 }
 
-/// The hooks that a spec has; those of another moment are refused by its name.
+/// Returns a spec's hooks. Hooks of other lifecycle stages are rejected by name.
 pub(super) fn hooks(spec: &Spec) -> Result<Vec<HookPlan>, InvalidSpec> {
     let Some(hooks) = spec.hooks() else {
         return Ok(Vec::new());

@@ -1,11 +1,11 @@
-//! `linux.resources` into limits and device rules.
+//! Converts `linux.resources` to limits and device rules.
 
 use oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType, LinuxResources, LinuxWeightDevice};
 
 use super::prepare::InvalidSpec;
 use super::{DeviceKind, DeviceRule, Limits, Throttle, ThrottleKind};
 
-/// The limits that are to change.
+/// Returns the limits that an update changes.
 pub(crate) fn change(resources: &LinuxResources) -> Result<Limits, InvalidSpec> {
     if resources
         .devices()

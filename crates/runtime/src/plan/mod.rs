@@ -1,7 +1,7 @@
-//! What the supervisor is told to make: an OCI spec, checked and resolved into the few values that the system calls take.
+//! Plans: OCI specs that are validated and resolved into the values that the supervisor's system calls take.
 //!
-//! [`Plan::new`] is the only way from a spec to a plan; it refuses, by name, every field this runtime does not do, so that
-//! nothing asked for is silently left out. A plan is plain data and crosses the supervisor's socket as JSON.
+//! [`Plan::new`] is the only conversion from a spec to a plan. It rejects every unsupported field by name, so that none is
+//! silently ignored. A plan is plain data and is sent to the supervisor as JSON.
 
 mod bundle;
 mod default;
@@ -35,7 +35,7 @@ pub use prepare::capability_names;
 pub(crate) use prepare::{capability_number, check_id};
 pub(crate) use shape::{STAGED, Shape};
 
-/// A container, ready to be made.
+/// A validated description of a container to create.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) id: String,
@@ -53,7 +53,7 @@ pub(crate) struct Plan {
     pub(crate) sysctls: Vec<(String, String)>,
     #[serde(default)]
     pub(crate) hooks: Vec<HookPlan>,
-    /// The path of its cgroups, if they are not with those of the others.
+    /// The path of its cgroups, if they are not below the common parent.
     #[serde(default)]
     pub(crate) group: Option<String>,
     pub(crate) limits: Limits,
@@ -63,7 +63,7 @@ pub(crate) struct Plan {
     pub(crate) etc: EtcFiles,
     pub(crate) files: Vec<ContainerFile>,
     pub(crate) log: LogConfig,
-    /// Who makes the container, if not we.
+    /// The external runtime that creates the container, if any.
     #[serde(default)]
     pub(crate) other: Option<ExternalRuntime>,
 }
@@ -92,11 +92,11 @@ pub struct EtcFiles {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogConfig {
-    /// Bytes after which a new file is begun; `None`: never (Docker's default).
+    /// The size in bytes at which the log is rotated; `None` for no rotation (Docker's default).
     pub max_size: Option<u64>,
     /// How many files are kept, the current one included; at least 1.
     pub max_files: u32,
-    /// Nothing is kept: what the container writes is read and thrown away, as with Docker's driver `none`.
+    /// Read and discard the output, like Docker's `none` driver.
     pub discard: bool,
     /// Written with every entry, as `attrs`.
     pub attributes: std::collections::BTreeMap<String, String>,
@@ -116,33 +116,33 @@ impl Default for LogConfig {
 /// How long a container's writable layer lasts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Layer {
-    /// Worth nothing after a reboot; a program's fsync costs nothing.
+    /// Discarded after a reboot; fsync does nothing.
     #[default]
     Volatile,
-    /// Kept until it is deleted, over ends, starts and reboots.
+    /// Kept across exits, restarts and reboots until it is deleted.
     Kept,
 }
 
-/// What the program reads from standard input. With a terminal it always reads what is typed.
+/// The program's standard input. With a terminal, the input is always the terminal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Input {
     /// Nothing: `/dev/null`.
     #[default]
     Nothing,
-    /// What is written with [`crate::Runtime::input`]; it never ends.
+    /// The data written with [`crate::Runtime::input`]. The input never ends.
     Open,
-    /// The same; it ends when the writer is dropped.
+    /// Like `Open`, but the input ends when the writer is dropped.
     Once,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Namespaces {
-    /// `CLONE_NEW*` flags for the clone; the cgroup namespace is made later, inside the cgroup.
+    /// `CLONE_NEW*` flags for the clone. The cgroup namespace is created later, inside the cgroup.
     pub(crate) clone_flags: u64,
     pub(crate) cgroup: bool,
-    /// Namespaces of others that the process joins, each with its `CLONE_NEW*` flag.
+    /// Existing namespaces that the process joins, each with its `CLONE_NEW*` flag.
     pub(crate) joined: Vec<(u64, PathBuf)>,
-    /// A pid namespace that the process begins in, since none can be joined later.
+    /// A pid namespace to create the process in, because it cannot join one later.
     pub(crate) pids_of: Option<PathBuf>,
 }
 
@@ -158,7 +158,7 @@ pub(crate) struct ProcessPlan {
     pub(crate) args: Vec<String>,
     pub(crate) env: Vec<String>,
     pub(crate) cwd: String,
-    /// Docker's `user` words; empty: the numbers below.
+    /// The user in Docker's syntax. If empty, `uid` and `gid` apply.
     pub(crate) user: String,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
@@ -168,7 +168,8 @@ pub(crate) struct ProcessPlan {
     pub(crate) capabilities: CapabilitySets,
     pub(crate) rlimits: Vec<Rlimit>,
     pub(crate) no_new_privileges: bool,
-    /// The profile that the kernel confines it by; `None`: that of the daemon, which is none as a rule.
+    /// The AppArmor profile. With `None`, the process inherits the daemon's, which is usually
+    /// unconfined.
     #[serde(default)]
     pub(crate) apparmor: Option<String>,
     pub(crate) oom_score_adj: Option<i32>,
@@ -180,13 +181,13 @@ pub(crate) struct ProcessPlan {
     /// The initial size of the terminal.
     #[serde(default)]
     pub(crate) terminal_size: Option<TerminalSize>,
-    /// What it reads without one.
+    /// The standard input if there is no terminal.
     #[serde(default)]
     pub(crate) input: Input,
 }
 
-/// What every later process of a container has of its first one. It is kept on disk beside the container's record, so that
-/// whichever supervisor is there can start one.
+/// The settings that later processes inherit from a container's first one. They are saved beside the container's record,
+/// so that any supervisor can start such a process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Confinement {
     pub(crate) process: ProcessPlan,
@@ -195,24 +196,25 @@ pub(crate) struct Confinement {
     pub(crate) descriptors: Rlimit,
 }
 
-/// One more process in a running container; what is `None` is as the container's first process has it.
+/// An additional process in a running container. Fields that are `None` are inherited from the first
+/// process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ExecPlan {
     pub(crate) args: Vec<String>,
-    /// Over the container's environment.
+    /// Overrides the container's environment.
     pub(crate) env: Vec<String>,
     pub(crate) user: Option<String>,
     pub(crate) cwd: Option<String>,
-    /// Milliseconds after which everything of it is killed.
+    /// The timeout in milliseconds, after which the process and its descendants are killed.
     pub(crate) timeout_ms: Option<u64>,
-    /// How many bytes of output are kept: the first ones.
+    /// How many bytes to keep from the start of the output.
     pub(crate) output_limit: usize,
 }
 
 /// A process that a user starts in a running container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SessionPlan {
-    /// What is said of time and output does not count.
+    /// Its timeout and output limit are ignored.
     pub(crate) exec: ExecPlan,
     /// With all capabilities.
     pub(crate) privileged: bool,
@@ -265,7 +267,8 @@ pub(crate) struct MountPlan {
     /// The attribute bits that apply to the top mount only, even if `recursive_attributes` is set.
     #[serde(default)]
     pub(crate) top_only: u64,
-    /// Copy what the image has at the target into a fresh tmpfs, or into the empty directory that is mounted.
+    /// Copy the image's contents at the target into a new tmpfs, or into the mounted directory if it is
+    /// empty.
     pub(crate) copy_up: bool,
 }
 
@@ -282,13 +285,13 @@ pub(crate) enum MountKind {
         source: PathBuf,
         recursive: bool,
     },
-    /// What is below a directory, whose links lead nowhere else.
+    /// A path below a directory. Links cannot lead out of the directory.
     Within {
         directory: PathBuf,
         path: String,
         recursive: bool,
     },
-    /// What is at a path in an image of these layers, top first, which are named as those of the root are.
+    /// A path in an image with these layers, top first. They are named like the root's layers.
     Image {
         lower: Vec<String>,
         path: String,
@@ -298,12 +301,12 @@ pub(crate) enum MountKind {
         source: String,
         data: String,
     },
-    /// The container's own view of its cgroups, made from what the host has mounted.
+    /// The container's view of its cgroups, built from the host's cgroup mounts.
     Cgroup,
 }
 
 impl MountKind {
-    /// Whether it is something of the host's.
+    /// Whether the source is on the host.
     pub(crate) fn is_bind(&self) -> bool {
         matches!(
             self,
@@ -341,7 +344,7 @@ pub(crate) enum DeviceKind {
     Character,
 }
 
-/// Resource limits in the units of the OCI spec; what is `None` stays the kernel's default.
+/// Resource limits in the units of the OCI spec. `None` keeps the kernel's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Limits {
     /// Bytes; -1 is unlimited. `swap` is memory and swap together.
@@ -352,7 +355,7 @@ pub(crate) struct Limits {
     pub(crate) disable_oom_killer: bool,
     /// v1 shares, 2 to 262144.
     pub(crate) cpu_shares: Option<u64>,
-    /// Microseconds of processor time in each period; -1 is unlimited.
+    /// Microseconds of CPU time in each period; -1 is unlimited.
     pub(crate) cpu_quota: Option<i64>,
     pub(crate) cpu_period: Option<u64>,
     #[serde(default)]
@@ -365,7 +368,7 @@ pub(crate) struct Limits {
     pub(crate) pids: Option<i64>,
     /// 10 to 1000.
     pub(crate) blkio_weight: Option<u16>,
-    /// The same for single devices, by their numbers.
+    /// The weights of individual devices, by major and minor number.
     #[serde(default)]
     pub(crate) device_weights: Vec<(i64, i64, u16)>,
     pub(crate) throttles: Vec<Throttle>,

@@ -1,4 +1,4 @@
-//! Mounts of the spec: option words into what mount(2) and `mount_setattr(2)` take.
+//! Converts the spec's mount options to the arguments of mount(2) and `mount_setattr(2)`.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use super::prepare::InvalidSpec;
 use super::{MountKind, MountPlan};
 use crate::sys::mount::{self as attribute, MountAttributes};
 
-/// File systems a container of the engine may ask for; everything else would be a way to read the host's disks or kernel state.
+/// The file systems that engine containers may mount. Any other could expose the host's disks or kernel state.
 pub(super) const FILESYSTEMS: [&str; 5] = ["proc", "sysfs", "tmpfs", "devpts", "mqueue"];
 
 /// Checks a mount; `allows` says whether its file system may be mounted.
@@ -38,7 +38,7 @@ pub(super) fn mount_plan(
     let source = mount.source().as_deref();
     let kind = match kind {
         "cgroup" | "cgroup2" => MountKind::Cgroup,
-        // A type of our own: the OCI spec has none for it.
+        // A Shoal extension: the OCI spec has no such type.
         "image" => match &words.data[..] {
             [layers] if layers.starts_with("lowerdir=") => MountKind::Image {
                 lower: layers["lowerdir=".len()..]
@@ -111,7 +111,7 @@ pub(super) fn mount_plan(
     })
 }
 
-/// The option words that mean something whatever is mounted; the others are for its file system.
+/// The options that apply to every mount. All others are passed to the file system.
 pub const KNOWN_OPTIONS: [&str; 59] = [
     "async",
     "atime",
@@ -180,9 +180,9 @@ struct MountOptions {
     bind: bool,
     recursive_bind: bool,
     tmpfs_copy_up: bool,
-    /// A word of our own: the OCI spec has none for it.
+    /// A Shoal extension: the OCI spec has no such option.
     bind_copy_up: bool,
-    /// Another one.
+    /// Also a Shoal extension.
     subpath: Option<String>,
     /// Attributes of the top mount.
     top: MountAttributes,

@@ -1,4 +1,4 @@
-//! From a request to a plan.
+//! Converts a request to a plan.
 
 use std::path::Component;
 
@@ -15,13 +15,13 @@ use crate::seccomp::{self, SeccompError};
 use crate::sys::process::CapabilitySets;
 use crate::{CreateRequest, TerminalSize};
 
-/// What in a request cannot be done.
+/// Why a request is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidSpec {
-    /// A part of the OCI spec this runtime does not do.
+    /// A part of the OCI spec that this runtime does not support.
     #[error("{0} is not supported")]
     Unsupported(String),
-    /// A value that makes no sense.
+    /// An invalid value.
     #[error("{field}: {reason}")]
     Invalid {
         /// The path of the field in the request.
@@ -48,7 +48,7 @@ impl InvalidSpec {
     }
 }
 
-/// A container id is 64 lower-case hex digits; it names directories and cgroups, so nothing else may get in.
+/// Checks that an id is 64 lower-case hex digits. It names directories and cgroups, so nothing else is safe.
 pub(crate) fn check_id(id: &str) -> Result<(), InvalidSpec> {
     if id.len() == 64
         && id
@@ -64,7 +64,7 @@ pub(crate) fn check_id(id: &str) -> Result<(), InvalidSpec> {
 }
 
 impl Plan {
-    /// Checks and resolves a request. Reads nothing of the machine: the same request always gives the same plan.
+    /// Checks and resolves a request. It reads no host state, so the same request always yields the same plan.
     pub(crate) fn new(request: CreateRequest) -> Result<Self, InvalidSpec> {
         check_id(&request.id)?;
         check_rootfs(&request.rootfs)?;
@@ -180,7 +180,7 @@ fn check_rootfs(rootfs: &super::Rootfs) -> Result<(), InvalidSpec> {
     Ok(())
 }
 
-/// Refuses what the spec has beside `process`, `mounts`, `hostname`, `root` and `linux`. Annotations say nothing to do.
+/// Rejects top-level fields other than `process`, `mounts`, `hostname`, `root` and `linux`. Annotations have no effect.
 fn refuse_top_level(spec: &Spec) -> Result<(), InvalidSpec> {
     let present = [
         ("solaris", spec.solaris().is_some()),
@@ -254,7 +254,7 @@ fn refuse_first(fields: &[(&str, bool)]) -> Result<(), InvalidSpec> {
     }
 }
 
-/// Where the container's cgroups are to be, from the roots of the trees.
+/// Returns the container's cgroup path, relative to the root of each hierarchy.
 fn group(linux: &Linux) -> Result<Option<String>, InvalidSpec> {
     let path = linux.cgroups_path().as_ref();
     let Some(path) = path.filter(|path| !path.as_os_str().is_empty()) else {

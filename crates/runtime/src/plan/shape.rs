@@ -4,15 +4,15 @@ use std::path::{Component, Path, PathBuf};
 
 use super::{DeviceRule, MountKind, MountPlan, Namespaces, Plan};
 
-/// Directories whose mounts are made ahead.
+/// The directories whose mounts are created in advance.
 pub(crate) const STAGED: [&str; 3] = ["/proc", "/sys", "/dev"];
 
-/// The part of a plan that depends neither on the image nor on the program nor on the container's name: what is in a
-/// sandbox made ahead. A container may use a sandbox when its plan has the same shape.
+/// The part of a plan that does not depend on the image, the command or the container's name. A sandbox sets it up
+/// in advance, and a container may use the sandbox if its plan has the same shape.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub(crate) namespaces: Namespaces,
-    /// The first mounts of the plan: file systems of the kernel's, all at or below [`STAGED`].
+    /// The leading mounts of the plan: kernel file systems, all at or below [`STAGED`].
     pub(crate) mounts: Vec<MountPlan>,
     pub(crate) masked_paths: Vec<String>,
     pub(crate) readonly_paths: Vec<String>,
@@ -21,7 +21,7 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    /// The shape of a plan; `None` when a container made in a sandbox would differ from one made at once.
+    /// Returns the shape of a plan, or `None` if using a sandbox would change the container.
     pub(crate) fn of(plan: &Plan) -> Option<Self> {
         const OWN: u64 = (libc::CLONE_NEWNS
             | libc::CLONE_NEWNET
@@ -62,7 +62,8 @@ impl Shape {
         if !has("/proc", "proc") || !has("/sys", "sysfs") || !has("/dev", "tmpfs") {
             return None;
         }
-        // What is hidden is hidden last of all: nothing may come above it.
+        // Masked and read-only paths must be applied last, so nothing may be mounted over them
+        // later.
         let later = plan.mounts[mounts.len()..]
             .iter()
             .map(|mount| &mount.target);
@@ -87,12 +88,12 @@ impl Shape {
     }
 }
 
-/// Whether a path is one of `tops` or below it. One that goes up again is nowhere.
+/// Whether a path is one of `tops` or below one. A path with `..` never matches.
 fn is_below(path: &str, tops: &[&str]) -> bool {
     !goes_up(path) && tops.iter().any(|top| Path::new(path).starts_with(top))
 }
 
-/// Whether a path is `top`, or cannot be said not to be.
+/// Whether a path is `top`. A path with `..` may be, so it always matches.
 fn is_at(path: &str, top: &str) -> bool {
     goes_up(path) || Path::new(path) == Path::new(top)
 }

@@ -21,7 +21,8 @@ const OFFSET_NUMBER: u32 = 0;
 const OFFSET_ARCH: u32 = 4;
 const OFFSET_ARGS: u32 = 16;
 
-/// From here on numbers are of the x32 ABI (`__X32_SYSCALL_BIT` in `<asm/unistd.h>`), which has the architecture of x86-64.
+/// The first call number of the x32 ABI (`__X32_SYSCALL_BIT` in `<asm/unistd.h>`), which reports x86-64 as its
+/// architecture.
 const X32_BIT: u32 = 0x4000_0000;
 
 /// The conditional rules of one system call in order, and its default action.
@@ -31,15 +32,15 @@ struct SyscallRules {
     otherwise: Action,
 }
 
-/// Compiles rules into a filter that answers everything else with `default`.
+/// Compiles rules into a filter that returns `default` for all other calls.
 ///
 /// A rule without conditions decides its call; otherwise the call's rules are tried in order. Numbers beyond the newest
-/// call the profile names get `ENOSYS` (as runc does), unless the default is to allow; and so do all calls of programs that
-/// there are no rules for.
+/// call in the profile get `ENOSYS`, as in runc, unless the default is to allow. So do all calls of architectures without
+/// rules.
 pub(super) fn compile(rules: &Rules, default: Action) -> Vec<u64> {
     let enosys = Action::errno(libc::ENOSYS as u32);
     let mut program = vec![instruction(LOAD, 0, 0, OFFSET_ARCH)];
-    // Programs of this architecture first: they are asked for with each call.
+    // The native architecture comes first, because the check runs on every call.
     for (programs, rules) in &rules.0 {
         let mut calls = vec![instruction(LOAD, 0, 0, OFFSET_NUMBER)];
         calls.extend(search(&segments(*programs, rules, default, enosys)));
@@ -103,7 +104,8 @@ fn segments(
         push(number + 1, plain(default));
     }
     if cfg!(target_arch = "x86_64") && programs == Programs::Own {
-        // The same calls under other numbers: rules name the usual ones, so nothing may pass by these, whatever the default.
+        // x32 has the same calls under other numbers. The rules use the native ones, so block these regardless of the
+        // default.
         push(X32_BIT, plain(beyond));
     }
     segments.dedup_by(|later, earlier| later.1 == earlier.1);
@@ -222,7 +224,7 @@ fn test(condition: Condition, end: u8) -> Vec<u64> {
     }
 }
 
-/// Packs a `struct sock_filter { u16 code; u8 jt; u8 jf; u32 k; }` as it lies in memory.
+/// Packs a `struct sock_filter { u16 code; u8 jt; u8 jf; u32 k; }` in its memory layout.
 fn instruction(code: u16, jump_true: u8, jump_false: u8, k: u32) -> u64 {
     let [c0, c1] = code.to_ne_bytes();
     let [k0, k1, k2, k3] = k.to_ne_bytes();

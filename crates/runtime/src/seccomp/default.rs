@@ -1,7 +1,7 @@
-//! Docker's default profile (moby/profiles, `seccomp/default.json`), written as what it withholds.
+//! Docker's default profile (moby/profiles, `seccomp/default.json`), written as a deny list.
 //!
-//! Docker lists what it allows; the complement within the kernel's calls is far shorter and says what each refusal is
-//! about. A call of the table that is in no list below is allowed.
+//! Docker lists the allowed calls. The complement is far shorter and shows the reason for each denial. A call in the
+//! table that is in no list below is allowed.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ _sysctl add_key afs_syscall create_module get_kernel_syms getpmsg io_uring_enter
 kexec_file_load kexec_load keyctl migrate_pages move_pages nfsservctl open_tree_attr file_getattr file_setattr \
 pivot_root putpmsg query_module request_key security swapoff swapon sysfs tuxcall uselib userfaultfd ustat vserver";
 
-/// The same among what only programs of 32 bits have: calls that newer ones have replaced.
+/// Calls never allowed that only 32-bit programs have. Newer calls have replaced them.
 const NEVER_OLDER: &str = "\
 bdflush break ftime gtty idle lock mpx nice oldfstat oldlstat oldolduname oldstat olduname pciconfig_iobase \
 pciconfig_read pciconfig_write prof profil readdir sgetmask sigaction signal sigpending sigsuspend ssetmask stty ulimit vm86 vm86old";
@@ -49,7 +49,7 @@ const WITH_CAPABILITY: &[(u32, &str)] = &[
 ];
 const SYS_ADMIN: u32 = 21;
 
-/// Calls of which only some arguments are allowed; their rules are made in [`rules`].
+/// Calls that are allowed only with certain arguments; their rules are built in [`rules`].
 const BY_ARGUMENT: &str = "personality socket";
 
 /// The `CLONE_NEW*` flags: all namespaces but time.
@@ -132,7 +132,7 @@ pub(super) fn rules(capabilities: u64, older: Programs) -> Rules {
     rules
 }
 
-/// The same as the calls of an OCI section, in which no rule takes back what another one allows.
+/// Returns the profile as the calls of an OCI section, in which no rule denies what another allows.
 pub(super) fn section(capabilities: u64) -> Vec<Value> {
     let allow = |names: &[&str]| json!({"names": names, "action": "SCMP_ACT_ALLOW"});
     let allow_for = |name: &str, op: &str, value: u64| {

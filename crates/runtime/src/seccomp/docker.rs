@@ -11,10 +11,10 @@ use crate::plan::capability_number;
 /// Why a custom seccomp profile cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
-    /// It is not JSON of Docker's shape.
+    /// It is not JSON in Docker's format.
     #[error("decoding seccomp profile failed: {0}")]
     Decode(shoal_go_json::ReadError),
-    /// A rule names what does not exist.
+    /// A rule contains an unknown name.
     #[error("seccomp profile: {0}")]
     Invalid(String),
     /// A rule cannot be compiled.
@@ -43,7 +43,7 @@ struct ArchitectureGroup {
 }
 
 impl Profile {
-    /// Whether it is also for programs of 32 bits.
+    /// Whether it also covers 32-bit programs.
     fn is_for_older(&self) -> bool {
         let name = |arch| json!(arch).as_str().unwrap_or_default().to_owned();
         let [own, older] = ARCHITECTURES.map(name);
@@ -108,9 +108,10 @@ pub(super) fn rules(json: &str, capabilities: u64) -> Result<(Rules, Action, u32
     Ok((rules, default, flags))
 }
 
-/// What of a profile counts for a container with these capabilities on this machine, as an OCI section.
+/// Returns the parts of a profile that apply to a container with these capabilities on this machine, as
+/// an OCI section.
 pub(super) fn section(json: &str, capabilities: u64) -> Result<Value, ProfileError> {
-    // It says what is wrong with it.
+    // Validate the profile first.
     rules(json, capabilities)?;
     let profile: Profile =
         shoal_go_json::from_slice(json.as_bytes()).map_err(ProfileError::Decode)?;
@@ -135,7 +136,7 @@ pub(super) fn section(json: &str, capabilities: u64) -> Result<Value, ProfileErr
     }))
 }
 
-/// This machine's architecture, and the one whose older programs it runs, too.
+/// This machine's architecture, and the 32-bit architecture that it also runs.
 pub(super) const ARCHITECTURES: [Arch; 2] = if cfg!(target_arch = "aarch64") {
     [Arch::ScmpArchAarch64, Arch::ScmpArchArm]
 } else {

@@ -1,4 +1,4 @@
-//! A filter's program in JSON: the bytes of its instructions as base64, since every start of a container writes and reads it.
+//! Encodes a filter's instructions as base64 in JSON. It is compact, because every container start writes and reads it.
 
 use std::fmt;
 
@@ -42,7 +42,8 @@ impl<'de> Visitor<'de> for Program {
             .collect())
     }
 
-    /// As numbers, the way earlier builds wrote it beside containers that may still run.
+    /// Reads an array of numbers, which earlier builds wrote for containers that may still be
+    /// running.
     fn visit_seq<A: SeqAccess<'de>>(self, mut numbers: A) -> Result<Vec<u64>, A::Error> {
         let mut program = Vec::new();
         while let Some(instruction) = numbers.next_element()? {

@@ -1,11 +1,11 @@
 //! Seccomp filters: Docker's default profile, profiles in Docker's and in OCI's JSON, and the compiler for all of them.
 //!
-//! A profile becomes a list of [`Rule`]s for this architecture, the rules become intervals of system call numbers, and
-//! those a binary search in classic BPF: about 170 instructions for the default profile, where one comparison per call
-//! takes about a thousand, and as many for programs of 32 bits. A filter is built once and is a plain vector afterwards.
+//! A profile becomes a list of [`Rule`]s for this architecture, then intervals of system call numbers, then a binary
+//! search in classic BPF. The default profile takes about 170 instructions (one comparison per call would take about a
+//! thousand), and as many again for 32-bit programs. A filter is built once and is a plain vector afterwards.
 //!
-//! Calls that a profile has no architecture for (x32, say) and calls newer than the profile are answered with `ENOSYS`, so
-//! that programs fall back to what they used before the call existed.
+//! Calls of architectures that the profile does not cover (such as x32) and calls newer than the profile return `ENOSYS`,
+//! so that programs fall back to older calls.
 
 mod compile;
 mod default;
@@ -42,7 +42,7 @@ impl SeccompFilter {
     }
 }
 
-/// What a filter answers: a `SECCOMP_RET_*` value.
+/// The result of a filter: a `SECCOMP_RET_*` value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Action(u32);
 
@@ -72,7 +72,7 @@ struct Rule {
     conditions: Vec<Condition>,
 }
 
-/// The rules of a profile, for each kind of programs that it is for.
+/// The rules of a profile, for each architecture that it covers.
 #[derive(Clone, Debug)]
 struct Rules(Vec<(Programs, Vec<Rule>)>);
 
@@ -145,7 +145,7 @@ impl Rules {
 /// What is wrong with a seccomp section of an OCI spec.
 #[derive(Debug, thiserror::Error)]
 pub enum SeccompError {
-    /// A part of the section that this runtime does not do.
+    /// A part of the section that this runtime does not support.
     #[error("linux.seccomp.{0} is not supported")]
     Unsupported(&'static str),
     /// An argument index beyond a call's sixth argument.
@@ -187,7 +187,8 @@ pub fn docker_profile(json: &str, capabilities: u64) -> Result<SeccompFilter, Pr
     finish(&rules, default, flags).map_err(ProfileError::Seccomp)
 }
 
-/// Docker's default profile for a container with these capabilities, as another runtime takes it.
+/// Returns Docker's default profile for a container with these capabilities, as an OCI section for
+/// an external runtime.
 pub fn section_of_default(capabilities: u64) -> LinuxSeccomp {
     let section = serde_json::json!({
         "defaultAction": "SCMP_ACT_ERRNO",
@@ -198,7 +199,7 @@ pub fn section_of_default(capabilities: u64) -> LinuxSeccomp {
     serde_json::from_value(section).expect("a section of constants is valid")
 }
 
-/// A custom profile in Docker's JSON format, the same way.
+/// Converts a custom profile in Docker's JSON format to an OCI section for an external runtime.
 pub fn section_of_profile(json: &str, capabilities: u64) -> Result<LinuxSeccomp, ProfileError> {
     shoal_go_json::from_value(docker::section(json, capabilities)?).map_err(ProfileError::Decode)
 }

@@ -184,10 +184,10 @@ pub(super) const AUDIT_ARCH: u32 = 0xC000_003E;
 #[cfg(target_arch = "aarch64")]
 pub(super) const AUDIT_ARCH: u32 = 0xC000_00B7;
 
-/// Whose programs a machine runs.
+/// An architecture whose programs a machine can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Programs {
-    /// Those of its own architecture.
+    /// The native architecture.
     Own,
     /// 32-bit programs on x86-64.
     I386,
@@ -203,7 +203,7 @@ impl Programs {
         Self::I386
     };
 
-    /// The value of `seccomp_data.arch` for them (`<linux/audit.h>`).
+    /// The architecture's value of `seccomp_data.arch` (`<linux/audit.h>`).
     pub(super) fn audit_arch(self) -> u32 {
         match self {
             Self::Own => AUDIT_ARCH,
@@ -212,7 +212,7 @@ impl Programs {
         }
     }
 
-    /// All their calls as (name, number), by number.
+    /// All calls of the architecture as (name, number), ordered by number.
     pub(super) fn calls(self) -> impl Iterator<Item = (&'static str, u32)> {
         let (names, private) = match self {
             Self::Own => (OWN, ""),
@@ -227,7 +227,7 @@ impl Programs {
             .filter(|(name, _)| *name != "-")
     }
 
-    /// The number of the call `name`, if they have it.
+    /// The number of the call `name`, if the architecture has it.
     pub(super) fn number(self, name: &str) -> Option<u32> {
         // A profile asks for hundreds of names.
         static NUMBERS: [OnceLock<HashMap<&str, u32>>; 3] = [const { OnceLock::new() }; 3];

@@ -1,7 +1,7 @@
 //! Adopts the containers of a dead supervisor, and removes directories and cgroups that belong to no container.
 //!
-//! Only what never became a container, or has ended without anybody being able to read its record, is removed. One that
-//! lives and cannot be adopted now (no descriptors, a record of a later version) is left alone and tried again.
+//! A container is removed only if its creation never finished, or if it has exited and its record is unreadable. A live
+//! container that cannot be adopted now (no free descriptors, a newer record version) is left alone and retried.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,23 +18,23 @@ use super::pool::SANDBOX_PREFIX;
 use crate::cgroup::CgroupHost;
 use crate::paths::Paths;
 
-/// How long killed processes of a half-made container may take to go.
+/// How long the killed processes of a partly created container may take to exit.
 const DEATH_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How long those of a process that ran beside the container's may take.
+/// How long the killed processes of an exec may take to exit.
 const EXEC_PATIENCE: Duration = Duration::from_millis(200);
 
 /// The result of adoption.
 #[derive(Default)]
 pub(super) struct Adopted {
     pub(super) containers: Vec<Container>,
-    /// The ids of those that may live and could not be adopted.
+    /// The ids of containers that may be running but could not be adopted.
     pub(super) postponed: BTreeSet<String>,
-    /// What went wrong.
+    /// The errors that occurred.
     pub(super) errors: Vec<String>,
 }
 
-/// Finds all containers; half-made ones are removed, and so is whatever belongs to none.
+/// Finds all containers. Removes partly created ones, and resources that belong to no container.
 pub(super) fn adopt(paths: &Paths, cgroups: &CgroupHost) -> io::Result<Adopted> {
     let mut found = Adopted::default();
     for entry in fs::read_dir(paths.bundles())? {
@@ -69,11 +69,11 @@ pub(super) fn adopt(paths: &Paths, cgroups: &CgroupHost) -> io::Result<Adopted> 
             found.errors.extend(discard(&name, paths, cgroups));
         }
     }
-    // Those of sandboxes, whose groups were among the others.
+    // Remove the bundles of sandboxes. Their cgroups were removed above.
     for entry in fs::read_dir(paths.sandboxes())? {
         fs::remove_dir_all(entry?.path())?;
     }
-    // After a reboot these are all that is left of them.
+    // After a reboot, only the state directories of sandboxes remain.
     for entry in fs::read_dir(paths.states())? {
         let entry = entry?;
         if entry
@@ -87,7 +87,7 @@ pub(super) fn adopt(paths: &Paths, cgroups: &CgroupHost) -> io::Result<Adopted> 
     Ok(found)
 }
 
-/// Reads a record; one that makes no sense is [`io::ErrorKind::InvalidData`].
+/// Parses a record. An invalid record is an [`io::ErrorKind::InvalidData`] error.
 fn parse(bytes: &[u8]) -> io::Result<Record> {
     let record: Record = serde_json::from_slice(bytes)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
@@ -98,7 +98,7 @@ fn parse(bytes: &[u8]) -> io::Result<Record> {
     Ok(record)
 }
 
-/// Adopts one container. `None`: there is nothing to adopt, since it was never ready.
+/// Adopts one container. Returns `None` if it never became ready.
 pub(super) fn adopt_one(
     id: &str,
     paths: &Paths,
@@ -116,7 +116,8 @@ pub(super) fn adopt_one(
     let output = Output::adopt(id, &own, &record.log);
     let cgroup = cgroups.of(&own.group()).existing();
     for exec in cgroup.execs() {
-        // Nobody waits for them any more. A group that is still busy goes with the container's.
+        // No client waits for these execs any more. A busy cgroup is removed later with the
+        // container's.
         let _ = exec.kill();
         let _ = exec.remove(EXEC_PATIENCE);
     }
@@ -140,7 +141,7 @@ pub(super) fn adopt_one(
     let record = &container.record;
     container.pidfd = process_of(record.pid, record.start_time, &record.boot_id)?;
     if container.pidfd.is_none() {
-        // It ended while nobody looked. The daemon may know more; it says so in its greeting.
+        // It exited while no supervisor ran. The daemon may report the status when it connects.
         container.stage = Stage::Running;
         container.lost_since = Some(Instant::now());
         return Ok(Some(container));
@@ -148,7 +149,8 @@ pub(super) fn adopt_one(
     let report = container::open_reader(&container.paths.report_fifo())?;
     let mut buffer = [0; 4096];
     container.stage = match rustix::io::read(&report, &mut buffer) {
-        // No writer: the program was executed, or the process is just ending, which its pidfd tells.
+        // No writer: the command was executed, or the process is exiting, which its pidfd will
+        // report.
         Ok(0) => Stage::Running,
         Ok(count) => {
             container.reported.extend_from_slice(&buffer[..count]);
@@ -164,7 +166,7 @@ pub(super) fn adopt_one(
     Ok(Some(container))
 }
 
-/// A pidfd of a recorded process, if it still is that process.
+/// Opens a pidfd of a recorded process, unless it is gone or its pid was reused.
 pub(super) fn process_of(pid: u32, start_time: u64, boot_id: &str) -> io::Result<Option<OwnedFd>> {
     if boot_id != container::boot_id() {
         return Ok(None);
@@ -177,11 +179,11 @@ pub(super) fn process_of(pid: u32, start_time: u64, boot_id: &str) -> io::Result
         Err(rustix::io::Errno::SRCH) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    // Asked after the pidfd was opened, so the answer is about the process the pidfd holds.
+    // Checked after opening the pidfd, so that the result applies to the process behind it.
     Ok((container::start_time(pid) == Some(start_time)).then_some(pidfd))
 }
 
-/// Kills and removes whatever there is under an id that is no container's.
+/// Kills the processes and removes the resources of an id that belongs to no container.
 pub(super) fn discard(id: &str, paths: &Paths, cgroups: &CgroupHost) -> Vec<String> {
     let own = paths.container(id);
     let cgroup = cgroups.of(&own.group());
@@ -195,7 +197,8 @@ pub(super) fn discard(id: &str, paths: &Paths, cgroups: &CgroupHost) -> Vec<Stri
             std::thread::sleep(Duration::from_millis(1));
         }
     }
-    // Data that was there before the creation began is somebody's; so is what no record claims.
+    // Keep data that existed before the creation began, or that has no record: it may still be
+    // needed.
     let record = fs::read(own.record()).ok();
     let record = record.and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
     if record.is_some_and(|record| record.made_state && !record.ready) {

@@ -1,7 +1,7 @@
-//! Clients that read what a container writes, as it is written.
+//! Streams a container's output to attached clients.
 //!
-//! Each has a socket, and a queue of what it has not taken yet. Each batch of output is queued when it has been logged. A
-//! client that stops reading stops its container, whose pipes fill up; one that has gone is forgotten.
+//! Each client has a socket and a queue of unsent output. A batch is queued after it has been logged. A client that stops
+//! reading blocks its container, whose pipes fill up. A client that disconnects is dropped.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -17,9 +17,9 @@ use super::server::{Server, Source, data};
 use crate::Stream;
 use crate::protocol::{Failure, Reply};
 
-/// How many bytes may wait for a client while its container is still read.
+/// The queue size in bytes above which the container's output is no longer read.
 const LIMIT: usize = 1 << 20;
-/// With so few, the container is read again.
+/// The queue size at which reading resumes.
 const RESUME: usize = LIMIT / 2;
 
 pub(super) struct Client {
@@ -31,9 +31,9 @@ pub(super) struct Client {
     /// It is sent exactly the frames of the replay file, and then [`END`].
     resumable: bool,
     queue: VecDeque<u8>,
-    /// epoll tells when there is room for more.
+    /// The client is waiting for epoll to report that its socket is writable.
     waits: bool,
-    /// `None` once that has ended: then the client goes as soon as it has taken all.
+    /// `None` once the container has exited. The client is then dropped when its queue is empty.
     container: Option<u64>,
 }
 
@@ -45,7 +45,7 @@ impl Client {
         self.queue.extend(bytes);
     }
 
-    /// Sends what the socket takes.
+    /// Sends queued output until the socket would block.
     fn send(&mut self) -> io::Result<()> {
         while !self.queue.is_empty() {
             match (&self.socket).write(self.queue.as_slices().0) {
@@ -55,7 +55,7 @@ impl Client {
                 Err(error) => return Err(error),
             }
         }
-        // What a fast program needed is not kept for a quiet one.
+        // Free the memory that a burst of output needed.
         self.queue = VecDeque::new();
         Ok(())
     }
@@ -82,11 +82,11 @@ impl Server {
                 let text = "the container is still being created".to_owned();
                 return Err(Failure::State(text));
             }
-            // Its stream ends as ours is dropped.
+            // Dropping our end closes the client's stream.
             Stage::Exited => return Ok((Reply::Descriptors, vec![theirs.into()])),
             _ => {}
         }
-        // What is never read would make the end of the stream an error.
+        // Unread input would turn the end of the stream into a connection reset.
         let prepared = ours
             .set_nonblocking(true)
             .and_then(|()| ours.shutdown(Shutdown::Read));
@@ -100,7 +100,7 @@ impl Server {
         }
         let key = self.next_key;
         self.next_key += 1;
-        // That the other end is closed is always told.
+        // epoll always reports a hangup.
         let nothing = epoll::EventFlags::empty();
         epoll::add(&self.epoll, &ours, data(Source::Client(key)), nothing)
             .map_err(|errno| failed(errno.into()))?;
@@ -118,7 +118,7 @@ impl Server {
         Ok(answer)
     }
 
-    /// Hands the batch that was read last to the container's clients.
+    /// Sends the latest batch to the container's clients.
     pub(super) fn hand_out(&mut self, owner: u64, stream: Stream) {
         let Some(container) = self.containers.get(&owner) else {
             return;
@@ -132,7 +132,7 @@ impl Server {
                 && client.streams[stream as usize]
             {
                 client.push(stream, self.journal.batch());
-                // While it waits for room, more would not fit either.
+                // Skip the write while the socket is full.
                 if !client.waits {
                     self.send_to(key);
                 }
@@ -185,7 +185,7 @@ impl Server {
         }
     }
 
-    /// Has a container wait for a client that is far behind, or go on.
+    /// Suspends or resumes reading a container's output, depending on its slowest client.
     fn keep_pace(&mut self, owner: u64) {
         let Some(container) = self.containers.get_mut(&owner) else {
             return;
@@ -202,7 +202,7 @@ impl Server {
         }
     }
 
-    /// Lets the clients of an ended container go once they have taken all.
+    /// Disconnects the clients of an exited container once their queues are empty.
     pub(super) fn release_clients(&mut self, owner: u64) {
         let Some(container) = self.containers.get_mut(&owner) else {
             return;

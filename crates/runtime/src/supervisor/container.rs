@@ -1,11 +1,11 @@
-//! One container as its supervisor holds it.
+//! The supervisor's state of one container.
 //!
 //! ```text
-//! Making ──ready──▶ Created ──start──▶ Starting ──exec──▶ Running ──▶ Exited
-//!    └──────────── failure or death of the process ─────────────────────▲
+//! Creating ──ready──▶ Created ──start──▶ Starting ──exec──▶ Running ──▶ Exited
+//!      └──────────── failure or death of the process ─────────────────────▲
 //! ```
-//! The record on disk is written before each step it tells of, so that a new supervisor can take over at any point; what
-//! the record cannot say (has the program been executed?) is asked of the report FIFO: it has a writer until then.
+//! The record on disk is written before each step that it describes, so that a new supervisor can take over at any point.
+//! The report FIFO shows whether the command has been executed: it has a writer until then.
 
 use std::fs;
 use std::io;
@@ -24,13 +24,13 @@ use crate::plan::Plan;
 use crate::protocol::Failure;
 use crate::{ContainerState, ExitStatus, Layer, LogConfig, Phase, Started, Stream};
 
-/// The latest form of records.
+/// The latest version of the record format.
 pub(super) const RECORD_VERSION: u32 = 4;
 
-/// The oldest form that can hold a record, so that an older supervisor leaves alone only what it would misread: since
-/// version 2, the container's cgroups may be named otherwise than by its id; since version 3, its layer may be kept, and a
-/// daemon that knows no such containers would delete it; or its processes may outlive the first one; or its cgroups may be
-/// anywhere; since version 4, its first process may be another than the supervisor's child.
+/// Returns the oldest version that can represent a record, so that an older supervisor skips only records that it would
+/// misread. Since version 2, the cgroups need not be named after the container's id. Since version 3, the layer may be
+/// kept (an older daemon would delete it), processes may outlive the first one, and the cgroups may have any path. Since
+/// version 4, the first process need not be the supervisor's child.
 pub(super) fn record_version(plan: &Plan, in_sandbox: bool) -> u32 {
     match plan {
         _ if plan.other.is_some() => 4,
@@ -41,26 +41,28 @@ pub(super) fn record_version(plan: &Plan, in_sandbox: bool) -> u32 {
     }
 }
 
-/// What is kept of a container on disk. A record of another version must stay readable: a field that is new has a default.
+/// A container's state on disk. Records of other versions must stay readable, so new fields have defaults.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Record {
     #[serde(default)]
     pub(super) version: u32,
     pub(super) id: String,
     pub(super) pid: u32,
-    /// The process's start time in clock ticks since boot: with the pid, who it is.
+    /// The process's start time in clock ticks since boot. Together with the pid, it identifies the
+    /// process.
     pub(super) start_time: u64,
-    /// The boot in which all this is true.
+    /// The boot that this record is valid for.
     pub(super) boot_id: String,
     pub(super) ready: bool,
-    /// The state directory was made for this container, so a failed creation removes it.
+    /// The state directory was created for this container, so a failed creation removes it.
     #[serde(default)]
     pub(super) made_state: bool,
     #[serde(default)]
     pub(super) started_at: Option<Timestamp>,
     #[serde(default)]
     pub(super) exit: Option<ExitStatus>,
-    /// The exit code of the first process, while others or the last output are waited for.
+    /// The exit code of the first process, saved while other processes or the final output are
+    /// pending.
     #[serde(default)]
     pub(super) code: Option<i32>,
     #[serde(default)]
@@ -70,19 +72,20 @@ pub(super) struct Record {
     pub(super) terminal: bool,
     #[serde(default)]
     pub(super) layer: Layer,
-    /// Its processes do not end with the first one, whose pid namespace is not the container's own.
+    /// The container shares a pid namespace, so its processes do not exit with the first one.
     #[serde(default)]
     pub(super) shares_pids: bool,
-    /// Another runtime made it: the process above is its keeper's (`child::other`).
+    /// An external runtime created the container, and `pid` is its keeper
+    /// (`child::external_runtime`).
     #[serde(default)]
     pub(super) kept: bool,
-    /// Its first process then, and when that was started.
+    /// The pid and start time of the first process, if there is a keeper.
     #[serde(default)]
     pub(super) first: Option<(u32, u64)>,
 }
 
 impl Record {
-    /// The container's first process, and when it was started.
+    /// Returns the pid and start time of the container's first process.
     pub(super) fn first_process(&self) -> (u32, u64) {
         self.first.unwrap_or((self.pid, self.start_time))
     }
@@ -105,9 +108,9 @@ pub(super) struct Container {
     pub(super) record: Record,
     pub(super) stage: Stage,
     pub(super) cgroup: Cgroup,
-    /// Its processes are stopped where they are.
+    /// Its processes are frozen.
     pub(super) paused: bool,
-    /// Until the process has been waited for.
+    /// `None` once the process has been reaped.
     pub(super) pidfd: Option<OwnedFd>,
     pub(super) is_child: bool,
     /// The read ends of the output FIFOs, until the container has ended.
@@ -115,19 +118,19 @@ pub(super) struct Container {
     pub(super) output: Output,
     pub(super) report: Option<OwnedFd>,
     pub(super) reported: Vec<u8>,
-    /// An adopted process has ended, but its status is not yet to be had; until when we ask.
+    /// When an adopted process was found to have exited, while its status is still unknown.
     pub(super) lost_since: Option<Instant>,
-    /// Its first process has ended, and the rest is still to come.
+    /// Set when the first process has exited and cleanup is pending.
     pub(super) ending: Option<Ending>,
-    /// When reading a stream, which failed, is tried again.
+    /// When to retry each stream after a failed read.
     pub(super) retries: [Option<Instant>; 2],
-    /// epoll tells of the stream.
+    /// Whether epoll watches each stream.
     pub(super) listening: [bool; 2],
-    /// Who reads its output meanwhile; see `attached`.
+    /// The clients that read its output; see `attached`.
     pub(super) clients: Vec<u64>,
-    /// It is not read, because one of them does not.
+    /// Reading its output is suspended because a client is too slow.
     pub(super) held_back: bool,
-    /// When a trouble of the log was last noted.
+    /// When a log error was last reported.
     pub(super) log_noted: Option<Instant>,
     pub(super) creating: Vec<Waiter>,
     pub(super) starting: Vec<Waiter>,
@@ -143,7 +146,7 @@ pub(super) struct Ending {
 }
 
 impl Container {
-    /// One that has neither a process nor streams yet.
+    /// Creates a container without a process or streams.
     pub(super) fn new(
         paths: ContainerPaths,
         record: Record,
@@ -200,7 +203,7 @@ impl Container {
         })
     }
 
-    /// The container's first process, by which its namespaces are found.
+    /// Returns a pidfd of the container's first process, which gives access to its namespaces.
     pub(super) fn first_process(&self) -> Result<OwnedFd, Failure> {
         let ended = || Failure::State("the container is not running".to_owned());
         let keeper = self.pidfd.as_ref().ok_or_else(ended)?;
@@ -215,14 +218,14 @@ impl Container {
         found.map_err(failed)?.ok_or_else(ended)
     }
 
-    /// Finds out which groups it has; see [`CgroupHost::again`].
+    /// Looks up the container's cgroups again; see [`CgroupHost::again`].
     pub(super) fn look_for_groups(&mut self, cgroups: &CgroupHost) {
         if let Some(group) = cgroups.again(&self.cgroup) {
             self.cgroup = group;
         }
     }
 
-    /// Replaces the record on disk as a whole.
+    /// Replaces the record on disk atomically.
     pub(super) fn save(&self) -> io::Result<()> {
         save(&self.paths, &self.record)
     }
@@ -256,15 +259,15 @@ pub(super) fn parent(pid: u32) -> Option<u32> {
     stat_field(pid, 4)
 }
 
-/// The wait status of a process that has ended and that nobody has reaped yet (fields 3, 22 and 52); before Linux 5.17
-/// that of its first thread.
+/// Returns the wait status of a zombie process (fields 3, 22 and 52). Before Linux 5.17, it is the status of the first
+/// thread.
 pub(super) fn zombie_status(pid: u32, started: u64) -> Option<i32> {
     let stat = stat(pid)?;
     let is_it = field(&stat, 3) == Some('Z') && field(&stat, 22) == Some(started);
     field(&stat, 52).filter(|_| is_it)
 }
 
-/// Field `number` of `proc_pid_stat(5)`, one after the name.
+/// Returns field `number` of `proc_pid_stat(5)`. The field must come after the name.
 pub(crate) fn stat_field<T: std::str::FromStr>(pid: u32, number: usize) -> Option<T> {
     field(&stat(pid)?, number)
 }

@@ -26,8 +26,8 @@ use crate::sys::process::{Cloned, clone_child};
 /// How long dying processes may keep a cgroup busy.
 const CGROUP_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Makes directories, cgroups and the process, or takes what of them the sandbox is. On an error everything made is
-/// removed again, and so is the sandbox.
+/// Creates the directories, cgroups and process, or takes them from the sandbox. On failure, removes everything
+/// that was created, including the sandbox.
 pub(super) fn make(
     plan: &Plan,
     paths: &Paths,
@@ -36,7 +36,7 @@ pub(super) fn make(
     sandbox: Option<Sandbox>,
 ) -> Result<Container, Failure> {
     let own = paths.container(&plan.id);
-    // Nobody knows this id: whatever is there is a remnant, or could not be adopted.
+    // This id is unknown, so an existing bundle is a leftover or could not be adopted.
     if own.bundle.exists() {
         adopt::discard(&plan.id, paths, cgroups);
     }
@@ -60,7 +60,7 @@ pub(super) fn make(
         };
         moved.inspect_err(failed).ok()
     });
-    // What is moved in already only needs them when it is started.
+    // A container in a sandbox needs these files only when it starts.
     let written = if of_request {
         Ok(())
     } else {
@@ -68,7 +68,8 @@ pub(super) fn make(
     };
     let result = match (written, moved) {
         (Ok(()), Some(container)) => Ok(container),
-        // A sandbox may just have been killed, and what is wrong with the plan is found again.
+        // Retry without the sandbox, which may just have been killed. An error in the plan will
+        // occur again.
         (Ok(()), None) => {
             let state = if of_request {
                 Ok(())
@@ -96,7 +97,7 @@ pub(super) fn make(
     result
 }
 
-/// Makes a container from nothing.
+/// Creates a container without a sandbox.
 fn make_at_once(
     plan: &Plan,
     own: &ContainerPaths,
@@ -117,7 +118,7 @@ fn make_at_once(
     let name = name.as_ref().unwrap_or(&plan.id);
     let group = cgroups.create(name, &plan.limits, &plan.device_rules);
     let group = group.map_err(|error| match plan.group {
-        // What is in the way is its user's.
+        // The user chose the cgroup path and must resolve the conflict.
         Some(_) => Failure::Start {
             message: chain(&error),
             exit_code: 128,
@@ -137,7 +138,7 @@ fn make_at_once(
         None => group.open_v2(),
     };
     let directory = directory.map_err(|error| Failure::Step(chain(&error)))?;
-    // Another runtime makes the container's own.
+    // An external runtime creates the container's namespaces itself.
     let flags = match plan.other {
         Some(_) => u64::from(libc::CLONE_NEWNS.cast_unsigned()),
         None => plan.namespaces.clone_flags,
@@ -145,7 +146,7 @@ fn make_at_once(
     let directory = directory.as_ref().map(AsFd::as_fd);
     let cloned = match &plan.namespaces.pids_of {
         Some(path) if plan.other.is_none() => {
-            // No path may keep the supervisor waiting.
+            // Opening the path must not block the supervisor.
             let open = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let namespace = rustix::fs::open(path, open, Mode::empty())
                 .map_err(|errno| step("open", path)(errno.into()))?;
@@ -181,9 +182,10 @@ fn make_at_once(
     Ok(container(own, made, output, outputs))
 }
 
-/// Makes a container of a sandbox. Until its bundle is renamed it is a sandbox, and what it is named by is removed with it.
+/// Turns a sandbox into a container. Until its bundle is renamed, it is still a sandbox and is cleaned up as one.
 ///
-/// Its process is at work from the beginning, while the rest is done; it is not ready before this supervisor has heard so.
+/// Its process works in parallel with the remaining steps. The container is ready only once the supervisor has read its
+/// report.
 fn move_in(
     plan: &Plan,
     own: &ContainerPaths,
@@ -235,8 +237,8 @@ fn move_in(
     }
 }
 
-/// Directories and files that are kept with the container's data, of `data` if that was made ahead. Whether there were none
-/// before, and whether the files of `/etc` have their content.
+/// Creates the container's state directory, from `data` if that was prepared. Returns whether the directory is new, and
+/// whether the `/etc` files are already written.
 fn make_state(
     plan: &Plan,
     own: &ContainerPaths,
@@ -289,9 +291,8 @@ fn remove_etc(own: &ContainerPaths) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prepares the writable layer of an earlier container for another. Of a volatile one nothing was flushed to the disk, so what
-/// is left from before the machine's last start is worth nothing; and the kernel mounts none with the working directory of
-/// before.
+/// Prepares an earlier container's writable layer for reuse. A volatile layer is never flushed to disk, so it is discarded
+/// after a reboot, and the kernel refuses to mount one with its old work directory.
 fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
     let of_this_boot =
         || fs::read_to_string(own.boot()).is_ok_and(|boot| boot == container::boot_id());
@@ -306,7 +307,7 @@ fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
         }
     }
     if layer == Layer::Kept {
-        // The container's process will see to it that the layer is mounted nowhere else.
+        // The container's process checks that the layer is not mounted elsewhere.
         match mkdir(&own.trial(), 0o700) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 return Err(step("create", &own.trial())(error));
@@ -317,8 +318,8 @@ fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Does something with the layer of a container that does not run, and may never have been made. If that fails, the
-/// container has no more data than before.
+/// Runs `work` on the layer of a container that is not running and may not exist yet. On failure, any newly created
+/// state is removed.
 pub(crate) fn with_layer<T>(
     own: &ContainerPaths,
     work: impl FnOnce() -> Result<T, Failure>,
@@ -337,15 +338,15 @@ pub(crate) fn with_layer<T>(
     done
 }
 
-/// Prepares the data of a sandbox that has ended for a container made at once.
+/// Resets the data of a dead sandbox for a container that is created without one.
 fn renew_state(own: &ContainerPaths) -> Result<(), Failure> {
-    // Without it, nothing of the layer counts.
+    // Without this file, the layer's contents are discarded.
     fs::remove_file(own.boot()).map_err(step("remove", &own.boot()))?;
     renew_layer(own, Layer::Volatile)?;
     make_directories(own)
 }
 
-/// What is below the directory of a container's data.
+/// Creates the contents of a container's state directory.
 fn make_directories(own: &ContainerPaths) -> Result<(), Failure> {
     for directory in [own.upper(), own.work()] {
         match mkdir(&directory, 0o755) {
@@ -358,8 +359,8 @@ fn make_directories(own: &ContainerPaths) -> Result<(), Failure> {
     fs::write(own.boot(), container::boot_id()).map_err(step("write", &own.boot()))
 }
 
-/// Fills the container's own files of `/etc`, which may be mounted already. They are empty or not there yet; one that is
-/// truncated all the same would be sent to the disk as soon as it is closed (`auto_da_alloc`, ext4(5)).
+/// Writes the container's `/etc` files, which may be mounted already. They are empty or missing, and are not truncated
+/// because that would flush them to disk on close (`auto_da_alloc`, ext4(5)).
 fn write_etc(plan: &Plan, own: &ContainerPaths) -> Result<(), Failure> {
     let etc = &plan.etc;
     for (name, content) in ETC
@@ -378,7 +379,7 @@ fn write_etc(plan: &Plan, own: &ContainerPaths) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The directory of data that a sandbox has for its container. Removed with it, unless it has become the container's.
+/// The state directory that a sandbox prepares for its container. Removed on drop, unless a container has taken it.
 pub(super) struct SandboxData(Option<ContainerPaths>);
 
 impl SandboxData {
@@ -393,7 +394,7 @@ impl SandboxData {
         Ok(data)
     }
 
-    /// `false`: the container has data already.
+    /// Moves the directory to the container. Returns `false` if the container already has one.
     fn become_of(mut self, own: &ContainerPaths) -> bool {
         let rename = |data: &mut ContainerPaths| {
             renameat_with(CWD, &data.state, CWD, &own.state, RenameFlags::NOREPLACE).is_ok()
@@ -410,11 +411,11 @@ impl Drop for SandboxData {
     }
 }
 
-/// The directory of a container or sandbox, with the FIFOs of its process.
+/// Creates the directory of a container or sandbox, with the FIFOs of its process.
 pub(super) fn make_bundle(own: &ContainerPaths) -> Result<(), Failure> {
     let parent = own.bundle.parent().filter(|parent| !parent.exists());
     if let Some(parent) = parent {
-        // The exec root was emptied under us. What is made from here on is found by the next supervisor again.
+        // The exec root was emptied. Recreate it, so that the next supervisor finds new containers.
         super::make_private(parent).map_err(|error| Failure::Step(chain(&error)))?;
     }
     for directory in [&own.bundle, &own.rootfs()] {
@@ -456,7 +457,7 @@ fn record(plan: &Plan, made_state: bool) -> Record {
     }
 }
 
-/// What another supervisor needs to know of the container.
+/// Saves the state that another supervisor needs to adopt the container.
 fn write_records(
     plan: &Plan,
     place: &ContainerPaths,
@@ -510,7 +511,7 @@ fn container(
     }
 }
 
-/// Kills a container just made, waits for its process and removes all that was made.
+/// Kills a newly created container, waits for its process and removes its resources.
 pub(super) fn abandon(container: &Container) {
     if let Some(pidfd) = &container.pidfd {
         let _ = pidfd_send_signal(pidfd, Signal::KILL);
@@ -524,7 +525,8 @@ pub(super) fn abandon(container: &Container) {
     }
 }
 
-/// Removes the bundle and the cgroups of a container whose processes have ended; goes on after an error.
+/// Removes the bundle and the cgroups of a container whose processes have exited. Continues after
+/// errors.
 pub(super) fn remove(paths: &ContainerPaths, cgroup: &Cgroup) -> Vec<String> {
     let mut errors = Vec::new();
     if let Err(error) = cgroup.remove_with_keeper(CGROUP_PATIENCE) {
@@ -550,7 +552,7 @@ fn step(what: &str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
     move |error| Failure::Step(format!("failed to {what} {}: {error}", path.display()))
 }
 
-/// An error with its causes, for the wire.
+/// Formats an error with its causes, for a reply.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

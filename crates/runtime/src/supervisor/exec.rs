@@ -1,9 +1,9 @@
 //! Runs a command in a container, collects its output, and kills it on timeout.
 //!
-//! Each is a child of the supervisor in a cgroup of its own below the container's. Its answer is sent when its process has
-//! been waited for and its group is empty: whatever it started has ended by then. Those of a dead supervisor are killed by
-//! the next one through their groups (`adopt`); an upgrade waits until all are gone, since a child that nobody waits for
-//! would keep its container's pid namespace from ending.
+//! Each command is a child of the supervisor, in its own cgroup below the container's. The reply is sent once the process
+//! is reaped and the cgroup is empty, so its descendants have exited too. If the supervisor dies, the next one kills the
+//! commands through their cgroups (`adopt`). An upgrade waits until all have exited, because an unreaped child would keep
+//! its container's pid namespace alive.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -23,13 +23,13 @@ use crate::plan::{Confinement, ExecPlan};
 use crate::protocol::{ExecResult, Failure, Reply};
 use crate::sys::process::{self, Cloned};
 
-/// How often the group of an ended process is looked at until it is empty.
+/// How often the cgroup of an exited process is polled until it is empty.
 const EMPTY_INTERVAL: Duration = Duration::from_millis(2);
-/// How long it may take; killed processes that hang in the kernel are not waited for longer.
+/// The timeout for the cgroup to become empty. Killed processes may hang in the kernel.
 const EMPTY_PATIENCE: Duration = Duration::from_secs(2);
-/// How much is read at once, so that one loud process keeps nobody waiting.
+/// The most bytes read per event, so that a noisy process does not delay other work.
 const READ: usize = 64 * 1024;
-/// The most output that is kept, whatever is asked for.
+/// The upper bound on captured output, regardless of the requested limit.
 const OUTPUT_LIMIT: usize = 16 << 20;
 
 /// The descriptor that an event came from.
@@ -40,10 +40,10 @@ pub(super) enum EventSource {
     Report,
 }
 
-/// One process and what it is known by.
+/// A running command and its handles.
 pub(super) struct Exec {
     pub(super) asker: Waiter,
-    /// Only the part that is its own.
+    /// Only the cgroup that was created for this command.
     group: Cgroup,
     pidfd: OwnedFd,
     output: Option<OwnedFd>,
@@ -54,14 +54,14 @@ pub(super) struct Exec {
     /// When it is killed.
     deadline: Option<Instant>,
     timed_out: bool,
-    /// Killed because nobody is to have its answer.
+    /// It was killed because its result is no longer needed.
     interrupted: bool,
-    /// Its exit code and when it ended; then only its group is waited for.
+    /// Its exit code and exit time. Once set, only its cgroup still has to become empty.
     ended: Option<(i32, Instant)>,
 }
 
 impl Exec {
-    /// Kills everything of it.
+    /// Kills the process and its descendants.
     fn kill(&self) {
         // Covers a child that has not yet joined a v1 group.
         let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
@@ -70,7 +70,7 @@ impl Exec {
         }
     }
 
-    /// Reads what is there. `false`: there is no writer left, or reading makes no sense any more.
+    /// Reads the available output. Returns `false` if no writer is left or reading failed.
     fn read_output(&mut self) -> bool {
         let Some(output) = &self.output else {
             return false;
@@ -113,7 +113,7 @@ impl Exec {
 }
 
 impl Server {
-    /// Starts a process in a running container. The asker is answered when it has ended.
+    /// Starts a process in a running container. The reply is sent when it exits.
     pub(super) fn exec(&mut self, asker: Waiter, id: &str, plan: &ExecPlan) -> Result<(), Failure> {
         let key = self.key(id)?;
         if self.upgrade.is_some() {
@@ -142,7 +142,7 @@ impl Server {
         let watched = self.watch_exec(number, &exec);
         self.execs.insert(number, exec);
         if let Err(error) = watched {
-            // Without events it could not be followed.
+            // The process cannot be monitored without events.
             self.kill_now(number);
             return Err(Failure::Step(format!(
                 "failed to watch the process: {error}"
@@ -162,7 +162,7 @@ impl Server {
             .try_for_each(|fd| add(fd, EventSource::Output))
     }
 
-    /// Kills and waits here and now.
+    /// Kills the process and blocks until it has exited.
     fn kill_now(&mut self, key: u64) {
         if let Some(exec) = self.execs.remove(&key) {
             exec.kill();
@@ -199,7 +199,7 @@ impl Server {
                 };
                 let _ = epoll::delete(&self.epoll, &exec.pidfd);
                 exec.ended = Some((code, Instant::now()));
-                // What it left in the background ends with it.
+                // Kill its background processes.
                 if let Err(error) = exec.group.kill() {
                     note(&create::chain(&error));
                 }
@@ -208,7 +208,7 @@ impl Server {
         }
     }
 
-    /// Answers for a process whose group is empty.
+    /// Sends the reply for an exited process once its cgroup is empty.
     fn finish_exec(&mut self, key: u64) {
         let Some(exec) = self.execs.get_mut(&key) else {
             return;
@@ -218,19 +218,18 @@ impl Server {
         };
         let late = at.elapsed() > EMPTY_PATIENCE;
         if exec.group.is_populated() && !late {
-            // Without `cgroup.kill` a process may have been started while the others were killed.
+            // Without `cgroup.kill`, a process may have forked while the others were killed.
             let _ = exec.group.kill();
             return;
         }
-        // All writers are gone: what is in the pipe is all there is, and that is not more than one reading takes; with the
-        // second one it is known that it is the end.
+        // All writers have exited, so one read drains the pipe and the second detects the end of the stream.
         exec.read_output();
         exec.read_output();
         exec.report.read();
         if let Err(error) = exec.group.remove(Duration::ZERO)
             && !late
         {
-            // Dying processes are counted a moment longer.
+            // Dying processes keep the cgroup busy a little longer.
             let _ = error;
             return;
         }
@@ -241,7 +240,7 @@ impl Server {
         }
     }
 
-    /// Kills what has had its time, and answers for what has gone.
+    /// Kills commands that have timed out, and sends the replies for those that have exited.
     pub(super) fn look_after_execs(&mut self) {
         let now = Instant::now();
         let mut ending = Vec::new();
@@ -258,7 +257,7 @@ impl Server {
         }
     }
 
-    /// Kills those for whose answer nobody waits.
+    /// Kills the selected commands, whose results are no longer needed.
     pub(super) fn kill_execs(&mut self, which: impl Fn(&Exec) -> bool) {
         for exec in self.execs.values_mut().filter(|exec| which(exec)) {
             exec.interrupted = true;
@@ -278,7 +277,7 @@ impl Server {
     }
 }
 
-/// Makes the process.
+/// Creates the process.
 fn make(
     asker: Waiter,
     container: &OwnedFd,
@@ -290,7 +289,7 @@ fn make(
         pipe_with(PipeFlags::CLOEXEC).map_err(|errno| failed("create a pipe", errno))?;
     let (report, their_report) =
         UnixStream::pair().map_err(|error| failed("create a socket", error))?;
-    // Only our end: what the program writes to may block, as any pipe.
+    // Only our end is non-blocking: the command expects an ordinary pipe.
     rustix::io::ioctl_fionbio(&output, true).map_err(|errno| failed("configure a pipe", errno))?;
     report
         .set_nonblocking(true)
@@ -313,7 +312,7 @@ fn make(
             report: their_report.into(),
         })
     };
-    // It ends at once when it does not get this byte: nobody would know it.
+    // The child exits unless it receives this byte, so it never runs untracked.
     let report = Report::new(report.into());
     let _ = rustix::io::write(&report.socket, &[1]);
     let limit = plan.output_limit.min(OUTPUT_LIMIT);

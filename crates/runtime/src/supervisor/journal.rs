@@ -1,9 +1,9 @@
-//! Output that survives the supervisor: from FIFO to log file exactly once, wherever SIGKILL strikes.
+//! Moves output from FIFOs to log files exactly once, even if the supervisor is killed at any point.
 //!
-//! Bytes leave a FIFO by splice(2) into the *spool* file, in one system call that cannot be cut in two. Before that the
-//! *journal*, a shared mapping of a file, says what the spool's bytes are for: container, stream, the log's size, the
-//! carried piece of a line and the first line's time. The log lines follow from these alone, so a supervisor that finds the journal
-//! open writes the same bytes to the same place again. There is one journal for all containers: one batch at a time.
+//! One atomic splice(2) moves bytes from a FIFO into the *spool* file. Before that, the *journal*, a shared file mapping, records
+//! their container, their stream, the log's size, the carried partial line and the first line's timestamp. These determine the
+//! log entries, so a supervisor that finds the journal open rewrites the same bytes at the same offset. All containers share one
+//! journal, which holds one batch at a time.
 
 use std::fs;
 use std::io;
@@ -24,7 +24,8 @@ use crate::sys::shared::SharedMemory;
 
 /// One batch: the capacity of a FIFO.
 const BATCH: usize = 64 * 1024;
-/// One byte says whether the journal is open, four are the head's length, then come the head and the carried bytes.
+/// The layout: one byte for whether the journal is open, four for the header's length, the header, and the carried
+/// bytes.
 const HEAD_START: usize = 5;
 const JOURNAL_SIZE: usize = 4096 + LINE_LIMIT;
 
@@ -33,14 +34,14 @@ const JOURNAL_SIZE: usize = 4096 + LINE_LIMIT;
 struct BatchHeader {
     id: String,
     stream: Stream,
-    /// Where in the log the batch goes.
+    /// The batch's offset in the log.
     offset: u64,
-    /// Of the first line; each line after it is a nanosecond later.
+    /// The timestamp of the first line. Each following line is one nanosecond later.
     at: Timestamp,
     carried: usize,
-    /// The stream has ended: what has no newline is an entry too.
+    /// The stream has ended, so a partial line also becomes an entry.
     end: bool,
-    /// Where in the replay file the batch goes, if there is one.
+    /// The batch's offset in the replay file, if there is one.
     #[serde(default)]
     replay: Option<u64>,
 }
@@ -58,12 +59,12 @@ impl PendingBatch {
     }
 }
 
-/// A container's output as far as it is known in memory.
+/// The in-memory state of a container's output.
 pub(super) struct Output {
     pub(super) log: LogFile,
-    /// Pieces of lines without an end, by stream.
+    /// The partial line of each stream.
     carry: [Vec<u8>; 2],
-    /// No line that comes may have an earlier time, however the clock is set.
+    /// The earliest timestamp for the next line, even if the clock is set back.
     next_at: Timestamp,
     discard: bool,
     /// The `attrs` member of every entry, encoded; see [`output::encode_attributes`].
@@ -74,7 +75,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Opens the log, and takes up the pieces of lines that were on their way.
+    /// Opens the log and restores the saved partial lines.
     pub(super) fn open(
         id: &str,
         paths: &ContainerPaths,
@@ -87,8 +88,8 @@ impl Output {
         Ok(output)
     }
 
-    /// The same of a container that runs already, which must not suffer from a log that cannot be opened now: that is tried
-    /// again with each batch.
+    /// Opens the log of a running container. A failure to open it must not affect the container, so it is retried with each
+    /// batch.
     pub(super) fn adopt(id: &str, paths: &ContainerPaths, config: &crate::LogConfig) -> Self {
         let carry =
             Stream::BOTH.map(|stream| fs::read(paths.partial_line(stream)).unwrap_or_default());
@@ -136,10 +137,10 @@ impl Output {
     }
 }
 
-/// What a turn of the pump brought.
+/// The result of pumping one batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Pumped {
-    /// So many were taken from the FIFO.
+    /// The number of bytes read from the FIFO.
     Bytes(usize),
     /// Nothing to read now.
     Empty,
@@ -147,12 +148,12 @@ pub(super) enum Pumped {
     End,
 }
 
-/// What went wrong in a turn of the pump.
+/// A failure to pump one batch.
 #[derive(Debug)]
 pub(super) enum PumpError {
-    /// Nothing was taken from the FIFO, and asking at once again would fail again.
+    /// Nothing was read from the FIFO, and an immediate retry would fail too.
     Stuck(io::Error),
-    /// So many bytes were taken, but the log is not as it should be: they may be lost.
+    /// This many bytes were read, but the log failed, so they may be lost.
     Log(usize, io::Error),
 }
 
@@ -162,7 +163,7 @@ pub(super) struct Journal {
     /// `/dev/null`.
     null: fs::File,
     buffer: Vec<u8>,
-    /// How much of the buffer is the batch read last.
+    /// The length of the latest batch in the buffer.
     taken: usize,
     lines: Vec<u8>,
     /// See [`Paths::dropped`].
@@ -170,7 +171,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal, and hands back the batch a dead supervisor left unfinished.
+    /// Opens the journal, and returns the batch that a dead supervisor left unfinished.
     pub(super) fn open(paths: &Paths) -> io::Result<(Self, Option<PendingBatch>)> {
         let open = |path| {
             fs::OpenOptions::new()
@@ -224,7 +225,7 @@ impl Journal {
         }))
     }
 
-    /// Does the rest of a dead supervisor's batch.
+    /// Completes a dead supervisor's batch.
     pub(super) fn finish(
         &mut self,
         unfinished: PendingBatch,
@@ -241,14 +242,14 @@ impl Journal {
         self.map.bytes_mut()[0] = 0;
     }
 
-    /// The bytes that [`Self::pump`] took last, if somebody else wanted them.
+    /// Returns the bytes that [`Self::pump`] read last, if it was called with `wanted`.
     pub(super) fn batch(&self) -> &[u8] {
         &self.buffer[..self.taken]
     }
 
     /// Moves one batch from a FIFO into the container's log. With `wanted`, it is in [`Self::batch`] even if nothing is logged.
     ///
-    /// An error of the log (a full disk) loses the batch: a container must not stand still because its log cannot grow.
+    /// If the log fails (a full disk), the batch is dropped: a container must not block because its log cannot grow.
     pub(super) fn pump(
         &mut self,
         fifo: BorrowedFd<'_>,
@@ -264,7 +265,8 @@ impl Journal {
                 discard(fifo, &self.null)
             };
         }
-        // A full file makes way only for more: else a log of one file would lose its container's last words.
+        // Rotate only if there is more output. Otherwise a single-file log would lose the container's final
+        // lines.
         let prepared = match rustix::io::ioctl_fionread(fifo) {
             _ if output.discard => Ok(()),
             Ok(0) => output.log.open(),
@@ -306,7 +308,7 @@ impl Journal {
         result
     }
 
-    /// Takes one batch from a FIFO that is not logged.
+    /// Reads one batch from a FIFO without logging it.
     fn read(&mut self, fifo: BorrowedFd<'_>) -> Result<Pumped, PumpError> {
         match rustix::io::read(fifo, self.buffer.as_mut_slice()) {
             Ok(0) => Ok(Pumped::End),
@@ -319,7 +321,7 @@ impl Journal {
         }
     }
 
-    /// Writes what is left of the last line: its stream has ended.
+    /// Writes the last partial line of a stream that has ended.
     pub(super) fn flush(&mut self, stream: Stream, output: &mut Output) -> io::Result<()> {
         if output.carry[stream as usize].is_empty() {
             return Ok(());
@@ -388,7 +390,7 @@ impl Journal {
     }
 }
 
-/// Takes one batch from a FIFO for nobody.
+/// Discards one batch from a FIFO.
 fn discard(fifo: BorrowedFd<'_>, null: &fs::File) -> Result<Pumped, PumpError> {
     match splice(fifo, None, null, None, BATCH, SpliceFlags::NONBLOCK) {
         Ok(0) => Ok(Pumped::End),

@@ -1,9 +1,10 @@
-//! The supervisor: one small single-threaded process per node that makes containers, is their parent, writes their logs
-//! and remembers how they ended.
+//! The supervisor: one small single-threaded process per node that creates containers, is their parent, writes their
+//! logs and records their exit statuses.
 //!
-//! It is the daemon's executable run again before anything else of it has started, because a container is cloned from it:
-//! six namespaces take 0.6 ms from a small process and 4.3 ms from a large one. The daemon is its client and may come and
-//! go. Should it die itself, containers run on (their output waits in FIFOs they hold open) and the next one adopts them.
+//! It is a fresh run of the daemon's executable that initializes nothing else, because containers are cloned from it:
+//! creating six namespaces takes 0.6 ms from a small process and 4.3 ms from a large one. The daemon is its client and
+//! may restart at any time. If the supervisor dies, containers keep running (their output is buffered in FIFOs that they
+//! hold open) and the next supervisor adopts them.
 
 mod adopt;
 mod attached;
@@ -42,10 +43,10 @@ use crate::paths::Paths;
 use crate::plan::Rlimit;
 use crate::sys::process;
 
-/// The first argument of a supervisor that goes on in the process, session and log of its predecessor.
+/// The first argument of a supervisor that takes over its predecessor's process, session and log.
 const RESUME: &str = "--resume";
 
-/// The exit code when the supervisor was killed before it served: `EX_TEMPFAIL` of sysexits(3). Another one may do better.
+/// The exit code when the supervisor was killed during startup: `EX_TEMPFAIL` of sysexits(3). A retry may succeed.
 pub(crate) const TRY_AGAIN: u8 = 75;
 
 /// The exit code when another supervisor already holds the lock of the exec root.
@@ -88,9 +89,9 @@ enum StartError {
 
 /// Runs the supervisor: `args` are `["--exec-root", DIR, "--state-root", DIR, "--cgroup-parent", NAME]`.
 ///
-/// Must be called before the process has started any thread or opened any file: it closes every descriptor but the standard
-/// ones. Returns at once in the calling process, when the supervisor
-/// (a child in a session of its own) accepts connections: success, or failure with the reason on standard error.
+/// Must be called before the process has started any thread or opened any file, because it closes all descriptors except
+/// the standard streams. The supervisor runs as a child in its own session. The call returns once the supervisor accepts
+/// connections, or fails with the reason on standard error.
 pub fn supervisor_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     match daemonize(args) {
         Ok(()) => ExitCode::SUCCESS,
@@ -106,13 +107,15 @@ pub fn supervisor_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Starts the supervisor in a child and waits until it serves. The child never returns from here.
+/// Starts the supervisor in a child and waits until it accepts connections. The child never
+/// returns.
 fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError> {
     let mut args: Vec<OsString> = args.into_iter().collect();
     if args.first().is_some_and(|word| word == RESUME) {
         args.remove(0);
         let (paths, cgroup_parent) = parse(args.clone())?;
-        // The predecessor has done so; one that could not must not cost the containers their supervisor.
+        // The predecessor has normally done this. A failure is not fatal, because the containers need a
+        // supervisor.
         if let Err(error) = protect::ensure() {
             note(&create::chain(&StartError::Protect(error)));
         }
@@ -122,8 +125,8 @@ fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError>
         return Ok(());
     }
     let (paths, cgroup_parent) = parse(args.clone())?;
-    // Whatever whoever started us left open: it would stay open for as long as the node runs, and somebody may wait for
-    // the other end of a pipe. A resumed supervisor's predecessor has done so, and its lock must stay open.
+    // Close inherited descriptors: they would stay open as long as the node runs, and another process may be waiting
+    // for a pipe to close. A resumed supervisor skips this: its predecessor did it, and its lock must stay open.
     process::close_from(3).map_err(StartError::Daemonize)?;
     protect::ensure().map_err(StartError::Protect)?;
     let (reader, writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)
@@ -143,7 +146,7 @@ fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError>
     let mut writer = fs::File::from(writer);
     match start(&paths, &cgroup_parent, false) {
         Ok(mut server) => {
-            // The waiting process may have been killed: the supervisor serves whoever comes.
+            // Keep running even if the waiting parent was killed.
             let _ = writer.write_all(READY.as_bytes());
             drop(writer);
             server.arguments = args;
@@ -161,7 +164,8 @@ fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError>
     }
 }
 
-/// The roots and the cgroup parent in a supervisor's command line, without its first two words.
+/// Parses the roots and the cgroup parent from a supervisor's command line, without its first two
+/// arguments.
 pub(crate) fn arguments(words: impl IntoIterator<Item = OsString>) -> Option<(Paths, String)> {
     parse(words.into_iter().filter(|word| word != RESUME)).ok()
 }
@@ -188,10 +192,10 @@ fn parse(args: impl IntoIterator<Item = OsString>) -> Result<(Paths, String), St
     Ok((paths, parent.to_string_lossy().into_owned()))
 }
 
-/// Everything before the first connection, in the order: session, directories, lock, log, adoption, socket.
+/// Sets up the supervisor, in this order: session, directories, lock, log, adoption, socket.
 fn start(paths: &Paths, cgroup_parent: &str, resumed: bool) -> Result<server::Server, StartError> {
     match rustix::process::setsid() {
-        // A leader already: it was executed by its predecessor.
+        // After an upgrade, the process is already a session leader.
         Ok(_) | Err(rustix::io::Errno::PERM) => {}
         Err(errno) => return Err(StartError::Daemonize(errno.into())),
     }
@@ -218,14 +222,14 @@ fn start(paths: &Paths, cgroup_parent: &str, resumed: bool) -> Result<server::Se
         path: base,
         source,
     })?;
-    // A predecessor's lock came along with its process, in a descriptor it left open for that.
+    // A resumed supervisor inherits the lock through a descriptor that its predecessor left open.
     let lock = if resumed {
         None
     } else {
         Some(lock(&paths.lock())?)
     };
     redirect_stdio(&paths.supervisor_log())?;
-    // Best effort: the kernel shall take anything before this process, but a daemon in a container may not ask for that.
+    // The OOM killer should pick this process last. Best effort, because a daemon in a container may lack permission.
     let _ = fs::write("/proc/self/oom_score_adj", "-999");
     let descriptors = raise_descriptor_limit().map_err(StartError::Daemonize)?;
     let cgroups = crate::cgroup::CgroupHost::detect(cgroup_parent)?;
@@ -270,8 +274,8 @@ fn make_directory(path: &Path, mode: u32) -> Result<(), StartError> {
     })
 }
 
-/// Takes a record lock (fcntl(2)): unlike a flock it is not inherited by the containers' processes, so it ends with us. Closing any
-/// descriptor of the file gives it up: the one returned is to be kept.
+/// Takes a record lock (fcntl(2)). Unlike a flock, containers do not inherit it, so it is released when this process exits.
+/// Closing any descriptor of the file also releases it, so the returned file must stay open.
 fn lock(path: &Path) -> Result<fs::File, StartError> {
     let failed = |source| StartError::Path {
         what: "lock",
@@ -294,9 +298,9 @@ fn lock(path: &Path) -> Result<fs::File, StartError> {
     }
 }
 
-/// Asks for a record lock for writing on all of a file.
+/// Describes a write lock on a whole file.
 pub(crate) fn whole_file_lock() -> libc::flock {
-    // libc has them as int, struct flock wants short.
+    // libc defines these as int, but struct flock needs short.
     const F_WRLCK: libc::c_short = 1;
     const SEEK_SET: libc::c_short = 0;
     libc::flock {
@@ -326,8 +330,8 @@ fn redirect_stdio(log: &Path) -> Result<(), StartError> {
     rustix::stdio::dup2_stderr(&log_file).map_err(failed)
 }
 
-/// How many files a container may open that is not told otherwise: as systemd has it for services, and so Docker for its
-/// containers. With a million some programs spend minutes on closing all that they might have.
+/// Returns the default open file limit of containers. It matches systemd's default for services, and therefore Docker's.
+/// With a limit of a million, some programs spend minutes closing every possible descriptor.
 fn of_containers(own: &Rlimit) -> Rlimit {
     const SOFT: u64 = 1024;
     const HARD: u64 = 524_288;
@@ -338,7 +342,8 @@ fn of_containers(own: &Rlimit) -> Rlimit {
     }
 }
 
-/// Each container takes five descriptors. Gives the limit that there was.
+/// Raises the open file limit, because each container needs five descriptors. Returns the previous
+/// limit.
 fn raise_descriptor_limit() -> io::Result<Rlimit> {
     let (soft, hard) = process::rlimit(process::RLIMIT_NOFILE)?;
     let original = Rlimit {
@@ -346,7 +351,7 @@ fn raise_descriptor_limit() -> io::Result<Rlimit> {
         soft,
         hard,
     };
-    // What cannot be raised is still good for many.
+    // Best effort: the current limit is still enough for many containers.
     let _ = process::set_rlimit(process::RLIMIT_NOFILE, hard, hard);
     Ok(original)
 }

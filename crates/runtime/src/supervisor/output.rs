@@ -1,4 +1,4 @@
-//! Output of a container to its log: lines, Docker's JSON, rotation.
+//! Writes a container's log: line splitting, Docker's JSON format and rotation.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,8 +16,8 @@ use crate::plan::LogConfig;
 /// A line longer than this is split, as Docker's log copier does (`defaultBufSize`).
 pub(super) const LINE_LIMIT: usize = 16 * 1024;
 
-/// Cuts `carry` and `data` into log entries: lines with their newline, and pieces of [`LINE_LIMIT`] of longer ones. Returns
-/// what is left without an end; with `end`, that too is an entry.
+/// Splits `carry` and `data` into log entries: lines with their newline, with longer lines cut at [`LINE_LIMIT`]. Returns
+/// the trailing partial line. With `end`, that also becomes an entry.
 pub(super) fn split(carry: &[u8], data: &[u8], end: bool, mut entry: impl FnMut(&[u8])) -> Vec<u8> {
     let mut pending = carry.to_vec();
     for line in data.split_inclusive(|byte| *byte == b'\n') {
@@ -76,15 +76,15 @@ pub(super) fn encode(
     into.extend_from_slice(b"\"}\n");
 }
 
-/// The times of lines that were read together: each is a nanosecond after the one before, so that every line of a container
-/// can be told by its time.
+/// The timestamps of lines that were read together. They are one nanosecond apart, so that a timestamp identifies a line of
+/// a container.
 pub(super) struct Stamp {
     at: Timestamp,
     text: String,
 }
 
 impl Stamp {
-    /// Up to the seconds every time has one length, `2024-01-02T03:04:05`: years before 0 and after 9999 do not occur.
+    /// The length of a timestamp up to the seconds, `2024-01-02T03:04:05`. Years before 0 and after 9999 do not occur.
     const SECONDS: usize = 19;
 
     pub(super) fn new(first: Timestamp) -> Self {
@@ -94,7 +94,7 @@ impl Stamp {
         }
     }
 
-    /// Of the next line.
+    /// Returns the timestamp of the next line.
     pub(super) fn at(&self) -> Timestamp {
         self.at
     }
@@ -127,9 +127,9 @@ pub(super) struct LogFile {
     config: LogConfig,
     /// `None`: it could not be opened yet.
     file: Option<fs::File>,
-    /// Where the next entry goes.
+    /// The offset of the next entry.
     size: u64,
-    /// How long the file may be: beyond `size` is what a write that failed has left.
+    /// An upper bound on the file's length. Bytes beyond `size` are left over from a failed write.
     reach: u64,
 }
 
@@ -159,8 +159,8 @@ impl LogFile {
         self.size
     }
 
-    /// How much output is taken at once, up to `most`. A file ends with a whole batch, and the entry of an empty line has some
-    /// 70 bytes: small files take small batches, so that they stay near their size.
+    /// Returns the batch size, at most `most`. Files rotate only between batches, and even an empty line takes about 70 bytes,
+    /// so small files use small batches to stay near their size limit.
     pub(super) fn batch(&self, most: usize) -> usize {
         let size = self
             .config
@@ -169,8 +169,9 @@ impl LogFile {
         size.map_or(most, |size| (size / 128).clamp(128, most))
     }
 
-    /// Writes `bytes` at `offset` and ends the file there: what a dead supervisor may have written beyond is the same again.
-    /// After an error the file ends at `offset`: half an entry would garble the next one.
+    /// Writes `bytes` at `offset` and truncates the file after them. If a dead supervisor wrote part of the batch, the same
+    /// bytes are rewritten. On failure, the file is truncated to `offset`, because a partial entry would corrupt the next
+    /// one.
     pub(super) fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let Some(file) = &self.file else {
             return Err(io::Error::other("the log is not open"));
@@ -190,8 +191,8 @@ impl LogFile {
         written
     }
 
-    /// Opens the log if need be, and begins a new file when the current one is full: `log` becomes `log.1`, that `log.2`,
-    /// and the oldest goes. After an error the current file is gone on with, however large it is.
+    /// Opens the log if needed, and rotates it when it is full: `log` becomes `log.1`, `log.1` becomes `log.2`, and the
+    /// oldest file is deleted. If rotation fails, the current file stays in use regardless of its size.
     pub(super) fn prepare(&mut self) -> io::Result<()> {
         self.open()?;
         let Some(file) = &self.file else {
@@ -203,7 +204,7 @@ impl LogFile {
         if self.config.max_files <= 1 {
             file.set_len(0)?;
         } else {
-            // Made first: a full disk must not leave the log without its current file.
+            // Created first, so that a full disk cannot leave the log without a current file.
             let fresh = self.path.with_extension("log.new");
             let file = open(&fresh)?;
             file.set_len(0)?;

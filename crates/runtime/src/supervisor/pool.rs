@@ -1,8 +1,8 @@
 //! The pool of sandboxes. Its size follows recent demand, and it is refilled while the supervisor is idle.
 //!
-//! All have the shape that was last asked for again and again; a container of another shape is made at once, as it is when
-//! none is ready. A sandbox belongs to the supervisor that made it: it ends when that ends, and the next one removes what is
-//! left of it. It becomes a container's by the renaming of its bundle.
+//! All sandboxes have the shape that was most recently requested repeatedly. A container is created without a sandbox if its
+//! shape differs or none is ready. A sandbox exits with the supervisor that created it, and the next supervisor cleans it
+//! up. Renaming its bundle transfers it to a container.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -26,27 +26,27 @@ use crate::protocol::Failure;
 use crate::sys::fdpass;
 use crate::sys::process::{Cloned, clone_child};
 
-/// How the names of sandboxes begin; no container's id does.
+/// The prefix of sandbox names. No container id has it.
 pub(super) const SANDBOX_PREFIX: &str = "warm-";
-/// The most sandboxes there are; each takes about 0.7 MB, most of it the kernel's.
+/// The maximum number of sandboxes. Each uses about 0.7 MB, mostly kernel memory.
 const CAPACITY: usize = 16;
-/// When so few are left, one is made while the last container begins its work: more than one, since making one takes about
-/// as long as a short container lives.
+/// Below this count, a sandbox is created as soon as a container starts. It is more than one because creating a sandbox
+/// takes about as long as a short-lived container runs.
 const RESERVE: usize = 4;
 /// How long a request counts as recent.
 const WINDOW: Duration = Duration::from_mins(5);
-/// How long nobody must have asked for anything before a sandbox is made while others are left: that takes about a
-/// millisecond, in which nobody is answered.
+/// How long the supervisor must be idle before it creates a sandbox while others are left. Creating one blocks
+/// requests for about a millisecond.
 const SETTLE: Duration = Duration::from_millis(10);
-/// The pause after one could not be made.
+/// The delay after a sandbox could not be created.
 const RETRY: Duration = Duration::from_mins(1);
-/// So many requests in a row for another shape change the pool's.
+/// The number of consecutive requests for another shape that changes the pool's shape.
 const OTHERS: u32 = 3;
 
-/// How many containers were lately asked for.
+/// The recent requests for containers.
 #[derive(Debug, Default)]
 pub(super) struct Demand {
-    /// When, the oldest first; no more than [`CAPACITY`].
+    /// The request times, oldest first; at most [`CAPACITY`].
     requests: VecDeque<Instant>,
 }
 
@@ -64,7 +64,7 @@ impl Demand {
         self.requests.iter().filter(recent).count()
     }
 
-    /// When one less will be wanted.
+    /// Returns when the demand will next drop by one.
     fn next_change(&self, now: Instant) -> Option<Instant> {
         let ends = self.requests.iter().map(|at| *at + WINDOW);
         ends.filter(|end| *end > now).min()
@@ -82,7 +82,7 @@ pub(super) struct Sandbox {
     pub(super) report: OwnedFd,
     plan: fs::File,
     wake: UnixStream,
-    /// `None` once the container has it.
+    /// `None` once the container has taken it.
     data: Option<SandboxData>,
     /// The layers of its overlay.
     lower: Vec<String>,
@@ -90,20 +90,20 @@ pub(super) struct Sandbox {
 }
 
 impl Sandbox {
-    /// Hands the plan over, and the way to whoever looks after the terminal, if there is to be one. The process goes on with
-    /// it.
+    /// Sends the plan to the sandbox's process, with the socket to the terminal relay if there is one. The process then
+    /// continues its setup.
     pub(super) fn give(&mut self, plan: &Plan, relay: Option<OwnedFd>) -> io::Result<()> {
         self.plan.write_all(&serde_json::to_vec(plan)?)?;
         let relay: Vec<BorrowedFd<'_>> = relay.iter().map(AsFd::as_fd).collect();
         fdpass::send(self.wake.as_fd(), &[1], &relay).map(drop)
     }
 
-    /// The directory that is made for its container's data.
+    /// Takes the state directory that was prepared for the container.
     pub(super) fn take_data(&mut self) -> Option<SandboxData> {
         self.data.take()
     }
 
-    /// Ends the process and removes all that was made.
+    /// Kills the process and removes its resources.
     pub(super) fn retire(&self) {
         let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
         let _ = waitid(WaitId::PidFd(self.pidfd.as_fd()), WaitIdOptions::EXITED);
@@ -121,23 +121,23 @@ impl Sandbox {
 #[derive(Default)]
 pub(super) struct Pool {
     shape: Option<Shape>,
-    /// The layers that were last asked for.
+    /// The most recently requested layers.
     lower: Vec<String>,
     /// Requests in a row for a shape that is not the pool's.
     others: u32,
     demand: Demand,
     /// By number: the oldest first.
     sandboxes: BTreeMap<u64, Sandbox>,
-    /// When requests will have settled.
+    /// When the supervisor will count as idle.
     settled: Option<Instant>,
-    /// The last that was asked for was to start a container, which is now at work.
+    /// The latest request started a container.
     starting: bool,
-    /// Before this nothing is made, since something could not be.
+    /// No sandbox is created before this time, because the last attempt failed.
     not_before: Option<Instant>,
 }
 
-/// The layers that a sandbox mounts ahead for such a container. None for one whose layer is kept: it could not use a volatile
-/// mount, and to retire another would wait for the disk.
+/// Returns the layers that a sandbox mounts in advance for such a plan. There are none if the layer is kept: the container
+/// could not use a volatile mount, and removing a non-volatile one would block on the disk.
 fn to_mount(plan: &Plan) -> &[String] {
     match plan.layer {
         Layer::Volatile => &plan.rootfs.lower,
@@ -146,7 +146,7 @@ fn to_mount(plan: &Plan) -> &[String] {
 }
 
 impl Pool {
-    /// Notes what was asked for. Whether there may be a sandbox for it.
+    /// Records a request, and returns whether a sandbox may match it.
     fn ask(&mut self, plan: &Plan, now: Instant) -> bool {
         let Some(shape) = Shape::of(plan) else {
             return false;
@@ -164,7 +164,7 @@ impl Pool {
             self.demand = Demand::default();
             self.demand.add(now);
             self.lower = to_mount(plan).to_vec();
-            // They are of no use any more.
+            // The existing sandboxes have the old shape.
             for (_, sandbox) in std::mem::take(&mut self.sandboxes) {
                 sandbox.retire();
             }
@@ -172,14 +172,15 @@ impl Pool {
         false
     }
 
-    /// When there is something to do that no event will tell of.
+    /// Returns when the pool next needs work that no event will trigger.
     fn due(&self, now: Instant) -> Option<Instant> {
         let wanted = self.demand.wanted(now);
         match self.sandboxes.len() {
             count if count > wanted => Some(now),
-            // One after the other.
+            // Create one sandbox at a time.
             _ if self.sandboxes.values().any(|sandbox| !sandbox.ready) => None,
-            // Requests may go on without a pause, and who finds none has to wait for all of it.
+            // Requests may never pause, and a request that finds no sandbox has to wait for the
+            // full setup.
             count if count < wanted.min(RESERVE) && self.starting => {
                 Some(self.not_before.unwrap_or(now))
             }
@@ -190,18 +191,19 @@ impl Pool {
 }
 
 impl Server {
-    /// Somebody waits for an answer, or soon will: what is made ahead can wait.
+    /// Delays refilling the pool, because a client is waiting for a reply or soon will be.
     pub(super) fn postpone_pool(&mut self) {
         self.pool.settled = Some(Instant::now() + SETTLE);
         self.pool.starting = false;
     }
 
-    /// A container goes on to its program, and whoever asked for that has less need of us than before.
+    /// Allows refilling the pool: a container is starting, so its client is less likely to be waiting
+    /// for the supervisor.
     pub(super) fn allow_pool(&mut self) {
         self.pool.starting = true;
     }
 
-    /// The sandbox that the container of `plan` moves into, if there is one.
+    /// Takes a sandbox for the container of `plan`, if one is available.
     pub(super) fn take_sandbox(&mut self, plan: &Plan) -> Option<Sandbox> {
         if !self.pool.ask(plan, Instant::now()) {
             return None;
@@ -224,7 +226,7 @@ impl Server {
         }
     }
 
-    /// A sandbox says that it is ready, or has ended.
+    /// Handles a sandbox becoming ready or exiting.
     pub(super) fn sandbox_event(&mut self, key: u64) {
         let Some(sandbox) = self.pool.sandboxes.get_mut(&key) else {
             return;
@@ -250,7 +252,7 @@ impl Server {
         self.pool.not_before = Some(Instant::now() + RETRY);
     }
 
-    /// How long until [`Self::tend_pool`] has something to do; `None`: that will be an event's doing.
+    /// How long until [`Self::tend_pool`] has work to do, or `None` if only an event can cause any.
     pub(super) fn patience_with_pool(&self) -> Option<Duration> {
         if self.stopping || self.upgrade.is_some() {
             return None;
@@ -260,7 +262,7 @@ impl Server {
         Some(due.saturating_duration_since(now))
     }
 
-    /// Makes one sandbox, or removes one, if it is time.
+    /// Creates or removes one sandbox, if that is due.
     pub(super) fn tend_pool(&mut self) {
         let now = Instant::now();
         let due = self.patience_with_pool();

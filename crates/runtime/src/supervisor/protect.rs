@@ -1,8 +1,8 @@
-//! The supervisor's executable cannot be written through its processes (the attack of CVE-2019-5736).
+//! Prevents containers from overwriting the supervisor's executable (CVE-2019-5736).
 //!
-//! A container's process is the supervisor until it executes its program, and an own init is it for good: `/proc/1/exe`, or
-//! a program that is `/proc/self/exe`, leads to the host's executable. So that executable is run from a clone that nobody
-//! can write through: a read-only mount of the same file that is attached nowhere, or a sealed copy in memory.
+//! A container's process runs the supervisor's executable until it executes its command, and a built-in init does so
+//! permanently. So `/proc/1/exe`, or a command of `/proc/self/exe`, leads to the host's executable. The supervisor
+//! therefore runs from an unwritable clone: a detached read-only mount of the same file, or a sealed copy in memory.
 
 use std::ffi::{CString, OsString};
 use std::fs;
@@ -17,11 +17,11 @@ use rustix::mount::{OpenTreeFlags, open_tree};
 use crate::sys::mount::{MountAttributes, RDONLY, set_attributes};
 use crate::sys::process;
 
-/// What the kernel calls the executable of this process.
+/// The path of this process's executable.
 const OWN: &str = "/proc/self/exe";
 
-/// Executes our own executable again from a protected clone, unless that is what already runs. Returns only when it is, or
-/// with the error that prevented it. To be called before anything is opened that shall not be inherited.
+/// Re-executes this process from a protected clone. Returns only if it already runs from one, or on failure. Call it
+/// before opening any descriptor that must not be inherited.
 pub(crate) fn ensure() -> io::Result<()> {
     let own = fs::File::open(OWN)?;
     if is_protected(&own) {
@@ -34,7 +34,8 @@ pub(crate) fn ensure() -> io::Result<()> {
     Err(execute(Path::new(OWN), &args, || {}))
 }
 
-/// Executes a file from a protected clone, in our environment, after `last`. Returns only when that failed.
+/// Calls `last`, then executes a file from a protected clone with the current environment. Returns only on
+/// failure.
 pub(super) fn execute(exe: &Path, args: &[CString], last: impl FnOnce()) -> io::Error {
     let env = std::env::vars_os().map(|(key, value)| {
         let mut entry = key;
@@ -52,13 +53,14 @@ pub(super) fn execute(exe: &Path, args: &[CString], last: impl FnOnce()) -> io::
     }
 }
 
-/// A process that was executed through a descriptor may be named after its number: it gets the name of its first argument.
+/// Names the process after its first argument. A process executed through a descriptor may be named after the descriptor's
+/// number.
 pub(super) fn restore_name() {
     let first = std::env::args_os().next().unwrap_or_default();
     if let Some(name) = Path::new(&first).file_name()
         && let Ok(name) = c_string(name.to_owned())
     {
-        // For people who look; nothing depends on it.
+        // The name is only for display.
         let _ = rustix::thread::set_name(&name);
     }
 }
@@ -67,7 +69,7 @@ fn c_string(text: OsString) -> io::Result<CString> {
     Ok(CString::new(text.into_vec())?)
 }
 
-/// Nobody can write to what the file was opened through.
+/// Whether the file is on a read-only mount or is sealed.
 fn is_protected(file: &fs::File) -> bool {
     let read_only = rustix::fs::fstatvfs(file)
         .is_ok_and(|status| status.f_flag.contains(StatVfsMountFlags::RDONLY));
@@ -85,7 +87,7 @@ fn clone(exe: &Path) -> io::Result<OwnedFd> {
     read_only_mount(&file).or_else(|_| sealed_copy(&file))
 }
 
-/// Shares the file's pages, so it costs no memory. Fails where the file's mount is not one of our namespace's.
+/// Shares the file's pages, so it costs no memory. Fails if the file's mount is in another mount namespace.
 fn read_only_mount(file: &fs::File) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
@@ -100,11 +102,11 @@ fn read_only_mount(file: &fs::File) -> io::Result<OwnedFd> {
     Ok(tree)
 }
 
-/// A copy that keeps the file's times, by which a build is told from another.
+/// Creates a sealed copy with the file's timestamps, which identify the build.
 fn sealed_copy(file: &fs::File) -> io::Result<OwnedFd> {
     let flags = MemfdFlags::ALLOW_SEALING | MemfdFlags::CLOEXEC;
     let copy = rustix::fs::memfd_create("supervisor", flags | MemfdFlags::EXEC)
-        // Before Linux 6.3 there is no such flag, and every one can be executed.
+        // Before Linux 6.3 this flag does not exist, and every memfd is executable.
         .or_else(|_| rustix::fs::memfd_create("supervisor", flags))?;
     let mut copy = fs::File::from(copy);
     io::copy(&mut &*file, &mut copy)?;

@@ -1,9 +1,9 @@
 //! Relays between the master side of a container's terminal and its FIFOs.
 //!
-//! When nobody holds it, the terminal hangs up, and nobody can open it again. So a process of its own does, which brings what
-//! the container writes to the FIFO that other containers write to themselves: from there output goes its usual way, and
-//! the container outlives daemon and supervisor as they do. It takes what is typed from the FIFO of the container's input,
-//! and the terminal's size from another one. The process ends when the container has.
+//! When the master side closes, the terminal hangs up and cannot be reopened. So a separate process holds it and copies the
+//! output to the FIFO that other containers write to directly. From there, output takes the usual path, and the container
+//! outlives the daemon and the supervisor like any other. The relay reads input from the container's input FIFO and the
+//! terminal's size from another FIFO. It exits when the container does.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -21,31 +21,31 @@ use crate::paths::ContainerPaths;
 use crate::sys::{fdpass, process, terminal};
 use crate::{Stream, TerminalSize};
 
-/// How often a relay whose output nobody takes looks whether its container is still known.
+/// How often a relay whose output is not being read checks that its container still exists.
 const LOOK: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
 };
-/// How often a terminal that takes no more input is offered it again: the kernel does not always tell when it does.
+/// How often a write to a full terminal is retried. The kernel does not always report when it becomes writable.
 const AGAIN: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 50_000_000,
 };
 
-/// Starts the relay of a container about to be made, whose process sends the terminal's other end through the socket returned.
+/// Starts the relay for a new container. The container's process sends the terminal's master side through the returned socket.
 pub(super) fn start(own: &ContainerPaths) -> io::Result<OwnedFd> {
     let (theirs, ours) = UnixStream::pair()?;
     let mode = Mode::from_raw_mode(0o600);
     mknodat(CWD, own.sizes(), FileType::Fifo, mode, 0)?;
-    // Open before the container's process has gone on to its program: a FIFO without a writer is at its end. And whoever
-    // has both ends of one never waits for the other.
+    // Opened before the container executes its command, because a FIFO without a writer reads as end of file. Opening
+    // both ends never blocks.
     let fifos = Fifos {
         output: open(&own.fifo(Stream::Stdout))?,
         input: open(&own.input())?,
         sizes: open(&own.sizes())?,
     };
     let Some(pid) = process::fork()? else {
-        // A grandchild is nobody's to wait for.
+        // Fork twice, so that the supervisor need not reap the relay.
         match process::fork() {
             Ok(None) => run(&ours, &fifos),
             Ok(Some(_)) => process::exit_now(0),
@@ -59,7 +59,7 @@ pub(super) fn start(own: &ContainerPaths) -> io::Result<OwnedFd> {
     }
 }
 
-/// What connects the terminal with the rest of the node. None of them ever blocks.
+/// The FIFOs that connect the terminal to the rest of the node. All are non-blocking.
 struct Fifos {
     output: fs::File,
     input: fs::File,
@@ -84,14 +84,14 @@ fn run(socket: &UnixStream, fifos: &Fifos) -> ! {
     let _ = process::close_all_but(&kept);
     let _ = rustix::thread::set_name(c"shoal-terminal");
     let _ = rename();
-    // Whatever goes wrong has one end: the terminal hangs up.
+    // Every failure has the same result: the terminal hangs up.
     if let Ok(Some(master)) = receive(socket) {
         let _ = relay(&fs::File::from(master), fifos);
     }
     process::exit_now(0)
 }
 
-/// Has lists of processes tell this one from the supervisor, of which it is a copy.
+/// Renames this process, so that process lists distinguish it from the supervisor that forked it.
 fn rename() -> io::Result<()> {
     const OLD: &[u8] = b"\0supervisor\0";
     const NEW: &[u8] = b"\0pseudo-tty\0";
@@ -107,7 +107,7 @@ fn rename() -> io::Result<()> {
     Ok(())
 }
 
-/// The terminal's other end; `None`: the container was not made.
+/// Receives the terminal's master side. Returns `None` if the container was not created.
 fn receive(socket: &UnixStream) -> io::Result<Option<OwnedFd>> {
     let mut fds = Vec::new();
     poll(&mut [PollFd::new(socket, PollFlags::IN)], None)?;
@@ -115,9 +115,9 @@ fn receive(socket: &UnixStream) -> io::Result<Option<OwnedFd>> {
     Ok(fds.pop())
 }
 
-/// Brings bytes both ways, neither waiting for the other. Ends with an error when nobody has the terminal open any more.
+/// Copies bytes in both directions independently. Returns an error once no process has the terminal open.
 fn relay(master: &fs::File, fifos: &Fifos) -> io::Result<()> {
-    // This process alone holds it, so nobody else is surprised.
+    // Only this process holds the master side, so the flag affects no other.
     rustix::io::ioctl_fionbio(master, true)?;
     let (mut shown, mut typed) = (RelayBuffer::new(), RelayBuffer::new());
     let (mut has_input, mut has_size) = (true, true);
@@ -125,7 +125,7 @@ fn relay(master: &fs::File, fifos: &Fifos) -> io::Result<()> {
         if !shown.carry(master, &fifos.output)? {
             return Ok(());
         }
-        // What the terminal does not take when it has hung up is lost; its output tells of that.
+        // Input is dropped if the terminal has hung up. Reading its output detects the hangup.
         if (has_input || !typed.is_empty()) && typed.carry(&fifos.input, master).is_err() {
             typed = RelayBuffer::new();
         }
@@ -155,7 +155,8 @@ fn relay(master: &fs::File, fifos: &Fifos) -> io::Result<()> {
             !events[1].revents().is_empty(),
             !events[2].revents().is_empty(),
         );
-        // The container was removed while no supervisor read: nobody ever will.
+        // The container was removed while no supervisor was reading, so the output will never be
+        // read.
         if ready == Ok(0) && !shown.is_empty() && fifos.output.metadata()?.nlink() == 0 {
             return Ok(());
         }
@@ -165,7 +166,7 @@ fn relay(master: &fs::File, fifos: &Fifos) -> io::Result<()> {
 /// Bytes that were read and not yet written.
 struct RelayBuffer {
     buffer: Box<[u8]>,
-    /// Those of the buffer that were read and not yet written.
+    /// The pending range of the buffer.
     bytes: std::ops::Range<usize>,
 }
 
@@ -181,7 +182,8 @@ impl RelayBuffer {
         self.bytes.is_empty()
     }
 
-    /// Reads if there is nothing left to write, and writes what can be written. `false`: nothing more comes.
+    /// Refills the buffer if it is empty, and writes as much as possible. Returns `false` at the end of the
+    /// stream.
     fn carry(&mut self, mut from: &fs::File, mut to: &fs::File) -> io::Result<bool> {
         if self.is_empty() {
             match from.read(&mut self.buffer) {
@@ -207,9 +209,9 @@ fn is_passing(error: &io::Error) -> bool {
     )
 }
 
-/// Gives the terminal the size that was asked for last.
+/// Resizes the terminal to the most recently requested size.
 fn take_size(master: &fs::File, mut sizes: &fs::File) -> io::Result<()> {
-    // Each was written as a whole.
+    // Each size was written atomically.
     let mut buffer = [0; 64 * TerminalSize::BYTES];
     let count = match sizes.read(&mut buffer) {
         Err(error) if is_passing(&error) => return Ok(()),

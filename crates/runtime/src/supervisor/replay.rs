@@ -34,7 +34,7 @@ pub(super) struct Replay {
     pub(super) file: File,
     /// The offset of the next frame.
     pub(super) position: u64,
-    /// An earlier supervisor created it, whose clients may come back at any time.
+    /// An earlier supervisor created the file, and its clients may reconnect at any time.
     pub(super) is_adopted: bool,
     /// Everything before this offset is a hole.
     freed: u64,

@@ -193,7 +193,7 @@ impl Server {
             Ok(mut container) => {
                 container.creating.push(asker);
                 if let Err(rejected) = self.insert(container) {
-                    // Out of descriptors or memory: without events the container could not be followed.
+                    // Out of descriptors or memory. The container cannot be monitored without events.
                     let error = &rejected.error;
                     note(&format!("failed to watch container {}: {error}", plan.id));
                     let failure = Failure::Step(format!("failed to watch the container: {error}"));
@@ -204,7 +204,7 @@ impl Server {
         }
     }
 
-    /// Answers a creation: pid, and the descriptors a daemon holds.
+    /// Replies to a create request with the pid and the descriptors that the daemon holds.
     pub(super) fn reply_created(&mut self, asker: Waiter, key: u64) {
         let result = self.held(key).and_then(|(root, mut fds)| {
             fds.push(self.netns(key)?);
@@ -214,7 +214,8 @@ impl Server {
         self.answer_with(asker, result);
     }
 
-    /// What a daemon holds of a container, and whether its root is among it.
+    /// Returns the container's descriptors that the daemon holds, and whether they include its
+    /// root.
     fn held(&self, key: u64) -> Result<(bool, Vec<OwnedFd>), Failure> {
         let container = &self.containers[&key];
         let all = [&container.pidfd, &container.fifos[0], &container.fifos[1]];
@@ -241,7 +242,7 @@ impl Server {
             return Err(Failure::State("the container has exited".to_owned()));
         }
         if container.record.kept && container.record.first.is_none() {
-            // The namespace of its keeper is the host's.
+            // Its keeper is in the host's network namespace.
             let text = "the container is still being created".to_owned();
             return Err(Failure::State(text));
         }
@@ -301,7 +302,7 @@ impl Server {
                 self.reply(asker, &Reply::Started(started), Vec::new());
             }
             Stage::Exited => {
-                // Asked again after the first answer was lost: tell what it was.
+                // The request is a retry after a lost reply, so repeat the original result.
                 let exit = container.record.exit.clone();
                 let result = match (
                     exit.and_then(|exit| exit.reason.map(|reason| (reason, exit.code))),
@@ -318,12 +319,13 @@ impl Server {
         }
     }
 
-    /// Lets a created container go on to its program.
+    /// Tells a created container to execute its command.
     pub(super) fn release(&mut self, key: u64) {
         let Some(container) = self.containers.get(&key) else {
             return;
         };
-        // Read-write, so that it neither blocks nor fails should the process have died; then its death answers.
+        // Opened read-write, so that it neither blocks nor fails if the process has died. Its exit then
+        // completes the request.
         let result = fs::OpenOptions::new()
             .read(true)
             .write(true)
@@ -343,7 +345,7 @@ impl Server {
             return Err(Failure::Step(format!("signal {signal} cannot be sent")));
         };
         pidfd_send_signal(first.as_fd(), signal).map_err(|errno| match errno {
-            // Ended, and we have not yet been told.
+            // The process has exited, but the event has not arrived yet.
             rustix::io::Errno::SRCH => Failure::State("the container is not running".to_owned()),
             errno => Failure::Step(format!("failed to send the signal: {errno}")),
         })
@@ -395,7 +397,7 @@ impl Server {
         }
     }
 
-    /// Kills and removes what could not be adopted.
+    /// Kills and removes a container that could not be adopted.
     fn delete_unadopted(&mut self, id: &str) -> Result<(), Failure> {
         if !self.postponed.contains(id) {
             return Ok(());
@@ -409,7 +411,7 @@ impl Server {
         }
     }
 
-    /// Kills what runs; the answer comes when all is removed. Unknown ids are deleted already.
+    /// Kills a container, and replies once it is removed. An unknown id counts as already deleted.
     fn delete(&mut self, asker: Waiter, id: &str) {
         let Ok(key) = self.key(id) else {
             let result = self.delete_unadopted(id);
@@ -435,7 +437,7 @@ fn open_root(container: &Container) -> Result<OwnedFd, Failure> {
     let path = format!("/proc/{pid}/root");
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(&path, flags, Mode::empty());
-    // Asked after it was opened, so the answer is about the process whose root it is.
+    // Checked after opening the root, so that the result applies to the process that owns it.
     if container::start_time(pid) != Some(start_time) {
         return Err(Failure::State("the container has exited".to_owned()));
     }

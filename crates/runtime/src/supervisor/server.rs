@@ -26,14 +26,14 @@ use crate::protocol::{Decoder, Reply, Request, build_of, encode};
 use crate::sys::fdpass;
 use crate::sys::process;
 
-/// How often a container whose first process has ended is looked at until all of it has.
+/// How often a container whose first process has exited is polled until cleanup is complete.
 const ENDING_INTERVAL: Duration = Duration::from_millis(2);
-/// How often the statuses of adopted processes that have ended are asked for until they are known.
+/// How often the unknown statuses of exited adopted processes are polled.
 const STATUS_INTERVAL: Duration = Duration::from_millis(20);
-/// After how long what failed for want of something (descriptors, room) is tried again.
+/// The delay before retrying an operation that ran out of descriptors or space.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What an event is about. Containers and connections have numbers that are never used again.
+/// The source of an event. The keys of containers and connections are never reused.
 #[derive(Clone, Copy)]
 pub(super) enum Source {
     Listener,
@@ -99,14 +99,14 @@ pub(super) struct Server {
     pub(super) cgroups: CgroupHost,
     /// The limit of open files that we were started with.
     descriptors: Rlimit,
-    /// That of containers.
+    /// The open file limit of containers.
     pub(super) open_files: Rlimit,
     pub(super) epoll: OwnedFd,
     listener: Option<UnixListener>,
     connections: HashMap<u64, Connection>,
     pub(super) containers: BTreeMap<u64, Container>,
     pub(super) by_id: HashMap<String, u64>,
-    /// Later processes of containers.
+    /// Additional processes in containers.
     pub(super) execs: BTreeMap<u64, Exec>,
     pub(super) sessions: BTreeMap<u64, Session>,
     pub(super) clients: HashMap<u64, Client>,
@@ -118,16 +118,16 @@ pub(super) struct Server {
     pub(super) journal: Journal,
     unfinished: Option<PendingBatch>,
     pub(super) stopping: bool,
-    /// The executable to go on as.
+    /// The executable to upgrade to.
     pub(super) upgrade: Option<PathBuf>,
-    /// It goes on with what users run in containers. An earlier one would not wait for those processes, which are its
-    /// children, and their containers would never end.
+    /// Whether the new executable adopts sessions. An older release would not reap their processes, which are its
+    /// children, so their containers would never exit.
     pub(super) successor_adopts_sessions: bool,
     /// Kept open while we are the supervisor; `None` when it was inherited over an upgrade.
     pub(super) lock: Option<fs::File>,
-    /// Which build we are; see [`crate::protocol::build_of`].
+    /// The running build; see [`crate::protocol::build_of`].
     pub(super) build: String,
-    /// Our own arguments, for that.
+    /// The command-line arguments, which an upgrade passes on.
     pub(super) arguments: Vec<OsString>,
 }
 
@@ -162,7 +162,7 @@ impl Server {
         })
     }
 
-    /// Takes over the containers of a dead supervisor, its last batch of output first.
+    /// Adopts the containers of a dead supervisor, after completing its last batch of output.
     pub(super) fn adopt(&mut self) -> io::Result<()> {
         let found = adopt::adopt(&self.paths, &self.cgroups)?;
         for error in found.errors {
@@ -186,7 +186,7 @@ impl Server {
         Ok(())
     }
 
-    /// Goes on with a container where a dead supervisor left it.
+    /// Resumes supervising an adopted container.
     fn take_over(&mut self, container: Container) {
         let (id, stage) = (container.record.id.clone(), container.stage);
         match self.insert(container) {
@@ -194,7 +194,7 @@ impl Server {
                 note(&format!("adopted container {id} ({stage:?})"));
                 self.adopt_sessions(key);
                 if stage == Stage::Starting {
-                    // Whether the starting byte was written is not known; a second one is never read.
+                    // The start byte may have been written already, but a second one is never read.
                     self.release(key);
                 }
             }
@@ -208,7 +208,7 @@ impl Server {
         }
     }
 
-    /// Tries to adopt again what could not be adopted before.
+    /// Retries the postponed adoptions.
     fn adopt_postponed(&mut self) {
         if self.postponed.is_empty() || Instant::now() < self.adopt_at {
             return;
@@ -222,7 +222,7 @@ impl Server {
                         note(&error);
                     }
                 }
-                // Was noted the first time.
+                // The error was logged on the first attempt.
                 Err(_) => {
                     self.postponed.insert(id);
                 }
@@ -279,7 +279,7 @@ impl Server {
         self.cgroups.remove_parent();
     }
 
-    /// How long to wait for events; `None`: for ever.
+    /// Returns the timeout for waiting on events, if there is one.
     fn patience(&self) -> Option<Duration> {
         let containers = self.patience_with_containers();
         let execs = self.patience_with_execs();
@@ -301,15 +301,16 @@ impl Server {
         (retrying || !self.postponed.is_empty()).then_some(RETRY_INTERVAL)
     }
 
-    /// Executes the new executable, once nothing is half done: records and partial lines are on disk, the children stay
-    /// ours, and every descriptor closes by itself. Returns only when that failed; then we go on as we are.
+    /// Executes the new executable once no operation is in progress. Records and partial lines are on disk, the
+    /// children keep their parent, and descriptors close on exec. On failure, the current executable keeps running.
     fn upgrade_if_asked(&mut self) {
         let making = self
             .containers
             .values()
             .any(|container| container.stage == Stage::Creating);
         let unsent = self.connections.values().any(|c| !c.outgoing.is_empty());
-        // They are being killed; each is our child, whom nobody else could wait for.
+        // These processes are being killed. They are our children, so no other process can reap
+        // them.
         let executing = !self.execs.is_empty() || self.is_starting_sessions();
         if making || unsent || executing {
             return;
@@ -328,11 +329,11 @@ impl Server {
         if let Some(args) = args {
             note(&format!("re-executing as {}", exe.display()));
             self.retire_pool();
-            // The lock belongs to the process, not to the program: nobody else shall get it in between.
+            // Keep the lock across the exec, so that no other supervisor can take it in between.
             if let Some(lock) = &self.lock {
                 let _ = rustix::io::fcntl_setfd(lock, rustix::io::FdFlags::empty());
             }
-            // The next one raises it again, and must know what it was.
+            // Restore the original limit, which the successor must know before it raises it again.
             let own = process::rlimit(process::RLIMIT_NOFILE);
             let error = protect::execute(&exe, &args, || {
                 let Rlimit { soft, hard, .. } = self.descriptors;
@@ -343,7 +344,7 @@ impl Server {
             }
             note(&format!("failed to execute {}: {error}", exe.display()));
         }
-        // Who asked waits for the end of its connection.
+        // The client that requested the upgrade waits for its connection to close.
         let connections: Vec<u64> = self.connections.keys().copied().collect();
         for key in connections {
             self.disconnect(key);
@@ -364,7 +365,7 @@ impl Server {
         }
     }
 
-    /// Registers a container's descriptors and gives it a key.
+    /// Registers a container's descriptors and assigns it a key.
     pub(super) fn insert(&mut self, container: Container) -> Result<u64, Rejected> {
         let key = self.next_key;
         self.next_key += 1;
@@ -457,7 +458,7 @@ impl Server {
         }
     }
 
-    /// Forgets a connection, and who waits behind it. A deletion somebody asked for goes on all the same.
+    /// Drops a connection and its pending requests. A requested deletion still continues.
     fn disconnect(&mut self, key: u64) {
         self.connections.remove(&key);
         for container in self.containers.values_mut() {
@@ -467,7 +468,7 @@ impl Server {
         self.leave_sessions(key);
     }
 
-    /// Answers a request; the asker may be gone.
+    /// Replies to a request, unless the client has disconnected.
     pub(super) fn reply(&mut self, asker: (u64, u64), reply: &Reply, fds: Vec<OwnedFd>) {
         if let Some(connection) = self.connections.get_mut(&asker.0) {
             connection

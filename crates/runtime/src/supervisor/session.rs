@@ -1,8 +1,8 @@
 //! Sessions: processes that users start in running containers, with streams of their own.
 //!
-//! The supervisor makes the process and hands its streams to the daemon; what is written to them never comes through here.
-//! It is in the container's own cgroups, and what it leaves in the background lives on until the container ends. Its record
-//! lets the next supervisor go on with it. Its exit code is kept for a while after its end.
+//! The supervisor creates the process and passes its streams to the daemon, so their data bypasses the supervisor. The
+//! process runs in the container's cgroups, and its background processes live until the container exits. Its record lets
+//! the next supervisor adopt it. Its exit code is kept for a while after it exits.
 
 use std::fs;
 use std::io;
@@ -36,11 +36,11 @@ pub(super) enum EventSource {
     Report,
 }
 
-/// What the next supervisor needs to know.
+/// The state that the next supervisor needs to adopt a session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Record {
     session: SessionId,
-    /// Its program runs, and whoever asked for it knows.
+    /// The command is running, and the client has been notified.
     started: bool,
     code: Option<i32>,
 }
@@ -48,10 +48,10 @@ struct Record {
 pub(super) struct Session {
     place: ContainerPaths,
     record: Record,
-    /// Until the process has been waited for.
+    /// `None` once the process has been reaped.
     pidfd: Option<OwnedFd>,
     is_child: bool,
-    /// Who asked for it and its ends of the streams, until the program runs.
+    /// The pending request and the client's ends of the streams, until the command runs.
     starting: Option<(Waiter, Vec<OwnedFd>)>,
     report: Option<Report>,
     waiting: Vec<Waiter>,
@@ -64,9 +64,9 @@ impl Session {
         fs::write(self.place.session(self.record.session.pid), text)
     }
 
-    /// Leaves nothing to the next supervisor: whoever asked has the exit code.
+    /// Removes the record once the client has the exit code.
     fn remove_record(&self) {
-        // It goes with its container at the latest.
+        // On failure, the record is removed with its container.
         let _ = fs::remove_file(self.place.session(self.record.session.pid));
     }
 
@@ -78,7 +78,7 @@ impl Session {
 }
 
 impl Server {
-    /// Starts a process in a running container. The asker is answered when its program runs.
+    /// Starts a process in a running container. The reply is sent once its command runs.
     pub(super) fn start_session(
         &mut self,
         asker: Waiter,
@@ -101,7 +101,7 @@ impl Server {
         let begun = self
             .watch_session(key, &session)
             .and_then(|()| session.save())
-            // Before this, nobody would find it: it waits.
+            // The process waits for this byte, so that it never runs without a record.
             .and_then(|()| match &session.report {
                 Some(report) => Ok(rustix::io::write(&report.socket, &[1]).map(drop)?),
                 None => Ok(()),
@@ -138,7 +138,7 @@ impl Server {
         }
     }
 
-    /// Answers whoever asked for a process, once its program runs. A failure is told when the process has ended.
+    /// Replies to the start request once the command runs. A failure is reported when the process exits.
     fn session_reports(&mut self, key: u64) {
         let Some(session) = self.sessions.get_mut(&key) else {
             return;
@@ -150,7 +150,7 @@ impl Server {
             return;
         };
         let _ = epoll::delete(&self.epoll, &report.socket);
-        // Before an upgrade it was killed, on its way or as its program.
+        // A pending upgrade has killed the process, before or after it executed its command.
         if self.upgrade.is_some() || report.failure().is_some() {
             session.report = Some(report);
             return;
@@ -164,7 +164,8 @@ impl Server {
         let Some(session) = self.sessions.get_mut(&key) else {
             return;
         };
-        // Only now: the next supervisor ends those that nobody was told of.
+        // Saved only after the reply, because the next supervisor kills sessions that no client
+        // knows about.
         session.record.started = true;
         if let Err(error) = session.save() {
             note(&format!(
@@ -195,7 +196,7 @@ impl Server {
         };
         let _ = epoll::delete(&self.epoll, pidfd);
         session.pidfd = None;
-        // It may have started and ended since the last look.
+        // It may have both started and exited since the last event.
         self.session_reports(key);
         let Some(session) = self.sessions.get_mut(&key) else {
             return;
@@ -222,7 +223,7 @@ impl Server {
         self.reply_all(waiting, &Reply::Ended(code));
     }
 
-    /// Answers when the process has ended, or with what is remembered of it.
+    /// Replies when the process exits, or immediately with its saved exit code.
     pub(super) fn wait_for_session(&mut self, asker: Waiter, wanted: SessionId) {
         let mut sessions = self.sessions.values_mut();
         let found = sessions.find(|session| session.record.session == wanted);
@@ -239,7 +240,8 @@ impl Server {
         self.reply(asker, &reply, Vec::new());
     }
 
-    /// Forgets who has gone; what they have just asked for is not started for nobody.
+    /// Drops the requests of a closed connection, and kills the sessions that it was still
+    /// starting.
     pub(super) fn leave_sessions(&mut self, connection: u64) {
         for session in self.sessions.values_mut() {
             session.waiting.retain(|asker| asker.0 != connection);
@@ -250,7 +252,7 @@ impl Server {
         }
     }
 
-    /// Whether a supervisor that goes on from here would miss something.
+    /// Whether an upgrade now would lose track of a session.
     pub(super) fn is_starting_sessions(&self) -> bool {
         let mut sessions = self.sessions.values();
         sessions.any(|session| {
@@ -258,7 +260,7 @@ impl Server {
         })
     }
 
-    /// Prepares for a successor, which must not be kept waiting by a process that does not come to its program.
+    /// Kills the sessions that would delay an upgrade, such as a process that never executes its command.
     pub(super) fn kill_sessions_for(&self, adopts_sessions: bool) {
         let sessions = self.sessions.values();
         sessions
@@ -276,7 +278,7 @@ impl Server {
         });
     }
 
-    /// Goes on with the sessions of an adopted container.
+    /// Adopts the sessions of an adopted container.
     pub(super) fn adopt_sessions(&mut self, owner: u64) {
         let Some(container) = self.containers.get(&owner) else {
             return;
@@ -305,7 +307,7 @@ fn recorded(container: &Container) -> Vec<Session> {
         let boot = &container.record.boot_id;
         let pidfd = adopt::process_of(pid, start_time, boot).ok().flatten();
         if pidfd.is_none() {
-            // It ended while nobody looked.
+            // It exited while no supervisor ran.
             record.code.get_or_insert(UNKNOWN_CODE);
         }
         let session = Session {
@@ -319,7 +321,7 @@ fn recorded(container: &Container) -> Vec<Session> {
             waiting: Vec::new(),
         };
         if !session.record.started {
-            // Whoever asked for it was told that it does not run.
+            // The client's request failed, so the process must not keep running.
             session.kill();
         }
         session
@@ -327,7 +329,7 @@ fn recorded(container: &Container) -> Vec<Session> {
     records.map(session).collect()
 }
 
-/// Makes the process; it waits for a byte from the other end of its report.
+/// Creates the process, which waits for a byte on its report socket.
 fn make(asker: Waiter, container: &Container, plan: &SessionPlan) -> Result<Session, Failure> {
     if container.stage != Stage::Running {
         return Err(Failure::State("the container is not running".to_owned()));
@@ -351,7 +353,7 @@ fn make(asker: Waiter, container: &Container, plan: &SessionPlan) -> Result<Sess
         .map_err(|error| failed("configure a socket", error))?;
     let directory = open_group(&container.cgroup)?;
     let mut cloned = clone_inside(first.as_fd(), 0, directory.as_ref().map(AsFd::as_fd))?;
-    // The container has made groups for its own processes, as systemd does: then none may be in the one above them.
+    // The container has created child cgroups, as systemd does, so its own cgroup cannot contain processes.
     if matches!(&cloned, Err(error) if error.raw_os_error() == Some(libc::EBUSY)) {
         let group = container
             .cgroup
@@ -388,10 +390,10 @@ fn make(asker: Waiter, container: &Container, plan: &SessionPlan) -> Result<Sess
     }
 }
 
-/// The daemon's ends of the streams that are wanted, and those of the process.
+/// Creates the requested streams, and returns the daemon's ends and the process's ends.
 fn streams(plan: &SessionPlan) -> Result<(Vec<OwnedFd>, Streams), Failure> {
     if plan.terminal {
-        // Its other end comes with the report.
+        // The master side arrives with the report.
         return Ok((Vec::new(), Streams::Terminal(plan.size)));
     }
     let (mut ours, mut theirs) = (Vec::new(), [None, None, None]);

@@ -1,4 +1,4 @@
-//! The output of containers: from their FIFOs into their logs.
+//! Moves the output of containers from their FIFOs to their logs.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -11,22 +11,21 @@ use super::note;
 use super::server::{RETRY_INTERVAL, Server, Source, data};
 use crate::Stream;
 
-/// How often a container's log may be said to be in trouble.
+/// The minimum interval between error messages about one container's log.
 const NOTE_INTERVAL: Duration = Duration::from_mins(1);
 
 impl Server {
     pub(super) fn output_ready(&mut self, key: u64, stream: Stream) {
         match self.pump(key, stream) {
             None | Some(Ok(Pumped::Bytes(_) | Pumped::Empty)) => {}
-            // All writers are gone though the process lives: a program that closed its output. The FIFO can be opened again
-            // through nobody, so there is nothing more to come.
+            // The process is running but has closed its output. No writer can reopen the FIFO, so the stream has ended.
             Some(Ok(Pumped::End)) => {
                 self.close_output(key, stream);
                 self.conclude(key);
             }
             Some(Err(PumpError::Log(_, error))) => self.trouble(key, &error),
             Some(Err(PumpError::Stuck(error))) => {
-                // It stays readable: without a pause it would be tried again without end.
+                // The FIFO stays readable, so pause to avoid a busy loop.
                 if let Some(container) = self.containers.get_mut(&key) {
                     container.retries[stream as usize] = Some(Instant::now() + RETRY_INTERVAL);
                 }
@@ -36,7 +35,8 @@ impl Server {
         }
     }
 
-    /// Moves one batch of a stream to the container's log, and to whoever else reads it. `None`: the stream has ended.
+    /// Moves one batch of a stream to the container's log and its attached clients. Returns `None` if the stream has
+    /// ended.
     fn pump(&mut self, key: u64, stream: Stream) -> Option<Result<Pumped, PumpError>> {
         let container = self.containers.get_mut(&key)?;
         let fifo = container.fifos[stream as usize].as_ref()?;
@@ -49,7 +49,7 @@ impl Server {
         Some(pumped)
     }
 
-    /// Has epoll tell of those of a container's streams that are to be read now.
+    /// Updates epoll to watch only those streams of a container that should be read now.
     pub(super) fn listen_to(&mut self, key: u64) {
         let Some(container) = self.containers.get_mut(&key) else {
             return;
@@ -81,7 +81,7 @@ impl Server {
         }
     }
 
-    /// Listens again to the streams whose pause is over.
+    /// Resumes watching the streams whose retry delay has passed.
     pub(super) fn retry_outputs(&mut self) {
         let now = Instant::now();
         let mut due = Vec::new();
@@ -110,7 +110,7 @@ impl Server {
         }
     }
 
-    /// Takes what an ended container has left in a FIFO: only that, since somebody else may hold it open and go on writing.
+    /// Reads only the bytes that an exited container left in a FIFO, because another process may keep writing to it.
     pub(super) fn drain(&mut self, key: u64, stream: Stream) {
         let Some(container) = self.containers.get_mut(&key) else {
             return;
@@ -149,7 +149,7 @@ impl Server {
     }
 }
 
-/// Notes what is wrong with a container's log, not more often than somebody would read it.
+/// Reports an error of a container's log, with rate limiting.
 fn log_trouble(noted: &mut Option<Instant>, id: &str, error: &io::Error) {
     let recently = |at: Instant| at.elapsed() < NOTE_INTERVAL;
     if noted.is_some_and(recently) {

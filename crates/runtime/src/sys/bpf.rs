@@ -9,7 +9,7 @@ const BPF_PROG_LOAD: libc::c_long = 5;
 const BPF_PROG_ATTACH: libc::c_long = 8;
 const PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const ATTACH_CGROUP_DEVICE: u32 = 6;
-/// `BPF_F_ALLOW_MULTI`: a runtime in the container may give its own containers programs, too.
+/// `BPF_F_ALLOW_MULTI`: a nested runtime may attach programs to its own containers.
 const BESIDE_OTHERS: u32 = 1 << 1;
 
 /// Loads an eBPF program of eight-byte instructions.
@@ -48,11 +48,11 @@ pub(crate) fn load_device_program(program: &[u64]) -> io::Result<OwnedFd> {
             size_of::<Load>(),
         )
     })?;
-    // SAFETY: the kernel has just made this descriptor (close-on-exec) for us.
+    // SAFETY: the kernel has just created this descriptor (close-on-exec) for us.
     Ok(unsafe { OwnedFd::from_raw_fd(i32::try_from(fd).expect("a descriptor fits an int")) })
 }
 
-/// Attaches a device program to a v2 cgroup; it goes when the cgroup does.
+/// Attaches a device program to a v2 cgroup, until the cgroup is removed.
 pub(crate) fn attach_device_program(
     cgroup: BorrowedFd<'_>,
     program: BorrowedFd<'_>,

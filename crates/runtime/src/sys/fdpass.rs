@@ -9,7 +9,8 @@ use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, s
 /// The most descriptors one message carries.
 pub(crate) const MAX_FDS: usize = 8;
 
-/// Sends `bytes`, and `fds` with the first of them. Returns how many bytes went out; the descriptors go if any byte does.
+/// Sends `bytes`, with `fds` attached to the first byte. Returns the number of bytes sent; the descriptors are sent if
+/// any byte is.
 pub(crate) fn send(
     socket: BorrowedFd<'_>,
     bytes: &[u8],

@@ -2,8 +2,7 @@
 
 use libc::c_void;
 
-/// Gives back the pages of the program itself. They are read again from the page cache when they are next
-/// needed.
+/// Releases the resident pages of the executable. They are read again from the page cache when needed.
 pub fn forget_program() {
     for (start, length) in program_pages() {
         // SAFETY: the range is whole pages of a private mapping of the executable that nothing may write
@@ -15,7 +14,7 @@ pub fn forget_program() {
 /// The parts of this program that are mapped from its file and never written, not even by the dynamic
 /// loader (elf(5)), as whole pages.
 fn program_pages() -> Vec<(*mut c_void, usize)> {
-    // SAFETY: reads what the kernel told the process at its start (getauxval(3)).
+    // SAFETY: reads the auxiliary vector that the kernel passed at startup (getauxval(3)).
     let told = |what| unsafe { libc::getauxval(what) };
     let (table, count) = (told(libc::AT_PHDR), told(libc::AT_PHNUM));
     let (Ok(table_at), Ok(count)) = (usize::try_from(table), usize::try_from(count)) else {

@@ -32,9 +32,10 @@ impl MountAttributes {
     }
 }
 
-/// Whether the kernel has all that containers need. Of it, this call came last, with Linux 5.12.
+/// Whether the kernel has every feature that containers need. The newest is this call, from Linux 5.12.
 pub fn kernel_is_new_enough() -> bool {
-    // SAFETY: the path is an empty NUL-terminated string, and of attributes without a size nothing is read.
+    // SAFETY: the path is an empty NUL-terminated string, and the attributes are not read because their
+    // size is zero.
     let called = check(unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,

@@ -1,4 +1,4 @@
-//! Making, following and confining processes.
+//! Creates, monitors and confines processes.
 
 use std::ffi::CString;
 use std::io;
@@ -8,8 +8,8 @@ use rustix::process::{Signal, WaitId, WaitIdOptions, waitid};
 
 use super::check;
 
-/// Has this process shown by `title` in place of its arguments, as far as these had room for it. To be called by a process that
-/// has one thread and no use for them any more.
+/// Overwrites this process's arguments with `title`, truncated to fit. The process must have one thread and no further use for
+/// its arguments.
 pub(crate) fn show_as(title: &[u8]) -> io::Result<()> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
     // Fields 48 and 49 of proc_pid_stat(5); the name, field 2, may contain anything.
@@ -31,7 +31,7 @@ pub(crate) fn show_as(title: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// What `clone3` returned in which process.
+/// The result of `clone3` in the parent or the child.
 pub(crate) enum Cloned {
     Parent { pid: u32, pidfd: OwnedFd },
     Child,
@@ -64,7 +64,8 @@ pub(crate) fn clone_child(flags: u64, cgroup: Option<BorrowedFd<'_>>) -> io::Res
     if pid == 0 {
         return Ok(Cloned::Child);
     }
-    // SAFETY: the kernel has just made this descriptor for us (CLONE_PIDFD), nobody else owns it.
+    // SAFETY: the kernel has just created this descriptor for us (CLONE_PIDFD), and it has no other
+    // owner.
     let pidfd = unsafe { OwnedFd::from_raw_fd(pidfd) };
     Ok(Cloned::Parent {
         pid: u32::try_from(pid).expect("a pid is positive"),
@@ -79,7 +80,7 @@ pub(crate) fn fork() -> io::Result<Option<i32>> {
     Ok((pid != 0).then(|| i32::try_from(pid).expect("a pid fits an int")))
 }
 
-/// Leaves at once, without destructors or exit handlers (those belong to the parent).
+/// Exits immediately, without destructors or exit handlers (those belong to the parent).
 pub(crate) fn exit_now(code: i32) -> ! {
     // SAFETY: _exit(2) has no preconditions.
     unsafe { libc::_exit(code) }
@@ -97,7 +98,7 @@ pub(crate) fn close_all_but(keep: &[BorrowedFd<'_>]) -> io::Result<()> {
     close_from_all_but(3, keep)
 }
 
-/// Closes every descriptor from `first` on except those in `keep`, which are not before it.
+/// Closes every descriptor from `first` on except those in `keep`, which must not be below `first`.
 pub(crate) fn close_from_all_but(first: u32, keep: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut numbers: Vec<u32> = keep.iter().map(|fd| fd.as_raw_fd() as u32).collect();
     numbers.sort_unstable();
@@ -118,9 +119,9 @@ pub(crate) fn close_from_all_but(first: u32, keep: &[BorrowedFd<'_>]) -> io::Res
     Ok(())
 }
 
-/// Has the children cloned from now on begin in the pid namespace of a process, or of a namespace file.
+/// Makes future children start in the pid namespace of a process or a namespace file.
 pub(crate) fn set_pid_namespace_of_children(of: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: setns(2) with CLONE_NEWPID changes nothing of this process but where its children begin.
+    // SAFETY: setns(2) with CLONE_NEWPID changes only the namespace of future children.
     let result = unsafe { libc::setns(of.as_raw_fd(), libc::CLONE_NEWPID) };
     check(libc::c_long::from(result)).map(drop)
 }
@@ -133,8 +134,8 @@ pub(crate) fn cloexec_from(first: u32) -> io::Result<()> {
         .map(drop)
 }
 
-/// The exit status of a process as waitpid(2) reports it, asked of its pidfd by a process that need not be its parent
-/// (`PIDFD_INFO_EXIT`, Linux 6.15). `None`: not yet reaped, or the kernel does not know this question.
+/// Returns the waitpid(2) status of a process from its pidfd, even if it is not a child
+/// (`PIDFD_INFO_EXIT`, Linux 6.15). Returns `None` if it is not reaped yet or the kernel lacks support.
 pub(crate) fn pidfd_exit_status(pidfd: BorrowedFd<'_>) -> Option<i32> {
     #[repr(C)]
     #[derive(Default)]
@@ -159,7 +160,8 @@ pub(crate) fn pidfd_exit_status(pidfd: BorrowedFd<'_>) -> Option<i32> {
     (result == 0 && info.mask & PIDFD_INFO_EXIT != 0).then_some(info.exit_code)
 }
 
-/// Waits for a child without blocking: its exit code, or 128 and the number of the signal that ended it. `None`: it lives.
+/// Reaps a child without blocking. Returns its exit code, 128 plus the number of the signal that killed it, or `None` if
+/// it is still running.
 pub(crate) fn wait(child: BorrowedFd<'_>) -> io::Result<Option<i32>> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
     let status = waitid(WaitId::PidFd(child), options)?;
@@ -169,7 +171,8 @@ pub(crate) fn wait(child: BorrowedFd<'_>) -> io::Result<Option<i32>> {
     }))
 }
 
-/// Gives the process a session keyring of its own, so that it sees no key of ours. Kernels without keys are fine.
+/// Gives the process its own session keyring, so that it cannot see our keys. Succeeds on kernels without
+/// keyrings.
 pub(crate) fn new_session_keyring(name: &str) -> io::Result<()> {
     const KEYCTL_JOIN_SESSION_KEYRING: libc::c_long = 1;
     let name = CString::new(name).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))?;
@@ -200,7 +203,7 @@ impl CapabilitySets {
     }
 }
 
-/// What this process may do.
+/// Returns this process's permitted capabilities.
 pub(crate) fn permitted_capabilities() -> io::Result<u64> {
     let header = Header {
         version: VERSION_3,
@@ -230,7 +233,7 @@ struct Data {
 
 const VERSION_3: u32 = 0x2008_0522;
 
-/// Takes everything outside `keep` from the bounding set.
+/// Drops all capabilities except `keep` from the bounding set.
 pub(crate) fn drop_bounding(keep: u64) -> io::Result<()> {
     for capability in 0..64 {
         if keep & (1 << capability) != 0 {
@@ -248,7 +251,7 @@ pub(crate) fn drop_bounding(keep: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Keeps permitted capabilities over the coming setuid(2).
+/// Keeps the permitted capabilities across the next setuid(2).
 pub(crate) fn keep_capabilities_over_setuid() -> io::Result<()> {
     // SAFETY: prctl with integer arguments.
     check(libc::c_long::from(unsafe {
@@ -286,7 +289,7 @@ pub(crate) fn set_capabilities(sets: CapabilitySets) -> io::Result<()> {
     Ok(())
 }
 
-/// No later execve(2) of this process grants anything.
+/// Prevents later execve(2) calls from granting privileges.
 pub(crate) fn set_no_new_privs() -> io::Result<()> {
     // SAFETY: prctl with integer arguments.
     check(libc::c_long::from(unsafe {
@@ -295,7 +298,7 @@ pub(crate) fn set_no_new_privs() -> io::Result<()> {
     .map(drop)
 }
 
-/// Makes this process the parent of those whose own ends below it.
+/// Makes this process a child subreaper, the new parent of its orphaned descendants.
 pub(crate) fn take_in_orphans() -> io::Result<()> {
     // SAFETY: prctl with integer arguments.
     check(libc::c_long::from(unsafe {
@@ -349,7 +352,7 @@ pub(crate) fn set_ids(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     Ok(())
 }
 
-/// The limit of open files (`<sys/resource.h>`), of the type that limits have here whatever the C library.
+/// The open file limit (`<sys/resource.h>`), with the same type for every C library.
 pub(crate) const RLIMIT_NOFILE: u32 = 7;
 
 /// Sets a resource limit of this process by its number in `<sys/resource.h>`.
@@ -395,10 +398,11 @@ pub(crate) fn rlimit(resource: u32) -> io::Result<(u64, u64)> {
     Ok((limit.rlim_cur, limit.rlim_max))
 }
 
-/// The signal of this number, be it a real-time one; `None`: there is none, or the C library keeps it to itself.
+/// Returns the signal with this number, including real-time signals. Returns `None` if it does not exist or the
+/// C library reserves it.
 pub fn signal(number: i32) -> Option<Signal> {
     let is_real_time = (libc::SIGRTMIN()..=libc::SIGRTMAX()).contains(&number);
-    // SAFETY: it is sent to containers, in which this process's C library has nothing to lose.
+    // SAFETY: it is only sent to containers, so it cannot interfere with this process's C library.
     let real_time = || is_real_time.then(|| unsafe { Signal::from_raw_unchecked(number) });
     Signal::from_named_raw(number).or_else(real_time)
 }
@@ -408,7 +412,7 @@ pub(crate) fn reset_signals() {
     // SAFETY: SIG_DFL is a valid disposition, the set is initialised before it is used; failures (SIGKILL) are harmless.
     unsafe {
         for signal in 1..=libc::SIGRTMAX() {
-            // Not by the C library, which leaves two signals of its own as they are. All zeros are the default action.
+            // A raw call, because the C library skips its two reserved signals. All zeros means the default action.
             let default = [0_u64; 4];
             libc::syscall(
                 libc::SYS_rt_sigaction,
@@ -424,8 +428,8 @@ pub(crate) fn reset_signals() {
     }
 }
 
-/// Undoes [`ignore_sigpipe`] and [`block_signals`]. Of a process that has reset all signals before and changed nothing but
-/// by these, a program gets them as they are by default.
+/// Undoes [`ignore_sigpipe`] and [`block_signals`]. This restores the defaults if those were the only changes since all
+/// signals were reset.
 pub(crate) fn restore_signals() {
     // SAFETY: SIG_DFL is a valid disposition, and the set is initialised before it is used.
     unsafe {
@@ -436,7 +440,7 @@ pub(crate) fn restore_signals() {
     }
 }
 
-/// Has a write to a closed pipe or socket fail instead of ending this process.
+/// Makes a write to a closed pipe or socket fail instead of killing this process.
 pub(crate) fn ignore_sigpipe() {
     // SAFETY: SIG_IGN is a valid disposition of a signal that can be ignored.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
@@ -466,7 +470,7 @@ pub(crate) fn wait_signal() -> io::Result<i32> {
     }
 }
 
-/// Opens the loopback interface of the current network namespace: `lo` up, which gives it 127.0.0.1 and `::1`.
+/// Brings up the loopback interface of the current network namespace, which gives it 127.0.0.1 and `::1`.
 pub(crate) fn loopback_up() -> io::Result<()> {
     // SAFETY: plain socket and ioctl calls on a zeroed `ifreq` that holds the NUL-terminated name "lo".
     unsafe {

@@ -13,10 +13,10 @@ pub(crate) fn open_peer(master: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let result = unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const unlocked) };
     check(libc::c_long::from(result))?;
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
-    // SAFETY: takes flags by value and gives a new descriptor.
+    // SAFETY: takes flags by value and returns a new descriptor.
     let peer = unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) };
     check(libc::c_long::from(peer))?;
-    // SAFETY: the kernel has just made this descriptor for us, nobody else owns it.
+    // SAFETY: the kernel has just created this descriptor for us, and it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(peer) })
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn number(master: BorrowedFd<'_>) -> io::Result<u32> {
     check(libc::c_long::from(result)).map(|_| number)
 }
 
-/// Gives a terminal a size, of which its programs are told.
+/// Resizes a terminal, which notifies its programs.
 pub(crate) fn set_size(terminal: BorrowedFd<'_>, size: TerminalSize) -> io::Result<()> {
     let size = libc::winsize {
         ws_row: size.rows,
@@ -41,7 +41,7 @@ pub(crate) fn set_size(terminal: BorrowedFd<'_>, size: TerminalSize) -> io::Resu
     check(libc::c_long::from(result)).map(drop)
 }
 
-/// Makes a terminal that of the session which this process leads.
+/// Makes a terminal the controlling terminal of the session that this process leads.
 pub(crate) fn control(terminal: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: the argument is a number: 0, to take no other session's terminal away.
     let result = unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSCTTY, 0) };

@@ -179,7 +179,10 @@ fn networks_have_the_options_and_the_id_that_they_were_given() {
     assert_eq!((made.status.success(), made.stderr.as_str()), (true, ""));
     let shown = host.api("GET", "/networks/numbered", None);
     assert_eq!(shown["Options"][option], "257", "{shown}");
-    for (id, expected) in [("257", "is numbered's"), ("x", "invalid vxlan id")] {
+    for (id, expected) in [
+        ("257", "is already used by numbered"),
+        ("x", "invalid vxlan id"),
+    ] {
         let said = create("other", id).refusal("network create");
         assert!(said.contains(expected), "{said}");
     }

@@ -231,7 +231,7 @@ fn errors_name_their_reason_and_leave_nothing() {
         ),
         (
             "FROM busybox:1\nWORKDIR /etc/passwd/x\n",
-            "WORKDIR /etc/passwd/x: /etc/passwd is a file",
+            "WORKDIR /etc/passwd/x: /etc/passwd is not a directory",
         ),
         (
             "FROM --platform=s390x busybox:1\nRUN true\n",

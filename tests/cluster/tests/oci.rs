@@ -443,7 +443,7 @@ fn hooks_run_at_their_points_and_one_that_fails_undoes_the_container() {
     let (code, message) = bundle.failure(&["create", "box"]);
     assert_eq!(code, 1);
     assert!(
-        message.contains("createRuntime hook /bin/sh: exit status: 1, it said: no"),
+        message.contains("createRuntime hook /bin/sh: exit status: 1, output: no"),
         "{message}"
     );
     assert_eq!(bundle.remains(), [] as [PathBuf; 0]);

@@ -542,8 +542,9 @@ impl World {
         let left = (machine.agent.workers.len(), machine.kernel.containers.len());
         if !machine.up || left != (0, 0) {
             self.note(|| format!("host {host} has {left:?} tasks and containers left"));
-            // Its agent was restarted in the middle: the operator has it leave once more.
-            if self.hosts[host].up && self.hosts[host].agent.assignments.is_none() {
+            // The daemon restarted during the leave, before or after it saved the empty set. The operator repeats the command.
+            let agent = &self.hosts[host].agent;
+            if self.hosts[host].up && (agent.assignments.is_none() || agent.workers.is_empty()) {
                 self.after(Duration::ZERO, Event::Leave(host));
                 return;
             }

@@ -4,7 +4,10 @@ use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command};
 
-use super::{Extension, Refusal, command, ends_flags, takes_a_word};
+use super::{
+    refusal::Refusal,
+    shape::{Extension, command, ends_flags, takes_a_word},
+};
 
 /// Parses the process's arguments. An error is ready to be printed.
 pub(crate) fn parse(words: &[OsString], extension: Extension) -> Result<ArgMatches, Refusal> {

@@ -2,7 +2,7 @@
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
-use super::Cli;
+use super::grammar::Cli;
 use crate::{opts, service};
 
 const LEAF_HELP: &str = "Usage:  {usage}\n\n{about}\n\n{all-args}{after-help}\n";

@@ -1,0 +1,200 @@
+//! The global flags and the top-level commands.
+
+use std::path::PathBuf;
+
+use clap::{ArgAction, Parser, Subcommand};
+use clap_complete::Shell;
+
+use crate::{
+    build::cache::BuilderCommand,
+    container::{self, ContainerCommand, SharedCommand},
+    image::{self, ImageCommand},
+    login::LoginArgs,
+    manifest::ManifestCommand,
+    network::NetworkCommand,
+    node::NodeCommand,
+    object::{ConfigCommand, SecretCommand},
+    opts::ObjectFormat,
+    service::ServiceCommand,
+    session::TlsFlags,
+    stack::StackCommand,
+    swarm::SwarmCommand,
+    system::{EventsArgs, FormatArgs, SystemCommand},
+};
+
+/// Services across machines, in one binary
+#[derive(Debug, Parser)]
+#[command(
+    name = "shoal",
+    version,
+    disable_version_flag = true,
+    disable_help_subcommand = true,
+    subcommand_required = true,
+    arg_required_else_help = true,
+    override_usage = "shoal [OPTIONS] COMMAND"
+)]
+pub(crate) struct Cli {
+    #[command(flatten)]
+    pub(crate) global: Global,
+    #[command(subcommand)]
+    pub(crate) command: TopCommand,
+}
+
+/// Flags before the command.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Global {
+    /// Location of client config files (default "~/.docker")
+    #[arg(long, value_name = "string")]
+    pub(crate) config: Option<PathBuf>,
+    /// Enable debug mode
+    #[arg(short = 'D', long)]
+    pub(crate) debug: bool,
+    /// Daemon socket to connect to (default: $SHOAL_HOST, $DOCKER_HOST, unix:///run/shoal/shoal.sock)
+    #[arg(short = 'H', long, value_name = "list")]
+    pub(crate) host: Option<String>,
+    /// Set the logging level ("debug", "info", "warn", "error", "fatal") (default "info")
+    #[arg(short, long, value_name = "string", value_parser = ["debug", "info", "warn", "error", "fatal"], hide_possible_values = true)]
+    pub(crate) log_level: Option<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsFlags,
+    /// Print version information and quit
+    #[arg(short = 'v', long, action = ArgAction::Version)]
+    version: (),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TopCommand {
+    /// Manage builds
+    #[command(subcommand)]
+    Builder(BuilderCommand),
+    /// Manage Swarm configs
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Manage containers
+    #[command(subcommand)]
+    Container(ContainerCommand),
+    /// Manage images
+    #[command(subcommand)]
+    Image(ImageCommand),
+    /// Inspect image manifests and manifest lists in a registry
+    #[command(subcommand)]
+    Manifest(ManifestCommand),
+    /// Manage networks
+    #[command(subcommand)]
+    Network(NetworkCommand),
+    /// Manage Swarm nodes
+    #[command(subcommand)]
+    Node(NodeCommand),
+    /// Manage Swarm secrets
+    #[command(subcommand)]
+    Secret(SecretCommand),
+    /// Manage Swarm services
+    #[command(subcommand)]
+    Service(ServiceCommand),
+    /// Manage Swarm stacks
+    #[command(subcommand)]
+    Stack(StackCommand),
+    /// Manage Swarm
+    #[command(subcommand)]
+    Swarm(SwarmCommand),
+    /// Manage the engine
+    #[command(subcommand)]
+    System(SystemCommand),
+    /// Manage volumes
+    #[command(subcommand)]
+    Volume(crate::volume::VolumeCommand),
+    /// Build an image from a Dockerfile
+    #[command(override_usage = "shoal build [OPTIONS] PATH | URL | -")]
+    Build(Box<crate::build::BuildArgs>),
+    /// Print the completion script for bash, elvish, fish, powershell or zsh
+    #[command(override_usage = "shoal completion SHELL")]
+    Completion {
+        #[arg(hide = true, value_name = "SHELL")]
+        shell: Shell,
+    },
+    /// Compare the node's kernel state with the cluster state
+    #[command(override_usage = "shoal doctor [OPTIONS]")]
+    Doctor(FormatArgs),
+    /// Get real time events from the server
+    #[command(override_usage = "shoal events [OPTIONS]")]
+    Events(EventsArgs),
+    /// Show the history of an image
+    #[command(override_usage = "shoal history [OPTIONS] IMAGE")]
+    History(image::HistoryArgs),
+    /// List images
+    #[command(override_usage = "shoal images [OPTIONS] [REPOSITORY[:TAG]]")]
+    Images(image::ListArgs),
+    /// Import the contents from a tarball to create a filesystem image
+    #[command(override_usage = "shoal import [OPTIONS] file|URL|- [REPOSITORY[:TAG]]")]
+    Import(image::ImportArgs),
+    /// Display system-wide information
+    #[command(override_usage = "shoal info [OPTIONS]")]
+    Info(FormatArgs),
+    /// Return low-level information on Shoal objects
+    #[command(override_usage = "shoal inspect [OPTIONS] NAME|ID [NAME|ID...]")]
+    Inspect {
+        #[command(flatten)]
+        format: ObjectFormat,
+        /// Display total file sizes if the type is container
+        #[arg(short, long)]
+        size: bool,
+        /// Only inspect objects of the given type
+        #[arg(
+            long = "type",
+            value_name = "string",
+            default_value = "",
+            hide_default_value = true
+        )]
+        kind: String,
+        #[arg(hide = true, required = true, value_name = "NAME|ID")]
+        names: Vec<String>,
+    },
+    /// Load an image from a tar archive or STDIN
+    #[command(override_usage = "shoal load [OPTIONS]")]
+    Load(image::LoadArgs),
+    /// Authenticate to a registry
+    #[command(override_usage = "shoal login [OPTIONS] [SERVER]")]
+    Login(LoginArgs),
+    /// Log out from a registry
+    #[command(override_usage = "shoal logout [SERVER]")]
+    Logout {
+        #[arg(hide = true, value_name = "SERVER")]
+        server: Option<String>,
+    },
+    /// List containers
+    #[command(override_usage = "shoal ps [OPTIONS]")]
+    Ps(container::ListArgs),
+    /// Generate the command reference as man pages or as Markdown
+    #[command(hide = true, override_usage = "shoal manual [OPTIONS]")]
+    Manual {
+        /// Write a page for each command into this directory, for man(1), instead of one page in Markdown
+        #[arg(long, value_name = "directory")]
+        man: Option<PathBuf>,
+    },
+    /// Download an image from a registry
+    #[command(override_usage = "shoal pull [OPTIONS] NAME[:TAG|@DIGEST]")]
+    Pull(image::PullArgs),
+    /// Upload an image to a registry
+    #[command(override_usage = "shoal push [OPTIONS] NAME[:TAG]")]
+    Push(image::PushArgs),
+    /// Remove one or more containers
+    #[command(override_usage = "shoal rm [OPTIONS] CONTAINER [CONTAINER...]")]
+    Rm(container::RemoveArgs),
+    /// Remove one or more images
+    #[command(override_usage = "shoal rmi [OPTIONS] IMAGE [IMAGE...]")]
+    Rmi(image::RemoveArgs),
+    /// Save one or more images to a tar archive (streamed to STDOUT by default)
+    #[command(override_usage = "shoal save [OPTIONS] IMAGE [IMAGE...]")]
+    Save(image::SaveArgs),
+    /// Search Docker Hub for images
+    #[command(override_usage = "shoal search [OPTIONS] TERM")]
+    Search(image::SearchArgs),
+    #[command(flatten)]
+    Single(SharedCommand),
+    /// Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE
+    #[command(override_usage = "shoal tag SOURCE_IMAGE[:TAG] TARGET_IMAGE[:TAG]")]
+    Tag(image::TagArgs),
+    /// Show the Shoal version information
+    #[command(override_usage = "shoal version [OPTIONS]")]
+    Version(FormatArgs),
+}

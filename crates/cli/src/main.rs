@@ -22,7 +22,6 @@ enum LocalCommand {
     #[command(version = oci::VERSION)]
     Oci(Box<oci::OciArgs>),
     /// Remove everything that a daemon created, without confirmation: containers, images, volumes, networks and state
-    #[command(override_usage = "shoal purge [OPTIONS]")]
     Purge(daemon::PurgeArgs),
 }
 

@@ -12,6 +12,6 @@ pub(crate) use self::{
     grammar::{Cli, Global, TopCommand},
     parse::parse,
     refusal::Refusal,
-    shape::{Extension, below, ends_flags, takes_a_word},
+    shape::{Extension, below, ends_flags, takes_a_word, usage, value_name},
 };
 pub use shape::{command, shape};

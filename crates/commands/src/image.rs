@@ -36,33 +36,24 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
     /// Build an image from a Dockerfile
-    #[command(override_usage = "shoal image build [OPTIONS] PATH | URL | -")]
     Build(Box<crate::build::BuildArgs>),
     /// Show the history of an image
-    #[command(override_usage = "shoal image history [OPTIONS] IMAGE")]
     History(HistoryArgs),
     /// Import the contents from a tarball to create a filesystem image
-    #[command(override_usage = "shoal image import [OPTIONS] file|URL|- [REPOSITORY[:TAG]]")]
     Import(ImportArgs),
     /// Display detailed information on one or more images
-    #[command(override_usage = "shoal image inspect [OPTIONS] IMAGE [IMAGE...]")]
     Inspect {
         #[command(flatten)]
         format: ObjectFormat,
-        #[arg(hide = true, required = true, value_name = "IMAGE")]
+        #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
     },
     /// Load an image from a tar archive or STDIN
-    #[command(override_usage = "shoal image load [OPTIONS]")]
     Load(LoadArgs),
     /// List images
-    #[command(
-        visible_alias = "list",
-        override_usage = "shoal image ls [OPTIONS] [REPOSITORY[:TAG]]"
-    )]
+    #[command(visible_alias = "list")]
     Ls(ListArgs),
     /// Remove unused images
-    #[command(override_usage = "shoal image prune [OPTIONS]")]
     Prune {
         /// Remove all unused images, not just dangling ones
         #[arg(short, long)]
@@ -75,22 +66,15 @@ pub(crate) enum ImageCommand {
         force: bool,
     },
     /// Download an image from a registry
-    #[command(override_usage = "shoal image pull [OPTIONS] NAME[:TAG|@DIGEST]")]
     Pull(PullArgs),
     /// Upload an image to a registry
-    #[command(override_usage = "shoal image push [OPTIONS] NAME[:TAG]")]
     Push(PushArgs),
     /// Remove one or more images
-    #[command(
-        visible_alias = "remove",
-        override_usage = "shoal image rm [OPTIONS] IMAGE [IMAGE...]"
-    )]
+    #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
     /// Save one or more images to a tar archive (streamed to STDOUT by default)
-    #[command(override_usage = "shoal image save [OPTIONS] IMAGE [IMAGE...]")]
     Save(SaveArgs),
     /// Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE
-    #[command(override_usage = "shoal image tag SOURCE_IMAGE[:TAG] TARGET_IMAGE[:TAG]")]
     Tag(TagArgs),
 }
 
@@ -100,25 +84,14 @@ pub(crate) struct ImportArgs {
     #[arg(short, long, value_name = "list")]
     change: Vec<String>,
     /// Set commit message for imported image
-    #[arg(
-        short,
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(short, long, value_name = "string", default_value = "")]
     message: String,
     /// Set platform if server is multi-platform capable
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     platform: String,
-    #[arg(hide = true, value_name = "file|URL|-")]
+    #[arg(value_name = "file|URL|-")]
     source: String,
-    #[arg(hide = true, value_name = "REPOSITORY[:TAG]")]
+    #[arg(value_name = "REPOSITORY[:TAG]")]
     reference: Option<String>,
 }
 
@@ -128,12 +101,7 @@ pub(crate) struct LoadArgs {
     #[arg(short, long, value_name = "string")]
     input: Option<PathBuf>,
     /// Load only the given platform variant. Formatted as "os[/arch[/variant]]" (e.g., "linux/amd64")
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     platform: String,
     /// Suppress the load output
     #[arg(short, long)]
@@ -146,17 +114,12 @@ pub(crate) struct PullArgs {
     #[arg(short, long)]
     all_tags: bool,
     /// Set platform if server is multi-platform capable
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     platform: String,
     /// Suppress verbose output
     #[arg(short, long)]
     quiet: bool,
-    #[arg(hide = true, value_name = "NAME[:TAG|@DIGEST]")]
+    #[arg(value_name = "NAME[:TAG|@DIGEST]")]
     name: String,
 }
 
@@ -168,7 +131,7 @@ pub(crate) struct RemoveArgs {
     /// Do not delete untagged parents
     #[arg(long)]
     no_prune: bool,
-    #[arg(hide = true, required = true, value_name = "IMAGE")]
+    #[arg(required = true, value_name = "IMAGE")]
     images: Vec<String>,
 }
 
@@ -177,15 +140,15 @@ pub(crate) struct SaveArgs {
     /// Write to a file, instead of STDOUT
     #[arg(short, long, value_name = "string")]
     output: Option<PathBuf>,
-    #[arg(hide = true, required = true, value_name = "IMAGE")]
+    #[arg(required = true, value_name = "IMAGE")]
     images: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct TagArgs {
-    #[arg(hide = true, value_name = "SOURCE_IMAGE[:TAG]")]
+    #[arg(value_name = "SOURCE_IMAGE[:TAG]")]
     source: String,
-    #[arg(hide = true, value_name = "TARGET_IMAGE[:TAG]")]
+    #[arg(value_name = "TARGET_IMAGE[:TAG]")]
     target: String,
 }
 

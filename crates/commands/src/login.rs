@@ -23,7 +23,7 @@ pub(crate) struct LoginArgs {
     /// Username
     #[arg(short, long, value_name = "string")]
     username: Option<String>,
-    #[arg(hide = true, value_name = "SERVER")]
+    #[arg(value_name = "SERVER")]
     server: Option<String>,
 }
 

@@ -17,7 +17,6 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum ManifestCommand {
     /// Display an image manifest, or manifest list
-    #[command(override_usage = "shoal manifest inspect [OPTIONS] MANIFEST")]
     Inspect(InspectArgs),
 }
 
@@ -29,7 +28,7 @@ pub(crate) struct InspectArgs {
     /// Output additional info including layers and platform
     #[arg(short, long)]
     verbose: bool,
-    #[arg(hide = true, value_name = "MANIFEST")]
+    #[arg(value_name = "MANIFEST")]
     manifest: String,
 }
 

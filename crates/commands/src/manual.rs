@@ -47,8 +47,6 @@ impl Page {
             text.map(ToString::to_string).unwrap_or_default()
         };
         let shown = cli::below(command);
-        let usage = command.clone().render_usage().to_string();
-        let usage = usage.strip_prefix("Usage:").unwrap_or(&usage).trim();
         let mut flags: Vec<&Arg> = command
             .get_arguments()
             .filter(|arg| !arg.is_positional() && !arg.is_hide_set())
@@ -57,7 +55,7 @@ impl Page {
         let mut pages = vec![Self {
             path: path.to_owned(),
             about: text(command.get_about()),
-            usage: usage.to_owned(),
+            usage: cli::usage(command),
             aliases: command.get_visible_aliases().map(str::to_owned).collect(),
             flags: flags
                 .into_iter()

@@ -22,38 +22,33 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum NetworkCommand {
     /// Connect a container to a network
-    #[command(override_usage = "shoal network connect [OPTIONS] NETWORK CONTAINER")]
     Connect(ConnectArgs),
     /// Create a network
-    #[command(override_usage = "shoal network create [OPTIONS] NETWORK")]
     Create(Box<CreateArgs>),
     /// Disconnect a container from a network
-    #[command(override_usage = "shoal network disconnect [OPTIONS] NETWORK CONTAINER")]
     Disconnect {
         /// Force the container to disconnect from a network
         #[arg(short, long)]
         force: bool,
-        #[arg(hide = true, value_name = "NETWORK")]
+        #[arg(value_name = "NETWORK")]
         network: String,
-        #[arg(hide = true, value_name = "CONTAINER")]
+        #[arg(value_name = "CONTAINER")]
         container: String,
     },
     /// Display detailed information on one or more networks
-    #[command(override_usage = "shoal network inspect [OPTIONS] NETWORK [NETWORK...]")]
     Inspect {
         #[command(flatten)]
         format: ObjectFormat,
         /// Verbose output for diagnostics
         #[arg(short, long)]
         verbose: bool,
-        #[arg(hide = true, required = true, value_name = "NETWORK")]
+        #[arg(required = true, value_name = "NETWORK")]
         networks: Vec<String>,
     },
     /// List networks
-    #[command(visible_alias = "list", override_usage = "shoal network ls [OPTIONS]")]
+    #[command(visible_alias = "list")]
     Ls(ListArgs),
     /// Remove all unused networks
-    #[command(override_usage = "shoal network prune [OPTIONS]")]
     Prune {
         /// Provide filter values (e.g. "until=<timestamp>")
         #[arg(long, value_name = "filter")]
@@ -71,7 +66,7 @@ pub(crate) enum NetworkCommand {
         /// Do not error if the network does not exist
         #[arg(short, long)]
         force: bool,
-        #[arg(hide = true, required = true, value_name = "NETWORK")]
+        #[arg(required = true, value_name = "NETWORK")]
         networks: Vec<String>,
     },
 }
@@ -99,9 +94,9 @@ pub(crate) struct ConnectArgs {
     /// Add a link-local address for the container
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     link_local_ip: Vec<String>,
-    #[arg(hide = true, value_name = "NETWORK")]
+    #[arg(value_name = "NETWORK")]
     network: String,
-    #[arg(hide = true, value_name = "CONTAINER")]
+    #[arg(value_name = "CONTAINER")]
     container: String,
 }
 
@@ -114,12 +109,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "map")]
     aux_address: Vec<String>,
     /// Not supported: the network from which to copy the configuration
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     config_from: String,
     /// Not supported: create a configuration-only network
     #[arg(long)]
@@ -146,10 +136,10 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "map")]
     ipam_opt: Vec<String>,
     /// Only "true" is supported: every network has IPv4
-    #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(long, value_name = "bool")]
     ipv4: Option<bool>,
     /// Enable or disable IPv6 address assignment
-    #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(long, value_name = "bool")]
     ipv6: Option<bool>,
     /// Set metadata on a network
     #[arg(long, value_name = "list", value_parser = list::label)]
@@ -158,17 +148,12 @@ pub(crate) struct CreateArgs {
     #[arg(short, long, value_name = "map")]
     opt: Vec<String>,
     /// Control the network's scope
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     scope: String,
     /// Subnet in CIDR format that represents a network segment
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     subnet: Vec<String>,
-    #[arg(hide = true, value_name = "NETWORK")]
+    #[arg(value_name = "NETWORK")]
     name: String,
 }
 

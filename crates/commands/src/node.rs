@@ -19,34 +19,27 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// Demote one or more nodes from manager in the swarm
-    #[command(override_usage = "shoal node demote NODE [NODE...]")]
     Demote(Nodes),
     /// Display detailed information on one or more nodes
     #[command(override_usage = "shoal node inspect [OPTIONS] self|NODE [NODE...]")]
     Inspect(InspectArgs),
     /// List nodes in the swarm
-    #[command(visible_alias = "list", override_usage = "shoal node ls [OPTIONS]")]
+    #[command(visible_alias = "list")]
     Ls(ListArgs),
     /// Promote one or more nodes to manager in the swarm
-    #[command(override_usage = "shoal node promote NODE [NODE...]")]
     Promote(Nodes),
     /// List tasks running on one or more nodes, defaults to current node
-    #[command(override_usage = "shoal node ps [OPTIONS] [NODE...]")]
     Ps(PsArgs),
     /// Remove one or more nodes from the swarm
-    #[command(
-        visible_alias = "remove",
-        override_usage = "shoal node rm [OPTIONS] NODE [NODE...]"
-    )]
+    #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
     /// Update a node
-    #[command(override_usage = "shoal node update [OPTIONS] NODE")]
     Update(UpdateArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Nodes {
-    #[arg(hide = true, required = true, value_name = "NODE")]
+    #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 }
 
@@ -57,7 +50,7 @@ pub(crate) struct InspectArgs {
     /// Print the information in a human friendly format
     #[arg(long)]
     pretty: bool,
-    #[arg(hide = true, required = true, value_name = "NODE")]
+    #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 }
 
@@ -65,7 +58,7 @@ pub(crate) struct InspectArgs {
 pub(crate) struct PsArgs {
     #[command(flatten)]
     tasks: TaskListArgs,
-    #[arg(hide = true, value_name = "NODE")]
+    #[arg(value_name = "NODE")]
     nodes: Vec<String>,
 }
 
@@ -74,7 +67,7 @@ pub(crate) struct RemoveArgs {
     /// Force remove a node from the swarm
     #[arg(short, long)]
     force: bool,
-    #[arg(hide = true, required = true, value_name = "NODE")]
+    #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 }
 
@@ -92,7 +85,7 @@ pub(crate) struct UpdateArgs {
     /// Role of the node ("worker", "manager")
     #[arg(long, value_name = "string")]
     role: Option<String>,
-    #[arg(hide = true, value_name = "NODE")]
+    #[arg(value_name = "NODE")]
     node: String,
 }
 

@@ -20,7 +20,6 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretCommand {
     /// Create a secret from a file or STDIN as content
-    #[command(override_usage = "shoal secret create [OPTIONS] SECRET [file|-]")]
     Create(SecretCreateArgs),
     #[command(flatten)]
     Other(ObjectCommand),
@@ -29,7 +28,6 @@ pub(crate) enum SecretCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Create a config from a file or STDIN
-    #[command(override_usage = "shoal config create [OPTIONS] CONFIG file|-")]
     Create(ConfigCreateArgs),
     #[command(flatten)]
     Other(ObjectCommand),
@@ -45,7 +43,7 @@ pub(crate) enum ObjectCommand {
     /// Remove one or more objects
     #[command(visible_alias = "remove")]
     Rm {
-        #[arg(hide = true, required = true, value_name = "NAME")]
+        #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
 }
@@ -53,28 +51,17 @@ pub(crate) enum ObjectCommand {
 #[derive(Debug, Args)]
 pub(crate) struct SecretCreateArgs {
     /// Secret driver
-    #[arg(
-        short,
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(short, long, value_name = "string", default_value = "")]
     driver: String,
     /// Secret labels
     #[arg(short, long, value_name = "list", value_parser = list::label)]
     label: Vec<String>,
     /// Template driver
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     template_driver: String,
-    #[arg(hide = true, value_name = "SECRET")]
+    #[arg(value_name = "SECRET")]
     name: String,
-    #[arg(hide = true, value_name = "file|-")]
+    #[arg(value_name = "file|-")]
     file: Option<String>,
 }
 
@@ -84,16 +71,11 @@ pub(crate) struct ConfigCreateArgs {
     #[arg(short, long, value_name = "list", value_parser = list::label)]
     label: Vec<String>,
     /// Template driver
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     template_driver: String,
-    #[arg(hide = true, value_name = "CONFIG")]
+    #[arg(value_name = "CONFIG")]
     name: String,
-    #[arg(hide = true, value_name = "file|-")]
+    #[arg(value_name = "file|-")]
     file: String,
 }
 
@@ -104,7 +86,7 @@ pub(crate) struct InspectArgs {
     /// Print the information in a human friendly format
     #[arg(long)]
     pretty: bool,
-    #[arg(hide = true, required = true, value_name = "NAME")]
+    #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
 

@@ -24,35 +24,26 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum SwarmCommand {
     /// Display the root CA
-    #[command(override_usage = "shoal swarm ca [OPTIONS]")]
     Ca(CaArgs),
     /// Initialize a swarm
-    #[command(override_usage = "shoal swarm init [OPTIONS]")]
     Init(InitArgs),
     /// Join a swarm as a node and/or manager
-    #[command(override_usage = "shoal swarm join [OPTIONS] HOST:PORT")]
     Join(JoinArgs),
     /// Manage join tokens
     #[command(override_usage = "shoal swarm join-token [OPTIONS] (worker|manager)")]
     JoinToken(JoinTokenArgs),
     /// Leave the swarm
-    #[command(override_usage = "shoal swarm leave [OPTIONS]")]
     Leave {
         /// Force this node to leave the swarm, ignoring warnings
         #[arg(short, long)]
         force: bool,
     },
     /// Unlock swarm
-    #[command(override_usage = "shoal swarm unlock")]
     Unlock,
     /// Manage the unlock key
-    #[command(override_usage = "shoal swarm unlock-key [OPTIONS]")]
     UnlockKey(UnlockKeyArgs),
     /// Update the swarm
-    #[command(
-        override_usage = "shoal swarm update [OPTIONS]",
-        arg_required_else_help = true
-    )]
+    #[command(arg_required_else_help = true)]
     Update(UpdateArgs),
 }
 
@@ -74,7 +65,7 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
     task_history_limit: Option<i64>,
     /// Enable manager autolocking (requiring an unlock key to start a stopped manager)
-    #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(long, value_name = "bool")]
     autolock: Option<bool>,
 }
 
@@ -82,23 +73,13 @@ pub(crate) struct Settings {
 #[derive(Debug, Args)]
 struct OwnArgs {
     /// Advertised address (format: "<ip|interface>[:port]")
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     advertise_addr: String,
     /// Availability of the node ("active", "pause", "drain") (default "active")
     #[arg(long, value_name = "string")]
     availability: Option<String>,
     /// Address or interface to use for data path traffic (format: "<ip|interface>")
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     data_path_addr: String,
     /// Listen address (format: "<ip|interface>[:port]")
     #[arg(long, value_name = "node-addr", default_value = "0.0.0.0:2377", value_parser = node_addr)]
@@ -135,14 +116,9 @@ pub(crate) struct JoinArgs {
     #[command(flatten)]
     own: OwnArgs,
     /// Token for entry into the swarm
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     token: String,
-    #[arg(hide = true, value_name = "HOST:PORT")]
+    #[arg(value_name = "HOST:PORT")]
     remote: String,
 }
 
@@ -154,7 +130,7 @@ pub(crate) struct JoinTokenArgs {
     /// Rotate join token
     #[arg(long)]
     rotate: bool,
-    #[arg(hide = true, value_name = "worker|manager")]
+    #[arg(value_name = "worker|manager")]
     role: String,
 }
 

@@ -26,16 +26,12 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum SystemCommand {
     /// Show disk usage
-    #[command(override_usage = "shoal system df [OPTIONS]")]
     Df(df::DfArgs),
     /// Get real time events from the server
-    #[command(override_usage = "shoal system events [OPTIONS]")]
     Events(EventsArgs),
     /// Display system-wide information
-    #[command(override_usage = "shoal system info [OPTIONS]")]
     Info(FormatArgs),
     /// Remove unused data
-    #[command(override_usage = "shoal system prune [OPTIONS]")]
     Prune(prune::PruneArgs),
 }
 
@@ -51,28 +47,13 @@ pub(crate) struct EventsArgs {
     #[arg(short, long, value_name = "filter")]
     filter: Vec<Filter>,
     /// Format output using a custom template: 'json' or a Go template
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     format: String,
     /// Show all events created since timestamp
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     since: String,
     /// Stream events until this timestamp
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     until: String,
 }
 

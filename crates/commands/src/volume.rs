@@ -14,21 +14,18 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
     /// Create a volume
-    #[command(override_usage = "shoal volume create [OPTIONS] [VOLUME]")]
     Create(CreateArgs),
     /// Display detailed information on one or more volumes
-    #[command(override_usage = "shoal volume inspect [OPTIONS] VOLUME [VOLUME...]")]
     Inspect {
         #[command(flatten)]
         format: ObjectFormat,
-        #[arg(hide = true, required = true, value_name = "VOLUME")]
+        #[arg(required = true, value_name = "VOLUME")]
         volumes: Vec<String>,
     },
     /// List volumes
-    #[command(visible_alias = "list", override_usage = "shoal volume ls [OPTIONS]")]
+    #[command(visible_alias = "list")]
     Ls(ListArgs),
     /// Remove unused local volumes
-    #[command(override_usage = "shoal volume prune [OPTIONS]")]
     Prune {
         /// Remove all unused volumes, not just anonymous ones
         #[arg(short, long)]
@@ -41,15 +38,12 @@ pub(crate) enum VolumeCommand {
         force: bool,
     },
     /// Remove one or more volumes
-    #[command(
-        visible_alias = "remove",
-        override_usage = "shoal volume rm [OPTIONS] VOLUME [VOLUME...]"
-    )]
+    #[command(visible_alias = "remove")]
     Rm {
         /// Force the removal of one or more volumes
         #[arg(short, long)]
         force: bool,
-        #[arg(hide = true, required = true, value_name = "VOLUME")]
+        #[arg(required = true, value_name = "VOLUME")]
         volumes: Vec<String>,
     },
 }
@@ -63,18 +57,12 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "list", value_parser = list::label)]
     label: Vec<String>,
     /// Specify volume name
-    #[arg(
-        long = "name",
-        value_name = "string",
-        default_value = "",
-        hide = true,
-        hide_default_value = true
-    )]
+    #[arg(long = "name", value_name = "string", default_value = "", hide = true)]
     flag_name: String,
     /// Set driver specific options
     #[arg(short, long, value_name = "map")]
     opt: Vec<String>,
-    #[arg(hide = true, value_name = "VOLUME")]
+    #[arg(value_name = "VOLUME")]
     name: Option<String>,
 }
 

@@ -16,7 +16,6 @@ pub(super) const DEFAULT_FILE: &str = "/etc/shoal/daemon.json";
 
 /// Run the engine of a node
 #[derive(Debug, Args)]
-#[command(override_usage = "shoal daemon [OPTIONS]")]
 pub(super) struct DaemonArgs {
     /// Make another OCI runtime known, as NAME=PROGRAM
     #[arg(long, value_name = "runtime")]
@@ -49,12 +48,7 @@ pub(super) struct DaemonArgs {
     #[arg(long, value_name = "list", value_parser = values::network_option)]
     pub(super) default_network_opt: Vec<[String; 3]>,
     /// Default OCI runtime for containers (default is Shoal itself)
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     pub(super) default_runtime: String,
     /// Default size of /dev/shm in containers (default 64MiB)
     #[arg(long, value_name = "bytes", value_parser = values::size)]
@@ -93,7 +87,7 @@ pub(super) struct DaemonArgs {
     #[arg(long, value_name = "string", value_parser = values::variable)]
     pub(super) https_proxy: Option<String>,
     /// Allow traffic between containers on the default bridge network (default true)
-    #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(long, value_name = "bool")]
     pub(super) icc: Option<bool>,
     /// Run an init process in containers by default, to forward signals and reap processes
     #[arg(long)]

@@ -81,12 +81,7 @@ pub(crate) struct BuildArgs {
     #[arg(short, long, value_name = "string")]
     pub(super) output: Option<String>,
     /// Set the platform; steps that run programs need a node of it
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     pub(super) platform: String,
     /// Set type of progress output
     #[arg(long, value_name = "string", default_value = "auto")]
@@ -104,7 +99,7 @@ pub(crate) struct BuildArgs {
     #[arg(short, long)]
     pub(super) quiet: bool,
     /// Accepted: containers of steps are always removed
-    #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "bool")]
     pub(super) rm: Option<bool>,
     /// Accepted as "false": images have no attestations
     #[arg(long, value_name = "string", value_parser = ["false"])]
@@ -122,17 +117,12 @@ pub(crate) struct BuildArgs {
     #[arg(short, long, value_name = "list")]
     pub(super) tag: Vec<String>,
     /// Set the target build stage to build
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     pub(super) target: String,
     /// Ulimit options
     #[arg(long, value_name = "ulimit")]
     pub(super) ulimit: Vec<Ulimit>,
-    #[arg(hide = true, value_name = "PATH")]
+    #[arg(value_name = "PATH | URL | -")]
     pub(super) path: String,
 }
 

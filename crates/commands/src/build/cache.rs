@@ -13,10 +13,8 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum BuilderCommand {
     /// Build an image from a Dockerfile
-    #[command(override_usage = "shoal builder build [OPTIONS] PATH | URL | -")]
     Build(Box<BuildArgs>),
     /// Remove build cache
-    #[command(override_usage = "shoal builder prune [OPTIONS]")]
     Prune(PruneArgs),
 }
 

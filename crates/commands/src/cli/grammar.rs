@@ -104,34 +104,25 @@ pub(crate) enum TopCommand {
     #[command(subcommand)]
     Volume(crate::volume::VolumeCommand),
     /// Build an image from a Dockerfile
-    #[command(override_usage = "shoal build [OPTIONS] PATH | URL | -")]
     Build(Box<crate::build::BuildArgs>),
     /// Print the completion script for bash, elvish, fish, powershell or zsh
-    #[command(override_usage = "shoal completion SHELL")]
     Completion {
-        #[arg(hide = true, value_name = "SHELL")]
+        #[arg(value_name = "SHELL")]
         shell: Shell,
     },
     /// Compare the node's kernel state with the cluster state
-    #[command(override_usage = "shoal doctor [OPTIONS]")]
     Doctor(FormatArgs),
     /// Get real time events from the server
-    #[command(override_usage = "shoal events [OPTIONS]")]
     Events(EventsArgs),
     /// Show the history of an image
-    #[command(override_usage = "shoal history [OPTIONS] IMAGE")]
     History(image::HistoryArgs),
     /// List images
-    #[command(override_usage = "shoal images [OPTIONS] [REPOSITORY[:TAG]]")]
     Images(image::ListArgs),
     /// Import the contents from a tarball to create a filesystem image
-    #[command(override_usage = "shoal import [OPTIONS] file|URL|- [REPOSITORY[:TAG]]")]
     Import(image::ImportArgs),
     /// Display system-wide information
-    #[command(override_usage = "shoal info [OPTIONS]")]
     Info(FormatArgs),
     /// Return low-level information on Shoal objects
-    #[command(override_usage = "shoal inspect [OPTIONS] NAME|ID [NAME|ID...]")]
     Inspect {
         #[command(flatten)]
         format: ObjectFormat,
@@ -139,62 +130,45 @@ pub(crate) enum TopCommand {
         #[arg(short, long)]
         size: bool,
         /// Only inspect objects of the given type
-        #[arg(
-            long = "type",
-            value_name = "string",
-            default_value = "",
-            hide_default_value = true
-        )]
+        #[arg(long = "type", value_name = "string", default_value = "")]
         kind: String,
-        #[arg(hide = true, required = true, value_name = "NAME|ID")]
+        #[arg(required = true, value_name = "NAME|ID")]
         names: Vec<String>,
     },
     /// Load an image from a tar archive or STDIN
-    #[command(override_usage = "shoal load [OPTIONS]")]
     Load(image::LoadArgs),
     /// Authenticate to a registry
-    #[command(override_usage = "shoal login [OPTIONS] [SERVER]")]
     Login(LoginArgs),
     /// Log out from a registry
-    #[command(override_usage = "shoal logout [SERVER]")]
     Logout {
-        #[arg(hide = true, value_name = "SERVER")]
+        #[arg(value_name = "SERVER")]
         server: Option<String>,
     },
     /// List containers
-    #[command(override_usage = "shoal ps [OPTIONS]")]
     Ps(container::ListArgs),
     /// Generate the command reference as man pages or as Markdown
-    #[command(hide = true, override_usage = "shoal manual [OPTIONS]")]
+    #[command(hide = true)]
     Manual {
         /// Write a page for each command into this directory, for man(1), instead of one page in Markdown
         #[arg(long, value_name = "directory")]
         man: Option<PathBuf>,
     },
     /// Download an image from a registry
-    #[command(override_usage = "shoal pull [OPTIONS] NAME[:TAG|@DIGEST]")]
     Pull(image::PullArgs),
     /// Upload an image to a registry
-    #[command(override_usage = "shoal push [OPTIONS] NAME[:TAG]")]
     Push(image::PushArgs),
     /// Remove one or more containers
-    #[command(override_usage = "shoal rm [OPTIONS] CONTAINER [CONTAINER...]")]
     Rm(container::RemoveArgs),
     /// Remove one or more images
-    #[command(override_usage = "shoal rmi [OPTIONS] IMAGE [IMAGE...]")]
     Rmi(image::RemoveArgs),
     /// Save one or more images to a tar archive (streamed to STDOUT by default)
-    #[command(override_usage = "shoal save [OPTIONS] IMAGE [IMAGE...]")]
     Save(image::SaveArgs),
     /// Search Docker Hub for images
-    #[command(override_usage = "shoal search [OPTIONS] TERM")]
     Search(image::SearchArgs),
     #[command(flatten)]
     Single(SharedCommand),
     /// Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE
-    #[command(override_usage = "shoal tag SOURCE_IMAGE[:TAG] TARGET_IMAGE[:TAG]")]
     Tag(image::TagArgs),
     /// Show the Shoal version information
-    #[command(override_usage = "shoal version [OPTIONS]")]
     Version(FormatArgs),
 }

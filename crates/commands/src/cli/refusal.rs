@@ -7,7 +7,10 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-use super::hints;
+use super::{
+    hints,
+    shape::{find_flag, usage},
+};
 use crate::error::CliError;
 
 /// Why the command line was not run.
@@ -19,18 +22,25 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    /// `leaf` is the command that `words` select, its path, and its usage line.
+    /// `command` is the command that `words` select, and `path` is its full name.
     pub(super) fn new(
         error: &clap::Error,
         words: &[OsString],
-        leaf: (Command, String, String),
+        command: &Command,
+        path: &str,
     ) -> Self {
-        let (command, path, usage) = leaf;
+        let usage = usage(command);
         let see = format!("\n\nUsage:  {usage}\n\nRun '{path} --help' for more information");
         let context = |kind| match error.get(kind) {
             Some(ContextValue::String(text)) => text.clone(),
             Some(ContextValue::Strings(texts)) => texts.join(", "),
             _ => String::new(),
+        };
+        let wrong_count = |expected: String| {
+            let hint = hints::arguments(path, words);
+            Self::Error(CliError::message(format!(
+                "shoal: '{path}' {expected}{hint}{see}"
+            )))
         };
         match error.kind() {
             ErrorKind::DisplayHelp
@@ -38,7 +48,7 @@ impl Refusal {
             | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => Self::Shown(error.to_string()),
             ErrorKind::MissingSubcommand => Self::Shown(command.clone().render_help().to_string()),
             ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
-                let flag = flag_names(&command, &context(ContextKind::InvalidArg));
+                let flag = flag_names(command, &context(ContextKind::InvalidArg));
                 let value = context(ContextKind::InvalidValue);
                 let allowed = match error.get(ContextKind::ValidValue) {
                     Some(ContextValue::Strings(words)) if !words.is_empty() => {
@@ -61,22 +71,14 @@ impl Refusal {
             ErrorKind::UnknownArgument => {
                 let word = context(ContextKind::InvalidArg);
                 if word.starts_with('-') {
-                    let meant = hints::flag(&command, &path, &word, words);
-                    Self::Error(CliError::Usage(unknown_flag(&word) + &meant + &see))
-                } else {
-                    let (least, most) = positional_limits(&command);
-                    let wants = match most {
-                        Some(0) | None => "accepts no arguments".to_owned(),
-                        Some(most) => {
-                            let at_most = if most == least { "" } else { "at most " };
-                            format!("requires {at_most}{most} argument{}", plural(most))
-                        }
-                    };
-                    let hint = hints::arguments(&path, words);
-                    Self::Error(CliError::message(format!(
-                        "shoal: '{path}' {wants}{hint}{see}"
-                    )))
+                    let hint = hints::flag(command, path, &word, words);
+                    return Self::Error(CliError::Usage(unknown_flag(&word) + &hint + &see));
                 }
+                wrong_count(match positional_limits(command) {
+                    (_, Some(0) | None) => "accepts no arguments".to_owned(),
+                    (least, Some(most)) if least == most => format!("requires {}", arguments(most)),
+                    (_, Some(most)) => format!("requires at most {}", arguments(most)),
+                })
             }
             ErrorKind::InvalidSubcommand => {
                 let word = context(ContextKind::InvalidSubcommand);
@@ -85,41 +87,26 @@ impl Refusal {
                 } else {
                     format!("\n\nUsage:  {path} COMMAND")
                 };
-                let hint = hints::command(&command, &path, &word, words);
+                let hint = hints::command(command, path, &word, words);
                 Self::Error(CliError::message(format!(
                     "shoal: unknown command: {path} {word}{hint}{usage}\n\nRun '{path} --help' for more information"
                 )))
             }
-            ErrorKind::MissingRequiredArgument => {
-                let wants = match positional_limits(&command) {
-                    (least, None) => format!("requires at least {least} argument{}", plural(least)),
-                    (least, Some(most)) if least == most => {
-                        format!("requires {least} argument{}", plural(least))
-                    }
-                    (least, Some(_)) => {
-                        format!("requires at least {least} argument{}", plural(least))
-                    }
-                };
-                let hint = hints::arguments(&path, words);
-                Self::Error(CliError::message(format!(
-                    "shoal: '{path}' {wants}{hint}{see}"
-                )))
-            }
+            ErrorKind::MissingRequiredArgument => wrong_count(match positional_limits(command) {
+                (least, Some(most)) if least == most => format!("requires {}", arguments(least)),
+                (least, _) => format!("requires at least {}", arguments(least)),
+            }),
             _ => {
                 let text = error.to_string();
-                let text = text
-                    .strip_prefix("error: ")
-                    .unwrap_or(&text)
-                    .trim_end()
-                    .to_owned();
-                Self::Error(CliError::Usage(text))
+                let text = text.strip_prefix("error: ").unwrap_or(&text);
+                Self::Error(CliError::Usage(text.trim_end().to_owned()))
             }
         }
     }
 }
 
-fn plural(count: usize) -> &'static str {
-    if count == 1 { "" } else { "s" }
+fn arguments(count: usize) -> String {
+    format!("{count} argument{}", if count == 1 { "" } else { "s" })
 }
 
 fn unknown_flag(word: &str) -> String {
@@ -134,11 +121,7 @@ fn unknown_flag(word: &str) -> String {
 /// Converts clap's name of an argument to `-p, --publish`.
 fn flag_names(command: &Command, shown: &str) -> String {
     let name = shown.split([' ', '=', '[']).next().unwrap_or(shown);
-    let long = name.trim_start_matches('-');
-    let arg = command.get_arguments().find(|arg| {
-        arg.get_long() == Some(long) || arg.get_short().map(String::from).as_deref() == Some(long)
-    });
-    match arg.map(|arg| (arg.get_short(), arg.get_long())) {
+    match find_flag(command, name).map(|arg| (arg.get_short(), arg.get_long())) {
         Some((Some(short), Some(long))) => format!("-{short}, --{long}"),
         _ => name.to_owned(),
     }

@@ -23,7 +23,7 @@ pub fn shape(command: Command, path: &str) -> Command {
         .get_subcommands()
         .map(|sub| sub.get_name().to_owned())
         .collect();
-    let command = with_help(command);
+    let command = with_help(with_usage(with_object_kind(command, path), path));
     let longs = command.get_arguments().filter_map(Arg::get_long);
     let mut longs: Vec<String> = longs.map(str::to_owned).collect();
     longs.sort_unstable();
@@ -33,7 +33,11 @@ pub fn shape(command: Command, path: &str) -> Command {
         .mut_args(|arg| {
             let long = arg.get_long().unwrap_or_default();
             let order = longs.partition_point(|other| other.as_str() < long);
-            default_in_help(valued(arg)).display_order(order)
+            // The usage line already shows the positional arguments.
+            let is_hidden = arg.is_hide_set() || arg.is_positional();
+            default_in_help(with_go_syntax(arg))
+                .display_order(order)
+                .hide(is_hidden)
         });
     if path == "shoal service create" {
         command = command.mut_args(with_default);
@@ -48,36 +52,69 @@ pub fn shape(command: Command, path: &str) -> Command {
                 "Run '{path} COMMAND --help' for more information on a command."
             ));
     }
-    // Secrets and configs share their arguments, and therefore their usage text.
-    let shared = ["secret", "config"]
-        .iter()
-        .find(|word| path.starts_with(&format!("shoal {word} ")));
-    if let Some(word) = shared
-        && command.get_name() != "create"
-    {
-        let name = word.to_uppercase();
-        let about = command.get_about().map(ToString::to_string);
-        let about = about.unwrap_or_default();
-        command = command.about(about.replace("objects", &format!("{word}s")));
-        command = match command.get_name() {
-            "ls" => command.override_usage(format!("{path} [OPTIONS]")),
-            "rm" => command.override_usage(format!("{path} {name} [{name}...]")),
-            _ => command.override_usage(format!("{path} [OPTIONS] {name} [{name}...]")),
-        };
-    }
-    // Shown like the top-level aliases of the same commands.
-    if path.starts_with("shoal container ") {
-        let usage = command.clone().render_usage().to_string();
-        if !usage.contains(path) {
-            let usage = usage.trim_start_matches("Usage:").trim();
-            command = command.override_usage(usage.replace("shoal ", "shoal container "));
-        }
-    }
     for name in names {
         let path = format!("{path} {name}");
         command = command.mut_subcommand(name, |sub| shape(sub, &path).display_order(0));
     }
     command
+}
+
+/// Secrets and configs share their subcommands. Names the actual kind in the description and the arguments.
+fn with_object_kind(command: Command, path: &str) -> Command {
+    let (plural, value_name) = match path.rsplit_once(' ') {
+        Some((_, "create")) => return command,
+        Some(("shoal secret", _)) => ("secrets", "SECRET"),
+        Some(("shoal config", _)) => ("configs", "CONFIG"),
+        _ => return command,
+    };
+    let about = command.get_about().map(ToString::to_string);
+    command
+        .about(about.unwrap_or_default().replace("objects", plural))
+        .mut_args(|arg| {
+            if arg.is_positional() {
+                arg.value_name(value_name)
+            } else {
+                arg
+            }
+        })
+}
+
+/// Generates a usage line such as `shoal rm [OPTIONS] CONTAINER [CONTAINER...]`, unless the command defines its own.
+fn with_usage(command: Command, path: &str) -> Command {
+    if let Some(usage) = command.get_overridden_usage().map(ToString::to_string) {
+        // Commands that also exist at the top level define their usage in that form.
+        if path.starts_with("shoal container ") {
+            return command.override_usage(usage.replace("shoal ", "shoal container "));
+        }
+        return command;
+    }
+    let mut words = vec![path.to_owned()];
+    if command.get_arguments().any(|arg| !arg.is_positional()) {
+        words.push("[OPTIONS]".to_owned());
+    }
+    for arg in command.get_positionals() {
+        let name = value_name(arg);
+        let is_repeated = matches!(arg.get_action(), ArgAction::Append);
+        words.push(match (arg.is_required_set(), is_repeated) {
+            (true, false) => name.to_owned(),
+            (true, true) => format!("{name} [{name}...]"),
+            (false, false) => format!("[{name}]"),
+            (false, true) => format!("[{name}...]"),
+        });
+    }
+    command.override_usage(words.join(" "))
+}
+
+/// Returns the usage line of a command, without the `Usage:` prefix.
+pub(crate) fn usage(command: &Command) -> String {
+    let usage = command.get_overridden_usage();
+    usage.map(ToString::to_string).unwrap_or_default()
+}
+
+/// Returns the placeholder for an argument's value, such as `CONTAINER` or `bool`.
+pub(crate) fn value_name(arg: &Arg) -> &str {
+    let names = arg.get_value_names().unwrap_or_default();
+    names.first().map_or("", clap::builder::Str::as_str)
 }
 
 /// Adds a `--help` that is sorted among the other flags.
@@ -104,7 +141,9 @@ fn default_in_help(arg: Arg) -> Arg {
         return arg;
     };
     let default = default.to_string_lossy();
-    let help = if default.parse::<i64>().is_ok() {
+    let help = if default.is_empty() {
+        help.to_string()
+    } else if default.parse::<i64>().is_ok() {
         format!("{help} (default {default})")
     } else {
         format!("{help} (default {default:?})")
@@ -141,35 +180,42 @@ pub(crate) fn ends_flags(path: &str) -> bool {
         .any(|command| path.strip_prefix("shoal ") == Some(command))
 }
 
+/// Finds the flag that is written as `word`: `--name`, `--alias` or `-n`.
+pub(super) fn find_flag<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
+    command
+        .get_arguments()
+        .find(|arg| match word.strip_prefix("--") {
+            Some(name) => {
+                arg.get_long() == Some(name)
+                    || arg.get_all_aliases().unwrap_or_default().contains(&name)
+            }
+            None => arg
+                .get_short()
+                .is_some_and(|short| word == format!("-{short}")),
+        })
+}
+
 /// Whether the word after `flag` is its value.
 pub(crate) fn takes_a_word(flag: &Arg) -> bool {
     let at_least = flag.get_num_args().map_or(1, |range| range.min_values());
     flag.get_action().takes_values() && at_least > 0
 }
 
-/// Lets `--flag` be written as `--flag[=true|false]`.
-fn valued(arg: Arg) -> Arg {
-    let is_bool = arg
-        .get_value_names()
-        .is_some_and(|names| names.iter().any(|name| name.as_str() == "bool"));
-    if is_bool && arg.get_action().takes_values() {
-        return arg.value_parser(opts::boolean);
-    }
-    if !matches!(arg.get_action(), ArgAction::SetTrue) {
-        // The word after a flag is its value, whatever it looks like.
-        let is_option = !arg.is_positional() && arg.get_action().takes_values();
-        return if is_option {
-            arg.allow_hyphen_values(true)
-        } else {
-            arg
-        };
-    }
-    arg.action(ArgAction::Set)
-        .num_args(0..=1)
+/// Applies Go's flag syntax. A switch, or a flag with the value name `bool`, is written `--flag[=true|false]`. Any other flag
+/// takes the next word as its value, even if that word starts with a hyphen.
+fn with_go_syntax(arg: Arg) -> Arg {
+    let arg = match arg.get_action() {
+        ArgAction::SetTrue => arg
+            .action(ArgAction::Set)
+            .default_value("false")
+            .hide_default_value(true),
+        action if arg.is_positional() || !action.takes_values() => return arg,
+        _ if value_name(&arg) != "bool" => return arg.allow_hyphen_values(true),
+        _ => arg,
+    };
+    arg.num_args(0..=1)
         .require_equals(true)
-        .default_value("false")
         .default_missing_value("true")
-        .hide_default_value(true)
         .hide_possible_values(true)
         .value_name("bool")
         .value_parser(opts::boolean)

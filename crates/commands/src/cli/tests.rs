@@ -182,3 +182,24 @@ fn flags_repeat_and_take_their_last_value() {
     assert!(!args.common.detach);
     assert_eq!((args.label.len(), args.env.len()), (2, 2));
 }
+
+#[test]
+fn usage_lines_are_generated_from_the_arguments() {
+    let root = super::command(std::convert::identity);
+    for (path, arguments) in [
+        ("tag", "SOURCE_IMAGE[:TAG] TARGET_IMAGE[:TAG]"),
+        ("logout", "[SERVER]"),
+        ("stats", "[OPTIONS] [CONTAINER...]"),
+        ("container stop", "[OPTIONS] CONTAINER [CONTAINER...]"),
+        ("container top", "CONTAINER [ps OPTIONS]"),
+        ("image build", "[OPTIONS] PATH | URL | -"),
+        ("secret rm", "SECRET [SECRET...]"),
+        ("config create", "[OPTIONS] CONFIG file|-"),
+        ("swarm", "COMMAND"),
+    ] {
+        let command = path
+            .split(' ')
+            .fold(&root, |group, name| group.find_subcommand(name).unwrap());
+        assert_eq!(super::usage(command), format!("shoal {path} {arguments}"));
+    }
+}

@@ -3,7 +3,7 @@
 use clap::{Arg, ArgAction, Command};
 
 use crate::{
-    cli::{ends_flags, takes_a_word},
+    cli::{ends_flags, takes_a_word, value_name},
     names::Kind,
 };
 
@@ -103,18 +103,20 @@ fn words(words: &[&str]) -> Vec<(String, String)> {
     words.iter().map(plain).collect()
 }
 
+fn possible_values(arg: &Arg) -> Vec<(String, String)> {
+    let values = arg.get_possible_values().into_iter();
+    values
+        .map(|value| (value.get_name().to_owned(), about(value.get_help())))
+        .collect()
+}
+
 /// Adds the completions for the value of `flag`.
 fn value_of(flag: &Arg, command: &Command, path: &str, place: &mut Place) {
-    let values = flag.get_possible_values();
-    if !values.is_empty() {
-        let named = |value: &clap::builder::PossibleValue| {
-            (value.get_name().to_owned(), about(value.get_help()))
-        };
-        place.candidates = values.iter().map(named).collect();
+    place.candidates = possible_values(flag);
+    if !place.candidates.is_empty() {
         return;
     }
-    let names = flag.get_value_names().unwrap_or_default();
-    if names.iter().any(|name| name.as_str() == "bool") {
+    if value_name(flag) == "bool" {
         place.candidates = words(&["true", "false"]);
         return;
     }
@@ -142,10 +144,8 @@ fn value_of(flag: &Arg, command: &Command, path: &str, place: &mut Place) {
         }
         "type" if path == "shoal inspect" => place.candidates = words(&crate::inspect::KINDS),
         _ => {
-            let is_number = |name: &str| {
-                ["bytes", "decimal", "duration", "float", "int", "uint"].contains(&name)
-            };
-            place.takes_files = !names.iter().any(|name| is_number(name.as_str()));
+            let numbers = ["bytes", "decimal", "duration", "float", "int", "uint"];
+            place.takes_files = !numbers.contains(&value_name(flag));
         }
     }
 }
@@ -195,17 +195,9 @@ fn positional(command: &Command, path: &str, at: usize, place: &mut Place) {
     else {
         return;
     };
-    let name = arg
-        .get_value_names()
-        .and_then(|names| names.first())
-        .map(ToString::to_string)
-        .unwrap_or_default();
-    let values = arg.get_possible_values();
-    if !values.is_empty() {
-        place.candidates = values
-            .iter()
-            .map(|value| (value.get_name().to_owned(), about(value.get_help())))
-            .collect();
+    let name = value_name(arg);
+    place.candidates = possible_values(arg);
+    if !place.candidates.is_empty() {
         return;
     }
     if name == "worker|manager" {
@@ -222,7 +214,7 @@ fn positional(command: &Command, path: &str, at: usize, place: &mut Place) {
         place.takes_files = true;
     }
     // A local path, or `CONTAINER:PATH`.
-    if matches!(name.as_str(), "SOURCE" | "DESTINATION") {
+    if matches!(name, "SOURCE" | "DESTINATION") {
         place.takes_files = true;
         place.names = Some(Kind::Container);
         place.suffix = ":";
@@ -242,8 +234,6 @@ fn positional(command: &Command, path: &str, at: usize, place: &mut Place) {
         "SERVICE" => Some(Kind::Service),
         "STACK" => Some(Kind::Stack),
         "VOLUME" => Some(Kind::Volume),
-        "NAME" if path.starts_with("shoal secret ") => Some(Kind::Secret),
-        "NAME" if path.starts_with("shoal config ") => Some(Kind::Config),
         "NAME" if name.contains("ID") => Some(Kind::Any),
         _ => None,
     };

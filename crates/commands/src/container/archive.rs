@@ -12,7 +12,7 @@ pub(crate) struct ExportArgs {
     /// Write to a file, instead of STDOUT
     #[arg(short, long, value_name = "string")]
     output: Option<PathBuf>,
-    #[arg(hide = true, value_name = "CONTAINER")]
+    #[arg(value_name = "CONTAINER")]
     container: String,
 }
 
@@ -28,11 +28,11 @@ pub(crate) struct CommitArgs {
     #[arg(short, long, value_name = "string")]
     message: Option<String>,
     /// Pause container during commit (default true)
-    #[arg(short, long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(short, long, value_name = "bool")]
     pause: Option<bool>,
-    #[arg(hide = true, value_name = "CONTAINER")]
+    #[arg(value_name = "CONTAINER")]
     container: String,
-    #[arg(hide = true, value_name = "REPOSITORY[:TAG]")]
+    #[arg(value_name = "REPOSITORY[:TAG]")]
     reference: Option<String>,
 }
 

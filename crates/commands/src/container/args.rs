@@ -41,7 +41,7 @@ pub(crate) struct ContainerFlags {
     #[arg(short = 'h', long, value_name = "string")]
     pub(super) hostname: Option<String>,
     /// Run an init inside the container that forwards signals and reaps processes
-    #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(long, value_name = "bool")]
     pub(super) init: Option<bool>,
     /// Keep STDIN open even if not attached
     #[arg(short, long)]
@@ -106,7 +106,7 @@ pub(crate) struct ContainerFlags {
     #[command(flatten)]
     pub(super) storage: StorageFlags,
     /// The image, then the command's words: flags end at the image.
-    #[arg(hide = true, required = true, value_name = "IMAGE", num_args = 1..)]
+    #[arg(required = true, value_name = "IMAGE", num_args = 1..)]
     pub(super) words: Vec<String>,
 }
 

@@ -42,11 +42,11 @@ pub(crate) struct CopyArgs {
     #[arg(short = 'L', long)]
     follow_link: bool,
     /// Suppress progress output during copy. Progress output is automatically suppressed if no terminal is attached
-    #[arg(short, long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(short, long, value_name = "bool")]
     quiet: Option<bool>,
-    #[arg(hide = true, value_name = "SOURCE")]
+    #[arg(value_name = "SOURCE")]
     source: String,
-    #[arg(hide = true, value_name = "DESTINATION")]
+    #[arg(value_name = "DESTINATION")]
     destination: String,
 }
 

@@ -46,10 +46,10 @@ pub(crate) struct ExecArgs {
     /// Working directory inside the container
     #[arg(short, long, value_name = "string")]
     workdir: Option<String>,
-    #[arg(hide = true, value_name = "CONTAINER")]
+    #[arg(value_name = "CONTAINER")]
     container: String,
     /// Flags after the container belong to the command.
-    #[arg(hide = true, required = true, value_name = "COMMAND", num_args = 1..)]
+    #[arg(required = true, value_name = "COMMAND", num_args = 1..)]
     command: Vec<String>,
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct StopArgs {
     /// Seconds to wait before killing the container
     #[arg(short, long, alias = "time", value_name = "int", value_parser = int)]
     timeout: Option<i64>,
-    #[arg(hide = true, required = true, value_name = "CONTAINER")]
+    #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 
@@ -33,15 +33,15 @@ pub(crate) struct KillArgs {
     /// Signal to send to the container
     #[arg(short, long, value_name = "string")]
     signal: Option<String>,
-    #[arg(hide = true, required = true, value_name = "CONTAINER")]
+    #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RenameArgs {
-    #[arg(hide = true, value_name = "CONTAINER")]
+    #[arg(value_name = "CONTAINER")]
     container: String,
-    #[arg(hide = true, value_name = "NEW_NAME")]
+    #[arg(value_name = "NEW_NAME")]
     name: String,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct RemoveArgs {
     /// Remove anonymous volumes associated with the container
     #[arg(short, long)]
     volumes: bool,
-    #[arg(hide = true, required = true, value_name = "CONTAINER")]
+    #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 

@@ -40,10 +40,8 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum SharedCommand {
     /// Attach local standard input, output, and error streams to a running container
-    #[command(override_usage = "shoal attach [OPTIONS] CONTAINER")]
     Attach(attach::AttachArgs),
     /// Create a new image from a container's changes
-    #[command(override_usage = "shoal commit [OPTIONS] CONTAINER [REPOSITORY[:TAG]]")]
     Commit(archive::CommitArgs),
     /// Copy files/folders between a container and the local filesystem
     #[command(
@@ -58,37 +56,29 @@ pub(crate) enum SharedCommand {
     )]
     Create(Box<args::ContainerFlags>),
     /// Inspect changes to files or directories on a container's filesystem
-    #[command(override_usage = "shoal diff CONTAINER")]
     Diff {
-        #[arg(hide = true, value_name = "CONTAINER")]
+        #[arg(value_name = "CONTAINER")]
         container: String,
     },
     /// Execute a command in a running container
     #[command(override_usage = "shoal exec [OPTIONS] CONTAINER COMMAND [ARG...]")]
     Exec(exec::ExecArgs),
     /// Export a container's filesystem as a tar archive
-    #[command(override_usage = "shoal export [OPTIONS] CONTAINER")]
     Export(archive::ExportArgs),
     /// Kill one or more running containers
-    #[command(override_usage = "shoal kill [OPTIONS] CONTAINER [CONTAINER...]")]
     Kill(life::KillArgs),
     /// Fetch the logs of a container
-    #[command(override_usage = "shoal logs [OPTIONS] CONTAINER")]
     Logs(logs::LogsArgs),
     /// Pause all processes within one or more containers
-    #[command(override_usage = "shoal pause CONTAINER [CONTAINER...]")]
     Pause {
-        #[arg(hide = true, required = true, value_name = "CONTAINER")]
+        #[arg(required = true, value_name = "CONTAINER")]
         containers: Vec<String>,
     },
     /// List port mappings or a specific mapping for the container
-    #[command(override_usage = "shoal port CONTAINER [PRIVATE_PORT[/PROTO]]")]
     Port(show::PortArgs),
     /// Rename a container
-    #[command(override_usage = "shoal rename CONTAINER NEW_NAME")]
     Rename(life::RenameArgs),
     /// Restart one or more containers
-    #[command(override_usage = "shoal restart [OPTIONS] CONTAINER [CONTAINER...]")]
     Restart(life::StopArgs),
     /// Create and run a new container from an image
     #[command(
@@ -97,30 +87,24 @@ pub(crate) enum SharedCommand {
     )]
     Run(Box<run::RunArgs>),
     /// Start one or more stopped containers
-    #[command(override_usage = "shoal start [OPTIONS] CONTAINER [CONTAINER...]")]
     Start(start::StartArgs),
     /// Display a live stream of container(s) resource usage statistics
-    #[command(override_usage = "shoal stats [OPTIONS] [CONTAINER...]")]
     Stats(stats::StatsArgs),
     /// Stop one or more running containers
-    #[command(override_usage = "shoal stop [OPTIONS] CONTAINER [CONTAINER...]")]
     Stop(life::StopArgs),
     /// Display the running processes of a container
     #[command(override_usage = "shoal top CONTAINER [ps OPTIONS]")]
     Top(show::TopArgs),
     /// Unpause all processes within one or more containers
-    #[command(override_usage = "shoal unpause CONTAINER [CONTAINER...]")]
     Unpause {
-        #[arg(hide = true, required = true, value_name = "CONTAINER")]
+        #[arg(required = true, value_name = "CONTAINER")]
         containers: Vec<String>,
     },
     /// Update configuration of one or more containers
-    #[command(override_usage = "shoal update [OPTIONS] CONTAINER [CONTAINER...]")]
     Update(Box<update::UpdateArgs>),
     /// Block until one or more containers stop, then print their exit codes
-    #[command(override_usage = "shoal wait CONTAINER [CONTAINER...]")]
     Wait {
-        #[arg(hide = true, required = true, value_name = "CONTAINER")]
+        #[arg(required = true, value_name = "CONTAINER")]
         containers: Vec<String>,
     },
 }
@@ -130,21 +114,19 @@ pub(crate) enum ContainerCommand {
     #[command(flatten)]
     Shared(SharedCommand),
     /// Display detailed information on one or more containers
-    #[command(override_usage = "shoal container inspect [OPTIONS] CONTAINER [CONTAINER...]")]
     Inspect {
         #[command(flatten)]
         format: ObjectFormat,
         /// Display total file sizes
         #[arg(short, long)]
         size: bool,
-        #[arg(hide = true, required = true, value_name = "CONTAINER")]
+        #[arg(required = true, value_name = "CONTAINER")]
         containers: Vec<String>,
     },
     /// List containers
-    #[command(visible_aliases = ["list", "ps"], override_usage = "shoal container ls [OPTIONS]")]
+    #[command(visible_aliases = ["list", "ps"])]
     Ls(ListArgs),
     /// Remove all stopped containers
-    #[command(override_usage = "shoal container prune [OPTIONS]")]
     Prune {
         /// Provide filter values (e.g. "until=<timestamp>")
         #[arg(long, value_name = "filter")]
@@ -154,10 +136,7 @@ pub(crate) enum ContainerCommand {
         force: bool,
     },
     /// Remove one or more containers
-    #[command(
-        visible_alias = "remove",
-        override_usage = "shoal container rm [OPTIONS] CONTAINER [CONTAINER...]"
-    )]
+    #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
 }
 

@@ -14,18 +14,18 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct PortArgs {
-    #[arg(hide = true, value_name = "CONTAINER")]
+    #[arg(value_name = "CONTAINER")]
     container: String,
-    #[arg(hide = true, value_name = "PRIVATE_PORT[/PROTO]")]
+    #[arg(value_name = "PRIVATE_PORT[/PROTO]")]
     port: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
-    #[arg(hide = true, value_name = "CONTAINER")]
+    #[arg(value_name = "CONTAINER")]
     container: String,
     /// The arguments after the container are passed to ps.
-    #[arg(hide = true, value_name = "ps OPTIONS", num_args = 0..)]
+    #[arg(value_name = "ps OPTIONS", num_args = 0..)]
     options: Vec<String>,
 }
 

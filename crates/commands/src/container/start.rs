@@ -24,7 +24,7 @@ pub(crate) struct StartArgs {
     /// Attach container's STDIN
     #[arg(short, long)]
     interactive: bool,
-    #[arg(hide = true, required = true, value_name = "CONTAINER")]
+    #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct StatsArgs {
     /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
-    #[arg(hide = true, value_name = "CONTAINER")]
+    #[arg(value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 

@@ -16,7 +16,7 @@ pub(crate) struct UpdateArgs {
     /// Restart policy to apply when a container exits
     #[arg(long, value_name = "string")]
     restart: Option<String>,
-    #[arg(hide = true, required = true, value_name = "CONTAINER")]
+    #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct HistoryArgs {
     #[command(flatten)]
     format: TableFormat,
     /// Print sizes and dates in human readable format (default true)
-    #[arg(short = 'H', long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(short = 'H', long, value_name = "bool")]
     human: Option<bool>,
     /// Don't truncate output
     #[arg(long)]
@@ -26,7 +26,7 @@ pub(crate) struct HistoryArgs {
     /// Only show image IDs
     #[arg(short, long)]
     quiet: bool,
-    #[arg(hide = true, value_name = "IMAGE")]
+    #[arg(value_name = "IMAGE")]
     image: String,
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct ListArgs {
     /// Only show image IDs
     #[arg(short, long)]
     quiet: bool,
-    #[arg(hide = true, value_name = "REPOSITORY[:TAG]")]
+    #[arg(value_name = "REPOSITORY[:TAG]")]
     reference: Option<String>,
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct PushArgs {
     /// Suppress verbose output
     #[arg(short, long)]
     quiet: bool,
-    #[arg(hide = true, value_name = "NAME[:TAG]")]
+    #[arg(value_name = "NAME[:TAG]")]
     name: String,
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct SearchArgs {
     /// Don't truncate output
     #[arg(long)]
     no_trunc: bool,
-    #[arg(hide = true, value_name = "TERM")]
+    #[arg(value_name = "TERM")]
     term: String,
 }
 

@@ -74,16 +74,27 @@ impl From<ClientError> for CliError {
 
 impl CliError {
     /// Ctrl-C, with the status that a shell shows for it.
-    pub(crate) const INTERRUPTED: Self = Self::Ended {
-        code: 128 + 2,
-        message: String::new(),
-    };
+    pub(crate) const INTERRUPTED: Self = Self::exit(128 + 2);
 
     /// A failure that was already reported.
-    pub(crate) const SAID: Self = Self::Ended {
-        code: 1,
-        message: String::new(),
-    };
+    pub(crate) const SAID: Self = Self::exit(1);
+
+    /// Ends the process with `code`, without a message.
+    pub(crate) const fn exit(code: u8) -> Self {
+        Self::Ended {
+            code,
+            message: String::new(),
+        }
+    }
+
+    /// Passes a container's exit status on as the result of the command.
+    pub fn exit_with(code: u8) -> Result {
+        if code == 0 {
+            Ok(())
+        } else {
+            Err(Self::exit(code))
+        }
+    }
 
     pub fn message(text: impl Into<String>) -> Self {
         Self::Message(text.into())

@@ -14,33 +14,54 @@ use shoal_image_name::digest::Digest;
 use tokio::io::AsyncWriteExt;
 
 pub(crate) use self::{
-    history::HistoryArgs,
-    list::{COLUMNS, ListArgs, rows},
-    push::PushArgs,
+    list::{COLUMNS, ImagesArgs, rows},
     search::{SearchArgs, search},
 };
 use crate::{
     error::{CliError, Result},
     inspect,
     opts::{
-        self, Filter, ObjectFormat,
+        ObjectFormat,
         reference::{Reference, parse},
     },
     output::{
         self,
         progress::{self, Board},
     },
-    session::{Session, confirm_prune, refusal},
+    prune::PruneFlags,
+    session::{Session, refusal},
 };
 
+// Commands that exist both at the top level and under `image`. clap would show a doc comment in the help.
 #[derive(Debug, Subcommand)]
-pub(crate) enum ImageCommand {
+pub(crate) enum SharedCommand {
     /// Build an image from a Dockerfile
     Build(Box<crate::build::BuildArgs>),
     /// Show the history of an image
-    History(HistoryArgs),
+    History(history::HistoryArgs),
     /// Import the contents from a tarball to create a filesystem image
     Import(ImportArgs),
+    /// Load an image from a tar archive or STDIN
+    Load(LoadArgs),
+    /// Download an image from a registry
+    Pull(PullArgs),
+    /// Upload an image to a registry
+    Push(push::PushArgs),
+    /// Save one or more images to a tar archive (streamed to STDOUT by default)
+    Save(SaveArgs),
+    /// Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE
+    Tag {
+        #[arg(value_name = "SOURCE_IMAGE[:TAG]")]
+        source: String,
+        #[arg(value_name = "TARGET_IMAGE[:TAG]")]
+        target: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ImageCommand {
+    #[command(flatten)]
+    Shared(SharedCommand),
     /// Display detailed information on one or more images
     Inspect {
         #[command(flatten)]
@@ -48,34 +69,20 @@ pub(crate) enum ImageCommand {
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
     },
-    /// Load an image from a tar archive or STDIN
-    Load(LoadArgs),
     /// List images
     #[command(visible_alias = "list")]
-    Ls(ListArgs),
+    Ls(ImagesArgs),
     /// Remove unused images
     Prune {
         /// Remove all unused images, not just dangling ones
         #[arg(short, long)]
         all: bool,
-        /// Provide filter values (e.g. "until=<timestamp>")
-        #[arg(long, value_name = "filter")]
-        filter: Vec<Filter>,
-        /// Do not prompt for confirmation
-        #[arg(short, long)]
-        force: bool,
+        #[command(flatten)]
+        flags: PruneFlags,
     },
-    /// Download an image from a registry
-    Pull(PullArgs),
-    /// Upload an image to a registry
-    Push(PushArgs),
     /// Remove one or more images
     #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
-    /// Save one or more images to a tar archive (streamed to STDOUT by default)
-    Save(SaveArgs),
-    /// Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE
-    Tag(TagArgs),
 }
 
 #[derive(Debug, Args)]
@@ -144,41 +151,34 @@ pub(crate) struct SaveArgs {
     images: Vec<String>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct TagArgs {
-    #[arg(value_name = "SOURCE_IMAGE[:TAG]")]
-    source: String,
-    #[arg(value_name = "TARGET_IMAGE[:TAG]")]
-    target: String,
-}
-
 /// Standard input, opened as a file.
 const STDIN: &str = "/dev/stdin";
 
 pub(crate) async fn run(session: &Session, command: ImageCommand) -> Result {
     match command {
-        ImageCommand::Build(args) => crate::build::run(session, &args).await,
-        ImageCommand::History(args) => history::history(session, &args).await,
-        ImageCommand::Import(args) => import(session, &args).await,
+        ImageCommand::Shared(command) => run_shared(session, command).await,
         ImageCommand::Inspect { format, images } => {
             inspect::print(&images, &format, |image| session.api.image(image)).await
         }
-        ImageCommand::Load(args) => load(session, &args).await,
         ImageCommand::Ls(args) => list::ls(session, &args).await,
-        ImageCommand::Prune { all, filter, force } => {
-            output::reclaimed(prune(session, all, &filter, force).await?)
-        }
-        ImageCommand::Pull(args) => pull(session, &args).await,
-        ImageCommand::Push(args) => push::push(session, &args).await,
+        ImageCommand::Prune { all, flags } => output::reclaimed(prune(session, all, &flags).await?),
         ImageCommand::Rm(args) => rm(session, &args).await,
-        ImageCommand::Save(args) => save(session, &args).await,
-        ImageCommand::Tag(args) => {
-            let target = parse(&args.target)?;
-            let tag = target.tag().unwrap_or("latest");
-            Ok(session
-                .api
-                .tag_image(&args.source, &target.familiar_name(), tag)
-                .await?)
+    }
+}
+
+pub(crate) async fn run_shared(session: &Session, command: SharedCommand) -> Result {
+    match command {
+        SharedCommand::Build(args) => crate::build::run(session, &args).await,
+        SharedCommand::History(args) => history::history(session, &args).await,
+        SharedCommand::Import(args) => import(session, &args).await,
+        SharedCommand::Load(args) => load(session, &args).await,
+        SharedCommand::Pull(args) => pull(session, &args).await,
+        SharedCommand::Push(args) => push::push(session, &args).await,
+        SharedCommand::Save(args) => save(session, &args).await,
+        SharedCommand::Tag { source, target } => {
+            let target = parse(&target)?;
+            let (name, tag) = (target.familiar_name(), target.tag().unwrap_or("latest"));
+            Ok(session.api.tag_image(&source, &name, tag).await?)
         }
     }
 }
@@ -334,12 +334,7 @@ fn removed(items: &[DeleteItem], deleted: &str, untagged: &str) -> String {
 }
 
 /// Removes and lists the unused images. Returns the number of bytes freed.
-pub(crate) async fn prune(
-    session: &Session,
-    all: bool,
-    filter: &[Filter],
-    force: bool,
-) -> Result<u64> {
+pub(crate) async fn prune(session: &Session, all: bool, flags: &PruneFlags) -> Result<u64> {
     let (objects, dangling) = if all {
         (
             "all images without at least one container associated to them",
@@ -348,10 +343,10 @@ pub(crate) async fn prune(
     } else {
         ("all dangling images", "true")
     };
-    confirm_prune(objects, force)?;
+    flags.confirm(objects)?;
     let report = session
         .api
-        .prune_images(&opts::filters(filter).with("dangling", dangling))
+        .prune_images(&flags.filters().with("dangling", dangling))
         .await?;
     if let Some(items) = report.deleted.filter(|items| !items.is_empty()) {
         output::line(format!(

@@ -8,6 +8,7 @@ use shoal_api_types::{
 
 use crate::{
     error::{CliError, Result},
+    opts::ObjectFormat,
     output::{self, indent},
     session::refusal,
     template::{Missing, Scope, Template},
@@ -29,6 +30,31 @@ pub(crate) async fn print<T>(
     }
     show(&documents, format)?;
     CliError::all(errors)
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PrettyFlags {
+    #[command(flatten)]
+    format: ObjectFormat,
+    /// Print the information in a human friendly format
+    #[arg(long)]
+    pretty: bool,
+}
+
+/// Like [`print`], but formats each object with `pretty` if the flags ask for the human-readable format.
+pub(crate) async fn print_or_pretty<T: 'static>(
+    names: &[String],
+    flags: &PrettyFlags,
+    call: impl Fn(&str) -> Call<T>,
+    pretty: impl Fn(&T) -> String,
+) -> Result {
+    if !is_pretty(flags.pretty, &flags.format)? {
+        return print(names, &flags.format, call).await;
+    }
+    for name in names {
+        output::line(pretty(&call(name).await?))?;
+    }
+    Ok(())
 }
 
 /// Whether the flags ask for the human-readable format.
@@ -173,14 +199,23 @@ pub(crate) const KINDS: [&str; 9] = [
     "config",
 ];
 
-/// `shoal inspect`: any object by its name.
-pub(crate) async fn any(
-    api: &Client,
-    names: &[String],
-    format: &str,
-    kind: &str,
+#[derive(Debug, clap::Args)]
+pub(crate) struct InspectArgs {
+    #[command(flatten)]
+    format: ObjectFormat,
+    /// Display total file sizes if the type is container
+    #[arg(short, long)]
     size: bool,
-) -> Result {
+    /// Only inspect objects of the given type
+    #[arg(long = "type", value_name = "string", default_value = "")]
+    kind: String,
+    #[arg(required = true, value_name = "NAME|ID")]
+    names: Vec<String>,
+}
+
+/// `shoal inspect`: prints objects of any kind by name or ID.
+pub(crate) async fn any(api: &Client, args: &InspectArgs) -> Result {
+    let kind = args.kind.as_str();
     if !kind.is_empty() && !KINDS.contains(&kind) {
         return Err(CliError::message(format!(
             "{kind:?} is not a valid value for --type. It must be one of {}",
@@ -190,8 +225,8 @@ pub(crate) async fn any(
     let mut is_manager = None;
     let mut documents = Vec::new();
     let mut errors = Vec::new();
-    for name in names {
-        if let Some(document) = find(api, name, kind, size, &mut is_manager).await? {
+    for name in &args.names {
+        if let Some(document) = find(api, name, kind, args.size, &mut is_manager).await? {
             documents.push(document);
         } else {
             let kind = if kind.is_empty() { "object" } else { kind };
@@ -199,7 +234,7 @@ pub(crate) async fn any(
             errors.push(CliError::not_found(kind, name, message));
         }
     }
-    show(&documents, format)?;
+    show(&documents, &args.format)?;
     CliError::all(errors)
 }
 

@@ -34,6 +34,7 @@ mod node;
 mod object;
 pub mod opts;
 pub mod output;
+mod prune;
 mod service;
 mod session;
 mod spelling;
@@ -127,7 +128,6 @@ fn client(global: &Global, command: TopCommand) -> Result {
 async fn run(session: &Session, command: TopCommand) -> Result {
     use container::ContainerCommand;
     use image::ImageCommand;
-    let api = &session.api;
     match command {
         TopCommand::Builder(command) => build::cache::run(session, command).await,
         TopCommand::Config(command) => object::run_config(session, command).await,
@@ -142,30 +142,18 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Swarm(command) => swarm::run(session, command).await,
         TopCommand::System(command) => system::run(session, command).await,
         TopCommand::Volume(command) => volume::run(session, command).await,
-        TopCommand::Doctor(args) => system::doctor(session, &args.format).await,
+        TopCommand::Doctor(format) => system::doctor(session, &format).await,
         TopCommand::Events(args) => system::events(session, &args).await,
-        TopCommand::Info(args) => system::info(session, &args.format).await,
-        TopCommand::Version(args) => system::version(session, &args.format).await,
-        TopCommand::Inspect {
-            format,
-            size,
-            kind,
-            names,
-        } => inspect::any(api, &names, &format, &kind, size).await,
-        TopCommand::Build(args) => build::run(session, &args).await,
-        TopCommand::History(args) => image::run(session, ImageCommand::History(args)).await,
+        TopCommand::Info(format) => system::info(session, &format).await,
+        TopCommand::Version(format) => system::version(session, &format).await,
+        TopCommand::Inspect(args) => inspect::any(&session.api, &args).await,
         TopCommand::Images(args) => image::run(session, ImageCommand::Ls(args)).await,
-        TopCommand::Import(args) => image::run(session, ImageCommand::Import(args)).await,
-        TopCommand::Load(args) => image::run(session, ImageCommand::Load(args)).await,
-        TopCommand::Pull(args) => image::run(session, ImageCommand::Pull(args)).await,
-        TopCommand::Push(args) => image::run(session, ImageCommand::Push(args)).await,
         TopCommand::Search(args) => image::search(session, &args).await,
         TopCommand::Rmi(args) => image::run(session, ImageCommand::Rm(args)).await,
-        TopCommand::Save(args) => image::run(session, ImageCommand::Save(args)).await,
-        TopCommand::Tag(args) => image::run(session, ImageCommand::Tag(args)).await,
         TopCommand::Login(args) => login::login(session, args).await,
         TopCommand::Logout { server } => login::logout(session, server.as_deref()),
-        TopCommand::Single(command) => container::run_shared(session, command).await,
+        TopCommand::ImageShortcut(command) => image::run_shared(session, command).await,
+        TopCommand::ContainerShortcut(command) => container::run_shared(session, command).await,
         TopCommand::Rm(args) => container::run(session, ContainerCommand::Rm(args)).await,
         TopCommand::Ps(args) => container::run(session, ContainerCommand::Ls(args)).await,
         TopCommand::Completion { .. } | TopCommand::Manual { .. } => {

@@ -11,12 +11,10 @@ use shoal_api_types::wire::{
 use crate::{
     error::{CliError, Result},
     inspect,
-    opts::{
-        self, Filter, NetworkAttachment, ObjectFormat, TableFormat, int, list,
-        network::driver_option,
-    },
+    opts::{self, ListArgs, NetworkAttachment, ObjectFormat, int, list, network::driver_option},
     output::{self, Columns, Row, human, table},
-    session::{Session, confirm_prune, for_each_name},
+    prune::PruneFlags,
+    session::{Session, for_each_name},
 };
 
 #[derive(Debug, Subcommand)]
@@ -47,16 +45,15 @@ pub(crate) enum NetworkCommand {
     },
     /// List networks
     #[command(visible_alias = "list")]
-    Ls(ListArgs),
-    /// Remove all unused networks
-    Prune {
-        /// Provide filter values (e.g. "until=<timestamp>")
-        #[arg(long, value_name = "filter")]
-        filter: Vec<Filter>,
-        /// Do not prompt for confirmation
-        #[arg(short, long)]
-        force: bool,
+    Ls {
+        #[command(flatten)]
+        list: ListArgs,
+        /// Do not truncate the output
+        #[arg(long)]
+        no_trunc: bool,
     },
+    /// Remove all unused networks
+    Prune(PruneFlags),
     /// Remove one or more networks
     #[command(
         visible_alias = "remove",
@@ -157,21 +154,6 @@ pub(crate) struct CreateArgs {
     name: String,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct ListArgs {
-    /// Provide filter values (e.g. "driver=bridge")
-    #[arg(short, long, value_name = "filter")]
-    filter: Vec<Filter>,
-    #[command(flatten)]
-    format: TableFormat,
-    /// Do not truncate the output
-    #[arg(long)]
-    no_trunc: bool,
-    /// Only display network IDs
-    #[arg(short, long)]
-    quiet: bool,
-}
-
 pub(crate) async fn run(session: &Session, command: NetworkCommand) -> Result {
     let api = &session.api;
     match command {
@@ -201,8 +183,8 @@ pub(crate) async fn run(session: &Session, command: NetworkCommand) -> Result {
             })
             .await
         }
-        NetworkCommand::Ls(args) => ls(session, &args).await,
-        NetworkCommand::Prune { filter, force } => prune(session, &filter, force).await,
+        NetworkCommand::Ls { list, no_trunc } => ls(session, &list, no_trunc).await,
+        NetworkCommand::Prune(flags) => prune(session, &flags).await,
         NetworkCommand::Rm { force, networks } => {
             let names = confirm_ingress_removal(session, networks).await?;
             for_each_name(&names, force, |network| api.remove_network(network)).await?;
@@ -263,12 +245,9 @@ async fn connect(session: &Session, args: ConnectArgs) -> Result {
         .await?)
 }
 
-pub(crate) async fn prune(session: &Session, filter: &[Filter], force: bool) -> Result {
-    confirm_prune(
-        "all custom networks not used by at least one container",
-        force,
-    )?;
-    let report = session.api.prune_networks(&opts::filters(filter)).await?;
+pub(crate) async fn prune(session: &Session, flags: &PruneFlags) -> Result {
+    flags.confirm("all custom networks not used by at least one container")?;
+    let report = session.api.prune_networks(&flags.filters()).await?;
     output::deleted("Networks", report.deleted)
 }
 
@@ -413,17 +392,15 @@ const COLUMNS: Columns = Columns {
     table: "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}",
 };
 
-async fn ls(session: &Session, args: &ListArgs) -> Result {
+async fn ls(session: &Session, args: &ListArgs, no_trunc: bool) -> Result {
     let mut networks = session.api.networks(&opts::filters(&args.filter)).await?;
     networks.sort_by(|a, b| human::natural(&a.name, &b.name));
     let rows: Vec<Row> = networks
         .iter()
-        .map(|network| row(network, args.no_trunc))
+        .map(|network| row(network, no_trunc))
         .collect();
-    let format = session
-        .config
-        .format(&args.format, args.quiet, "networksFormat");
-    table::print_whole(&format, args.quiet, args.no_trunc, &COLUMNS, &rows)
+    let format = session.list_format(args, "networksFormat");
+    table::print_whole(&format, args.quiet, no_trunc, &COLUMNS, &rows)
 }
 
 fn row(network: &NetworkInspect, no_trunc: bool) -> Row {

@@ -10,7 +10,7 @@ use shoal_api_types::{
 use crate::{
     error::{CliError, Result},
     inspect,
-    opts::{self, ListArgs, ObjectFormat, list},
+    opts::{self, ListArgs, list},
     output::{self, Columns, Row, human, table},
     service::{TaskListArgs, node_id, print_tasks},
     session::{Session, for_each_name, refusal},
@@ -46,10 +46,7 @@ pub(crate) struct Nodes {
 #[derive(Debug, Args)]
 pub(crate) struct InspectArgs {
     #[command(flatten)]
-    format: ObjectFormat,
-    /// Print the information in a human friendly format
-    #[arg(long)]
-    pretty: bool,
+    flags: inspect::PrettyFlags,
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 }
@@ -165,9 +162,7 @@ async fn ls(session: &Session, args: &ListArgs) -> Result {
     };
     nodes.sort_by(|a, b| human::natural(&a.description.hostname, &b.description.hostname));
     let rows: Vec<Row> = nodes.iter().map(|node| row(node, &swarm)).collect();
-    let format = session
-        .config
-        .format(&args.format, args.quiet, "nodesFormat");
+    let format = session.list_format(args, "nodesFormat");
     table::print(&format, args.quiet, &COLUMNS, &rows)
 }
 
@@ -231,13 +226,7 @@ async fn inspect_nodes(session: &Session, args: &InspectArgs) -> Result {
     for node in &args.nodes {
         ids.push(node_id(api, node).await?);
     }
-    if !inspect::is_pretty(args.pretty, &args.format)? {
-        return inspect::print(&ids, &args.format, |node| api.node(node)).await;
-    }
-    for id in ids {
-        output::line(pretty(&api.node(&id).await?))?;
-    }
-    Ok(())
+    inspect::print_or_pretty(&ids, &args.flags, |node| api.node(node), pretty).await
 }
 
 /// The lines of `node inspect --pretty`.

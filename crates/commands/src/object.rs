@@ -1,6 +1,9 @@
 //! `shoal secret …` and `shoal config …`.
 
-use std::{io::Read, path::Path};
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _, Read},
+};
 
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
@@ -12,7 +15,7 @@ use shoal_api_types::{
 use crate::{
     error::{CliError, Result},
     inspect,
-    opts::{self, ListArgs, ObjectFormat, list},
+    opts::{self, ListArgs, list},
     output::{self, Columns, Row, human, table},
     session::{Session, for_each_name},
 };
@@ -36,7 +39,12 @@ pub(crate) enum ConfigCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ObjectCommand {
     /// Display detailed information on one or more objects
-    Inspect(InspectArgs),
+    Inspect {
+        #[command(flatten)]
+        flags: inspect::PrettyFlags,
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
     /// List objects
     #[command(visible_alias = "list")]
     Ls(ListArgs),
@@ -53,12 +61,8 @@ pub(crate) struct SecretCreateArgs {
     /// Secret driver
     #[arg(short, long, value_name = "string", default_value = "")]
     driver: String,
-    /// Secret labels
-    #[arg(short, long, value_name = "list", value_parser = list::label)]
-    label: Vec<String>,
-    /// Template driver
-    #[arg(long, value_name = "string", default_value = "")]
-    template_driver: String,
+    #[command(flatten)]
+    flags: CreateFlags,
     #[arg(value_name = "SECRET")]
     name: String,
     #[arg(value_name = "file|-")]
@@ -67,12 +71,8 @@ pub(crate) struct SecretCreateArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ConfigCreateArgs {
-    /// Config labels
-    #[arg(short, long, value_name = "list", value_parser = list::label)]
-    label: Vec<String>,
-    /// Template driver
-    #[arg(long, value_name = "string", default_value = "")]
-    template_driver: String,
+    #[command(flatten)]
+    flags: CreateFlags,
     #[arg(value_name = "CONFIG")]
     name: String,
     #[arg(value_name = "file|-")]
@@ -80,14 +80,13 @@ pub(crate) struct ConfigCreateArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct InspectArgs {
-    #[command(flatten)]
-    format: ObjectFormat,
-    /// Print the information in a human friendly format
-    #[arg(long)]
-    pretty: bool,
-    #[arg(required = true, value_name = "NAME")]
-    names: Vec<String>,
+struct CreateFlags {
+    /// Set a label (format: "key=value")
+    #[arg(short, long, value_name = "list", value_parser = list::label)]
+    label: Vec<String>,
+    /// Expand the content as a template with this driver ("golang")
+    #[arg(long, value_name = "string", default_value = "")]
+    template_driver: String,
 }
 
 /// Avoids reading a huge file by mistake. The daemon enforces the real size limits.
@@ -98,7 +97,7 @@ pub(crate) async fn run_secret(session: &Session, command: SecretCommand) -> Res
         SecretCommand::Other(command) => return run(session, command, DataKind::Secret).await,
         SecretCommand::Create(args) => args,
     };
-    let mut spec = spec(args.name, &args.label, &args.template_driver);
+    let mut spec = spec(args.name, &args.flags);
     spec.driver = driver(&args.driver);
     if spec.driver.is_none() {
         spec.data = read(args.file.as_deref().unwrap_or("-"))?;
@@ -107,13 +106,8 @@ pub(crate) async fn run_secret(session: &Session, command: SecretCommand) -> Res
             "When using secret driver secret data must be empty",
         ));
     }
-    output::line(
-        session
-            .api
-            .create_data_object(DataKind::Secret, &spec)
-            .await?
-            .id,
-    )
+    let call = session.api.create_data_object(DataKind::Secret, &spec);
+    output::line(call.await?.id)
 }
 
 pub(crate) async fn run_config(session: &Session, command: ConfigCommand) -> Result {
@@ -121,22 +115,17 @@ pub(crate) async fn run_config(session: &Session, command: ConfigCommand) -> Res
         ConfigCommand::Other(command) => return run(session, command, DataKind::Config).await,
         ConfigCommand::Create(args) => args,
     };
-    let mut spec = spec(args.name, &args.label, &args.template_driver);
+    let mut spec = spec(args.name, &args.flags);
     spec.data = read(&args.file)?;
-    output::line(
-        session
-            .api
-            .create_data_object(DataKind::Config, &spec)
-            .await?
-            .id,
-    )
+    let call = session.api.create_data_object(DataKind::Config, &spec);
+    output::line(call.await?.id)
 }
 
-fn spec(name: String, labels: &[String], template_driver: &str) -> SecretSpec {
+fn spec(name: String, flags: &CreateFlags) -> SecretSpec {
     SecretSpec {
         name,
-        labels: list::pairs(labels),
-        templating: driver(template_driver),
+        labels: list::pairs(&flags.label),
+        templating: driver(&flags.template_driver),
         ..SecretSpec::default()
     }
 }
@@ -152,15 +141,13 @@ pub(crate) fn driver(name: &str) -> Option<DriverConfig> {
 /// Reads a file, or standard input for `-`.
 pub(crate) fn read(file: &str) -> Result<Vec<u8>> {
     let mut data = Vec::new();
-    let read =
-        |source: &mut dyn Read, data: &mut Vec<u8>| source.take(READ_LIMIT).read_to_end(data);
     let result = if file == "-" {
-        if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        if io::stdin().is_terminal() {
             output::note("Reading the content from the terminal. Press Ctrl-D to finish.");
         }
-        read(&mut std::io::stdin().lock(), &mut data)
+        io::stdin().take(READ_LIMIT).read_to_end(&mut data)
     } else {
-        std::fs::File::open(Path::new(file)).and_then(|mut file| read(&mut file, &mut data))
+        File::open(file).and_then(|file| file.take(READ_LIMIT).read_to_end(&mut data))
     };
     result.map_err(CliError::file(format!(
         "error reading content from {file:?}"
@@ -211,30 +198,19 @@ async fn run(session: &Session, command: ObjectCommand, kind: DataKind) -> Resul
                 .iter()
                 .map(|object| row(object, kind, now))
                 .collect();
-            let format = session.config.format(&args.format, args.quiet, key);
+            let format = session.list_format(&args, key);
             table::print(&format, args.quiet, columns, &rows)
         }
-        ObjectCommand::Inspect(args) => {
-            if !inspect::is_pretty(args.pretty, &args.format)? {
-                return inspect::print(&args.names, &args.format, |name| {
-                    api.data_object(kind, name)
-                })
-                .await;
-            }
-            for name in &args.names {
-                output::line(pretty(&api.data_object(kind, name).await?, kind))?;
-            }
-            Ok(())
+        ObjectCommand::Inspect { flags, names } => {
+            let call = |name: &str| api.data_object(kind, name);
+            inspect::print_or_pretty(&names, &flags, call, |object| pretty(object, kind)).await
         }
     }
 }
 
 fn driver_name(object: &Secret) -> &str {
-    object
-        .spec
-        .driver
-        .as_ref()
-        .map_or("", |driver| &driver.name)
+    let driver = object.spec.driver.as_ref();
+    driver.map_or("", |driver| &driver.name)
 }
 
 fn row(object: &Secret, kind: DataKind, now: Timestamp) -> Row {

@@ -10,6 +10,7 @@ use shoal_api_types::client::{Call, Client, Endpoint, TlsFiles};
 use crate::{
     config::Config,
     error::{CliError, Result},
+    opts::ListArgs,
     output,
 };
 
@@ -77,6 +78,11 @@ impl Session {
             .on_warning(warn_of_stale_response);
         Ok(Self { api, config })
     }
+
+    /// Returns the format of a list: `--format`, or else the value of `key` in the configuration file.
+    pub(crate) fn list_format(&self, args: &ListArgs, key: &str) -> String {
+        self.config.format(&args.format, args.quiet, key)
+    }
 }
 
 /// Warns once that the cluster has no leader, so responses show the last state that the manager knew.
@@ -111,32 +117,6 @@ pub(crate) async fn for_each_name(
         }
     }
     CliError::all(errors)
-}
-
-/// Asks for confirmation before a prune removes `objects`, unless `force` is set.
-pub(crate) fn confirm_prune(objects: &str, force: bool) -> Result {
-    if force {
-        return Ok(());
-    }
-    agree(&format!(
-        "WARNING! This will remove {objects}.\nAre you sure you want to continue?"
-    ))
-}
-
-/// Asks for confirmation. Any answer except yes ends the command with exit status 0.
-pub(crate) fn agree(question: &str) -> Result {
-    if output::confirm(question)? {
-        return Ok(());
-    }
-    if !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-        output::note(
-            "\nCancelled because there was no confirmation. Use --force to skip the prompt.",
-        );
-    }
-    Err(CliError::Ended {
-        code: 0,
-        message: String::new(),
-    })
 }
 
 /// Replaces the default port 2375 with the TLS port 2376, unless the user wrote the port.

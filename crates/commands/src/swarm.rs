@@ -44,7 +44,7 @@ pub(crate) enum SwarmCommand {
     UnlockKey(UnlockKeyArgs),
     /// Update the swarm
     #[command(arg_required_else_help = true)]
-    Update(UpdateArgs),
+    Update(Settings),
 }
 
 /// Settings of the cluster.
@@ -71,7 +71,7 @@ pub(crate) struct Settings {
 
 // Settings of the local node.
 #[derive(Debug, Args)]
-struct OwnArgs {
+struct NodeFlags {
     /// Advertised address (format: "<ip|interface>[:port]")
     #[arg(long, value_name = "string", default_value = "")]
     advertise_addr: String,
@@ -91,7 +91,7 @@ pub(crate) struct InitArgs {
     #[command(flatten)]
     settings: Settings,
     #[command(flatten)]
-    own: OwnArgs,
+    node: NodeFlags,
     /// Port number to use for data path traffic (1024 - 49151). If no value is set or is set to 0, the default port (4789) is used.
     #[arg(
         long,
@@ -114,7 +114,7 @@ pub(crate) struct InitArgs {
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
     #[command(flatten)]
-    own: OwnArgs,
+    node: NodeFlags,
     /// Token for entry into the swarm
     #[arg(long, value_name = "string", default_value = "")]
     token: String,
@@ -132,12 +132,6 @@ pub(crate) struct JoinTokenArgs {
     rotate: bool,
     #[arg(value_name = "worker|manager")]
     role: String,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct UpdateArgs {
-    #[command(flatten)]
-    settings: Settings,
 }
 
 /// Parses `ADDRESS/BITS` and clears the host bits.
@@ -193,7 +187,7 @@ pub(crate) async fn run(session: &Session, command: SwarmCommand) -> Result {
         }
         SwarmCommand::Unlock => unlock(session).await,
         SwarmCommand::UnlockKey(args) => unlock_key(session, &args).await,
-        SwarmCommand::Update(args) => update(session, &args).await,
+        SwarmCommand::Update(settings) => update(session, &settings).await,
     }
 }
 
@@ -231,14 +225,14 @@ fn init_request(args: &InitArgs) -> Result<InitRequest> {
     let mut spec = SwarmSpec::default();
     apply(&mut spec, &args.settings, None);
     Ok(InitRequest {
-        listen_addr: args.own.listen_addr.clone(),
-        advertise_addr: args.own.advertise_addr.clone(),
-        data_path_addr: args.own.data_path_addr.clone(),
+        listen_addr: args.node.listen_addr.clone(),
+        advertise_addr: args.node.advertise_addr.clone(),
+        data_path_addr: args.node.data_path_addr.clone(),
         data_path_port: args.data_path_port,
         force_new_cluster: args.force_new_cluster,
         spec,
         auto_lock_managers: args.settings.autolock.unwrap_or(false),
-        availability: availability(args.own.availability.as_deref())?,
+        availability: availability(args.node.availability.as_deref())?,
         default_addr_pool: args.default_addr_pool.clone(),
         subnet_size: args.default_addr_pool_mask_length,
     })
@@ -298,12 +292,12 @@ async fn join(session: &Session, args: &JoinArgs) -> Result {
         return Err(CliError::message(text));
     }
     let request = JoinRequest {
-        listen_addr: args.own.listen_addr.clone(),
-        advertise_addr: args.own.advertise_addr.clone(),
-        data_path_addr: args.own.data_path_addr.clone(),
+        listen_addr: args.node.listen_addr.clone(),
+        advertise_addr: args.node.advertise_addr.clone(),
+        data_path_addr: args.node.data_path_addr.clone(),
         remote_addrs: vec![args.remote.clone()],
         join_token: args.token.clone(),
-        availability: availability(args.own.availability.as_deref())?,
+        availability: availability(args.node.availability.as_deref())?,
     };
     session.api.join_swarm(&request).await?;
     let role = if session.api.info().await?.swarm.control_available {
@@ -339,18 +333,14 @@ async fn join_token(session: &Session, args: &JoinTokenArgs) -> Result {
     print_join_command(session, &node, role).await
 }
 
-async fn update(session: &Session, args: &UpdateArgs) -> Result {
+async fn update(session: &Session, settings: &Settings) -> Result {
     let before = change(&session.api, None, |swarm| {
-        apply(
-            &mut swarm.spec,
-            &args.settings,
-            Some(&swarm.tls_info.trust_root),
-        );
+        apply(&mut swarm.spec, settings, Some(&swarm.tls_info.trust_root));
     })
     .await?;
     output::line("Swarm updated.")?;
     let was_locked = before.spec.encryption_config.auto_lock_managers;
-    if args.settings.autolock == Some(true) && !was_locked {
+    if settings.autolock == Some(true) && !was_locked {
         print_unlock_command(session).await?;
     }
     Ok(())

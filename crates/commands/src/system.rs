@@ -30,15 +30,9 @@ pub(crate) enum SystemCommand {
     /// Get real time events from the server
     Events(EventsArgs),
     /// Display system-wide information
-    Info(FormatArgs),
+    Info(ObjectFormat),
     /// Remove unused data
     Prune(prune::PruneArgs),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct FormatArgs {
-    #[command(flatten)]
-    pub(crate) format: ObjectFormat,
 }
 
 #[derive(Debug, Args)]
@@ -61,7 +55,7 @@ pub(crate) async fn run(session: &Session, command: SystemCommand) -> Result {
     match command {
         SystemCommand::Df(args) => df::run(session, &args).await,
         SystemCommand::Events(args) => events(session, &args).await,
-        SystemCommand::Info(args) => info(session, &args.format).await,
+        SystemCommand::Info(format) => info(session, &format).await,
         SystemCommand::Prune(args) => prune::run(session, &args).await,
     }
 }

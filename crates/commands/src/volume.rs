@@ -6,9 +6,10 @@ use shoal_api_types::wire::{Volume, VolumeCreate};
 use crate::{
     error::{CliError, Result},
     inspect,
-    opts::{self, Filter, ObjectFormat, TableFormat, list},
+    opts::{self, ListArgs, ObjectFormat, list},
     output::{self, Columns, Row, human, table},
-    session::{Session, confirm_prune, for_each_name},
+    prune::PruneFlags,
+    session::{Session, for_each_name},
 };
 
 #[derive(Debug, Subcommand)]
@@ -23,19 +24,15 @@ pub(crate) enum VolumeCommand {
         volumes: Vec<String>,
     },
     /// List volumes
-    #[command(visible_alias = "list")]
+    #[command(visible_alias = "list", mut_arg("quiet", |arg| arg.help("Only display volume names")))]
     Ls(ListArgs),
     /// Remove unused local volumes
     Prune {
         /// Remove all unused volumes, not just anonymous ones
         #[arg(short, long)]
         all: bool,
-        /// Provide filter values (e.g. "label=<label>")
-        #[arg(long, value_name = "filter")]
-        filter: Vec<Filter>,
-        /// Do not prompt for confirmation
-        #[arg(short, long)]
-        force: bool,
+        #[command(flatten)]
+        flags: PruneFlags,
     },
     /// Remove one or more volumes
     #[command(visible_alias = "remove")]
@@ -66,18 +63,6 @@ pub(crate) struct CreateArgs {
     name: Option<String>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct ListArgs {
-    /// Provide filter values (e.g. "dangling=true")
-    #[arg(short, long, value_name = "filter")]
-    filter: Vec<Filter>,
-    #[command(flatten)]
-    format: TableFormat,
-    /// Only display volume names
-    #[arg(short, long)]
-    quiet: bool,
-}
-
 pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
     let api = &session.api;
     match command {
@@ -100,8 +85,8 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
             inspect::print(&volumes, &format, |volume| api.volume(volume)).await
         }
         VolumeCommand::Ls(args) => ls(session, &args).await,
-        VolumeCommand::Prune { all, filter, force } => {
-            output::reclaimed(prune(session, all, &filter, force).await?)
+        VolumeCommand::Prune { all, flags } => {
+            output::reclaimed(prune(session, all, &flags).await?)
         }
         VolumeCommand::Rm { force, volumes } => {
             for_each_name(&volumes, false, |volume| api.remove_volume(volume, force)).await
@@ -110,18 +95,12 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
 }
 
 /// Removes and lists the unused volumes. Returns the number of bytes freed.
-pub(crate) async fn prune(
-    session: &Session,
-    all: bool,
-    filter: &[Filter],
-    force: bool,
-) -> Result<u64> {
+pub(crate) async fn prune(session: &Session, all: bool, flags: &PruneFlags) -> Result<u64> {
     let which = if all { "all" } else { "anonymous" };
-    confirm_prune(
-        &format!("{which} local volumes not used by at least one container"),
-        force,
-    )?;
-    let mut filters = opts::filters(filter);
+    flags.confirm(&format!(
+        "{which} local volumes not used by at least one container"
+    ))?;
+    let mut filters = flags.filters();
     if all {
         filters.add("all", "true");
     }
@@ -148,20 +127,15 @@ pub(crate) const COLUMNS: Columns = Columns {
 };
 
 async fn ls(session: &Session, args: &ListArgs) -> Result {
-    let mut volumes = session
-        .api
-        .volumes(&opts::filters(&args.filter))
-        .await?
-        .volumes;
+    let filters = opts::filters(&args.filter);
+    let mut volumes = session.api.volumes(&filters).await?.volumes;
     volumes.sort_by(|a, b| human::natural(&a.name, &b.name));
     let rows: Vec<Row> = volumes.iter().map(row).collect();
     // Volumes have no ID, so `--quiet` prints their names.
     let format = if args.quiet && args.format.is_empty() {
         "{{.Name}}".to_owned()
     } else {
-        session
-            .config
-            .format(&args.format, args.quiet, "volumesFormat")
+        session.list_format(args, "volumesFormat")
     };
     table::print(&format, args.quiet, &COLUMNS, &rows)
 }

@@ -3,12 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::BuildArgs;
-use crate::{
-    error::Result,
-    opts::{self, Bytes, Filter},
-    output,
-    session::{Session, agree},
-};
+use crate::{error::Result, opts::Bytes, output, prune::PruneFlags, session::Session};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BuilderCommand {
@@ -23,12 +18,8 @@ pub(crate) struct PruneArgs {
     /// Remove all unused build cache, not just dangling ones
     #[arg(short, long)]
     all: bool,
-    /// Provide filter values (e.g. "until=24h")
-    #[arg(long, value_name = "filter")]
-    filter: Vec<Filter>,
-    /// Do not prompt for confirmation
-    #[arg(short, long)]
-    force: bool,
+    #[command(flatten)]
+    flags: PruneFlags,
     /// Amount of disk space to keep for cache
     #[arg(long, value_name = "bytes")]
     keep_storage: Option<Bytes>,
@@ -39,16 +30,12 @@ pub(crate) async fn run(session: &Session, command: BuilderCommand) -> Result {
         BuilderCommand::Build(args) => return super::run(session, &args).await,
         BuilderCommand::Prune(args) => args,
     };
-    if !args.force {
-        let which = if args.all { "all" } else { "all dangling" };
-        agree(&format!(
-            "WARNING! This will remove {which} build cache. Are you sure you want to continue?"
-        ))?;
-    }
+    let which = if args.all { "all" } else { "all dangling" };
+    args.flags.ask(&format!(
+        "WARNING! This will remove {which} build cache. Are you sure you want to continue?"
+    ))?;
     let kept = args.keep_storage.map(|Bytes(kept)| kept.to_string());
-    let call = session
-        .api
-        .prune_builds(args.all, &opts::filters(&args.filter));
+    let call = session.api.prune_builds(args.all, &args.flags.filters());
     let report = call.query("keep-storage", kept.unwrap_or_default()).await?;
     output::deleted("build cache objects", report.deleted)?;
     output::reclaimed(report.reclaimed)

@@ -7,7 +7,7 @@ use clap_complete::Shell;
 
 use crate::{
     build::cache::BuilderCommand,
-    container::{self, ContainerCommand, SharedCommand},
+    container::{self, ContainerCommand},
     image::{self, ImageCommand},
     login::LoginArgs,
     manifest::ManifestCommand,
@@ -19,7 +19,7 @@ use crate::{
     session::TlsFlags,
     stack::StackCommand,
     swarm::SwarmCommand,
-    system::{EventsArgs, FormatArgs, SystemCommand},
+    system::{EventsArgs, SystemCommand},
 };
 
 /// Services across machines, in one binary
@@ -103,40 +103,21 @@ pub(crate) enum TopCommand {
     /// Manage volumes
     #[command(subcommand)]
     Volume(crate::volume::VolumeCommand),
-    /// Build an image from a Dockerfile
-    Build(Box<crate::build::BuildArgs>),
     /// Print the completion script for bash, elvish, fish, powershell or zsh
     Completion {
         #[arg(value_name = "SHELL")]
         shell: Shell,
     },
     /// Compare the node's kernel state with the cluster state
-    Doctor(FormatArgs),
+    Doctor(ObjectFormat),
     /// Get real time events from the server
     Events(EventsArgs),
-    /// Show the history of an image
-    History(image::HistoryArgs),
     /// List images
-    Images(image::ListArgs),
-    /// Import the contents from a tarball to create a filesystem image
-    Import(image::ImportArgs),
+    Images(image::ImagesArgs),
     /// Display system-wide information
-    Info(FormatArgs),
+    Info(ObjectFormat),
     /// Return low-level information on Shoal objects
-    Inspect {
-        #[command(flatten)]
-        format: ObjectFormat,
-        /// Display total file sizes if the type is container
-        #[arg(short, long)]
-        size: bool,
-        /// Only inspect objects of the given type
-        #[arg(long = "type", value_name = "string", default_value = "")]
-        kind: String,
-        #[arg(required = true, value_name = "NAME|ID")]
-        names: Vec<String>,
-    },
-    /// Load an image from a tar archive or STDIN
-    Load(image::LoadArgs),
+    Inspect(crate::inspect::InspectArgs),
     /// Authenticate to a registry
     Login(LoginArgs),
     /// Log out from a registry
@@ -145,7 +126,7 @@ pub(crate) enum TopCommand {
         server: Option<String>,
     },
     /// List containers
-    Ps(container::ListArgs),
+    Ps(container::PsArgs),
     /// Generate the command reference as man pages or as Markdown
     #[command(hide = true)]
     Manual {
@@ -153,22 +134,16 @@ pub(crate) enum TopCommand {
         #[arg(long, value_name = "directory")]
         man: Option<PathBuf>,
     },
-    /// Download an image from a registry
-    Pull(image::PullArgs),
-    /// Upload an image to a registry
-    Push(image::PushArgs),
     /// Remove one or more containers
     Rm(container::RemoveArgs),
     /// Remove one or more images
     Rmi(image::RemoveArgs),
-    /// Save one or more images to a tar archive (streamed to STDOUT by default)
-    Save(image::SaveArgs),
     /// Search Docker Hub for images
     Search(image::SearchArgs),
     #[command(flatten)]
-    Single(SharedCommand),
-    /// Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE
-    Tag(image::TagArgs),
+    ContainerShortcut(container::SharedCommand),
+    #[command(flatten)]
+    ImageShortcut(image::SharedCommand),
     /// Show the Shoal version information
-    Version(FormatArgs),
+    Version(ObjectFormat),
 }

@@ -7,13 +7,20 @@ use shoal_api_types::client::Call;
 use super::attached;
 use crate::{
     error::{CliError, Result},
-    opts::{self, Filter, int},
+    opts::int,
     output,
-    session::{Session, confirm_prune, refusal},
+    prune::PruneFlags,
+    session::{Session, refusal},
 };
 
 /// The maximum number of concurrent requests.
 const MAX_CONCURRENT: usize = 50;
+
+#[derive(Debug, Args)]
+pub(crate) struct Containers {
+    #[arg(required = true, value_name = "CONTAINER")]
+    names: Vec<String>,
+}
 
 /// Flags of `stop` and `restart`.
 #[derive(Debug, Args)]
@@ -61,11 +68,9 @@ pub(crate) struct RemoveArgs {
 }
 
 /// Applies `action` to each container.
-pub(super) async fn each(session: &Session, containers: &[String], action: &str) -> Result {
-    all(containers, false, |name| {
-        session.api.container_action(name, action)
-    })
-    .await
+pub(super) async fn each(session: &Session, containers: &Containers, action: &str) -> Result {
+    let call = |name: &str| session.api.container_action(name, action);
+    all(&containers.names, false, call).await
 }
 
 /// Sends the calls concurrently, and prints the names of the containers in order. With `ignore_missing`, a missing container is
@@ -106,12 +111,8 @@ pub(super) async fn stop(session: &Session, args: &StopArgs, action: &str) -> Re
 
 pub(super) async fn kill(session: &Session, args: &KillArgs) -> Result {
     let signal = args.signal.as_deref().unwrap_or_default();
-    let call = |name: &str| {
-        session
-            .api
-            .container_action(name, "kill")
-            .query("signal", signal)
-    };
+    let api = &session.api;
+    let call = |name: &str| api.container_action(name, "kill").query("signal", signal);
     all(&args.containers, false, call).await
 }
 
@@ -122,12 +123,8 @@ pub(super) async fn rename(session: &Session, args: &RenameArgs) -> Result {
             "Error: Neither old nor new names may be empty",
         ));
     }
-    if let Err(error) = session
-        .api
-        .container_action(old, "rename")
-        .query("name", new)
-        .await
-    {
+    let call = session.api.container_action(old, "rename");
+    if let Err(error) = call.query("name", new).await {
         let context = format!("\nError: failed to rename container named {old}");
         return Err(refusal(error)?.wrap("", context));
     }
@@ -135,11 +132,8 @@ pub(super) async fn rename(session: &Session, args: &RenameArgs) -> Result {
 }
 
 pub(super) async fn rm(session: &Session, args: &RemoveArgs) -> Result {
-    if args
-        .containers
-        .iter()
-        .any(|name| name.trim_matches('/').is_empty())
-    {
+    let is_empty = |name: &String| name.trim_matches('/').is_empty();
+    if args.containers.iter().any(is_empty) {
         return Err(CliError::message("Container name cannot be empty"));
     }
     let call = |name: &str| {
@@ -153,9 +147,9 @@ pub(super) async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     all(&args.containers, args.force, call).await
 }
 
-pub(super) async fn wait(session: &Session, containers: &[String]) -> Result {
+pub(super) async fn wait(session: &Session, containers: &Containers) -> Result {
     let mut errors = Vec::new();
-    for name in containers {
+    for name in &containers.names {
         match session.api.wait_container(name).await {
             Ok(exit) => output::line(attached::exit_code(exit).await?.to_string())?,
             Err(error) => errors.push(refusal(error)?),
@@ -165,9 +159,9 @@ pub(super) async fn wait(session: &Session, containers: &[String]) -> Result {
 }
 
 /// Removes and lists the stopped containers. Returns the number of bytes freed.
-pub(crate) async fn prune(session: &Session, filter: &[Filter], force: bool) -> Result<u64> {
-    confirm_prune("all stopped containers", force)?;
-    let report = session.api.prune_containers(&opts::filters(filter)).await?;
+pub(crate) async fn prune(session: &Session, flags: &PruneFlags) -> Result<u64> {
+    flags.confirm("all stopped containers")?;
+    let report = session.api.prune_containers(&flags.filters()).await?;
     output::deleted("Containers", report.deleted)?;
     Ok(report.reclaimed)
 }

@@ -7,7 +7,7 @@ use shoal_api_types::wire::{ContainerSummary, PortSummary};
 use crate::{
     error::Result,
     opts::{
-        self, Filter, TableFormat,
+        self,
         reference::{self, Reference},
     },
     output::{Columns, Row, human, table},
@@ -15,15 +15,12 @@ use crate::{
 };
 
 #[derive(Debug, Args)]
-pub(crate) struct ListArgs {
+pub(crate) struct PsArgs {
     /// Show all containers (default shows just running)
     #[arg(short, long)]
     all: bool,
-    /// Filter output based on conditions provided
-    #[arg(short, long, value_name = "filter")]
-    filter: Vec<Filter>,
     #[command(flatten)]
-    format: TableFormat,
+    list: opts::ListArgs,
     /// Show n last created containers (includes all states) (default -1)
     #[arg(short = 'n', long, value_name = "int", allow_hyphen_values = true)]
     last: Option<i64>,
@@ -33,9 +30,6 @@ pub(crate) struct ListArgs {
     /// Don't truncate output
     #[arg(long)]
     no_trunc: bool,
-    /// Only display container IDs
-    #[arg(short, long)]
-    quiet: bool,
     /// Display total file sizes
     #[arg(short, long)]
     size: bool,
@@ -68,8 +62,8 @@ const COLUMNS_WITH_SIZE: Columns = Columns {
     ..COLUMNS
 };
 
-pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
-    let format = session.config.format(&args.format, args.quiet, "psFormat");
+pub(super) async fn ls(session: &Session, args: &PsArgs) -> Result {
+    let format = session.list_format(&args.list, "psFormat");
     let last = if args.latest { Some(1) } else { args.last };
     let last = last.filter(|last| *last > 0);
     let containers = session
@@ -80,7 +74,7 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
             last.map_or_else(String::new, |last| last.to_string()),
         )
         .flag("size", args.size || format.contains(".Size"))
-        .filters(&opts::filters(&args.filter))
+        .filters(&opts::filters(&args.list.filter))
         .await?;
     let now = Timestamp::now();
     let rows: Vec<Row> = containers
@@ -92,7 +86,7 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
     } else {
         &COLUMNS
     };
-    table::print_whole(&format, args.quiet, args.no_trunc, columns, &rows)
+    table::print_whole(&format, args.list.quiet, args.no_trunc, columns, &rows)
 }
 
 pub(crate) fn row(container: &ContainerSummary, truncate: bool, now: Timestamp) -> Row {

@@ -26,14 +26,10 @@ use clap::Subcommand;
 
 pub(crate) use self::{
     life::{RemoveArgs, prune},
-    list::{COLUMNS, ListArgs, row},
+    list::{COLUMNS, PsArgs, row},
 };
 use crate::{
-    error::Result,
-    inspect,
-    opts::{Filter, ObjectFormat},
-    output,
-    session::Session,
+    error::Result, inspect, opts::ObjectFormat, output, prune::PruneFlags, session::Session,
 };
 
 /// Commands that exist both at the top level and under `container`. Their usage shows the top-level form.
@@ -70,10 +66,7 @@ pub(crate) enum SharedCommand {
     /// Fetch the logs of a container
     Logs(logs::LogsArgs),
     /// Pause all processes within one or more containers
-    Pause {
-        #[arg(required = true, value_name = "CONTAINER")]
-        containers: Vec<String>,
-    },
+    Pause(life::Containers),
     /// List port mappings or a specific mapping for the container
     Port(show::PortArgs),
     /// Rename a container
@@ -96,17 +89,11 @@ pub(crate) enum SharedCommand {
     #[command(override_usage = "shoal top CONTAINER [ps OPTIONS]")]
     Top(show::TopArgs),
     /// Unpause all processes within one or more containers
-    Unpause {
-        #[arg(required = true, value_name = "CONTAINER")]
-        containers: Vec<String>,
-    },
+    Unpause(life::Containers),
     /// Update configuration of one or more containers
     Update(Box<update::UpdateArgs>),
     /// Block until one or more containers stop, then print their exit codes
-    Wait {
-        #[arg(required = true, value_name = "CONTAINER")]
-        containers: Vec<String>,
-    },
+    Wait(life::Containers),
 }
 
 #[derive(Debug, Subcommand)]
@@ -125,16 +112,9 @@ pub(crate) enum ContainerCommand {
     },
     /// List containers
     #[command(visible_aliases = ["list", "ps"])]
-    Ls(ListArgs),
+    Ls(PsArgs),
     /// Remove all stopped containers
-    Prune {
-        /// Provide filter values (e.g. "until=<timestamp>")
-        #[arg(long, value_name = "filter")]
-        filter: Vec<Filter>,
-        /// Do not prompt for confirmation
-        #[arg(short, long)]
-        force: bool,
-    },
+    Prune(PruneFlags),
     /// Remove one or more containers
     #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
@@ -154,9 +134,7 @@ pub(crate) async fn run(session: &Session, command: ContainerCommand) -> Result 
             .await
         }
         ContainerCommand::Ls(args) => list::ls(session, &args).await,
-        ContainerCommand::Prune { filter, force } => {
-            output::reclaimed(prune(session, &filter, force).await?)
-        }
+        ContainerCommand::Prune(flags) => output::reclaimed(prune(session, &flags).await?),
         ContainerCommand::Rm(args) => life::rm(session, &args).await,
     }
 }
@@ -172,7 +150,7 @@ pub(crate) async fn run_shared(session: &Session, command: SharedCommand) -> Res
         SharedCommand::Export(args) => archive::export(session, &args).await,
         SharedCommand::Kill(args) => life::kill(session, &args).await,
         SharedCommand::Logs(args) => logs::logs(session, &args).await,
-        SharedCommand::Pause { containers } => life::each(session, &containers, "pause").await,
+        SharedCommand::Pause(args) => life::each(session, &args, "pause").await,
         SharedCommand::Port(args) => show::port(session, &args).await,
         SharedCommand::Rename(args) => life::rename(session, &args).await,
         SharedCommand::Restart(args) => life::stop(session, &args, "restart").await,
@@ -181,8 +159,8 @@ pub(crate) async fn run_shared(session: &Session, command: SharedCommand) -> Res
         SharedCommand::Stats(args) => stats::stats(session, &args).await,
         SharedCommand::Stop(args) => life::stop(session, &args, "stop").await,
         SharedCommand::Top(args) => show::top(session, &args).await,
-        SharedCommand::Unpause { containers } => life::each(session, &containers, "unpause").await,
+        SharedCommand::Unpause(args) => life::each(session, &args, "unpause").await,
         SharedCommand::Update(args) => update::update(session, &args).await,
-        SharedCommand::Wait { containers } => life::wait(session, &containers).await,
+        SharedCommand::Wait(args) => life::wait(session, &args).await,
     }
 }

@@ -6,51 +6,43 @@ use shoal_api_types::wire::ImageSummary;
 
 use crate::{
     error::Result,
-    opts::{self, Filter, TableFormat, reference::Reference},
+    opts::{self, reference::Reference},
     output::{Columns, Row, human, table},
     session::Session,
 };
 
 #[derive(Debug, Args)]
-pub(crate) struct ListArgs {
+pub(crate) struct ImagesArgs {
     /// Show all images (default hides intermediate images)
     #[arg(short, long)]
     all: bool,
     /// Show digests
     #[arg(long)]
     digests: bool,
-    /// Filter output based on conditions provided
-    #[arg(short, long, value_name = "filter")]
-    filter: Vec<Filter>,
     #[command(flatten)]
-    format: TableFormat,
+    list: opts::ListArgs,
     /// Don't truncate output
     #[arg(long)]
     no_trunc: bool,
-    /// Only show image IDs
-    #[arg(short, long)]
-    quiet: bool,
     #[arg(value_name = "REPOSITORY[:TAG]")]
     reference: Option<String>,
 }
 
-const TITLES: &[(&str, &str)] = &[
-    ("ID", "IMAGE ID"),
-    ("Repository", "REPOSITORY"),
-    ("Tag", "TAG"),
-    ("Digest", "DIGEST"),
-    ("CreatedSince", "CREATED"),
-    ("CreatedAt", "CREATED AT"),
-    ("Size", "SIZE"),
-    ("Containers", "CONTAINERS"),
-    ("VirtualSize", "SIZE"),
-    ("SharedSize", "SHARED SIZE"),
-    ("UniqueSize", "UNIQUE SIZE"),
-];
-
 pub(crate) const COLUMNS: Columns = Columns {
     kind: "*formatter.imageContext",
-    titles: TITLES,
+    titles: &[
+        ("ID", "IMAGE ID"),
+        ("Repository", "REPOSITORY"),
+        ("Tag", "TAG"),
+        ("Digest", "DIGEST"),
+        ("CreatedSince", "CREATED"),
+        ("CreatedAt", "CREATED AT"),
+        ("Size", "SIZE"),
+        ("Containers", "CONTAINERS"),
+        ("VirtualSize", "SIZE"),
+        ("SharedSize", "SHARED SIZE"),
+        ("UniqueSize", "UNIQUE SIZE"),
+    ],
     table: "{{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{if .CreatedSince}}{{.CreatedSince}}{{else}}N/A{{end}}\t{{.Size}}",
 };
 
@@ -59,15 +51,13 @@ const COLUMNS_WITH_DIGEST: Columns = Columns {
     ..COLUMNS
 };
 
-pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
-    let mut filters = opts::filters(&args.filter);
+pub(super) async fn ls(session: &Session, args: &ImagesArgs) -> Result {
+    let mut filters = opts::filters(&args.list.filter);
     if let Some(reference) = &args.reference {
         filters.add("reference", reference);
     }
     let images = session.api.images(&filters).flag("all", args.all).await?;
-    let format = session
-        .config
-        .format(&args.format, args.quiet, "imagesFormat");
+    let format = session.list_format(&args.list, "imagesFormat");
     let digests = args.digests || format.contains("{{.Digest}}");
     let now = Timestamp::now();
     let rows: Vec<Row> = images
@@ -80,13 +70,8 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
         &COLUMNS
     };
     // A shortened digest is useless.
-    table::print_whole(
-        &format,
-        args.quiet,
-        args.no_trunc || args.digests,
-        columns,
-        &rows,
-    )
+    let no_trunc = args.no_trunc || args.digests;
+    table::print_whole(&format, args.list.quiet, no_trunc, columns, &rows)
 }
 
 /// Returns one row per name of an image, or one `<none>` row if it has no name.

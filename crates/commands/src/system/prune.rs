@@ -6,10 +6,9 @@ use shoal_api_types::client::Filters;
 use crate::{
     container,
     error::{CliError, Result},
-    image, network,
-    opts::{self, Filter},
-    output,
-    session::{Session, agree},
+    image, network, output,
+    prune::PruneFlags,
+    session::Session,
     volume,
 };
 
@@ -18,35 +17,32 @@ pub(crate) struct PruneArgs {
     /// Remove all unused images not just dangling ones
     #[arg(short, long)]
     all: bool,
-    /// Provide filter values (e.g. "label=<key>=<value>")
-    #[arg(long, value_name = "filter")]
-    filter: Vec<Filter>,
-    /// Do not prompt for confirmation
-    #[arg(short, long)]
-    force: bool,
+    #[command(flatten)]
+    flags: PruneFlags,
     /// Prune anonymous volumes
     #[arg(long)]
     volumes: bool,
 }
 
 pub(super) async fn run(session: &Session, args: &PruneArgs) -> Result {
-    let mut others = opts::filters(&args.filter);
+    let mut others = args.flags.filters();
     let until = others.take("until");
     if args.volumes && !until.is_empty() {
         return Err(CliError::message(
             "the \"until\" filter is not supported with \"--volumes\": remove one of them",
         ));
     }
-    if !args.force {
-        agree(&question(args))?;
-    }
-    let filter = &args.filter;
-    let mut reclaimed = container::prune(session, filter, true).await?;
-    network::prune(session, filter, true).await?;
+    args.flags.ask(&question(args))?;
+    let confirmed = PruneFlags {
+        filter: args.flags.filter.clone(),
+        force: true,
+    };
+    let mut reclaimed = container::prune(session, &confirmed).await?;
+    network::prune(session, &confirmed).await?;
     if args.volumes {
-        reclaimed += volume::prune(session, false, filter, true).await?;
+        reclaimed += volume::prune(session, false, &confirmed).await?;
     }
-    reclaimed += image::prune(session, args.all, filter, true).await?;
+    reclaimed += image::prune(session, args.all, &confirmed).await?;
     // The build cache has no labels, so it can only be filtered by age.
     if others.is_empty() {
         let until = until.iter().fold(Filters::default(), |filters, time| {
@@ -88,7 +84,7 @@ fn question(args: &PruneArgs) -> String {
     for line in lines {
         text.push_str(&format!("  - {line}\n"));
     }
-    let filters = opts::filters(&args.filter).to_query();
+    let filters = args.flags.filters().to_query();
     if !filters.is_empty() {
         text.push_str(&format!(
             "\n  Items to be pruned will be filtered with:\n  - {filters}\n"
@@ -108,8 +104,10 @@ mod tests {
         let args = PruneArgs {
             all: true,
             volumes: true,
-            filter: vec!["label=a".parse().unwrap()],
-            ..PruneArgs::default()
+            flags: PruneFlags {
+                filter: vec!["label=a".parse().unwrap()],
+                force: false,
+            },
         };
         let all = question(&args);
         for words in ["anonymous volumes", "all images without", "label"] {

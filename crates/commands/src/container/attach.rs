@@ -73,7 +73,7 @@ pub(super) async fn attach(session: &Session, args: &AttachArgs) -> Result {
         };
         match end {
             End::Detached => Err(CliError::message("read escape sequence")),
-            End::Closed => attached::end_with(attached::exit_code(ended).await?),
+            End::Closed => attached::finish(Some(ended)).await,
         }
     };
     Forwarding::during(forwarding, attended).await

@@ -14,14 +14,14 @@ use crate::{
     output,
 };
 
-/// Attaches to a container, starts it, and returns its exit status, or `None` if the user detached. With `is_removed`, also waits
-/// for the container's removal.
+/// Attaches to a container, starts it, and relays its streams until they close. Returns its pending exit, or `None` if the user
+/// detached. With `is_removed`, the exit also waits for the container's removal.
 pub(super) async fn start(
     api: &Client,
     id: &str,
     streams: Streams,
     is_removed: bool,
-) -> Result<Option<u8>> {
+) -> Result<Option<PendingExit>> {
     let condition = if is_removed { "removed" } else { "next-exit" };
     // Attach and register the wait before the start, so that neither output nor the exit is missed.
     let wait = api.wait_container(id).query("condition", condition);
@@ -53,10 +53,7 @@ pub(super) async fn start(
         None => relayed.await?,
     };
     // Without attached output, the command does not wait for the exit.
-    if end == End::Detached || !streams.relay.output {
-        return Ok(None);
-    }
-    exit_code(ended).await.map(Some)
+    Ok((end == End::Closed && streams.relay.output).then_some(ended))
 }
 
 /// The streams to attach to.
@@ -77,6 +74,14 @@ impl Streams {
     }
 }
 
+/// Waits for the exit, if there is one to wait for, and passes its status on as the result of the command.
+pub(super) async fn finish(exit: Option<PendingExit>) -> Result {
+    match exit {
+        Some(exit) => CliError::exit_with(exit_code(exit).await?),
+        None => Ok(()),
+    }
+}
+
 /// Waits for a container to exit, and returns its status.
 pub(super) async fn exit_code(exit: PendingExit) -> Result<u8> {
     let result = exit.result().await?;
@@ -92,17 +97,6 @@ pub(super) async fn exit_code(exit: PendingExit) -> Result<u8> {
 /// An exit status has eight bits.
 pub(super) fn status(code: i64) -> u8 {
     u8::try_from(code & 0xff).unwrap_or(u8::MAX)
-}
-
-/// Makes this process exit with the container's status.
-pub(super) fn end_with(code: u8) -> Result {
-    match code {
-        0 => Ok(()),
-        code => Err(CliError::Ended {
-            code,
-            message: String::new(),
-        }),
-    }
 }
 
 /// Sends a resize call with the size `[rows, columns]`.

@@ -119,5 +119,5 @@ pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
         return Err(CliError::message("read escape sequence"));
     }
     let code = api.exec(&id).await?.exit_code.unwrap_or(0);
-    attached::end_with(attached::status(code))
+    CliError::exit_with(attached::status(code))
 }

@@ -84,11 +84,25 @@ pub(super) async fn run(session: &Session, args: &RunArgs) -> Result {
     };
     let attended = async {
         match attached::start(&session.api, &id, streams, flags.rm).await {
-            Ok(code) => attached::end_with(code.unwrap_or(0)),
+            Ok(exit) => attached::finish(exit)
+                .await
+                .map_err(|error| wait_failed(&id, error)),
             Err(error) => Err(start_failed(session, &id, flags, error).await),
         }
     };
     Forwarding::during(forwarding, attended).await
+}
+
+/// Handles a failed wait for a container that has started. A lost connection does not stop the container.
+fn wait_failed(id: &str, error: CliError) -> CliError {
+    if !matches!(error, CliError::Client(ClientError::Lost(_))) {
+        return error;
+    }
+    let id = output::human::short_id(id);
+    let hint = format!(
+        "\nThe container is still running. Follow its output with: shoal logs --follow {id}"
+    );
+    error.wrap("", hint)
 }
 
 /// Handles a failed start. A `--rm` container is removed before this returns, so that a script can reuse its name.
@@ -98,12 +112,6 @@ async fn start_failed(
     flags: &ContainerFlags,
     error: CliError,
 ) -> CliError {
-    if matches!(error, CliError::Client(ClientError::Lost(_))) {
-        let id = output::human::short_id(id);
-        return CliError::Message(format!(
-            "{error}\nThe container is still running. Follow its output with: shoal logs --follow {id}"
-        ));
-    }
     if !matches!(error, CliError::Refused { .. }) {
         return error;
     }

@@ -73,7 +73,7 @@ pub(super) async fn start(session: &Session, args: &StartArgs) -> Result {
         },
     };
     let is_removed = container.host_config.auto_remove;
-    let attended = attached::start(api, id, streams, is_removed);
-    let code = Forwarding::during(forwarding, attended).await?;
-    attached::end_with(code.unwrap_or(0))
+    let attended =
+        async { attached::finish(attached::start(api, id, streams, is_removed).await?).await };
+    Forwarding::during(forwarding, attended).await
 }

@@ -1,6 +1,7 @@
 //! Docker's client configuration, `~/.docker/config.json`: default formats and registry credentials.
 
 use std::{
+    fmt::Display,
     io::Write,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
@@ -171,9 +172,7 @@ impl Config {
         if credentials::find(&self.file["auths"], registry).is_none() {
             return Ok(was_kept);
         }
-        self.change_logins(|logins| {
-            credentials::remove(logins, registry);
-        })?;
+        self.change_logins(|logins| credentials::remove(logins, registry))?;
         Ok(true)
     }
 
@@ -183,7 +182,7 @@ impl Config {
             CliError::message("cannot store credentials because $HOME is not set; use --config")
         })?;
         // A file that cannot be read is not replaced.
-        let mut file = read(path).map_err(CliError::message)?;
+        let mut file = read(path)?;
         if !file.is_object() {
             file = json!({});
         }
@@ -218,19 +217,20 @@ impl Config {
             }
             done
         };
-        write().map_err(CliError::file(&path.display().to_string()))?;
+        write().map_err(CliError::path(path))?;
         Ok(path)
     }
 }
 
 /// Reads a configuration file. A missing file is empty.
-fn read(path: &Path) -> Result<Value, String> {
+fn read(path: &Path) -> Result<Value> {
+    let invalid = |error: &dyn Display| CliError::message(format!("{}: {error}", path.display()));
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Value::Null),
-        Err(error) => return Err(format!("{}: {error}", path.display())),
+        Err(error) => return Err(invalid(&error)),
     };
-    parse(&bytes).map_err(|error| format!("{}: {error}", path.display()))
+    parse(&bytes).map_err(|error| invalid(&error))
 }
 
 /// Parses a configuration, and spells the keys that are used here in the standard way: Docker reads them in any case.

@@ -33,11 +33,9 @@ pub(crate) fn find<'a>(entries: &'a Value, registry: &str) -> Option<&'a Value> 
     entry.or_else(|| entries.iter().find(same).map(|(_, entry)| entry))
 }
 
-/// Removes all entries of a registry, and returns whether there were any.
-pub(crate) fn remove(entries: &mut Map<String, Value>, registry: &str) -> bool {
-    let before = entries.len();
+/// Removes all entries of a registry.
+pub(crate) fn remove(entries: &mut Map<String, Value>, registry: &str) {
     entries.retain(|key, _| host(key) != host(registry));
-    entries.len() < before
 }
 
 /// Returns the host and port of a registry address. All names of Docker Hub map to one host.
@@ -125,9 +123,9 @@ pub(crate) fn store(
     if answer.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&answer.stdout);
-    let said = said.trim();
-    Err(CliError::message(format!("{program} store: {said}")))
+    let message = String::from_utf8_lossy(&answer.stdout);
+    let message = message.trim();
+    Err(CliError::message(format!("{program} store: {message}")))
 }
 
 /// Erases credentials from a helper, and returns whether it had any.

@@ -1,6 +1,6 @@
 //! The errors of commands, and their exit statuses.
 
-use std::{io, process::ExitCode};
+use std::{io, path::Path, process::ExitCode};
 
 use http::StatusCode;
 use shoal_api_types::{
@@ -171,6 +171,10 @@ impl CliError {
     pub fn file(path: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { path, source }
+    }
+
+    pub fn path(path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+        Self::file(path.display().to_string())
     }
 
     pub(crate) fn is_not_found(&self) -> bool {

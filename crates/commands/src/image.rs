@@ -184,16 +184,7 @@ pub(crate) async fn run_shared(session: &Session, command: SharedCommand) -> Res
 }
 
 async fn pull(session: &Session, args: &PullArgs) -> Result {
-    let mut reference = parse(&args.name)?;
-    if args.all_tags && !reference.is_name_only() {
-        return Err(CliError::message("tag can't be used with --all-tags/-a"));
-    }
-    if reference.is_name_only() && !args.all_tags {
-        if !args.quiet {
-            output::line("Using default tag: latest")?;
-        }
-        reference = reference.with_default_tag();
-    }
+    let reference = push::with_tag(&args.name, args.all_tags, args.quiet)?;
     pull_to(session, &reference, &args.platform, Board::new(args.quiet)).await?;
     output::line(reference.to_string())
 }
@@ -231,15 +222,11 @@ async fn load(session: &Session, args: &LoadArgs) -> Result {
     }
     let archive = open(args.input.as_deref().unwrap_or_else(|| Path::new(STDIN))).await?;
     // Always sent, because the daemon's default is quiet.
-    let quiet = if args.quiet || !output::is_terminal() {
-        "1"
-    } else {
-        "0"
-    };
+    let is_quiet = args.quiet || !output::is_terminal();
     let call = session
         .api
         .load_images()
-        .query("quiet", quiet)
+        .query("quiet", if is_quiet { "1" } else { "0" })
         .query("platform", &args.platform);
     progress::stream(call.tar(archive), Board::new(false))
         .await
@@ -296,21 +283,17 @@ pub(crate) async fn write_archive(mut archive: ByteStream, to: Option<&Path>) ->
     // An existing file is only replaced by a complete archive.
     let mut partial = path.as_os_str().to_owned();
     partial.push(".partial");
-    let partial = PathBuf::from(partial);
-    let shown = path.display().to_string();
     let result = async {
         let mut file = tokio::fs::File::create(&partial)
             .await
-            .map_err(CliError::file(&shown))?;
+            .map_err(CliError::path(path))?;
         while let Some(chunk) = archive.try_next().await? {
-            file.write_all(&chunk)
-                .await
-                .map_err(CliError::file(&shown))?;
+            file.write_all(&chunk).await.map_err(CliError::path(path))?;
         }
-        file.sync_all().await.map_err(CliError::file(&shown))?;
+        file.sync_all().await.map_err(CliError::path(path))?;
         tokio::fs::rename(&partial, path)
             .await
-            .map_err(CliError::file(&shown))
+            .map_err(CliError::path(path))
     }
     .await;
     if result.is_err() {

@@ -121,13 +121,13 @@ pub(crate) fn print_formatted(json: &[u8], format: &str, optional: Value) -> Res
 fn fill(template: &Template, document: &Document) -> Result<String> {
     let value = untyped(document.json.as_bytes())?;
     match wire::whole(&document.path, &document.json) {
-        Some(whole) => fill_either(template, &value, &whole, times(&document.path)),
+        Some(whole) => execute_with_fallback(template, &value, &whole, times(&document.path)),
         None => Ok(template.execute(&value, Scope::default())?),
     }
 }
 
 /// Executes a template on `value`, or on `whole` if `value` omits a field. A field that both lack is an error.
-fn fill_either(
+fn execute_with_fallback(
     template: &Template,
     value: &Value,
     whole: &Value,
@@ -149,8 +149,8 @@ fn fill_either(
 /// Executes a template on `value`. `optional` has the zero values of fields that `value` may omit.
 pub(crate) fn fill_with(template: &Template, value: &Value, optional: Value) -> Result<String> {
     let mut whole = optional;
-    lay_over(&mut whole, value);
-    fill_either(template, value, &whole, &[])
+    merge(&mut whole, value);
+    execute_with_fallback(template, value, &whole, &[])
 }
 
 /// The fields that are a `time.Time` in Go, and so are printed in Go's format.
@@ -168,22 +168,20 @@ fn times(path: &str) -> &'static [&'static str] {
     }
 }
 
-fn lay_over(under: &mut Value, over: &Value) {
-    match (under, over) {
-        (Value::Object(under), Value::Object(over)) => {
+fn merge(base: &mut Value, over: &Value) {
+    match (base, over) {
+        (Value::Object(base), Value::Object(over)) => {
             for (key, value) in over {
-                lay_over(under.entry(key).or_insert(Value::Null), value);
+                merge(base.entry(key).or_insert(Value::Null), value);
             }
         }
-        (under, over) => *under = over.clone(),
+        (base, over) => *base = over.clone(),
     }
 }
 
 /// Parses a `--format` template, in which `\t` and `\n` stand for a tab and a line feed.
 pub(crate) fn parse(format: &str) -> Result<Template> {
-    Ok(Template::parse(
-        &format.replace("\\t", "\t").replace("\\n", "\n"),
-    )?)
+    Ok(Template::parse(&output::table::unescape(format))?)
 }
 
 /// The values of `--type`, in the order in which `inspect` searches them.

@@ -67,7 +67,7 @@ pub fn run_command_line<S: Subcommand>(words: &[OsString], run_local: fn(S) -> R
     if words.get(1).is_some_and(|word| word == complete::COMMAND) {
         return complete::answer(&words[2..], extension);
     }
-    let result = match cli::parse(words, extension) {
+    let mut result = match cli::parse(words, extension) {
         Ok(matches) if matches.subcommand_name().is_some_and(S::has_subcommand) => {
             typed(&matches).and_then(run_local)
         }
@@ -78,18 +78,10 @@ pub fn run_command_line<S: Subcommand>(words: &[OsString], run_local: fn(S) -> R
         },
         Err(Refusal::Error(error)) => Err(error),
     };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(mut error) => {
-            for body in error.bodies() {
-                error_hints::add(body, words);
-            }
-            if !error.is_silent() {
-                output::note(error.to_string());
-            }
-            error.exit_code()
-        }
+    for body in result.as_mut().err().into_iter().flat_map(CliError::bodies) {
+        error_hints::add(body, words);
     }
+    output::finish(result)
 }
 
 fn typed<T: FromArgMatches>(matches: &ArgMatches) -> Result<T> {
@@ -105,17 +97,14 @@ fn dispatch(matches: &ArgMatches, extension: Extension) -> Result {
     }
 }
 
-/// Runs a command that talks to a daemon. One thread is enough, because commands mostly wait for responses.
+/// Runs a command that talks to a daemon.
 fn client(global: &Global, command: TopCommand) -> Result {
     let config = config::Config::load(global.config.clone());
     let session = Session::of(global.host.as_deref(), config, &global.tls)?;
     if global.debug || global.log_level.as_deref() == Some("debug") {
         output::note(format!("connecting to {}", session.api.endpoint()));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(CliError::file("start of the runtime"))?;
+    let runtime = session::runtime()?;
     // Boxed, so that the future is not compiled once for each kind of runtime.
     let result = runtime.block_on(run(&session, command).boxed_local());
     let result = result

@@ -47,17 +47,13 @@ pub(crate) fn unescape(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((&byte, after)) = rest.split_first() {
-        let hex = |b: u8| {
-            char::from(b)
-                .to_digit(16)
-                .and_then(|d| u8::try_from(d).ok())
-        };
+        let mut decoded = [0];
         if byte == b'%'
-            && let [high, low, ..] = after
-            && let (Some(high), Some(low)) = (hex(*high), hex(*low))
+            && let Some((digits, after)) = after.split_at_checked(2)
+            && hex::decode_to_slice(digits, &mut decoded).is_ok()
         {
-            bytes.push(high << 4 | low);
-            rest = &after[2..];
+            bytes.extend(decoded);
+            rest = after;
         } else {
             bytes.push(if byte == b'+' { b' ' } else { byte });
             rest = after;

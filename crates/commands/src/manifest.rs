@@ -9,7 +9,8 @@ use shoal_types::text::error_chain;
 
 use crate::{
     error::{CliError, Result},
-    opts::reference::{Reference, parse},
+    json::text,
+    opts::reference::parse,
     output,
     session::Session,
 };
@@ -57,7 +58,7 @@ pub(crate) async fn run(session: &Session, command: ManifestCommand) -> Result {
     let mut all = Vec::new();
     for entry in entries {
         let digest = entry["digest"].as_str().unwrap_or_default();
-        let name = pinned(&reference, digest);
+        let name = format!("{}@{digest}", reference.name());
         let (mut descriptor, raw) = read(&manifests, &name).await?;
         if !entry["platform"].is_null() {
             descriptor["platform"] = entry["platform"].clone();
@@ -66,11 +67,6 @@ pub(crate) async fn run(session: &Session, command: ManifestCommand) -> Result {
         all.push(verbose(&name, &descriptor, &raw, document));
     }
     output::line(indented(&Value::Array(all))?)
-}
-
-/// Returns the reference of an index entry.
-fn pinned(reference: &Reference, digest: &str) -> String {
-    format!("{}@{digest}", reference.name())
 }
 
 async fn read(manifests: &Manifests, name: &str) -> Result<(Value, Vec<u8>)> {
@@ -88,7 +84,7 @@ fn failure(error: &ResolveError) -> CliError {
 }
 
 fn verbose(name: &str, descriptor: &Value, raw: &[u8], document: Value) -> Value {
-    let is_oci = text(descriptor, "mediaType").starts_with("application/vnd.oci.");
+    let is_oci = text(descriptor, "/mediaType").starts_with("application/vnd.oci.");
     let key = if is_oci {
         "OCIManifest"
     } else {
@@ -102,11 +98,7 @@ fn verbose(name: &str, descriptor: &Value, raw: &[u8], document: Value) -> Value
     })
 }
 
-fn text<'a>(value: &'a Value, key: &str) -> &'a str {
-    value[key].as_str().unwrap_or_default()
-}
-
-/// As Docker prints it: a tab for each level.
+/// Formats JSON with one tab per level, as Docker does.
 fn indented(value: &Value) -> Result<String> {
     let mut out = Vec::new();
     let tabs = serde_json::ser::PrettyFormatter::with_indent(b"\t");

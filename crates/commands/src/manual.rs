@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, Command};
 
 use crate::{
     cli,
@@ -18,10 +18,10 @@ pub(crate) fn run(man: Option<&Path>, extension: cli::Extension) -> Result {
     let Some(directory) = man else {
         return output::write(markdown(&pages));
     };
-    fs::create_dir_all(directory).map_err(CliError::file(directory.display().to_string()))?;
+    fs::create_dir_all(directory).map_err(CliError::path(directory))?;
     for page in &pages {
         let path = directory.join(format!("{}.1", page.path.replace(' ', "-")));
-        fs::write(&path, page.roff()).map_err(CliError::file(path.display().to_string()))?;
+        fs::write(&path, page.roff()).map_err(CliError::path(&path))?;
     }
     Ok(())
 }
@@ -115,14 +115,8 @@ fn written(flag: &Arg) -> String {
     words.extend(flag.get_short().map(|short| format!("-{short}")));
     words.extend(flag.get_long().map(|long| format!("--{long}")));
     let mut text = words.join(", ");
-    let takes_word = flag
-        .get_num_args()
-        .is_none_or(|range| range.min_values() > 0);
-    if takes_word && matches!(flag.get_action(), ArgAction::Set | ArgAction::Append) {
-        for name in flag.get_value_names().into_iter().flatten() {
-            text.push(' ');
-            text.push_str(name);
-        }
+    if cli::takes_a_word(flag) {
+        text = format!("{text} {}", cli::value_name(flag));
     }
     text
 }

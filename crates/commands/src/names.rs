@@ -26,8 +26,13 @@ pub(crate) enum Kind {
     Any,
 }
 
-/// Returns the sorted names of all objects of a kind. Errors are ignored.
+/// Returns the sorted names of all objects of a kind, or no names after an error or [`TIMEOUT`].
 pub(crate) async fn list(api: &Client, kind: Kind) -> Vec<String> {
+    let names = tokio::time::timeout(TIMEOUT, fetch_all(api, kind));
+    names.await.unwrap_or_default()
+}
+
+async fn fetch_all(api: &Client, kind: Kind) -> Vec<String> {
     let kinds: &[Kind] = match kind {
         Kind::Any => &[
             Kind::Config,
@@ -54,13 +59,10 @@ async fn fetch(api: &Client, kind: Kind) -> Result<Vec<String>, ClientError> {
         objects.into_iter().map(name).collect()
     }
     let all = Filters::default();
+    let objects = |kind| api.data_objects(kind, &all);
     Ok(match kind {
-        Kind::Config => each(api.data_objects(DataKind::Config, &all).await?, |c| {
-            c.spec.name
-        }),
-        Kind::Secret => each(api.data_objects(DataKind::Secret, &all).await?, |s| {
-            s.spec.name
-        }),
+        Kind::Config => each(objects(DataKind::Config).await?, |config| config.spec.name),
+        Kind::Secret => each(objects(DataKind::Secret).await?, |secret| secret.spec.name),
         Kind::Container => each(api.containers(true).await?, |c| c.name().to_owned()),
         Kind::Image => api
             .images(&all)

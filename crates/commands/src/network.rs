@@ -189,8 +189,10 @@ pub(crate) async fn run(session: &Session, command: NetworkCommand) -> Result {
             let names = confirm_ingress_removal(session, networks).await?;
             for_each_name(&names, force, |network| api.remove_network(network)).await?;
             for name in &names {
-                let twin = api.network(name).await;
-                if twin.is_ok_and(|twin| twin.name == *name && twin.scope == "swarm") {
+                let remaining = api.network(name).await;
+                if remaining
+                    .is_ok_and(|remaining| remaining.name == *name && remaining.scope == "swarm")
+                {
                     output::note(format!(
                         "A swarm network named {name} also exists. Run the same command again to remove it."
                     ));
@@ -204,15 +206,15 @@ pub(crate) async fn run(session: &Session, command: NetworkCommand) -> Result {
 /// Drops the ingress network from `networks` unless the user confirms its removal, which breaks all published ports.
 async fn confirm_ingress_removal(session: &Session, networks: Vec<String>) -> Result<Vec<String>> {
     const QUESTION: &str = "WARNING! Without the routing-mesh network, services can publish ports only with\nmode=host, until it is created again (network create -d overlay --ingress).\nAre you sure you want to continue?";
-    let mut agreed = Vec::with_capacity(networks.len());
+    let mut confirmed = Vec::with_capacity(networks.len());
     for network in networks {
         // The removal reports any error.
         let found = session.api.network(&network).await;
         if !found.is_ok_and(|found| found.ingress) || output::confirm(QUESTION)? {
-            agreed.push(network);
+            confirmed.push(network);
         }
     }
-    Ok(agreed)
+    Ok(confirmed)
 }
 
 async fn connect(session: &Session, args: ConnectArgs) -> Result {
@@ -239,10 +241,8 @@ async fn connect(session: &Session, args: ConnectArgs) -> Result {
         container: args.container,
         endpoint_config: Some(endpoint),
     };
-    Ok(session
-        .api
-        .connect_network(&attachment.target, &request)
-        .await?)
+    let call = session.api.connect_network(&attachment.target, &request);
+    Ok(call.await?)
 }
 
 pub(crate) async fn prune(session: &Session, flags: &PruneFlags) -> Result {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use shoal_api_types::client::{Call, Client, Endpoint, TlsFiles};
+use tokio::runtime::{Builder, Runtime};
 
 use crate::{
     config::Config,
@@ -83,6 +84,12 @@ impl Session {
     pub(crate) fn list_format(&self, args: &ListArgs, key: &str) -> String {
         self.config.format(&args.format, args.quiet, key)
     }
+}
+
+/// Creates the async runtime. One thread is enough, because commands mostly wait for responses.
+pub(crate) fn runtime() -> Result<Runtime> {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.map_err(CliError::file("failed to start the async runtime"))
 }
 
 /// Warns once that the cluster has no leader, so responses show the last state that the manager knew.

@@ -10,15 +10,10 @@ pub(crate) fn nearest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> 
             .filter(|letter| !word.contains(*letter))
             .count()
     };
+    let distance = |name: &str| strsim::osa_distance(&word, &name.to_lowercase());
     names
         .filter(|name| *name != typed)
-        .map(|name| {
-            (
-                strsim::osa_distance(&word, &name.to_lowercase()),
-                others(name),
-                name,
-            )
-        })
+        .map(|name| (distance(name), others(name), name))
         .filter(|(distance, ..)| *distance <= most)
         .min()
         .map(|(.., name)| name)

@@ -45,19 +45,18 @@ pub(crate) async fn with_names(api: &Client, mut error: CliError) -> CliError {
 /// Suggests an object of another kind with the same name, or else one with a similar name.
 async fn similar(api: &Client, missing: &ObjectRef) -> Option<String> {
     let (kind, name) = (kind_named(&missing.kind)?, missing.name.as_str());
-    let names = async |kind| {
-        let known = tokio::time::timeout(TIMEOUT, names::list(api, kind)).await;
-        known.unwrap_or_default()
-    };
-    let alike = names(kind).await;
-    let near = closest(kind, name, &alike);
+    let same_kind = names::list(api, kind).await;
+    let near = closest(kind, name, &same_kind);
     for (_, other, word) in MISTAKEN.iter().filter(|(asked, ..)| *asked == kind) {
         // Containers are often called after their images.
         if *other == Kind::Image && near.is_some() {
             continue;
         }
-        let known = names(*other).await;
-        if known.iter().any(|known| plain(known) == plain(name)) {
+        let known = names::list(api, *other).await;
+        if known
+            .iter()
+            .any(|known| without_latest(known) == without_latest(name))
+        {
             let article = if *other == Kind::Image { "an" } else { "a" };
             return Some(format!(
                 "\n{name} is {article} {word}: see shoal {word} --help"
@@ -88,8 +87,8 @@ async fn users(api: &Client, error: &str) -> String {
 
 /// Adds a local image with a name similar to `name` to the error of a pull.
 pub(crate) async fn with_images(api: &Client, name: &str, error: CliError) -> CliError {
-    let known = tokio::time::timeout(TIMEOUT, names::list(api, Kind::Image)).await;
-    match closest(Kind::Image, name, &known.unwrap_or_default()) {
+    let known = names::list(api, Kind::Image).await;
+    match closest(Kind::Image, name, &known) {
         Some(near) => error.wrap("", format!("\nDid you mean {near}, which this node has?")),
         None => error,
     }
@@ -100,7 +99,7 @@ fn closest<'a>(kind: Kind, name: &str, known: &'a [String]) -> Option<&'a str> {
     let mut known = known.iter().map(String::as_str);
     let in_stack = format!("_{name}");
     if kind == Kind::Image {
-        let (name, known) = (plain(name), known.map(plain));
+        let (name, known) = (without_latest(name), known.map(without_latest));
         let tagged = |known: &&str| {
             known
                 .rsplit_once(':')
@@ -123,7 +122,7 @@ fn closest<'a>(kind: Kind, name: &str, known: &'a [String]) -> Option<&'a str> {
 }
 
 /// Removes the default tag.
-fn plain(image: &str) -> &str {
+fn without_latest(image: &str) -> &str {
     image.strip_suffix(":latest").unwrap_or(image)
 }
 

@@ -110,13 +110,7 @@ fn event_line(event: &Event, zone: TimeZone) -> String {
         (nanos, _) => Timestamp::from_nanosecond(nanos.into()).ok(),
     };
     let time = time.map_or_else(String::new, |time| {
-        let zoned = time.to_zoned(zone);
-        let offset = if zoned.offset().seconds() == 0 {
-            "Z".to_owned()
-        } else {
-            zoned.strftime("%:z").to_string()
-        };
-        format!("{}{offset} ", zoned.strftime("%Y-%m-%dT%H:%M:%S.%9f"))
+        human::with_offset(time, zone, "%Y-%m-%dT%H:%M:%S.%9f") + " "
     });
     let mut line = format!("{time}{} {} {}", event.kind, event.action, event.actor.id);
     let attributes = event.actor.attributes.iter();

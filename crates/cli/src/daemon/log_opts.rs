@@ -1,16 +1,14 @@
 //! `--log-driver` and `--log-opt`: the default log driver of containers.
 
 use anyhow::{Result, ensure};
+use shoal_commands::opts::list;
 use shoal_types::spec::{LogDriver, LogKeeping};
 
 /// Parses the options as dockerd does: `max-size=10m` is ten million bytes.
 pub(super) fn parse(driver: &str, options: &[String]) -> Result<LogDriver> {
-    let words = options
-        .iter()
-        .map(|option| option.split_once('=').unwrap_or((option, "")));
     let driver = LogDriver {
         name: driver.to_owned(),
-        options: words.map(|(k, v)| (k.to_owned(), v.to_owned())).collect(),
+        options: list::pairs(options),
     };
     if let LogKeeping::Files {
         max_size: None,

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use shoal_commands::opts::generic;
+use shoal_commands::opts::{generic, list};
 use shoal_daemon::{Address, Config, DEFAULT_SOCKET, LogConfig};
 use shoal_engine::{
     container::cdi,
@@ -33,7 +33,7 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         socket_group: args.group.clone(),
         local: args.local,
         null_runtime: args.null_runtime,
-        labels: labels(&args.label),
+        labels: list::pairs(&args.label),
         generic_resources: generic::of_node(&args.node_generic_resource)
             .context("--node-generic-resource")?,
         log_driver: log_opts::parse(&args.log_driver, &args.log_opt)?,
@@ -65,14 +65,6 @@ fn addresses(hosts: &[String]) -> Result<Vec<Address>> {
         }
     }
     Ok(addresses)
-}
-
-/// Parses `key=value` words; the last value of a key wins.
-fn labels(words: &[String]) -> BTreeMap<String, String> {
-    let pairs = words.iter().filter_map(|word| word.split_once('='));
-    pairs
-        .map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .collect()
 }
 
 fn containers(args: &DaemonArgs) -> Result<Defaults> {

@@ -1,4 +1,6 @@
 //! The arguments of `shoal oci`, as containerd, podman and users pass them to runc.
+//!
+//! Usage lines are spelled out, because `run_directly` parses these arguments without the rest of the command line.
 
 use std::path::PathBuf;
 
@@ -100,10 +102,7 @@ pub(crate) enum OciCommand {
     },
     /// Stop all processes of a container for a while
     #[command(override_usage = "shoal oci pause CONTAINER")]
-    Pause {
-        #[arg(hide = true, value_name = "CONTAINER")]
-        id: String,
-    },
+    Pause(ContainerId),
     /// List the processes of a container
     #[command(override_usage = "shoal oci ps [OPTIONS] CONTAINER [ARG...]")]
     Ps {
@@ -123,10 +122,7 @@ pub(crate) enum OciCommand {
     },
     /// Let the processes of a paused container go on
     #[command(override_usage = "shoal oci resume CONTAINER")]
-    Resume {
-        #[arg(hide = true, value_name = "CONTAINER")]
-        id: String,
-    },
+    Resume(ContainerId),
     /// Create a container, start it, and remove it when it has ended
     #[command(override_usage = "shoal oci run [OPTIONS] CONTAINER")]
     Run(RunArgs),
@@ -139,16 +135,10 @@ pub(crate) enum OciCommand {
     },
     /// Start a created container
     #[command(override_usage = "shoal oci start CONTAINER")]
-    Start {
-        #[arg(hide = true, value_name = "CONTAINER")]
-        id: String,
-    },
+    Start(ContainerId),
     /// Print the state of a container
     #[command(override_usage = "shoal oci state CONTAINER")]
-    State {
-        #[arg(hide = true, value_name = "CONTAINER")]
-        id: String,
-    },
+    State(ContainerId),
     /// Change the limits of a container
     #[command(override_usage = "shoal oci update [OPTIONS] CONTAINER")]
     Update(Box<UpdateArgs>),
@@ -158,6 +148,12 @@ pub(crate) enum OciCommand {
 pub(crate) enum ListFormat {
     Json,
     Table,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ContainerId {
+    #[arg(hide = true, value_name = "CONTAINER")]
+    pub(super) id: String,
 }
 
 #[derive(Debug, Args)]

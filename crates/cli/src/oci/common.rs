@@ -30,5 +30,5 @@ pub(super) fn read_file(file: &Path) -> Result<Vec<u8>> {
     } else {
         std::fs::read(file)
     };
-    text.map_err(CliError::file(file.display().to_string()))
+    text.map_err(CliError::path(file))
 }

@@ -1,7 +1,7 @@
 //! Runs a container's process in the foreground: relays input, output and signals.
 
 use std::{
-    io::{self, IsTerminal, Read, Write},
+    io::{self, IsTerminal, Write},
     os::fd::{AsFd, BorrowedFd},
 };
 
@@ -29,13 +29,15 @@ pub(super) fn block_signals() -> Result<SignalFd> {
     listening.map_err(|error| CliError::file("wait for signals")(error.into()))
 }
 
-/// Waits for a process. Returns its exit code, or 128 plus the number of the signal that killed it.
-pub(super) fn wait(process: &SpawnedProcess, signals: &SignalFd) -> Result<u8> {
+/// Waits for a process. The command exits with its exit code, or 128 plus the number of the signal that killed it.
+pub(super) fn wait(process: &SpawnedProcess, signals: &SignalFd) -> Result {
     let _raw = match process.terminal {
         Some(_) if io::stdin().is_terminal() => Some(RawMode::begin()?),
         _ => None,
     };
-    relay(process, signals).map_err(CliError::file("wait for the container"))
+    let code =
+        relay(process, signals).map_err(CliError::file("failed to wait for the container"))?;
+    CliError::exit_with(code)
 }
 
 fn relay(process: &SpawnedProcess, signals: &SignalFd) -> io::Result<u8> {
@@ -51,20 +53,14 @@ fn relay(process: &SpawnedProcess, signals: &SignalFd) -> io::Result<u8> {
         let stdin = io::stdin();
         let mut ready = vec![PollFd::new(signals, PollFlags::IN)];
         ready.extend(output_open.iter().map(|fd| PollFd::new(fd, PollFlags::IN)));
-        ready.extend(
-            input_open
-                .iter()
-                .map(|_| PollFd::new(&stdin, PollFlags::IN)),
-        );
+        ready.extend(input_open.map(|_| PollFd::new(&stdin, PollFlags::IN)));
         match poll(&mut ready, None) {
             Err(rustix::io::Errno::INTR) => continue,
             other => other?,
         };
         let is_ready = |number: usize| ready.get(number).is_some_and(|fd| !fd.revents().is_empty());
-        let (output, input) = (
-            is_ready(1),
-            is_ready(2) || (output_open.is_none() && is_ready(1)),
-        );
+        let output = is_ready(1);
+        let input = is_ready(2) || (output_open.is_none() && output);
         while let Some(signal) = signals.read_signal()? {
             let number = i32::try_from(signal.ssi_signo).unwrap_or_default();
             forward(process, number, terminal);
@@ -117,24 +113,18 @@ fn copy(from: BorrowedFd<'_>, to: &mut impl Write, nonblocking: bool) -> bool {
         }
     }
     let mut buffer = [0; 16 * 1024];
-    match Terminal(from).read(&mut buffer) {
+    match rustix::io::read(from, &mut buffer[..]) {
         Ok(0) => false,
         Ok(count) => to
             .write_all(&buffer[..count])
             .and_then(|()| to.flush())
             .is_ok(),
-        Err(error) => error.kind() == io::ErrorKind::Interrupted,
+        Err(error) => error == rustix::io::Errno::INTR,
     }
 }
 
-/// Unbuffered access to a descriptor.
+/// Unbuffered writes to a descriptor.
 struct Terminal<'a>(BorrowedFd<'a>);
-
-impl Read for Terminal<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        Ok(rustix::io::read(self.0, buffer)?)
-    }
-}
 
 impl Write for Terminal<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

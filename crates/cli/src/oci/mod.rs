@@ -20,16 +20,15 @@ use std::{
 };
 
 use clap::{FromArgMatches, error::ErrorKind};
-use nix::sys::signalfd::SignalFd;
 use serde_json::json;
 use shoal_commands::{
     error::{CliError, Result},
     output,
 };
-use shoal_runtime::oci::{BundleError, Console, Containers, CreateOptions, SpawnedProcess};
+use shoal_runtime::oci::{BundleError, Console, Containers, CreateOptions};
 
 pub(crate) use args::OciArgs;
-use args::{CreateArgs, ExecArgs, Global, OciCommand, RunArgs, UpdateArgs};
+use args::{ContainerId, CreateArgs, ExecArgs, Global, OciCommand, RunArgs, UpdateArgs};
 use common::{console, plain, read_file};
 
 /// The subcommand, and the program names that imply it.
@@ -72,7 +71,7 @@ pub(crate) fn run_directly(words: &[OsString]) -> Option<ExitCode> {
     let matches = match command.try_get_matches_from(words) {
         Ok(matches) => matches,
         Err(error) if error.kind() == ErrorKind::DisplayVersion => {
-            return Some(end(output::write(error.to_string())));
+            return Some(output::finish(output::write(error.to_string())));
         }
         Err(error) if asks_for_help(error.kind()) => return None,
         Err(error) => {
@@ -87,7 +86,7 @@ pub(crate) fn run_directly(words: &[OsString]) -> Option<ExitCode> {
         }
     };
     let args = OciArgs::from_arg_matches(&matches).ok()?;
-    Some(end(run(args)))
+    Some(output::finish(run(args)))
 }
 
 fn asks_for_help(kind: ErrorKind) -> bool {
@@ -115,18 +114,6 @@ fn log_of(words: &[OsString]) -> Option<(PathBuf, args::LogFormat)> {
     Some((value("--log")?.into(), format))
 }
 
-fn end(result: Result) -> ExitCode {
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            if !error.is_silent() {
-                output::note(error.to_string());
-            }
-            error.exit_code()
-        }
-    }
-}
-
 /// Runs a command, and also writes its error to the `--log` file.
 pub(crate) fn run(args: OciArgs) -> Result {
     let OciArgs { global, command } = args;
@@ -135,7 +122,7 @@ pub(crate) fn run(args: OciArgs) -> Result {
         && !error.is_silent()
     {
         log::write(file, global.log_format, "error", &error.to_string())
-            .map_err(CliError::file(file.display().to_string()))?;
+            .map_err(CliError::path(file))?;
     }
     result
 }
@@ -164,7 +151,7 @@ fn dispatch(global: &Global, command: OciCommand) -> Result {
             id,
         } => stats::print(&containers, &id, (!stats).then_some(interval)),
         OciCommand::Exec(args) => exec(global, &containers, *args),
-        OciCommand::Features => show::features(),
+        OciCommand::Features => show::pretty(&show::features()),
         OciCommand::Kill { all, id, signal } => {
             let number = process::signal(&signal)?;
             containers.kill(&id, number, all).map_err(plain)
@@ -172,15 +159,17 @@ fn dispatch(global: &Global, command: OciCommand) -> Result {
         OciCommand::List { format, quiet } => {
             show::list(&containers.list().map_err(plain)?, format, quiet)
         }
-        OciCommand::Pause { id } => containers.pause(&id).map_err(plain),
+        OciCommand::Pause(ContainerId { id }) => containers.pause(&id).map_err(plain),
         OciCommand::Ps { format, id, args } => {
             show::processes(&containers.processes(&id).map_err(plain)?, format, &args)
         }
-        OciCommand::Resume { id } => containers.resume(&id).map_err(plain),
+        OciCommand::Resume(ContainerId { id }) => containers.resume(&id).map_err(plain),
         OciCommand::Run(args) => run_container(global, &containers, &args),
         OciCommand::Spec { bundle } => spec::write(&bundle.unwrap_or_default()),
-        OciCommand::Start { id } => containers.start(&id).map_err(plain),
-        OciCommand::State { id } => show::state(&containers.state(&id).map_err(plain)?),
+        OciCommand::Start(ContainerId { id }) => containers.start(&id).map_err(plain),
+        OciCommand::State(ContainerId { id }) => {
+            show::pretty(&containers.state(&id).map_err(plain)?)
+        }
         OciCommand::Update(args) => update(&containers, &args),
     }
 }
@@ -227,7 +216,7 @@ fn run_container(global: &Global, containers: &Containers, args: &RunArgs) -> Re
     } else {
         foreground::block_signals().and_then(|signals| {
             start()?;
-            wait_for_exit(&created, &signals)
+            foreground::wait(&created, &signals)
         })
     };
     if !args.keep {
@@ -237,17 +226,6 @@ fn run_container(global: &Global, containers: &Containers, args: &RunArgs) -> Re
         return removed.map_err(plain);
     }
     ended
-}
-
-/// Waits for the process, and returns its exit code as the command's result.
-fn wait_for_exit(process: &SpawnedProcess, signals: &SignalFd) -> Result {
-    match foreground::wait(process, signals)? {
-        0 => Ok(()),
-        code => Err(CliError::Ended {
-            code,
-            message: String::new(),
-        }),
-    }
 }
 
 fn exec(global: &Global, containers: &Containers, args: ExecArgs) -> Result {
@@ -264,7 +242,7 @@ fn exec(global: &Global, containers: &Containers, args: ExecArgs) -> Result {
     if detach {
         return Ok(());
     }
-    wait_for_exit(&created, &foreground::block_signals()?)
+    foreground::wait(&created, &foreground::block_signals()?)
 }
 
 fn update(containers: &Containers, args: &UpdateArgs) -> Result {

@@ -11,11 +11,7 @@ use shoal_runtime::oci::BundleState;
 
 use super::args::ListFormat;
 
-pub(super) fn state(state: &BundleState) -> Result {
-    pretty(state)
-}
-
-fn pretty(value: &impl serde::Serialize) -> Result {
+pub(super) fn pretty(value: &impl serde::Serialize) -> Result {
     let text = serde_json::to_string_pretty(value).expect("plain data");
     output::write(text + "\n")
 }
@@ -72,12 +68,8 @@ fn filter_ps(pids: &[u32], table: &str) -> Result<String> {
     Ok(lines.flat_map(|line| [line, "\n"]).collect())
 }
 
-/// Prints the features document of the OCI runtime specification.
-pub(super) fn features() -> Result {
-    pretty(&known())
-}
-
-fn known() -> Value {
+/// The features document of the OCI runtime specification.
+pub(super) fn features() -> Value {
     json!({
         "ociVersionMin": "1.0.0",
         "ociVersionMax": "1.2.0",

@@ -130,8 +130,8 @@ pub(super) fn agent(text: &str) -> Result<(String, PathBuf)> {
             "--ssh {text}: no SSH agent is running (SSH_AUTH_SOCK is not set): start one with `eval $(ssh-agent)` and add keys with `ssh-add`"
         ))
     })?;
-    let there = fs::metadata(&path).map_err(CliError::file(path.display().to_string()))?;
-    if !there.file_type().is_socket() {
+    let metadata = fs::metadata(&path).map_err(CliError::path(&path))?;
+    if !metadata.file_type().is_socket() {
         return Err(CliError::message(format!(
             "--ssh {text}: {} is not a socket: add the key to an SSH agent with `ssh-add`, and pass the agent's socket",
             path.display()

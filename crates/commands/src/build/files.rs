@@ -36,7 +36,7 @@ impl Texts {
         match File::open(place).and_then(input_files::bounded) {
             Ok(text) => drop(self.0.insert(name.to_owned(), text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(CliError::file(place.display().to_string())(error)),
+            Err(error) => return Err(CliError::path(place)(error)),
         }
         Ok(())
     }

@@ -119,7 +119,7 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
 }
 
 fn write(path: &Path, text: &str) -> Result {
-    std::fs::write(path, text).map_err(CliError::file(path.display().to_string()))
+    std::fs::write(path, text).map_err(CliError::path(path))
 }
 
 /// Returns the request, the session that provides its inputs, and the session's shared key.

@@ -8,7 +8,7 @@ use shoal_buildkit::protocol::LINT_REQUEST;
 use super::BuildArgs;
 use crate::{
     error::{CliError, Result},
-    opts::Bytes,
+    opts::{Bytes, list},
 };
 
 /// Returns all options except those that locate files. `proxies` are `NAME=value`, and `variable` reads the environment.
@@ -56,9 +56,8 @@ pub(super) fn of(
         };
         options.extend(value.map(|value| (format!("build-arg:{name}"), value)));
     }
-    for label in &args.label {
-        let (name, value) = label.split_once('=').unwrap_or((label, ""));
-        options.insert(format!("label:{name}"), value.to_owned());
+    for (name, value) in list::pairs(&args.label) {
+        options.insert(format!("label:{name}"), value);
     }
     Ok(options)
 }

@@ -39,50 +39,51 @@ pub(super) enum Output {
 impl Output {
     /// `DIRECTORY`, `-` or `type=KIND,dest=PATH`.
     pub(super) fn parse(text: &str) -> Result<Self> {
-        let wrong = |problem: &str| CliError::Usage(format!("invalid output {text:?}: {problem}"));
+        let invalid =
+            |problem: &str| CliError::Usage(format!("invalid output {text:?}: {problem}"));
         if text == "-" {
-            return Self::archive("tar", "-").map_err(|problem| wrong(&problem));
+            return Self::archive("tar", "-", invalid);
         }
         if !text.contains('=') {
             return Ok(Self::Directory(text.into()));
         }
-        let (mut kind, mut place) = ("", "");
+        let (mut kind, mut dest) = ("", "");
         for field in text.split(',') {
             let (key, value) = field.split_once('=').unwrap_or((field, ""));
             match key.trim() {
                 "type" => kind = value,
-                "dest" => place = value,
+                "dest" => dest = value,
                 REWRITE => {}
-                other => return Err(wrong(&format!("{other} is not supported by shoal yet"))),
+                other => return Err(invalid(&format!("{other} is not supported by shoal yet"))),
             }
         }
-        match (kind, place) {
+        match (kind, dest) {
             ("image" | "docker", "") => Ok(Self::Image),
-            ("local", "") => Err(wrong("dest=DIRECTORY is missing")),
-            ("local", place) => Ok(Self::Directory(place.into())),
-            ("tar" | "oci" | "docker", place) => {
-                Self::archive(kind, place).map_err(|problem| wrong(&problem))
-            }
-            ("registry", _) => Err(wrong("use --push")),
-            ("", _) => Err(wrong("type is required")),
-            (kind, _) => Err(wrong(&format!(
+            ("local", "") => Err(invalid("dest=DIRECTORY is missing")),
+            ("local", dest) => Ok(Self::Directory(dest.into())),
+            ("tar" | "oci" | "docker", dest) => Self::archive(kind, dest, invalid),
+            ("registry", _) => Err(invalid("use --push")),
+            ("", _) => Err(invalid("type is required")),
+            (kind, _) => Err(invalid(&format!(
                 "unknown type {kind}: expected image, local, tar, oci or docker"
             ))),
         }
     }
 
-    fn archive(kind: &str, place: &str) -> std::result::Result<Self, String> {
-        let file = match place {
+    fn archive(kind: &str, dest: &str, invalid: impl Fn(&str) -> CliError) -> Result<Self> {
+        let file = match dest {
             "" | "-" if io::stdout().is_terminal() => {
-                return Err(
-                    "dest=FILE is required: an archive is not written to a terminal".to_owned(),
-                );
+                return Err(invalid(
+                    "dest=FILE is required: an archive is not written to a terminal",
+                ));
             }
             "" | "-" => None,
-            place if Path::new(place).is_dir() => {
-                return Err(format!("{place} is a directory, but dest must be a file"));
+            dest if Path::new(dest).is_dir() => {
+                return Err(invalid(&format!(
+                    "{dest} is a directory, but dest must be a file"
+                )));
             }
-            place => Some(place.into()),
+            dest => Some(dest.into()),
         };
         Ok(Self::Archive(kind.to_owned(), file))
     }
@@ -102,11 +103,11 @@ impl Output {
             Self::Image => return None,
             Self::Directory(directory) => Box::new(move |archive| unpack(archive, &directory)),
             Self::Archive(_, Some(path)) => Box::new(move |mut archive| {
-                let file = File::create(&path).map_err(|error| about(&path, &error));
-                pass(&mut archive, &mut file?)
+                let file = File::create(&path).map_err(|error| with_path(&path, &error));
+                copy(&mut archive, &mut file?)
             }),
             Self::Archive(_, None) => Box::new(move |mut archive| {
-                pass(&mut archive, &mut io::stdout().lock()).inspect_err(|error| {
+                copy(&mut archive, &mut io::stdout().lock()).inspect_err(|error| {
                     let is_closed = error.kind() == io::ErrorKind::BrokenPipe;
                     is_pipe_closed.store(is_closed, Ordering::Relaxed);
                 })
@@ -124,7 +125,7 @@ impl Output {
 }
 
 /// Not `io::copy`: its `splice` holds a pipe while it waits for the socket, and the progress may go to that pipe too.
-fn pass(archive: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
+fn copy(archive: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
     let mut buffer = vec![0; 128 << 10];
     loop {
         match archive.read(&mut buffer) {
@@ -136,14 +137,14 @@ fn pass(archive: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
     }
 }
 
-fn about(path: &Path, error: &io::Error) -> io::Error {
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
     let text = format!("--output {}: {error}", path.display());
     io::Error::new(error.kind(), text)
 }
 
 /// Unpacks an archive. The files are owned by the current user.
 fn unpack(archive: impl Read, directory: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(directory).map_err(|error| about(directory, &error))?;
+    std::fs::create_dir_all(directory).map_err(|error| with_path(directory, &error))?;
     let mut archive = tar::Archive::new(archive);
     archive.set_preserve_permissions(true);
     let mut directories = Vec::new();
@@ -209,9 +210,9 @@ mod tests {
         add("null", EntryType::Char, 0o666, "");
         let archive = archive.into_inner().unwrap();
         let directory = tempfile::tempdir().unwrap();
-        let place = directory.path().join("new/out");
-        unpack(&archive[..], &place).unwrap();
-        assert_eq!(std::fs::read(place.join("a/b")).unwrap(), b"text");
-        assert!(!place.join("null").exists());
+        let dest = directory.path().join("new/out");
+        unpack(&archive[..], &dest).unwrap();
+        assert_eq!(std::fs::read(dest.join("a/b")).unwrap(), b"text");
+        assert!(!dest.join("null").exists());
     }
 }

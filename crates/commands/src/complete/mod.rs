@@ -13,8 +13,9 @@ use clap_complete::Shell;
 use crate::{
     cli,
     config::Config,
+    error::Result,
     names, output,
-    session::{Session, TlsFlags},
+    session::{self, Session, TlsFlags},
 };
 
 /// The hidden command that the scripts call.
@@ -49,28 +50,23 @@ pub(crate) fn answer(words: &[OsString], extension: cli::Extension) -> ExitCode 
         return ExitCode::FAILURE;
     };
     let command = cli::command(extension);
-    let place = words::place(&command, before, current);
-    let mut candidates = place.candidates;
-    if let Some(kind) = place.names {
-        candidates.extend(
-            look_up(kind, place.host.as_deref())
-                .into_iter()
-                .map(|name| (name, String::new())),
-        );
-    }
+    let found = words::complete(&command, before, current);
+    let names = found
+        .names
+        .and_then(|kind| look_up(kind, found.host.as_deref()).ok());
+    let names = names
+        .into_iter()
+        .flatten()
+        .map(|name| (name, String::new()));
     let mut page = String::new();
-    for (word, about) in &candidates {
-        let word = format!("{}{word}{}", place.prefix, place.suffix);
+    for (word, about) in found.candidates.into_iter().chain(names) {
+        let word = format!("{}{word}{}", found.prefix, found.suffix);
         if word.starts_with(current.as_str()) {
-            page.push_str(&word);
-            if !about.is_empty() {
-                page.push('\t');
-                page.push_str(about);
-            }
-            page.push('\n');
+            let separator = if about.is_empty() { "" } else { "\t" };
+            page.push_str(&format!("{word}{separator}{about}\n"));
         }
     }
-    if place.takes_files {
+    if found.takes_files {
         page.push_str(FILES);
         page.push('\n');
     }
@@ -80,19 +76,7 @@ pub(crate) fn answer(words: &[OsString], extension: cli::Extension) -> ExitCode 
     }
 }
 
-fn look_up(kind: names::Kind, host: Option<&str>) -> Vec<String> {
-    let Ok(session) = Session::of(host, Config::default(), &TlsFlags::default()) else {
-        return Vec::new();
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let Ok(runtime) = runtime else {
-        return Vec::new();
-    };
-    runtime.block_on(async {
-        tokio::time::timeout(names::TIMEOUT, names::list(&session.api, kind))
-            .await
-            .unwrap_or_default()
-    })
+fn look_up(kind: names::Kind, host: Option<&str>) -> Result<Vec<String>> {
+    let session = Session::of(host, Config::default(), &TlsFlags::default())?;
+    Ok(session::runtime()?.block_on(names::list(&session.api, kind)))
 }

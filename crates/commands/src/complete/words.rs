@@ -9,7 +9,7 @@ use crate::{
 
 /// The completions for one position on the command line.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Completions {
     /// Literal words, each with a description.
     pub(super) candidates: Vec<(String, String)>,
     /// The kind of object whose names are also completions.
@@ -24,17 +24,17 @@ pub(super) struct Place {
 }
 
 /// Returns the completions for the unfinished word `current`, which follows the words `before`.
-pub(super) fn place(root: &Command, before: &[String], current: &str) -> Place {
+pub(super) fn complete(root: &Command, before: &[String], current: &str) -> Completions {
     let mut command = root;
     let mut path = "shoal".to_owned();
     let mut awaiting: Option<&Arg> = None;
     let mut positionals = 0;
     let mut only_positionals = false;
-    let mut place = Place::default();
+    let mut found = Completions::default();
     for word in before {
         if let Some(flag) = awaiting.take() {
             if flag.get_long() == Some("host") {
-                place.host = Some(word.clone());
+                found.host = Some(word.clone());
             }
         } else if only_positionals || !word.starts_with('-') || word == "-" {
             match command.find_subcommand(word) {
@@ -49,37 +49,37 @@ pub(super) fn place(root: &Command, before: &[String], current: &str) -> Place {
             only_positionals = true;
         } else if let Some((name, value)) = word.split_once('=') {
             if name == "--host" {
-                place.host = Some(value.to_owned());
+                found.host = Some(value.to_owned());
             }
         } else {
             awaiting = flag(command, word).filter(|flag| takes_a_word(flag));
         }
     }
     if let Some(flag) = awaiting {
-        value_of(flag, command, &path, &mut place);
+        value_of(flag, command, &path, &mut found);
     } else if let Some((name, _)) = current
         .split_once('=')
         .filter(|(name, _)| name.starts_with("--") && !only_positionals)
     {
         if let Some(flag) = flag(command, name) {
-            place.prefix = format!("{name}=");
-            value_of(flag, command, &path, &mut place);
+            found.prefix = format!("{name}=");
+            value_of(flag, command, &path, &mut found);
         }
     } else if current.starts_with('-') && !only_positionals {
         let flags = command.get_arguments().filter(|arg| !arg.is_hide_set());
-        place.candidates = flags
+        found.candidates = flags
             .filter_map(|flag| Some((format!("--{}", flag.get_long()?), about(flag.get_help()))))
             .collect();
     } else if command.has_subcommands() && positionals == 0 {
-        place.candidates = command
+        found.candidates = command
             .get_subcommands()
             .filter(|sub| !sub.is_hide_set())
             .map(|sub| (sub.get_name().to_owned(), about(sub.get_about())))
             .collect();
     } else {
-        positional(command, &path, positionals, &mut place);
+        positional(command, &path, positionals, &mut found);
     }
-    place
+    found
 }
 
 /// Finds the flag for `--name`, or for the last letter of `-abc`.
@@ -111,41 +111,41 @@ fn possible_values(arg: &Arg) -> Vec<(String, String)> {
 }
 
 /// Adds the completions for the value of `flag`.
-fn value_of(flag: &Arg, command: &Command, path: &str, place: &mut Place) {
-    place.candidates = possible_values(flag);
-    if !place.candidates.is_empty() {
+fn value_of(flag: &Arg, command: &Command, path: &str, found: &mut Completions) {
+    found.candidates = possible_values(flag);
+    if !found.candidates.is_empty() {
         return;
     }
     if value_name(flag) == "bool" {
-        place.candidates = words(&["true", "false"]);
+        found.candidates = words(&["true", "false"]);
         return;
     }
     let is_of_service = command
         .get_arguments()
         .any(|arg| arg.get_long() == Some("replicas"));
     match flag.get_long().unwrap_or_default() {
-        "network" | "network-add" | "network-rm" => place.names = Some(Kind::Network),
-        "secret" | "secret-add" | "secret-rm" => place.names = Some(Kind::Secret),
-        "config" | "config-add" | "config-rm" if is_of_service => place.names = Some(Kind::Config),
-        "image" => place.names = Some(Kind::Image),
-        "link" | "volumes-from" => place.names = Some(Kind::Container),
+        "network" | "network-add" | "network-rm" => found.names = Some(Kind::Network),
+        "secret" | "secret-add" | "secret-rm" => found.names = Some(Kind::Secret),
+        "config" | "config-add" | "config-rm" if is_of_service => found.names = Some(Kind::Config),
+        "image" => found.names = Some(Kind::Image),
+        "link" | "volumes-from" => found.names = Some(Kind::Container),
         "mode" if is_of_service => {
-            place.candidates = words(&["replicated", "global", "replicated-job", "global-job"]);
+            found.candidates = words(&["replicated", "global", "replicated-job", "global-job"]);
         }
         "restart" => {
-            place.candidates = words(&["no", "on-failure", "always", "unless-stopped"]);
+            found.candidates = words(&["no", "on-failure", "always", "unless-stopped"]);
         }
-        "pull" => place.candidates = words(&["always", "missing", "never"]),
-        "availability" => place.candidates = words(&["active", "pause", "drain"]),
-        "role" => place.candidates = words(&["worker", "manager"]),
+        "pull" => found.candidates = words(&["always", "missing", "never"]),
+        "availability" => found.candidates = words(&["active", "pause", "drain"]),
+        "role" => found.candidates = words(&["worker", "manager"]),
         "filter" => {
-            place.candidates = words(filters(path));
-            place.suffix = "=";
+            found.candidates = words(filters(path));
+            found.suffix = "=";
         }
-        "type" if path == "shoal inspect" => place.candidates = words(&crate::inspect::KINDS),
+        "type" if path == "shoal inspect" => found.candidates = words(&crate::inspect::KINDS),
         _ => {
             let numbers = ["bytes", "decimal", "duration", "float", "int", "uint"];
-            place.takes_files = !numbers.contains(&value_name(flag));
+            found.takes_files = !numbers.contains(&value_name(flag));
         }
     }
 }
@@ -186,7 +186,7 @@ fn filters(path: &str) -> &'static [&'static str] {
 }
 
 /// Adds the completions for the positional argument number `at`.
-fn positional(command: &Command, path: &str, at: usize, place: &mut Place) {
+fn positional(command: &Command, path: &str, at: usize, found: &mut Completions) {
     let mut positionals = command.get_positionals();
     let last = command.get_positionals().last();
     let Some(arg) = positionals
@@ -196,35 +196,35 @@ fn positional(command: &Command, path: &str, at: usize, place: &mut Place) {
         return;
     };
     let name = value_name(arg);
-    place.candidates = possible_values(arg);
-    if !place.candidates.is_empty() {
+    found.candidates = possible_values(arg);
+    if !found.candidates.is_empty() {
         return;
     }
     if name == "worker|manager" {
-        place.candidates = words(&["worker", "manager"]);
+        found.candidates = words(&["worker", "manager"]);
         return;
     }
     let creates = command.get_name() == "create";
     // The remaining arguments belong to the container's command.
     if ends_flags(path) && at > 0 {
-        place.takes_files = true;
+        found.takes_files = true;
         return;
     }
     if name.contains("file") {
-        place.takes_files = true;
+        found.takes_files = true;
     }
     // A local path, or `CONTAINER:PATH`.
     if matches!(name, "SOURCE" | "DESTINATION") {
-        place.takes_files = true;
-        place.names = Some(Kind::Container);
-        place.suffix = ":";
+        found.takes_files = true;
+        found.names = Some(Kind::Container);
+        found.suffix = ":";
         return;
     }
     // A new name cannot be completed.
     if creates && !ends_flags(path) {
         return;
     }
-    place.names = match name.split(['|', '=', '[', ':']).next().unwrap_or_default() {
+    found.names = match name.split(['|', '=', '[', ':']).next().unwrap_or_default() {
         "CONFIG" => Some(Kind::Config),
         "CONTAINER" => Some(Kind::Container),
         "IMAGE" | "SOURCE_IMAGE" | "REPOSITORY" => Some(Kind::Image),
@@ -238,7 +238,7 @@ fn positional(command: &Command, path: &str, at: usize, place: &mut Place) {
         _ => None,
     };
     if name.starts_with("SERVICE=") {
-        place.suffix = "=";
+        found.suffix = "=";
     }
 }
 
@@ -248,10 +248,10 @@ mod tests {
     use crate::cli;
 
     /// Returns the completions at the end of `line`.
-    fn at(line: &str) -> Place {
+    fn at(line: &str) -> Completions {
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let current = words.pop().unwrap_or_default();
-        place(&cli::command(std::convert::identity), &words, &current)
+        complete(&cli::command(std::convert::identity), &words, &current)
     }
 
     fn offers(line: &str, word: &str) -> bool {
@@ -305,9 +305,9 @@ mod tests {
 
     #[test]
     fn the_value_of_a_flag_may_follow_its_sign() {
-        let place = at("service create --network=");
+        let found = at("service create --network=");
         assert_eq!(
-            (place.names, place.prefix.as_str()),
+            (found.names, found.prefix.as_str()),
             (Some(Kind::Network), "--network=")
         );
         assert_eq!(at("service scale ").suffix, "=");
@@ -321,8 +321,8 @@ mod tests {
             "run -it busybox ls -",
             "exec a -",
         ] {
-            let place = at(line);
-            assert!(place.takes_files && place.candidates.is_empty(), "{line}");
+            let found = at(line);
+            assert!(found.takes_files && found.candidates.is_empty(), "{line}");
         }
     }
 

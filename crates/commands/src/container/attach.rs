@@ -6,7 +6,7 @@ use clap::Args;
 use shoal_api_types::wire::ContainerState;
 
 use super::{
-    attached::{self, Streams, follow_window},
+    attached::{self, follow_window},
     find,
     relay::{End, Relay},
     signals::Forwarding,
@@ -44,18 +44,15 @@ pub(super) async fn attach(session: &Session, args: &AttachArgs) -> Result {
 
     let is_proxy = args.sig_proxy.unwrap_or(true) && !has_terminal;
     let forwarding = is_proxy.then(|| Forwarding::begin(api, id));
-    let streams = Streams {
+    let relay = Relay {
+        input: !args.no_stdin && container.config.open_stdin,
         stdout: true,
         stderr: true,
-        relay: Relay {
-            input: !args.no_stdin && container.config.open_stdin,
-            output: true,
-            terminal: has_terminal,
-            keys: session.config.detach_keys(&args.detach_keys),
-            forwards_signals: is_proxy,
-        },
+        terminal: has_terminal,
+        keys: session.config.detach_keys(&args.detach_keys),
+        forwards_signals: is_proxy,
     };
-    let (connection, ended) = tokio::join!(streams.attach(api, id), api.wait_container(id));
+    let (connection, ended) = tokio::join!(relay.attach(api, id), api.wait_container(id));
     let (connection, ended) = (connection?, ended?);
     let resize = || api.container_action(id, "resize");
     if has_terminal && let Some(size) = terminal::window() {
@@ -68,7 +65,7 @@ pub(super) async fn attach(session: &Session, args: &AttachArgs) -> Result {
     };
     let attended = async {
         let end = tokio::select! {
-            end = streams.relay.run(connection) => end?,
+            end = relay.run(connection) => end?,
             never = window, if has_terminal => match never {},
         };
         match end {

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use shoal_api_types::client::{Call, Client, Hijacked, PendingExit};
+use shoal_api_types::client::{Call, Client, PendingExit};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
@@ -19,16 +19,16 @@ use crate::{
 pub(super) async fn start(
     api: &Client,
     id: &str,
-    streams: Streams,
+    relay: Relay,
     is_removed: bool,
 ) -> Result<Option<PendingExit>> {
     let condition = if is_removed { "removed" } else { "next-exit" };
     // Attach and register the wait before the start, so that neither output nor the exit is missed.
     let wait = api.wait_container(id).query("condition", condition);
-    let (connection, ended) = tokio::join!(streams.attach(api, id), wait);
+    let (connection, ended) = tokio::join!(relay.attach(api, id), wait);
     let (connection, ended) = (connection?, ended?);
 
-    let mut relayed = Box::pin(streams.relay.run(connection));
+    let mut relayed = Box::pin(relay.run(connection));
     let mut started = api.container_action(id, "start").into_future();
     let early = tokio::select! {
         started = &mut started => {
@@ -44,7 +44,7 @@ pub(super) async fn start(
 
     let end = match early {
         Some(end) => end?,
-        None if streams.relay.terminal => {
+        None if relay.terminal => {
             tokio::select! {
                 end = &mut relayed => end?,
                 never = Box::pin(follow_window(|| api.container_action(id, "resize"))) => match never {},
@@ -53,25 +53,7 @@ pub(super) async fn start(
         None => relayed.await?,
     };
     // Without attached output, the command does not wait for the exit.
-    Ok((end == End::Closed && streams.relay.output).then_some(ended))
-}
-
-/// The streams to attach to.
-#[derive(Debug, Clone)]
-pub(super) struct Streams {
-    pub(super) stdout: bool,
-    pub(super) stderr: bool,
-    pub(super) relay: Relay,
-}
-
-impl Streams {
-    pub(super) fn attach(&self, api: &Client, id: &str) -> Call<Hijacked> {
-        api.attach_container(id)
-            .query("detachKeys", &self.relay.keys)
-            .flag("stderr", self.stderr)
-            .flag("stdin", self.relay.input)
-            .flag("stdout", self.stdout)
-    }
+    Ok((end == End::Closed && relay.has_output()).then_some(ended))
 }
 
 /// Waits for the exit, if there is one to wait for, and passes its status on as the result of the command.

@@ -230,20 +230,19 @@ fn local(path: &str) -> Result<Option<Kind>> {
 /// Extracts an archive into a temporary directory and renames its content to `name`, so that a file is replaced atomically.
 /// `is_bare` means that the archive has the entries of a directory without the directory itself.
 async fn unpack_as(body: ByteStream, directory: &Path, name: &str, is_bare: bool) -> Result<u64> {
-    let failed = |path: &Path| CliError::file(path.display().to_string());
     let aside = directory.join(format!(".shoal-cp-{}", std::process::id()));
-    fs::create_dir(&aside).map_err(failed(&aside))?;
+    fs::create_dir(&aside).map_err(CliError::path(&aside))?;
     let unpacked = unpack(body, &aside).await.and_then(|size| {
         let place = directory.join(name);
         let content = fs::read_dir(&aside)
-            .map_err(failed(&aside))?
+            .map_err(CliError::path(&aside))?
             .flatten()
             .next();
         let from = match content {
             Some(content) if !is_bare => content.path(),
             _ => aside.clone(),
         };
-        fs::rename(from, &place).map_err(failed(&place))?;
+        fs::rename(from, &place).map_err(CliError::path(&place))?;
         Ok(size)
     });
     // The temporary directory itself may have been renamed.

@@ -56,20 +56,15 @@ pub(crate) struct ExecArgs {
 pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
     if let Some(flag) = args.command.first().filter(|word| word.starts_with('-')) {
         let container = &args.container;
-        if flag == "-c" {
-            let text = format!(
+        return Err(CliError::Usage(match flag.as_str() {
+            "-c" => format!(
                 "-c is not a program: name a shell, as in shoal exec {container} sh -c COMMAND"
-            );
-            return Err(CliError::Usage(text));
-        }
-        if flag == "--" {
-            let text =
-                format!("-- is not a program: remove it, as in shoal exec {container} COMMAND");
-            return Err(CliError::Usage(text));
-        }
-        return Err(CliError::Usage(format!(
-            "{flag} is not a program: flags go before the container, as in shoal exec {flag} {container} COMMAND"
-        )));
+            ),
+            "--" => format!("-- is not a program: remove it, as in shoal exec {container} COMMAND"),
+            _ => format!(
+                "{flag} is not a program: flags go before the container, as in shoal exec {flag} {container} COMMAND"
+            ),
+        }));
     }
     let api = &session.api;
     let keys = session.config.detach_keys(&args.detach_keys);
@@ -105,7 +100,8 @@ pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
     let connection = api.attach_exec(&id, &start).await?;
     let relay = Relay {
         input: args.interactive,
-        output: true,
+        stdout: true,
+        stderr: true,
         terminal: args.tty,
         keys,
         forwards_signals: false,

@@ -65,14 +65,11 @@ const COLUMNS_WITH_SIZE: Columns = Columns {
 pub(super) async fn ls(session: &Session, args: &PsArgs) -> Result {
     let format = session.list_format(&args.list, "psFormat");
     let last = if args.latest { Some(1) } else { args.last };
-    let last = last.filter(|last| *last > 0);
+    let limit = last.filter(|last| *last > 0).map(|last| last.to_string());
     let containers = session
         .api
         .containers(args.all)
-        .query(
-            "limit",
-            last.map_or_else(String::new, |last| last.to_string()),
-        )
+        .query("limit", limit.unwrap_or_default())
         .flag("size", args.size || format.contains(".Size"))
         .filters(&opts::filters(&args.list.filter))
         .await?;
@@ -119,10 +116,8 @@ pub(crate) fn row(container: &ContainerSummary, truncate: bool, now: Timestamp) 
         .map(String::as_str);
     let mut size = human::size(container.size_rw, 3);
     if container.size_root_fs > 0 {
-        size.push_str(&format!(
-            " (virtual {})",
-            human::size(container.size_root_fs, 3)
-        ));
+        let virtual_size = human::size(container.size_root_fs, 3);
+        size.push_str(&format!(" (virtual {virtual_size})"));
     }
     let created = human::unix(container.created);
     let manifest = container.image_manifest_descriptor.as_ref();
@@ -167,13 +162,13 @@ fn image(container: &ContainerSummary, truncate: bool) -> String {
 
 /// `0.0.0.0:80->9090/tcp, 9988/tcp`. Consecutive ports are joined if they are unpublished or published under the same number.
 fn ports(ports: &[PortSummary]) -> String {
-    struct Group {
-        ip: String,
-        protocol: String,
+    struct Group<'a> {
+        ip: &'a str,
+        protocol: &'a str,
         first: u16,
         last: u16,
     }
-    let show = |group: &Group| {
+    let show = |group: &Group<'_>| {
         let span = if group.first == group.last {
             group.first.to_string()
         } else {
@@ -182,30 +177,20 @@ fn ports(ports: &[PortSummary]) -> String {
         let span = if group.ip.is_empty() {
             span
         } else {
-            format!("{}->{span}", human::host_port(&group.ip, &span))
+            format!("{}->{span}", human::host_port(group.ip, &span))
         };
         format!("{span}/{}", group.protocol)
     };
-    let mut sorted: Vec<(u16, &str, u16, &str)> = ports
-        .iter()
-        .map(|port| {
-            (
-                port.private_port,
-                port.ip.as_str(),
-                port.public_port,
-                port.kind.as_str(),
-            )
-        })
-        .collect();
-    sorted.sort_unstable();
-    let mut groups: Vec<Group> = Vec::new();
+    let mut sorted: Vec<&PortSummary> = ports.iter().collect();
+    sorted.sort_by_key(|&port| (port.private_port, &port.ip, port.public_port, &port.kind));
+    let mut groups: Vec<Group<'_>> = Vec::new();
     let (mut done, mut mapped) = (Vec::new(), Vec::new());
-    for (private, ip, public, protocol) in sorted {
+    for port in sorted {
+        let (private, public) = (port.private_port, port.public_port);
+        let (ip, protocol) = (port.ip.as_str(), port.kind.as_str());
         if !ip.is_empty() && public != private {
-            mapped.push(format!(
-                "{}->{private}/{protocol}",
-                human::host_port(ip, public)
-            ));
+            let host = human::host_port(ip, public);
+            mapped.push(format!("{host}->{private}/{protocol}"));
             continue;
         }
         match groups
@@ -218,8 +203,8 @@ fn ports(ports: &[PortSummary]) -> String {
                 (group.first, group.last) = (private, private);
             }
             None => groups.push(Group {
-                ip: ip.to_owned(),
-                protocol: protocol.to_owned(),
+                ip,
+                protocol,
                 first: private,
                 last: private,
             }),

@@ -22,14 +22,11 @@ impl Ports {
         for text in &flags.publish {
             for binding in port::bindings(text)? {
                 ports.exposed.insert(binding.port.clone(), Empty {});
-                ports
-                    .bindings
-                    .entry(binding.port)
-                    .or_default()
-                    .push(PortBinding {
-                        host_ip: binding.ip,
-                        host_port: binding.host,
-                    });
+                let on_host = ports.bindings.entry(binding.port).or_default();
+                on_host.push(PortBinding {
+                    host_ip: binding.ip,
+                    host_port: binding.host,
+                });
             }
         }
         for text in &flags.expose {
@@ -90,13 +87,8 @@ pub(super) fn endpoints(flags: &NetworkFlags) -> Result<BTreeMap<String, Endpoin
             endpoints.insert(target.clone(), network.endpoint());
         }
     }
-    if networks
-        .iter()
-        .any(|network| is_user_defined(&network.target))
-        && networks
-            .iter()
-            .any(|network| !is_user_defined(&network.target))
-    {
+    let is_custom = |network: &NetworkAttachment| is_user_defined(&network.target);
+    if networks.iter().any(is_custom) && !networks.iter().all(is_custom) {
         let message = "conflicting options: cannot attach both user-defined and non-user-defined network-modes";
         return Err(BadValue::new(message));
     }
@@ -109,54 +101,36 @@ fn is_user_defined(target: &str) -> bool {
 }
 
 fn with_flags(mut network: NetworkAttachment, flags: &NetworkFlags) -> Result<NetworkAttachment> {
-    let conflict = |flag: &str, what: &str| {
-        BadValue::new(format!(
-            "conflicting options: cannot specify both --{flag} and per-network {what}"
-        ))
-    };
-    let lists = [
-        (
-            &mut network.aliases,
-            &flags.network_alias,
-            "network-alias",
-            "alias",
-        ),
-        (
-            &mut network.link_local,
-            &flags.link_local_ip,
-            "link-local-ip",
-            "link-local IP addresses",
-        ),
-    ];
-    for (own, given, flag, what) in lists {
-        if !given.is_empty() {
-            if !own.is_empty() {
-                return Err(conflict(flag, what));
-            }
-            own.clone_from(given);
-        }
-    }
-    let texts = [
-        (&mut network.ipv4, &flags.ip, "ip", "IPv4 address"),
-        (&mut network.ipv6, &flags.ip6, "ip6", "IPv6 address"),
-        (
-            &mut network.mac,
-            &flags.mac_address,
-            "mac-address",
-            "MAC address",
-        ),
-    ];
-    for (own, given, flag, what) in texts {
-        if let Some(given) = given.as_ref().filter(|given| !given.is_empty()) {
-            if !own.is_empty() {
-                return Err(conflict(flag, what));
-            }
-            own.clone_from(given);
-        }
-    }
+    let text = |flag: &Option<String>| flag.clone().unwrap_or_default();
+    let (aliases, link_local) = (flags.network_alias.clone(), flags.link_local_ip.clone());
+    set_once(&mut network.aliases, aliases, "network-alias", "alias")?;
+    set_once(
+        &mut network.link_local,
+        link_local,
+        "link-local-ip",
+        "link-local IP addresses",
+    )?;
+    set_once(&mut network.ipv4, text(&flags.ip), "ip", "IPv4 address")?;
+    set_once(&mut network.ipv6, text(&flags.ip6), "ip6", "IPv6 address")?;
+    let mac = text(&flags.mac_address);
+    set_once(&mut network.mac, mac, "mac-address", "MAC address")?;
     // Links on the default network only appear in `HostConfig`.
     if network.target != "default" {
         network.links.clone_from(&flags.link);
     }
     Ok(network)
+}
+
+/// Stores a flag's value unless it is empty. Fails if `--network` has already set the field.
+fn set_once<T: Default + PartialEq>(field: &mut T, value: T, flag: &str, name: &str) -> Result<()> {
+    if value == T::default() {
+        return Ok(());
+    }
+    if *field != T::default() {
+        return Err(BadValue::new(format!(
+            "conflicting options: cannot specify both --{flag} and per-network {name}"
+        )));
+    }
+    *field = value;
+    Ok(())
 }

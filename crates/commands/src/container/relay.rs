@@ -2,14 +2,14 @@
 
 use std::{
     io::{self, IsTerminal},
-    os::fd::{AsFd, OwnedFd},
+    os::fd::AsFd,
 };
 
 use futures_util::TryStreamExt;
 use nix::sys::signal::Signal;
 use shoal_api_types::{
     DetachKeys,
-    client::{ByteStream, Hijacked, HijackedReader, HijackedWriter},
+    client::{ByteStream, Call, Client, Hijacked, HijackedReader, HijackedWriter},
     wire::LogStream,
 };
 use tokio::{
@@ -24,13 +24,14 @@ use super::{
 use crate::error::{CliError, Result};
 
 /// The size of the read buffer.
-const PIECE: usize = 128 << 10;
+const BUFFER_SIZE: usize = 128 << 10;
 
 /// Which streams are connected.
 #[derive(Debug, Clone)]
 pub(super) struct Relay {
     pub(super) input: bool,
-    pub(super) output: bool,
+    pub(super) stdout: bool,
+    pub(super) stderr: bool,
     /// The container has a terminal, so its output is not multiplexed and the detach keys work.
     pub(super) terminal: bool,
     /// The detach keys in Docker's format, or empty for the default.
@@ -48,6 +49,19 @@ pub(super) enum End {
 }
 
 impl Relay {
+    pub(super) fn has_output(&self) -> bool {
+        self.stdout || self.stderr
+    }
+
+    /// Returns the call that attaches to these streams of a container.
+    pub(super) fn attach(&self, api: &Client, id: &str) -> Call<Hijacked> {
+        api.attach_container(id)
+            .query("detachKeys", &self.keys)
+            .flag("stderr", self.stderr)
+            .flag("stdin", self.input)
+            .flag("stdout", self.stdout)
+    }
+
     pub(super) async fn run(&self, connection: Hijacked) -> Result<End> {
         let (reader, writer) = connection.split();
         let is_raw = self.terminal && self.input && io::stdin().is_terminal();
@@ -67,7 +81,7 @@ impl Relay {
                 end = &mut outgoing => return end.map(|()| End::Closed),
                 end = self.read_input(writer) => end,
             };
-            if input == End::Closed && self.output {
+            if input == End::Closed && self.has_output() {
                 outgoing.await?;
             }
             Ok(input)
@@ -84,7 +98,7 @@ impl Relay {
         {
             let keys = DetachKeys::parse(&self.keys).or_else(|| DetachKeys::parse(""));
             let keys = keys.filter(|_| self.terminal);
-            let (mut stdin, mut buffer, mut matched) = (stdin, vec![0; PIECE], 0);
+            let (mut stdin, mut buffer, mut matched) = (stdin, vec![0; BUFFER_SIZE], 0);
             while let Ok(count @ 1..) = stdin.read(&mut buffer).await {
                 let typed = &buffer[..count];
                 let written = if let Some(keys) = &keys {
@@ -108,11 +122,11 @@ impl Relay {
 
     async fn write_output(&self, mut reader: HijackedReader) -> Result {
         let mut output = Output::new(!self.terminal)?;
-        let mut buffer = vec![0; PIECE];
+        let mut buffer = vec![0; BUFFER_SIZE];
         loop {
             let count = reader.read(&mut buffer).await;
             match count.map_err(CliError::file("connection to the container"))? {
-                0 => return output.finish().await,
+                0 => return output.flush().await,
                 count => output.pass(&buffer[..count]).await?,
             }
         }
@@ -121,8 +135,7 @@ impl Relay {
 
 /// Opens a standard stream without buffering. Its I/O runs on a blocking thread, so slow output does not block input.
 fn duplicate(stream: impl AsFd) -> io::Result<File> {
-    let own: OwnedFd = stream.as_fd().try_clone_to_owned()?;
-    Ok(File::from_std(own.into()))
+    Ok(File::from_std(stream.as_fd().try_clone_to_owned()?.into()))
 }
 
 /// Writes a container's output to the standard streams.
@@ -141,7 +154,7 @@ impl Output {
         while let Some(chunk) = body.try_next().await? {
             self.pass(&chunk).await?;
         }
-        self.finish().await
+        self.flush().await
     }
 
     pub(super) fn new(is_framed: bool) -> Result<Self> {
@@ -172,22 +185,16 @@ impl Output {
         self.write_pending().await
     }
 
-    pub(super) async fn finish(mut self) -> Result {
-        self.flush().await
-    }
-
     async fn write_pending(&mut self) -> Result {
-        let pending = std::mem::take(&mut self.pending);
         let written = match self.last {
-            LogStream::Stdin | LogStream::Stdout => self.out.write_all(&pending).await,
-            LogStream::Stderr => self.error.write_all(&pending).await,
+            LogStream::Stdin | LogStream::Stdout => self.out.write_all(&self.pending).await,
+            LogStream::Stderr => self.error.write_all(&self.pending).await,
             LogStream::System => {
-                let text = String::from_utf8_lossy(&pending);
+                let text = String::from_utf8_lossy(&self.pending);
                 let message = format!("error from daemon in stream: {}", text.trim_end());
                 return Err(CliError::message(message));
             }
         };
-        self.pending = pending;
         self.pending.clear();
         written.map_err(CliError::Output)
     }

@@ -3,14 +3,7 @@
 use clap::Args;
 use shoal_api_types::{client::ClientError, wire::docker_phrases};
 
-use super::{
-    args::ContainerFlags,
-    attached::{self, Streams},
-    create,
-    relay::Relay,
-    signals::Forwarding,
-    terminal,
-};
+use super::{args::ContainerFlags, attached, create, relay::Relay, signals::Forwarding, terminal};
 use crate::{
     error::{CliError, Result},
     error_hints, output,
@@ -42,18 +35,13 @@ pub(super) async fn run(session: &Session, args: &RunArgs) -> Result {
                 "conflicting options: cannot specify both --attach and --detach",
             ));
         }
-        (
-            config.attach_stdin,
-            config.attach_stdout,
-            config.attach_stderr,
-        ) = (false, false, false);
+        config.attach_stdin = false;
+        config.attach_stdout = false;
+        config.attach_stderr = false;
         config.stdin_once = false;
     }
-    let (input, stdout, stderr) = (
-        config.attach_stdin,
-        config.attach_stdout,
-        config.attach_stderr,
-    );
+    let input = config.attach_stdin;
+    let (stdout, stderr) = (config.attach_stdout, config.attach_stderr);
     terminal::check(input, flags.tty)?;
 
     let id = create::create_container(session, flags, &body)
@@ -71,19 +59,16 @@ pub(super) async fn run(session: &Session, args: &RunArgs) -> Result {
 
     let is_proxy = args.sig_proxy.unwrap_or(true);
     let forwarding = is_proxy.then(|| Forwarding::begin(&session.api, &id));
-    let streams = Streams {
+    let relay = Relay {
+        input,
         stdout,
         stderr,
-        relay: Relay {
-            input,
-            output: stdout || stderr,
-            terminal: flags.tty,
-            keys: session.config.detach_keys(&args.detach_keys),
-            forwards_signals: is_proxy,
-        },
+        terminal: flags.tty,
+        keys: session.config.detach_keys(&args.detach_keys),
+        forwards_signals: is_proxy,
     };
     let attended = async {
-        match attached::start(&session.api, &id, streams, flags.rm).await {
+        match attached::start(&session.api, &id, relay, flags.rm).await {
             Ok(exit) => attached::finish(exit)
                 .await
                 .map_err(|error| wait_failed(&id, error)),
@@ -119,12 +104,8 @@ async fn start_failed(
         // The daemon removes `--rm` containers only after a start.
         let _ = session.api.remove_container(id).flag("v", true).await;
         // This fails if the container is already gone.
-        let _ = session
-            .api
-            .wait_container(id)
-            .query("condition", "removed")
-            .raw()
-            .await;
+        let wait = session.api.wait_container(id);
+        let _ = wait.query("condition", "removed").raw().await;
     }
     failed(error, &flags.words)
 }

@@ -41,9 +41,9 @@ impl Signals {
         Self(caught.collect())
     }
 
-    /// Waits for `wanted` signals.
-    async fn count(&mut self, wanted: u32) {
-        for _ in 0..wanted {
+    /// Waits for `count` signals.
+    async fn count(&mut self, count: u32) {
+        for _ in 0..count {
             self.next().await;
         }
     }
@@ -63,32 +63,29 @@ impl Signals {
 
 /// Returns the exit status that a shell reports for a process that was killed by `signal`.
 pub(super) fn ended_by(signal: Name) -> CliError {
-    CliError::Ended {
-        code: u8::try_from(128 + signal as i32).unwrap_or(u8::MAX),
-        message: String::new(),
-    }
+    CliError::exit(u8::try_from(128 + signal as i32).unwrap_or(u8::MAX))
 }
 
 /// Forwards signals to a container until it is dropped.
 pub(super) struct Forwarding {
     /// The signal that ends this process, after forwarding failed repeatedly.
-    in_vain: oneshot::Receiver<Name>,
+    gave_up: oneshot::Receiver<Name>,
     /// SIGINT and SIGTERM are counted separately, so that the user can exit even if the daemon hangs.
-    endings: Signals,
+    interrupts: Signals,
     container: String,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Forwarding {
     /// After this many signals that could not be forwarded, this process exits.
-    const PATIENCE: u32 = 3;
+    const MAX_SIGNALS: u32 = 3;
 
     pub(super) fn begin(api: &Client, container: &str) -> Self {
-        let endings = Signals::catch(&[Name::SIGINT, Name::SIGTERM]);
+        let interrupts = Signals::catch(&[Name::SIGINT, Name::SIGTERM]);
         let id = container.to_owned();
         let (api, container) = (api.clone(), container.to_owned());
         let mut signals = Signals::catch(&CAUGHT);
-        let (sender, in_vain) = oneshot::channel();
+        let (sender, gave_up) = oneshot::channel();
         let task = tokio::spawn(async move {
             let mut failures = 0;
             loop {
@@ -96,15 +93,15 @@ impl Forwarding {
                 let kill = api.container_action(&container, "kill");
                 let sent = kill.query("signal", signal.as_str()).await;
                 failures = if sent.is_ok() { 0 } else { failures + 1 };
-                if failures == Self::PATIENCE {
+                if failures == Self::MAX_SIGNALS {
                     let _ = sender.send(signal);
                     return;
                 }
             }
         });
         Self {
-            in_vain,
-            endings,
+            gave_up,
+            interrupts,
             container: id,
             _task: AbortOnDropHandle::new(task),
         }
@@ -120,14 +117,14 @@ impl Forwarding {
         };
         tokio::select! {
             done = work => done,
-            Ok(signal) = &mut forwarding.in_vain => Err(ended_by(signal)),
-            () = forwarding.endings.count(Self::PATIENCE) => Err(left(&forwarding.container)),
+            Ok(signal) = &mut forwarding.gave_up => Err(ended_by(signal)),
+            () = forwarding.interrupts.count(Self::MAX_SIGNALS) => Err(forced_exit(&forwarding.container)),
         }
     }
 }
 
 /// Returns the error for exiting while the container may still be running.
-fn left(container: &str) -> CliError {
+fn forced_exit(container: &str) -> CliError {
     let id = human::short_id(container);
     CliError::message(format!(
         "\ngot 3 SIGTERM/SIGINTs, forcefully exiting\nThe container is still running. Stop it with: shoal stop {id}"
@@ -153,7 +150,7 @@ mod tests {
         raise(Name::SIGURG).unwrap();
         counted.await;
         assert!(
-            left("0123456789abcdef")
+            forced_exit("0123456789abcdef")
                 .to_string()
                 .ends_with("shoal stop 0123456789ab")
         );

@@ -2,15 +2,12 @@
 
 use clap::Args;
 
-use super::{
-    attached::{self, Streams},
-    relay::Relay,
-    signals::Forwarding,
-};
+use super::{attached, relay::Relay, signals::Forwarding};
 use crate::{
     error::{CliError, Result},
     output,
     session::{Session, refusal},
+    suggest,
 };
 
 #[derive(Debug, Args)]
@@ -36,11 +33,8 @@ pub(super) async fn start(session: &Session, args: &StartArgs) -> Result {
             match api.container_action(name, "start").await {
                 Ok(()) => output::line(name)?,
                 Err(error) => {
-                    output::note(
-                        crate::suggest::with_names(api, refusal(error)?)
-                            .await
-                            .to_string(),
-                    );
+                    let error = suggest::with_names(api, refusal(error)?).await;
+                    output::note(error.to_string());
                     failed.push(name.as_str());
                 }
             }
@@ -61,19 +55,16 @@ pub(super) async fn start(session: &Session, args: &StartArgs) -> Result {
     let container = api.container(name).await?;
     let (id, has_terminal) = (&container.id, container.config.tty);
     let forwarding = (!has_terminal).then(|| Forwarding::begin(api, id));
-    let streams = Streams {
+    let relay = Relay {
+        input: args.interactive && container.config.open_stdin,
         stdout: true,
         stderr: true,
-        relay: Relay {
-            input: args.interactive && container.config.open_stdin,
-            output: true,
-            terminal: has_terminal,
-            keys: session.config.detach_keys(&args.detach_keys),
-            forwards_signals: !has_terminal,
-        },
+        terminal: has_terminal,
+        keys: session.config.detach_keys(&args.detach_keys),
+        forwards_signals: !has_terminal,
     };
     let is_removed = container.host_config.auto_remove;
     let attended =
-        async { attached::finish(attached::start(api, id, streams, is_removed).await?).await };
+        async { attached::finish(attached::start(api, id, relay, is_removed).await?).await };
     Forwarding::during(forwarding, attended).await
 }

@@ -55,63 +55,61 @@ const COLUMNS: Columns = Columns {
 /// The interval at which the table is printed and the list of containers is updated.
 const TICK: Duration = Duration::from_millis(500);
 
-/// After this time without a sample, a container is shown without figures.
+/// After this time without a sample, a container is shown without numbers.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
     let api = &session.api;
     let format = session.config.format(&args.format, false, "statsFormat");
-    let page = |figures: &[Figures]| {
-        let rows: Vec<Row> = figures.iter().map(|f| f.row(!args.no_trunc)).collect();
-        let format = table::uncut(format.clone(), args.no_trunc);
-        table::fitted(&format, false, &COLUMNS, &rows, output::columns())
+    let page = |usage: &[Usage]| {
+        let rows: Vec<Row> = usage.iter().map(|f| f.row(!args.no_trunc)).collect();
+        let width = output::columns().filter(|_| !args.no_trunc);
+        table::fitted(&format, false, &COLUMNS, &rows, width)
     };
     let mut names = args.containers.clone();
     if names.is_empty() {
-        names = present(api, args.all).await?;
+        names = container_ids(api, args.all).await?;
     }
     if args.no_stream {
-        let answers = join_all(
-            names
-                .iter()
-                .map(|name| find::or_task(api, name, |container| api.container_stats(container))),
-        )
-        .await;
-        let (mut figures, mut errors) = (Vec::new(), Vec::new());
+        let fetch = |name| find::or_task(api, name, |container| api.container_stats(container));
+        let answers = join_all(names.iter().map(String::as_str).map(fetch)).await;
+        let (mut usage, mut errors) = (Vec::new(), Vec::new());
         for (name, answer) in names.into_iter().zip(answers) {
             match answer {
-                Ok(latest) => figures.push(Figures::new(name, Some(latest))),
+                Ok(latest) => usage.push(Usage::new(name, Some(latest))),
                 // The container may have been removed since it was listed.
                 Err(_) if args.containers.is_empty() => {}
                 Err(error) => errors.push(error),
             }
         }
         CliError::all(errors)?;
-        return if figures.is_empty() {
+        return if usage.is_empty() {
             Ok(())
         } else {
-            output::write(page(&figures)?)
+            output::write(page(&usage)?)
         };
     }
 
-    let (news, mut arrived) = mpsc::channel(16);
+    let (sender, mut receiver) = mpsc::channel(16);
     let mut watched: Vec<Watched> = Vec::new();
-    let watch = |name: String| Watched::begin(api, name, &news);
-    for name in names {
-        if !watched.iter().any(|other| other.figures.name == name) {
-            watched.push(watch(name));
+    let watch = |watched: &mut Vec<Watched>, names: Vec<String>| {
+        for name in names {
+            if !watched.iter().any(|known| known.usage.name == name) {
+                watched.push(Watched::begin(api, name, &sender));
+            }
         }
-    }
+    };
+    watch(&mut watched, names);
     let mut ticks = time::interval(TICK);
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
     let begin = time::Instant::now();
     loop {
         // Both branches are cancel-safe.
         tokio::select! {
-            Some((name, latest)) = arrived.recv() => {
-                let known = watched.iter_mut().find(|known| known.figures.name == name);
+            Some((name, latest)) = receiver.recv() => {
+                let known = watched.iter_mut().find(|known| known.usage.name == name);
                 match (known, latest) {
-                    (Some(known), Ok(latest)) => known.figures.set(latest),
+                    (Some(known), Ok(latest)) => known.usage.set(latest),
                     (Some(_), Err(error)) if !args.containers.is_empty() => return Err(error),
                     _ => {}
                 }
@@ -119,21 +117,17 @@ pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
             }
             _ = ticks.tick() => {}
         }
-        let is_first = watched.iter().any(|known| !known.figures.has_reported);
+        let is_first = watched.iter().any(|known| !known.usage.has_reported);
         if is_first && begin.elapsed() < SAMPLE_TIMEOUT {
             continue;
         }
         if args.containers.is_empty() {
-            let present = present(api, args.all).await?;
-            watched.retain(|known| present.contains(&known.figures.name));
-            for name in present {
-                if !watched.iter().any(|known| known.figures.name == name) {
-                    watched.push(watch(name));
-                }
-            }
+            let ids = container_ids(api, args.all).await?;
+            watched.retain(|known| ids.contains(&known.usage.name));
+            watch(&mut watched, ids);
         }
-        let figures: Vec<Figures> = watched.iter().map(|known| known.figures.clone()).collect();
-        show(&page(&figures)?)?;
+        let usage: Vec<Usage> = watched.iter().map(|known| known.usage.clone()).collect();
+        show(&page(&usage)?)?;
     }
 }
 
@@ -152,26 +146,23 @@ fn show(page: &str) -> Result {
 }
 
 /// Returns the IDs of the running containers, or of all containers.
-async fn present(api: &Client, all: bool) -> Result<Vec<String>> {
-    let containers = api.containers(all).await?;
-    Ok(containers
-        .into_iter()
-        .map(|container| container.id)
-        .collect())
+async fn container_ids(api: &Client, all: bool) -> Result<Vec<String>> {
+    let containers = api.containers(all).await?.into_iter();
+    Ok(containers.map(|container| container.id).collect())
 }
 
-/// A container's name, and its next sample. `None` means that no sample arrived in time.
-type News = (String, Result<Option<Stats>>);
+/// A container's name, and its next sample. `None` means that no sample receiver in time.
+type Sample = (String, Result<Option<Stats>>);
 
 /// A container whose samples are received until this is dropped.
 struct Watched {
-    figures: Figures,
+    usage: Usage,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Watched {
-    fn begin(api: &Client, name: String, news: &mpsc::Sender<News>) -> Self {
-        let (api, news, figures) = (api.clone(), news.clone(), Figures::new(name.clone(), None));
+    fn begin(api: &Client, name: String, sender: &mpsc::Sender<Sample>) -> Self {
+        let (api, sender, usage) = (api.clone(), sender.clone(), Usage::new(name.clone(), None));
         let task = tokio::spawn(async move {
             let samples = find::or_task(&api, &name, |container| {
                 api.follow_container_stats(container)
@@ -179,7 +170,7 @@ impl Watched {
             let mut samples = match samples.await {
                 Ok(samples) => samples,
                 Err(error) => {
-                    let _ = news.send((name, Err(error))).await;
+                    let _ = sender.send((name, Err(error))).await;
                     return;
                 }
             };
@@ -191,13 +182,13 @@ impl Watched {
                         Err(_) => (None, false),
                     };
                 // The receiver is dropped when the command ends.
-                if news.send((name.clone(), Ok(sample))).await.is_err() || has_ended {
+                if sender.send((name.clone(), Ok(sample))).await.is_err() || has_ended {
                     return;
                 }
             }
         });
         Self {
-            figures,
+            usage,
             _task: AbortOnDropHandle::new(task),
         }
     }
@@ -205,26 +196,26 @@ impl Watched {
 
 /// The latest resource usage of a container.
 #[derive(Debug, Clone, Default)]
-struct Figures {
+struct Usage {
     /// The name or ID that the user gave.
     name: String,
     latest: Option<Stats>,
-    /// Whether the first sample has arrived or timed out.
+    /// Whether the first sample has receiver or timed out.
     has_reported: bool,
     /// The container's real name and ID, which stay visible when samples stop.
     identity: (String, String),
 }
 
-impl Figures {
+impl Usage {
     fn new(name: String, latest: Option<Stats>) -> Self {
-        let mut figures = Self {
+        let mut usage = Self {
             name,
             ..Self::default()
         };
         if latest.is_some() {
-            figures.set(latest);
+            usage.set(latest);
         }
-        figures
+        usage
     }
 
     fn set(&mut self, latest: Option<Stats>) {
@@ -251,36 +242,19 @@ impl Figures {
         };
         let (used, limit) = (used_memory(&stats.memory_stats), stats.memory_stats.limit);
         let pair = |a: u64, b: u64| format!("{} / {}", human::size(a, 3), human::size(b, 3));
-        let received = stats
-            .networks
-            .values()
-            .map(|network| network.rx_bytes)
-            .sum();
-        let sent = stats
-            .networks
-            .values()
-            .map(|network| network.tx_bytes)
-            .sum();
+        let networks = stats.networks.values();
+        let received = networks.clone().map(|network| network.rx_bytes).sum();
+        let sent = networks.map(|network| network.tx_bytes).sum();
         let block_io = |operation: [char; 2]| {
-            let entries = stats
-                .blkio_stats
-                .io_service_bytes_recursive
-                .iter()
-                .flatten();
-            entries
-                .filter(|entry| entry.op.starts_with(operation))
-                .map(|entry| entry.value)
-                .sum()
+            let entries = stats.blkio_stats.io_service_bytes_recursive.iter();
+            let entries = entries
+                .flatten()
+                .filter(|entry| entry.op.starts_with(operation));
+            entries.map(|entry| entry.value).sum()
         };
+        let memory = [used, limit].map(human::binary_size).join(" / ");
         row.with("CPUPerc", format!("{:.2}%", cpu_percent(stats)))
-            .with(
-                "MemUsage",
-                format!(
-                    "{} / {}",
-                    human::binary_size(used),
-                    human::binary_size(limit)
-                ),
-            )
+            .with("MemUsage", memory)
             .with("MemPerc", format!("{:.2}%", ratio(used, limit) * 100.0))
             .with("NetIO", pair(received, sent))
             .with("BlockIO", pair(block_io(['r', 'R']), block_io(['w', 'W'])))
@@ -311,14 +285,9 @@ fn cpu_percent(stats: &Stats) -> f64 {
 /// The memory usage without the inactive page cache: `total_inactive_file` with cgroup v1, `inactive_file` with v2.
 fn used_memory(memory: &MemoryStats) -> u64 {
     let cached = ["total_inactive_file", "inactive_file"]
-        .iter()
-        .find_map(|key| {
-            memory
-                .stats
-                .get(*key)
-                .copied()
-                .filter(|cached| *cached < memory.usage)
-        });
+        .into_iter()
+        .filter_map(|key| memory.stats.get(key).copied())
+        .find(|cached| *cached < memory.usage);
     memory.usage - cached.unwrap_or(0)
 }
 
@@ -338,11 +307,11 @@ mod tests {
             "networks": {"eth0": {"rx_bytes": 1000, "tx_bytes": 1}, "eth1": {"rx_bytes": 500, "tx_bytes": 1}},
             "blkio_stats": {"io_service_bytes_recursive": [{"op": "Read", "value": 4096}, {"op": "write", "value": 1}]},
         });
-        let figures = [
-            Figures::new("web".into(), Some(crate::json::typed(latest))),
-            Figures::new("gone".into(), None),
+        let usage = [
+            Usage::new("web".into(), Some(crate::json::typed(latest))),
+            Usage::new("gone".into(), None),
         ];
-        let rows: Vec<Row> = figures.iter().map(|figures| figures.row(true)).collect();
+        let rows: Vec<Row> = usage.iter().map(|usage| usage.row(true)).collect();
         assert_eq!(
             table::render("", false, &COLUMNS, &rows).unwrap(),
             "CONTAINER ID   NAME      CPU %     MEM USAGE / LIMIT   MEM %     NET I/O      BLOCK I/O    PIDS\n\

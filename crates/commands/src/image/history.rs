@@ -1,10 +1,7 @@
 //! `shoal image history`.
 
 use clap::Args;
-use jiff::{
-    Timestamp,
-    tz::{Offset, TimeZone},
-};
+use jiff::{Timestamp, tz::TimeZone};
 
 use crate::{
     error::Result,
@@ -60,14 +57,7 @@ pub(super) async fn history(session: &Session, args: &HistoryArgs) -> Result {
         .map(|layer| {
             let created = human::unix(layer.created);
             let at = created.map_or_else(String::new, |time| {
-                let time = time.to_zoned(TimeZone::system());
-                let zone = if time.offset() == Offset::UTC {
-                    "Z"
-                } else {
-                    "%:z"
-                };
-                time.strftime(&format!("%Y-%m-%dT%H:%M:%S{zone}"))
-                    .to_string()
+                human::with_offset(time, TimeZone::system(), "%Y-%m-%dT%H:%M:%S")
             });
             let since = match layer.created {
                 _ if !readable => at.clone(),

@@ -102,11 +102,9 @@ pub(crate) fn rows(
             shown.push(NONE.into());
         }
         let tag = reference.tag().unwrap_or(NONE);
-        lines.extend(
-            shown
-                .into_iter()
-                .map(|digest| [reference.familiar_name(), tag.into(), digest]),
-        );
+        for digest in shown {
+            lines.push([reference.familiar_name(), tag.into(), digest]);
+        }
     }
     for reference in &pinned {
         let line = [
@@ -142,6 +140,7 @@ fn row(
     } else {
         size - shared
     };
+    let precise = |bytes| human::if_known(bytes, |bytes| human::size(bytes, 4));
     Row::default()
         .with("ID", human::id(&image.id, truncate))
         .with("Repository", name)
@@ -155,14 +154,8 @@ fn row(
             human::if_known(image.containers, |count| count.to_string()),
         )
         .with("VirtualSize", human::size(size.max(0), 4))
-        .with(
-            "SharedSize",
-            human::if_known(shared, |bytes| human::size(bytes, 4)),
-        )
-        .with(
-            "UniqueSize",
-            human::if_known(unique, |bytes| human::size(bytes, 4)),
-        )
+        .with("SharedSize", precise(shared))
+        .with("UniqueSize", precise(unique))
 }
 
 #[cfg(test)]

@@ -25,26 +25,30 @@ pub(crate) struct PushArgs {
 }
 
 pub(super) async fn push(session: &Session, args: &PushArgs) -> Result {
-    let reference = parse(&args.name)?;
-    if args.all_tags && !reference.is_name_only() {
-        return Err(CliError::message("tag can't be used with --all-tags/-a"));
-    }
-    if reference.digest().is_some() {
+    let named = with_tag(&args.name, args.all_tags, args.quiet)?;
+    if named.digest().is_some() {
         return Err(CliError::message("cannot push a digest reference"));
     }
-    let named = if args.all_tags {
-        reference
-    } else {
-        if reference.is_name_only() && !args.quiet {
-            output::line("Using default tag: latest")?;
-        }
-        reference.with_default_tag()
-    };
     push_one(session, &named, args.quiet).await?;
     if args.quiet {
         output::line(named.to_string())?;
     }
     Ok(())
+}
+
+/// Parses the argument of `push` or `pull`, and adds the default tag unless all tags are selected.
+pub(super) fn with_tag(name: &str, all_tags: bool, quiet: bool) -> Result<Reference> {
+    let reference = parse(name)?;
+    match (reference.is_name_only(), all_tags) {
+        (false, true) => Err(CliError::message("tag can't be used with --all-tags/-a")),
+        (true, false) => {
+            if !quiet {
+                output::line("Using default tag: latest")?;
+            }
+            Ok(reference.with_default_tag())
+        }
+        _ => Ok(reference),
+    }
 }
 
 /// Pushes one tag, or all tags if the reference has none. Returns the digest of the last manifest.

@@ -184,7 +184,7 @@ pub(crate) fn mac(text: &str) -> Result<String, BadValue> {
 }
 
 /// Converts `KEY=VALUE` entries to a map. The last value of a key wins.
-pub(crate) fn pairs(entries: &[String]) -> BTreeMap<String, String> {
+pub fn pairs(entries: &[String]) -> BTreeMap<String, String> {
     entries
         .iter()
         .map(|entry| {

@@ -1,5 +1,7 @@
 //! Formats times, sizes and IDs for display, as Docker's client does.
 
+use std::cmp::Ordering;
+
 use jiff::{Timestamp, tz::TimeZone};
 use shoal_api_types::wire::Time;
 
@@ -47,16 +49,20 @@ pub(crate) fn go_time(time: Option<Timestamp>, zone: TimeZone) -> String {
     let Some(time) = time else {
         return String::new();
     };
+    time.to_zoned(zone)
+        .strftime("%Y-%m-%d %H:%M:%S%.f %z %Z")
+        .to_string()
+}
+
+/// Formats a time with the strftime `format`, followed by its RFC 3339 offset: `Z` or `+01:00`.
+pub(crate) fn with_offset(time: Timestamp, zone: TimeZone, format: &str) -> String {
     let zoned = time.to_zoned(zone);
-    let fraction = match zoned.subsec_nanosecond() {
-        0 => String::new(),
-        nanos => format!(".{nanos:09}").trim_end_matches('0').to_owned(),
+    let offset = if zoned.offset().seconds() == 0 {
+        "Z"
+    } else {
+        "%:z"
     };
-    format!(
-        "{}{fraction} {}",
-        zoned.strftime("%Y-%m-%d %H:%M:%S"),
-        zoned.strftime("%z %Z")
-    )
+    zoned.strftime(&format!("{format}{offset}")).to_string()
 }
 
 /// `1.24kB`: decimal units, with `digits` significant digits.
@@ -180,44 +186,22 @@ pub(crate) fn capitalized(text: &str) -> String {
 }
 
 /// Natural sort order: `web.2` comes before `web.10`.
-pub(crate) fn natural(a: &str, b: &str) -> std::cmp::Ordering {
-    let (mut a, mut b) = (a.as_bytes(), b.as_bytes());
-    loop {
-        match (a.first(), b.first()) {
-            (None, None) => return std::cmp::Ordering::Equal,
-            (None, _) => return std::cmp::Ordering::Less,
-            (_, None) => return std::cmp::Ordering::Greater,
-            (Some(x), Some(y)) if x.is_ascii_digit() && y.is_ascii_digit() => {
-                let split = |text: &[u8]| {
-                    let end = text.iter().position(|b| !b.is_ascii_digit());
-                    end.unwrap_or(text.len())
-                };
-                let (x, y) = (&a[..split(a)], &b[..split(b)]);
-                let strip = |digits: &[u8]| {
-                    let zeros = digits.iter().take_while(|&&d| d == b'0').count();
-                    digits[zeros..].to_vec()
-                };
-                let (nx, ny) = (strip(x), strip(y));
-                let order = nx
-                    .len()
-                    .cmp(&ny.len())
-                    .then(nx.cmp(&ny))
-                    .then(x.len().cmp(&y.len()));
-                if order.is_ne() {
-                    return order;
-                }
-                a = &a[x.len()..];
-                b = &b[y.len()..];
-            }
-            (Some(x), Some(y)) => {
-                if x != y {
-                    return x.cmp(y);
-                }
-                a = &a[1..];
-                b = &b[1..];
-            }
-        }
-    }
+pub(crate) fn natural(a: &str, b: &str) -> Ordering {
+    sort_keys(a).cmp(sort_keys(b))
+}
+
+/// Returns one sort key for each number and each other byte. Numbers compare by value, and then by their leading zeros.
+fn sort_keys(text: &str) -> impl Iterator<Item = (u8, usize, &[u8], usize)> {
+    let in_number = |a: &u8, b: &u8| a.is_ascii_digit() && b.is_ascii_digit();
+    text.as_bytes().chunk_by(in_number).map(|chunk| {
+        let first = if chunk[0].is_ascii_digit() {
+            b'0'
+        } else {
+            chunk[0]
+        };
+        let zeros = chunk.iter().take_while(|byte| **byte == b'0').count();
+        (first, chunk.len() - zeros, &chunk[zeros..], zeros)
+    })
 }
 
 #[cfg(test)]

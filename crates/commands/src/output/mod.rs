@@ -9,7 +9,10 @@ pub(crate) mod secret;
 pub(crate) mod table;
 pub mod tabs;
 
-use std::io::{self, IsTerminal, Write};
+use std::{
+    io::{self, IsTerminal, Write},
+    process::ExitCode,
+};
 
 use crate::error::{CliError, Result};
 
@@ -42,6 +45,17 @@ pub fn write_error(bytes: impl AsRef<[u8]>) {
 pub fn note(text: impl AsRef<str>) {
     let text = shoal_types::text::without_error_numbers(text.as_ref());
     write_error(format!("{}\n", printable::lines(&text)));
+}
+
+/// Prints the error of a command, if there is one to print, and returns the exit status of the process.
+pub fn finish(result: Result) -> ExitCode {
+    let Err(error) = result else {
+        return ExitCode::SUCCESS;
+    };
+    if !error.is_silent() {
+        note(error.to_string());
+    }
+    error.exit_code()
 }
 
 /// Writes the warnings of a response to standard error.

@@ -45,16 +45,12 @@ impl Row {
         mut self,
         labels: impl IntoIterator<Item = (&'a String, &'a String)>,
     ) -> Self {
-        let (pairs, labels): (Vec<_>, Map<_, _>) = labels
-            .into_iter()
-            .map(|(key, value)| {
-                (
-                    format!("{key}={value}"),
-                    (key.clone(), Value::from(value.as_str())),
-                )
-            })
-            .unzip();
-        self.labels = Some(labels);
+        let (mut pairs, mut map) = (Vec::new(), Map::new());
+        for (key, value) in labels {
+            pairs.push(format!("{key}={value}"));
+            map.insert(key.clone(), value.as_str().into());
+        }
+        self.labels = Some(map);
         self.with("Labels", pairs.join(","))
     }
 }
@@ -63,14 +59,6 @@ impl Row {
 #[cfg(test)]
 pub(crate) fn render(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result<String> {
     fitted(format, quiet, columns, rows, None)
-}
-
-/// Returns a format that is not shortened to fit the terminal, if `no_trunc` is set.
-pub(crate) fn uncut(format: String, no_trunc: bool) -> String {
-    if no_trunc && format.is_empty() {
-        return "table".to_owned();
-    }
-    format
 }
 
 /// Renders a list. `format` is the value of `--format`, or empty. The default table is shortened to `most` columns.
@@ -126,6 +114,11 @@ fn with_columns(error: TemplateError, columns: &Columns) -> TemplateError {
     }
 }
 
+/// Expands `\t` and `\n` in a `--format` template.
+pub(crate) fn unescape(format: &str) -> String {
+    format.replace("\\t", "\t").replace("\\n", "\n")
+}
+
 /// Renders a list with tabs between the cells, and returns whether it is a table.
 fn cells(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result<(String, bool)> {
     let quiet_table = quiet && (format.is_empty() || format == "table");
@@ -140,11 +133,7 @@ fn cells(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result<(
             None => (format.to_owned(), false),
         },
     };
-    let template = template
-        .trim_matches(' ')
-        .replace("\\t", "\t")
-        .replace("\\n", "\n");
-    let template = Template::parse(&template)?;
+    let template = Template::parse(&unescape(template.trim_matches(' ')))?;
     let mut text = String::new();
     if table {
         let titles: Map<String, Value> = columns

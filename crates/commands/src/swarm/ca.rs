@@ -48,16 +48,12 @@ pub(crate) struct CaArgs {
     rotate: bool,
 }
 
-fn pem(text: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(text);
-    text.contains("-----BEGIN ") && text.contains("-----END ")
-}
-
 fn pem_file(path: &str) -> Result<String, BadValue> {
     let contents =
         std::fs::read(path).map_err(|e| BadValue::new(format!("open {path}: {}", lower_os(&e))))?;
-    if pem(&contents) {
-        Ok(String::from_utf8_lossy(&contents).into_owned())
+    let text = String::from_utf8_lossy(&contents);
+    if text.contains("-----BEGIN ") && text.contains("-----END ") {
+        Ok(text.into_owned())
     } else {
         Err(BadValue::new("file contents must be in PEM format"))
     }
@@ -105,12 +101,10 @@ pub(super) fn apply_ca(config: &mut CaConfig, settings: &CaSettings, trust_root:
         return;
     }
     config.external_cas.clone_from(&settings.external_ca);
-    for ca in config
-        .external_cas
-        .iter_mut()
-        .filter(|ca| ca.ca_cert.is_empty())
-    {
-        assign(&mut ca.ca_cert, trust_root);
+    for ca in &mut config.external_cas {
+        if ca.ca_cert.is_empty() {
+            assign(&mut ca.ca_cert, trust_root);
+        }
     }
 }
 

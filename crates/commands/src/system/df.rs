@@ -171,19 +171,14 @@ fn details(usage: DiskUsage, now: Timestamp) -> Result<String> {
     });
     let volumes = usage.volumes.iter().flatten().map(volume::row);
     let entries = usage.build_cache.unwrap_or_default();
+    let ago = |time: &str| human::ago(time.parse().ok(), now);
     let cache = entries.iter().map(|entry| {
         Row::default()
             .with("ID", &entry.id)
             .with("CacheType", &entry.kind)
             .with("Size", size(entry.size))
-            .with(
-                "CreatedSince",
-                human::ago(entry.created_at.parse().ok(), now),
-            )
-            .with(
-                "LastUsedSince",
-                human::ago(entry.last_used_at.parse().ok(), now),
-            )
+            .with("CreatedSince", ago(&entry.created_at))
+            .with("LastUsedSince", ago(&entry.last_used_at))
             .with("UsageCount", entry.usage_count)
             .with("Shared", entry.shared)
     });

@@ -147,9 +147,8 @@ fn swarm(page: &mut Page, swarm: &SwarmInfo) {
 }
 
 fn cluster(page: &mut Page, cluster: &ClusterInfo) {
-    let (spec, duration) = (&cluster.spec, |nanos: i64| {
-        human::duration(nanos / 1_000_000_000)
-    });
+    let spec = &cluster.spec;
+    let duration = |nanos: i64| human::duration(nanos / 1_000_000_000);
     if !cluster.default_addr_pool.is_empty() {
         page.line(
             "  Default Address Pool:",

@@ -1,19 +1,19 @@
-//! The allocator, and its options: in the program itself, so that every way to build it gives the same one.
+//! The allocator and its options. They are set in code, so that they do not depend on how the binary is built.
 //!
-//! With the C library's allocator the daemon answers a fifth fewer requests a second (docs/decisions/0013-an-idle-daemon.md).
-//! Builds for trying things use it all the same (feature `jemalloc`), since jemalloc takes half a minute to compile.
+//! With the C library's allocator, the daemon serves 20 % fewer requests per second (docs/decisions/0013-an-idle-daemon.md).
+//! Development builds use it anyway (without the `jemalloc` feature), because jemalloc takes half a minute to compile.
 
 #[cfg(feature = "jemalloc")]
 mod jemalloc {
     #[global_allocator]
     static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-    /// As many heaps as processors, and what has not been in use for a second goes back to the kernel (jemalloc(3), TUNING).
+    /// One arena per CPU; memory that is unused for one second is returned to the kernel (jemalloc(3), TUNING).
     const OPTIONS: &[u8; 53] = b"narenas_ratio:1,dirty_decay_ms:1000,muzzy_decay_ms:0\0";
 
     #[expect(
         unsafe_code,
-        reason = "jemalloc reads its options from the symbol of this name: a pointer to a string that ends with a zero"
+        reason = "jemalloc reads its options from this symbol, which points to a NUL-terminated string"
     )]
     #[unsafe(export_name = "malloc_conf")]
     #[used]

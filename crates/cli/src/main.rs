@@ -16,7 +16,7 @@ const SUPERVISOR: &str = "supervisor";
 // The commands that do not call the API. A doc comment here would replace the program's description in the help.
 #[derive(Debug, clap::Subcommand)]
 enum LocalCommand {
-    /// Run the engine of a node
+    /// Run the Shoal daemon
     Daemon(daemon::DaemonFlags),
     /// Run containers as an OCI runtime, without a daemon
     #[command(version = oci::VERSION)]

@@ -17,7 +17,7 @@ pub enum CliError {
     /// An error response of the daemon.
     #[error("Error response from daemon: {}", .body.message)]
     Refused { status: u16, body: Box<ErrorBody> },
-    /// A name that the command itself looked up in vain.
+    /// An object that the command looked up itself and did not find.
     #[error("{}", .0.message)]
     NotFound(Box<ErrorBody>),
     /// Another error with text around it, and optionally another exit status.
@@ -53,7 +53,7 @@ pub enum CliError {
         #[source]
         source: io::Error,
     },
-    #[error("write output: {}", lower_os(.0))]
+    #[error("failed to write output: {}", lower_os(.0))]
     Output(#[source] io::Error),
 }
 

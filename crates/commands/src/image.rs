@@ -39,7 +39,7 @@ pub(crate) enum SharedCommand {
     Build(Box<crate::build::BuildArgs>),
     /// Show the history of an image
     History(history::HistoryArgs),
-    /// Import the contents from a tarball to create a filesystem image
+    /// Create an image from a tar archive of a filesystem
     Import(ImportArgs),
     /// Load an image from a tar archive or STDIN
     Load(LoadArgs),
@@ -74,7 +74,7 @@ pub(crate) enum ImageCommand {
     Ls(ImagesArgs),
     /// Remove unused images
     Prune {
-        /// Remove all unused images, not just dangling ones
+        /// Remove all unused images, not just untagged ones
         #[arg(short, long)]
         all: bool,
         #[command(flatten)]
@@ -93,7 +93,7 @@ pub(crate) struct ImportArgs {
     /// Set commit message for imported image
     #[arg(short, long, value_name = "string", default_value = "")]
     message: String,
-    /// Set platform if server is multi-platform capable
+    /// Platform of the image (format: "os[/arch[/variant]]")
     #[arg(long, value_name = "string", default_value = "")]
     platform: String,
     #[arg(value_name = "file|URL|-")]
@@ -120,7 +120,7 @@ pub(crate) struct PullArgs {
     /// Download all tagged images in the repository
     #[arg(short, long)]
     all_tags: bool,
-    /// Set platform if server is multi-platform capable
+    /// Platform of the image (format: "os[/arch[/variant]]")
     #[arg(long, value_name = "string", default_value = "")]
     platform: String,
     /// Suppress verbose output

@@ -55,7 +55,7 @@ fn text(name: &str, bytes: &[u8]) -> Result<String> {
 enum EncodingError {
     #[error(": is in UTF-32; save it as UTF-8")]
     Utf32,
-    #[error(": is neither UTF-8 nor whole UTF-16; save it as UTF-8")]
+    #[error(": is not valid UTF-8 or UTF-16; save it as UTF-8")]
     Utf16,
     #[error(":{line}: byte 0x{byte:02x} is not UTF-8; save the file as UTF-8")]
     Utf8 { line: usize, byte: u8 },

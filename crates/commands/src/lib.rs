@@ -5,7 +5,7 @@
 
 #![expect(
     clippy::format_push_string,
-    reason = "a page of text is built once a command; one more allocation a line is nothing"
+    reason = "output is built once per command, so an extra allocation per line does not matter"
 )]
 #![expect(
     clippy::zero_sized_map_values,
@@ -146,7 +146,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Rm(args) => container::run(session, ContainerCommand::Rm(args)).await,
         TopCommand::Ps(args) => container::run(session, ContainerCommand::Ls(args)).await,
         TopCommand::Completion { .. } | TopCommand::Manual { .. } => {
-            unreachable!("these were handled before a daemon was looked for")
+            unreachable!("dispatch handles the commands that need no daemon")
         }
     }
 }

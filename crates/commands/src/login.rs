@@ -17,7 +17,7 @@ pub(crate) struct LoginArgs {
     /// Password or Personal Access Token (PAT)
     #[arg(short, long, value_name = "string")]
     password: Option<String>,
-    /// Take the Password or Personal Access Token (PAT) from stdin
+    /// Read the password or personal access token (PAT) from STDIN
     #[arg(long)]
     password_stdin: bool,
     /// Username
@@ -51,7 +51,7 @@ pub(crate) async fn login(session: &Session, args: LoginArgs) -> Result {
         (username, password, false) => {
             if !std::io::stdin().is_terminal() {
                 return Err(CliError::message(
-                    "cannot ask for a username and a password without a terminal; give --username \
+                    "cannot prompt for a username and password without a terminal; use --username \
                      and --password-stdin",
                 ));
             }

@@ -60,7 +60,7 @@ pub(crate) enum NetworkCommand {
         override_usage = "shoal network rm NETWORK [NETWORK...]"
     )]
     Rm {
-        /// Do not error if the network does not exist
+        /// Do not fail if the network does not exist
         #[arg(short, long)]
         force: bool,
         #[arg(required = true, value_name = "NETWORK")]
@@ -73,10 +73,10 @@ pub(crate) struct ConnectArgs {
     /// Add network-scoped alias for the container
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     alias: Vec<String>,
-    /// driver options for the network
+    /// Driver options for the network
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     driver_opt: Vec<String>,
-    /// Highest gw-priority provides the default gateway. Accepts positive and negative values.
+    /// Gateway priority, which may be negative; the network with the highest one provides the default gateway
     #[arg(long, value_name = "int", value_parser = int)]
     gw_priority: Option<i64>,
     /// IPv4 address (e.g., "172.30.100.104")
@@ -99,10 +99,10 @@ pub(crate) struct ConnectArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// Enable manual container attachment
+    /// Allow standalone containers to connect to the network
     #[arg(long)]
     attachable: bool,
-    /// Auxiliary IPv4 or IPv6 addresses used by Network driver
+    /// Auxiliary IPv4 or IPv6 addresses for the network driver (format: "name=address")
     #[arg(long, value_name = "map")]
     aux_address: Vec<String>,
     /// Not supported: the network from which to copy the configuration
@@ -111,28 +111,28 @@ pub(crate) struct CreateArgs {
     /// Not supported: create a configuration-only network
     #[arg(long)]
     config_only: bool,
-    /// Driver to manage the Network
+    /// Network driver
     #[arg(short, long, value_name = "string", default_value = "bridge")]
     driver: String,
-    /// IPv4 or IPv6 Gateway for the master subnet
+    /// IPv4 or IPv6 gateway of the subnet
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     gateway: Vec<String>,
-    /// Create swarm routing-mesh network
+    /// Create the swarm's routing-mesh network, which serves published ports
     #[arg(long)]
     ingress: bool,
     /// Restrict external access to the network
     #[arg(long)]
     internal: bool,
-    /// Allocate container ip from a sub-range
+    /// Allocate container addresses from this range of the subnet
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     ip_range: Vec<String>,
-    /// IP Address Management Driver
+    /// IP address management (IPAM) driver
     #[arg(long, value_name = "string", default_value = "default")]
     ipam_driver: String,
     /// Set IPAM driver specific options
     #[arg(long, value_name = "map")]
     ipam_opt: Vec<String>,
-    /// Only "true" is supported: every network has IPv4
+    /// Enable IPv4; only "true" is supported
     #[arg(long, value_name = "bool")]
     ipv4: Option<bool>,
     /// Enable or disable IPv6 address assignment
@@ -144,10 +144,10 @@ pub(crate) struct CreateArgs {
     /// Set driver specific options
     #[arg(short, long, value_name = "map")]
     opt: Vec<String>,
-    /// Control the network's scope
+    /// Scope of the network ("local", "swarm")
     #[arg(long, value_name = "string", default_value = "")]
     scope: String,
-    /// Subnet in CIDR format that represents a network segment
+    /// Subnet of the network, in CIDR format
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     subnet: Vec<String>,
     #[arg(value_name = "NETWORK")]

@@ -18,7 +18,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Demote one or more nodes from manager in the swarm
+    /// Demote one or more managers to workers
     Demote(Nodes),
     /// Display detailed information on one or more nodes
     #[command(override_usage = "shoal node inspect [OPTIONS] self|NODE [NODE...]")]
@@ -26,9 +26,9 @@ pub(crate) enum NodeCommand {
     /// List nodes in the swarm
     #[command(visible_alias = "list")]
     Ls(ListArgs),
-    /// Promote one or more nodes to manager in the swarm
+    /// Promote one or more workers to managers
     Promote(Nodes),
-    /// List tasks running on one or more nodes, defaults to current node
+    /// List the tasks on one or more nodes (the current node by default)
     Ps(PsArgs),
     /// Remove one or more nodes from the swarm
     #[command(visible_alias = "remove")]
@@ -61,7 +61,7 @@ pub(crate) struct PsArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Force remove a node from the swarm
+    /// Force the removal of the node
     #[arg(short, long)]
     force: bool,
     #[arg(required = true, value_name = "NODE")]
@@ -76,7 +76,7 @@ pub(crate) struct UpdateArgs {
     /// Add or update a node label ("key=value")
     #[arg(long, value_name = "list")]
     label_add: Vec<String>,
-    /// Remove a node label if exists
+    /// Remove a node label
     #[arg(long, value_name = "list")]
     label_rm: Vec<String>,
     /// Role of the node ("worker", "manager")

@@ -22,7 +22,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretCommand {
-    /// Create a secret from a file or STDIN as content
+    /// Create a secret from a file or STDIN
     Create(SecretCreateArgs),
     #[command(flatten)]
     Other(ObjectCommand),

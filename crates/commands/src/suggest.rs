@@ -89,7 +89,7 @@ async fn users(api: &Client, error: &str) -> String {
 pub(crate) async fn with_images(api: &Client, name: &str, error: CliError) -> CliError {
     let known = names::list(api, Kind::Image).await;
     match closest(Kind::Image, name, &known) {
-        Some(near) => error.wrap("", format!("\nDid you mean {near}, which this node has?")),
+        Some(near) => error.wrap("", format!("\nDid you mean the local image {near}?")),
         None => error,
     }
 }

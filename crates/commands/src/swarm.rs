@@ -27,7 +27,7 @@ pub(crate) enum SwarmCommand {
     Ca(CaArgs),
     /// Initialize a swarm
     Init(InitArgs),
-    /// Join a swarm as a node and/or manager
+    /// Join a swarm as a worker or manager
     Join(JoinArgs),
     /// Manage join tokens
     #[command(override_usage = "shoal swarm join-token [OPTIONS] (worker|manager)")]
@@ -38,7 +38,7 @@ pub(crate) enum SwarmCommand {
         #[arg(short, long)]
         force: bool,
     },
-    /// Unlock swarm
+    /// Unlock this manager with the swarm's unlock key
     Unlock,
     /// Manage the unlock key
     UnlockKey(UnlockKeyArgs),
@@ -52,7 +52,7 @@ pub(crate) enum SwarmCommand {
 pub(crate) struct Settings {
     #[command(flatten)]
     ca: CaSettings,
-    /// Dispatcher heartbeat period (ns|us|ms|s|m|h) (default 5s)
+    /// Interval between the heartbeats of nodes (ns|us|ms|s|m|h) (default 5s)
     #[arg(long, value_name = "duration")]
     dispatcher_heartbeat: Option<GoDuration>,
     /// Number of additional Raft snapshots to retain
@@ -61,10 +61,10 @@ pub(crate) struct Settings {
     /// Number of log entries between Raft snapshots (default 10000)
     #[arg(long, value_name = "uint", value_parser = uint)]
     snapshot_interval: Option<u64>,
-    /// Task history retention limit (default 5)
+    /// Number of tasks to keep in the history of each replica (default 5)
     #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
     task_history_limit: Option<i64>,
-    /// Enable manager autolocking (requiring an unlock key to start a stopped manager)
+    /// Require an unlock key to start a stopped manager
     #[arg(long, value_name = "bool")]
     autolock: Option<bool>,
 }
@@ -72,13 +72,13 @@ pub(crate) struct Settings {
 // Settings of the local node.
 #[derive(Debug, Args)]
 struct NodeFlags {
-    /// Advertised address (format: "<ip|interface>[:port]")
+    /// Address that other nodes use to reach this node (format: "<ip|interface>[:port]")
     #[arg(long, value_name = "string", default_value = "")]
     advertise_addr: String,
     /// Availability of the node ("active", "pause", "drain") (default "active")
     #[arg(long, value_name = "string")]
     availability: Option<String>,
-    /// Address or interface to use for data path traffic (format: "<ip|interface>")
+    /// Address or interface for overlay network traffic (format: "<ip|interface>")
     #[arg(long, value_name = "string", default_value = "")]
     data_path_addr: String,
     /// Listen address (format: "<ip|interface>[:port]")
@@ -92,7 +92,7 @@ pub(crate) struct InitArgs {
     settings: Settings,
     #[command(flatten)]
     node: NodeFlags,
-    /// Port number to use for data path traffic (1024 - 49151). If no value is set or is set to 0, the default port (4789) is used.
+    /// UDP port for overlay network traffic, from 1024 to 49151 (default 4789)
     #[arg(
         long,
         value_name = "uint",
@@ -100,13 +100,13 @@ pub(crate) struct InitArgs {
         hide_default_value = true
     )]
     data_path_port: u32,
-    /// default address pool in CIDR format
+    /// Address pool for the subnets of overlay networks, in CIDR format
     #[arg(long, value_name = "list", value_delimiter = ',', value_parser = cidr)]
     default_addr_pool: Vec<String>,
-    /// default address pool subnet mask length
+    /// Prefix length of the subnets that are allocated from the address pool
     #[arg(long, value_name = "uint", default_value = "24")]
     default_addr_pool_mask_length: u32,
-    /// Force create a new cluster from current state
+    /// Create a new single-manager cluster from this manager's current state
     #[arg(long)]
     force_new_cluster: bool,
 }
@@ -115,7 +115,7 @@ pub(crate) struct InitArgs {
 pub(crate) struct JoinArgs {
     #[command(flatten)]
     node: NodeFlags,
-    /// Token for entry into the swarm
+    /// Join token, as printed by "shoal swarm join-token"
     #[arg(long, value_name = "string", default_value = "")]
     token: String,
     #[arg(value_name = "HOST:PORT")]

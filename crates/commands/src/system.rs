@@ -27,7 +27,7 @@ use crate::{
 pub(crate) enum SystemCommand {
     /// Show disk usage
     Df(df::DfArgs),
-    /// Get real time events from the server
+    /// Stream events from the daemon in real time
     Events(EventsArgs),
     /// Display system-wide information
     Info(ObjectFormat),

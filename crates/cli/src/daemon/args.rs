@@ -14,10 +14,10 @@ use super::values::{self, Pool};
 /// Not dockerd's path: a host may run both daemons, with different data roots and sockets.
 pub(super) const DEFAULT_FILE: &str = "/etc/shoal/daemon.json";
 
-/// Run the engine of a node
+/// Run the Shoal daemon
 #[derive(Debug, Args)]
 pub(super) struct DaemonArgs {
-    /// Make another OCI runtime known, as NAME=PROGRAM
+    /// Register an additional OCI runtime (format: NAME=PROGRAM)
     #[arg(long, value_name = "runtime")]
     pub(super) add_runtime: Vec<String>,
     /// Gateway address and subnet of the default bridge network, such as 10.200.0.1/24
@@ -68,7 +68,7 @@ pub(super) struct DaemonArgs {
     /// Root directory for execution state files
     #[arg(long, value_name = "string", default_value = "/run/shoal")]
     pub(super) exec_root: PathBuf,
-    /// Range of the default bridge network from which containers get addresses
+    /// Address range for containers on the default bridge network
     #[arg(long, value_name = "string", value_parser = values::subnet)]
     pub(super) fixed_cidr: Option<Ipv4Net>,
     /// Group for the unix socket
@@ -92,22 +92,22 @@ pub(super) struct DaemonArgs {
     /// Run an init process in containers by default, to forward signals and reap processes
     #[arg(long)]
     pub(super) init: bool,
-    /// Enable insecure registry communication
+    /// Allow plain HTTP or unverified TLS for this registry
     #[arg(long, value_name = "list")]
     pub(super) insecure_registry: Vec<String>,
     /// Default host address for ports published from the default bridge network
     #[arg(long, value_name = "ip")]
     pub(super) ip: Option<IpAddr>,
-    /// Set key=value labels to the daemon
+    /// Set a label on the daemon (format: "key=value")
     #[arg(long, value_name = "list", value_parser = list::whole_label)]
     pub(super) label: Vec<String>,
-    /// Start a cluster of this one node that listens on nothing but its socket
+    /// Start a single-node swarm that opens no cluster port
     #[arg(long)]
     pub(super) local: bool,
     /// Default driver for container logs ("fluentd"|"gelf"|"journald"|"json-file"|"local"|"none"|"syslog")
     #[arg(long, value_name = "string", default_value = "json-file")]
     pub(super) log_driver: String,
-    /// Default log driver options for containers: max-size=10m, max-file=3
+    /// Default log driver option for containers (e.g. "max-size=10m")
     #[arg(long, value_name = "list")]
     pub(super) log_opt: Vec<String>,
     /// Set the logging format ("text"|"json")
@@ -116,7 +116,7 @@ pub(super) struct DaemonArgs {
     /// Set the logging level ("debug"|"info"|"warn"|"error"|"fatal")
     #[arg(short, long, value_name = "string", default_value = "info", value_parser = ["trace", "debug", "info", "warn", "error", "fatal"], hide_possible_values = true)]
     pub(super) log_level: String,
-    /// MTU of the default bridge network (default: that of the host's default route)
+    /// MTU of the default bridge network (default: the MTU of the host's default route)
     #[arg(long, value_name = "int", value_parser = values::mtu)]
     pub(super) mtu: Option<u16>,
     /// Set no-new-privileges for containers by default
@@ -125,11 +125,11 @@ pub(super) struct DaemonArgs {
     /// Comma-separated hosts that are reached without the proxy, instead of $NO_PROXY
     #[arg(long, value_name = "string", value_parser = values::variable)]
     pub(super) no_proxy: Option<String>,
-    /// Advertise user-defined resource
+    /// Advertise a user-defined resource that services can reserve
     #[arg(long, value_name = "list")]
     pub(super) node_generic_resource: Vec<String>,
-    /// Run tasks in memory only: no image, container or network is made. Many such workers on one machine are a load
-    /// generator for managers
+    /// Simulate tasks without creating images, containers or networks. Use many such workers to generate load
+    /// on managers
     #[arg(long, hide = true, conflicts_with = "local")]
     pub(super) null_runtime: bool,
     /// Path to use for daemon PID file
@@ -149,7 +149,7 @@ pub(super) struct DaemonArgs {
     pub(super) validate: bool,
 }
 
-/// Take away everything that a daemon made
+/// The directories of the daemon to purge.
 #[derive(Debug, Args)]
 pub(crate) struct PurgeArgs {
     /// The daemon's root directory of persistent state

@@ -88,7 +88,7 @@ pub(super) const RELOADABLE: &[&str] = &[
 pub(super) struct Unsupported {
     pub(super) key: &'static str,
     pub(super) flag: &'static str,
-    /// The value that describes what Shoal does anyway. `true` or `false` makes the flag a switch.
+    /// The value that matches Shoal's behavior. `true` or `false` makes the flag a switch.
     pub(super) neutral: &'static str,
     /// Why the daemon does not start with any other value; `None` if a warning is enough.
     pub(super) refusal: Option<&'static str>,

@@ -15,10 +15,7 @@ pub(super) fn parse(driver: &str, options: &[String]) -> Result<LogDriver> {
         max_files: Some(files),
     } = driver.keeping()?
     {
-        ensure!(
-            files == 1,
-            "--log-opt max-file={files}: name a max-size as well"
-        );
+        ensure!(files == 1, "--log-opt max-file={files} requires max-size");
     }
     Ok(driver)
 }

@@ -100,7 +100,11 @@ impl DaemonFlags {
                     ("true" | "false", Ok(on)) => Value::Bool(on),
                     _ => Value::from(value),
                 };
-                warnings.extend(judge(setting, &format!("--{}", setting.flag), &value)?);
+                warnings.extend(check_unsupported(
+                    setting,
+                    &format!("--{}", setting.flag),
+                    &value,
+                )?);
             }
         }
         let parser = parser();
@@ -134,7 +138,7 @@ impl DaemonFlags {
                 values.entry((*flag).to_owned()).or_default().extend(words);
                 flag
             } else if let Some(setting) = UNSUPPORTED.iter().find(|known| known.key == key) {
-                warnings.extend(judge(setting, &format!("{key:?}"), &value)?);
+                warnings.extend(check_unsupported(setting, &format!("{key:?}"), &value)?);
                 &setting.flag
             } else {
                 unknown.push(match SUPPORTED.iter().find(|known| known.1 == key) {
@@ -204,7 +208,7 @@ fn failed(path: &Path) -> String {
 }
 
 /// Returns the warning for a setting that has no effect, or fails if ignoring the setting would be unsafe.
-fn judge(setting: &Unsupported, name: &str, value: &Value) -> Result<Option<String>> {
+fn check_unsupported(setting: &Unsupported, name: &str, value: &Value) -> Result<Option<String>> {
     let text = value
         .as_str()
         .map_or_else(|| value.to_string(), str::to_owned);

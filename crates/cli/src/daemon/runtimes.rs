@@ -15,16 +15,16 @@ pub(super) fn parse(words: &[String], default: &str) -> Result<Runtimes> {
     let mut others = BTreeMap::new();
     for word in words {
         let Some((name, program)) = word.split_once('=') else {
-            bail!("--add-runtime {word:?}: give a name and a program, such as crun=/usr/bin/crun");
+            bail!("--add-runtime {word:?}: expected NAME=PROGRAM, such as crun=/usr/bin/crun");
         };
         let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
         ensure!(
             !name.is_empty() && name.chars().all(is_plain),
-            "--add-runtime {word:?}: a name has letters, digits, \"_\", \".\" and \"-\""
+            "--add-runtime {word:?}: the name may only contain letters, digits, \"_\", \".\" and \"-\""
         );
         ensure!(
             name != OWN[0],
-            "--add-runtime {word:?}: {name} is the engine itself; take another name"
+            "--add-runtime {word:?}: the name {name} is reserved for the built-in runtime"
         );
         others.insert(name.to_owned(), find(program, word)?);
     }
@@ -55,7 +55,7 @@ fn find(program: &str, word: &str) -> Result<PathBuf> {
     };
     match candidates.into_iter().find(|path| can_run(path)) {
         Some(path) => Ok(std::path::absolute(path)?),
-        None => bail!("--add-runtime {word:?}: there is no program {program:?} that can be run"),
+        None => bail!("--add-runtime {word:?}: {program:?} was not found or is not executable"),
     }
 }
 
@@ -74,12 +74,12 @@ mod tests {
         assert!(runtimes.others["two"].is_absolute());
         assert_eq!(runtimes.default, "two");
         for (wrong, default, reason) in [
-            ("crun", "", "give a name and a program"),
-            ("=/bin/sh", "", "a name has letters"),
-            ("a b=/bin/sh", "", "a name has letters"),
-            ("shoal=/bin/sh", "", "the engine itself"),
-            ("crun=/no/such", "", "there is no program \"/no/such\""),
-            ("crun=/etc", "", "there is no program"),
+            ("crun", "", "expected NAME=PROGRAM"),
+            ("=/bin/sh", "", "may only contain letters"),
+            ("a b=/bin/sh", "", "may only contain letters"),
+            ("shoal=/bin/sh", "", "reserved for the built-in runtime"),
+            ("crun=/no/such", "", "\"/no/such\" was not found"),
+            ("crun=/etc", "", "is not executable"),
             (
                 "crun=/bin/sh",
                 "kata",

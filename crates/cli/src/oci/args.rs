@@ -18,22 +18,22 @@ pub(crate) struct OciArgs {
 /// Flags before the command.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Global {
-    /// Write errors to this file, too
+    /// Also write errors to this file
     #[arg(long, value_name = "file")]
     pub(super) log: Option<PathBuf>,
-    /// How errors are written to the log file
+    /// Format of the log file ("text" or "json")
     #[arg(long, value_name = "format", default_value = "text")]
     pub(super) log_format: LogFormat,
-    /// Taken for the sake of callers: there is nothing more to log
+    /// Ignored; accepted for compatibility with runc
     #[arg(long)]
     debug: bool,
-    /// Directory for the state of containers; it does not need to outlive the machine
+    /// Directory for container state; it may be cleared at reboot
     #[arg(long, value_name = "directory", default_value = "/run/shoal-oci")]
     pub(super) root: PathBuf,
-    /// Taken for the sake of callers: what this runtime does needs root
+    /// Ignored: this runtime always needs root
     #[arg(long, value_name = "string", default_value = "auto", value_parser = ["auto", "false"])]
     rootless: String,
-    /// Have systemd make the cgroups; cgroupsPath of the spec is slice:prefix:name
+    /// Create cgroups through systemd; cgroupsPath must be "slice:prefix:name"
     #[arg(long)]
     pub(super) systemd_cgroup: bool,
     /// Print version information and quit
@@ -49,25 +49,25 @@ pub(super) enum LogFormat {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OciCommand {
-    /// Create a container, which waits for its start
+    /// Create a container without starting it
     #[command(override_usage = "shoal oci create [OPTIONS] CONTAINER")]
     Create(CreateArgs),
-    /// Remove a container that does not run
+    /// Remove a stopped container
     #[command(override_usage = "shoal oci delete [OPTIONS] CONTAINER")]
     Delete {
-        /// Kill the container first; no error if there is none
+        /// Kill the container if it is running, and do not fail if it does not exist
         #[arg(short, long)]
         force: bool,
         #[arg(hide = true, value_name = "CONTAINER")]
         id: String,
     },
-    /// Print what a container uses
+    /// Print a container's resource usage
     #[command(override_usage = "shoal oci events [OPTIONS] CONTAINER")]
     Events {
-        /// Seconds between two prints
+        /// Interval between reports
         #[arg(long, value_name = "duration", default_value = "5s")]
         interval: shoal_commands::opts::GoDuration,
-        /// Print once
+        /// Print one report and exit
         #[arg(long)]
         stats: bool,
         #[arg(hide = true, value_name = "CONTAINER")]
@@ -76,13 +76,13 @@ pub(crate) enum OciCommand {
     /// Run a process in a container
     #[command(override_usage = "shoal oci exec [OPTIONS] CONTAINER [COMMAND] [ARG...]")]
     Exec(Box<ExecArgs>),
-    /// Print what this runtime can do
+    /// Print the features that this runtime supports
     #[command(override_usage = "shoal oci features")]
     Features,
     /// Send a signal to a container
     #[command(override_usage = "shoal oci kill [OPTIONS] CONTAINER [SIGNAL]")]
     Kill {
-        /// To all processes of the container
+        /// Send the signal to all processes of the container
         #[arg(short, long)]
         all: bool,
         #[arg(hide = true, value_name = "CONTAINER")]
@@ -93,20 +93,20 @@ pub(crate) enum OciCommand {
     /// List containers
     #[command(override_usage = "shoal oci list [OPTIONS]")]
     List {
-        /// "table" or "json"
+        /// Output format ("table" or "json")
         #[arg(short, long, value_name = "format", default_value = "table")]
         format: ListFormat,
-        /// Only print ids
+        /// Only display container IDs
         #[arg(short, long)]
         quiet: bool,
     },
-    /// Stop all processes of a container for a while
+    /// Pause all processes of a container
     #[command(override_usage = "shoal oci pause CONTAINER")]
     Pause(ContainerId),
     /// List the processes of a container
     #[command(override_usage = "shoal oci ps [OPTIONS] CONTAINER [ARG...]")]
     Ps {
-        /// "table" or "json"
+        /// Output format ("table" or "json")
         #[arg(short, long, value_name = "format", default_value = "table")]
         format: ListFormat,
         #[arg(hide = true, value_name = "CONTAINER")]
@@ -120,16 +120,16 @@ pub(crate) enum OciCommand {
         )]
         args: Vec<String>,
     },
-    /// Let the processes of a paused container go on
+    /// Resume a paused container
     #[command(override_usage = "shoal oci resume CONTAINER")]
     Resume(ContainerId),
-    /// Create a container, start it, and remove it when it has ended
+    /// Create and start a container, and remove it when it exits
     #[command(override_usage = "shoal oci run [OPTIONS] CONTAINER")]
     Run(RunArgs),
-    /// Write a config.json to begin with
+    /// Write a default config.json
     #[command(override_usage = "shoal oci spec [OPTIONS]")]
     Spec {
-        /// Directory of the bundle (default: the current one)
+        /// Bundle directory (default: the current directory)
         #[arg(short, long, value_name = "directory")]
         bundle: Option<PathBuf>,
     },
@@ -139,7 +139,7 @@ pub(crate) enum OciCommand {
     /// Print the state of a container
     #[command(override_usage = "shoal oci state CONTAINER")]
     State(ContainerId),
-    /// Change the limits of a container
+    /// Update the resource limits of a container
     #[command(override_usage = "shoal oci update [OPTIONS] CONTAINER")]
     Update(Box<UpdateArgs>),
 }
@@ -158,22 +158,22 @@ pub(crate) struct ContainerId {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// Directory of the bundle (default: the current one)
+    /// Bundle directory (default: the current directory)
     #[arg(short, long, value_name = "directory")]
     pub(super) bundle: Option<PathBuf>,
-    /// Socket that gets the other end of the container's terminal
+    /// Unix socket that receives the master side of the container's terminal
     #[arg(long, value_name = "socket")]
     pub(super) console_socket: Option<PathBuf>,
-    /// Leave the container the session keyring of the caller
+    /// Inherit the caller's session keyring instead of creating a new one
     #[arg(long)]
     pub(super) no_new_keyring: bool,
-    /// Change the root without pivot_root, for a bundle on a RAM disk
+    /// Do not use pivot_root; needed if the bundle is on a RAM disk
     #[arg(long)]
     pub(super) no_pivot: bool,
-    /// File that gets the number of the container's first process
+    /// Write the PID of the container's main process to this file
     #[arg(long, value_name = "file")]
     pub(super) pid_file: Option<PathBuf>,
-    /// How many descriptors after the standard ones the container keeps
+    /// Number of additional file descriptors to pass to the container
     #[arg(long, value_name = "count", default_value_t = 0)]
     pub(super) preserve_fds: u32,
     #[arg(hide = true, value_name = "CONTAINER")]
@@ -184,20 +184,20 @@ pub(crate) struct CreateArgs {
 pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(super) create: CreateArgs,
-    /// End when the container runs
+    /// Run the container in the background
     #[arg(short, long)]
     pub(super) detach: bool,
-    /// Do not remove the container when it has ended
+    /// Do not remove the container when it exits
     #[arg(long)]
     pub(super) keep: bool,
-    /// Taken for the sake of callers: there is never one
+    /// Ignored: this runtime never uses a subreaper
     #[arg(long)]
     no_subreaper: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ExecArgs {
-    /// Add a group, by its number
+    /// Add a supplementary group ID
     #[arg(short = 'g', long, value_name = "gid")]
     pub(super) additional_gids: Vec<u32>,
     /// AppArmor profile of the process
@@ -206,37 +206,37 @@ pub(crate) struct ExecArgs {
     /// Add a capability
     #[arg(short, long, value_name = "capability")]
     pub(super) cap: Vec<String>,
-    /// Socket that gets the other end of the process's terminal
+    /// Unix socket that receives the master side of the process's terminal
     #[arg(long, value_name = "socket")]
     pub(super) console_socket: Option<PathBuf>,
     /// Working directory in the container
     #[arg(long, value_name = "directory")]
     pub(super) cwd: Option<String>,
-    /// End when the process runs
+    /// Run the process in the background
     #[arg(short, long)]
     pub(super) detach: bool,
     /// Set an environment variable
     #[arg(short, long, value_name = "name=value")]
     pub(super) env: Vec<String>,
-    /// Start the process in a paused container, too, where it waits
+    /// Allow a paused container; the process runs when the container resumes
     #[arg(long)]
     pub(super) ignore_paused: bool,
     /// Set no_new_privs for the process
     #[arg(long)]
     pub(super) no_new_privs: bool,
-    /// File that gets the number of the process
+    /// Write the PID of the process to this file
     #[arg(long, value_name = "file")]
     pub(super) pid_file: Option<PathBuf>,
-    /// How many descriptors after the standard ones the process keeps
+    /// Number of additional file descriptors to pass to the process
     #[arg(long, value_name = "count", default_value_t = 0)]
     pub(super) preserve_fds: u32,
-    /// File with the process, as config.json has it; other flags that say what it is do not count
+    /// Read the process from a JSON file ("process" in config.json) instead of from the flags
     #[arg(short, long, value_name = "file")]
     pub(super) process: Option<PathBuf>,
-    /// Give the process a terminal
+    /// Allocate a pseudo-TTY
     #[arg(short, long)]
     pub(super) tty: bool,
-    /// User of the process, by numbers
+    /// Numeric user ID, and optionally group ID, of the process
     #[arg(short, long, value_name = "uid[:gid]")]
     pub(super) user: Option<String>,
     #[arg(hide = true, value_name = "CONTAINER")]
@@ -255,34 +255,34 @@ pub(crate) struct UpdateArgs {
     /// Block IO weight, 10 to 1000
     #[arg(long, value_name = "weight")]
     pub(super) blkio_weight: Option<u16>,
-    /// Microseconds of a period in which processor time is counted
+    /// CPU CFS period in microseconds
     #[arg(long, value_name = "us")]
     pub(super) cpu_period: Option<u64>,
-    /// Microseconds of processor time in a period; -1: no limit
+    /// CPU time per period in microseconds (-1 for unlimited)
     #[arg(long, value_name = "us", allow_hyphen_values = true)]
     pub(super) cpu_quota: Option<i64>,
-    /// Processor shares beside other containers
+    /// CPU shares (relative weight)
     #[arg(long, value_name = "shares")]
     pub(super) cpu_share: Option<u64>,
-    /// Processors that may be used
+    /// CPUs that the container may use
     #[arg(long, value_name = "list")]
     pub(super) cpuset_cpus: Option<String>,
-    /// Memory nodes that may be used
+    /// Memory (NUMA) nodes that the container may use
     #[arg(long, value_name = "list")]
     pub(super) cpuset_mems: Option<String>,
     /// Memory limit
     #[arg(long, value_name = "bytes", allow_hyphen_values = true)]
     pub(super) memory: Option<Bytes>,
-    /// Memory that is kept for the container
+    /// Memory soft limit
     #[arg(long, value_name = "bytes", allow_hyphen_values = true)]
     pub(super) memory_reservation: Option<Bytes>,
-    /// Limit of memory and swap together; -1: no limit
+    /// Limit for memory plus swap (-1 for unlimited)
     #[arg(long, value_name = "bytes", allow_hyphen_values = true)]
     pub(super) memory_swap: Option<Bytes>,
-    /// Most processes; -1: no limit
+    /// Maximum number of processes (-1 for unlimited)
     #[arg(long, value_name = "count", allow_hyphen_values = true)]
     pub(super) pids_limit: Option<i64>,
-    /// File with the limits, as config.json has them in linux.resources; "-": standard input. Other flags do not count
+    /// Read the limits from a JSON file ("linux.resources" in config.json) instead of from the flags; "-" reads STDIN
     #[arg(short, long, value_name = "file")]
     pub(super) resources: Option<PathBuf>,
     #[arg(hide = true, value_name = "CONTAINER")]

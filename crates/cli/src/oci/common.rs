@@ -8,7 +8,7 @@ use std::{
 use shoal_commands::error::{CliError, Result};
 use shoal_runtime::oci::{BundleError, Console};
 
-pub(super) fn plain(error: BundleError) -> CliError {
+pub(super) fn cli_error(error: BundleError) -> CliError {
     CliError::message(error.to_string())
 }
 

@@ -26,7 +26,7 @@ pub(super) fn block_signals() -> Result<SignalFd> {
     let listening = all
         .thread_block()
         .and_then(|()| SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK));
-    listening.map_err(|error| CliError::file("wait for signals")(error.into()))
+    listening.map_err(|error| CliError::file("failed to block signals")(error.into()))
 }
 
 /// Waits for a process. The command exits with its exit code, or 128 plus the number of the signal that killed it.

@@ -29,7 +29,7 @@ use shoal_runtime::oci::{BundleError, Console, Containers, CreateOptions};
 
 pub(crate) use args::OciArgs;
 use args::{ContainerId, CreateArgs, ExecArgs, Global, OciCommand, RunArgs, UpdateArgs};
-use common::{console, plain, read_file};
+use common::{cli_error, console, read_file};
 
 /// The subcommand, and the program names that imply it.
 pub(crate) const COMMAND: &str = "oci";
@@ -133,8 +133,9 @@ fn dispatch(global: &Global, command: OciCommand) -> Result {
         command,
         OciCommand::Create(_) | OciCommand::Run(_) | OciCommand::Exec(_)
     ) {
-        shoal_runtime::oci::protect_program()
-            .map_err(CliError::file("protect this program from containers"))?;
+        shoal_runtime::oci::protect_program().map_err(CliError::file(
+            "failed to protect the runtime binary from containers",
+        ))?;
     }
     match command {
         OciCommand::Create(args) => {
@@ -144,7 +145,7 @@ fn dispatch(global: &Global, command: OciCommand) -> Result {
             warn(global, &created.map_err(failed("create failed"))?.warnings);
             Ok(())
         }
-        OciCommand::Delete { force, id } => containers.delete(&id, force).map_err(plain),
+        OciCommand::Delete { force, id } => containers.delete(&id, force).map_err(cli_error),
         OciCommand::Events {
             interval,
             stats,
@@ -154,21 +155,23 @@ fn dispatch(global: &Global, command: OciCommand) -> Result {
         OciCommand::Features => show::pretty(&show::features()),
         OciCommand::Kill { all, id, signal } => {
             let number = process::signal(&signal)?;
-            containers.kill(&id, number, all).map_err(plain)
+            containers.kill(&id, number, all).map_err(cli_error)
         }
         OciCommand::List { format, quiet } => {
-            show::list(&containers.list().map_err(plain)?, format, quiet)
+            show::list(&containers.list().map_err(cli_error)?, format, quiet)
         }
-        OciCommand::Pause(ContainerId { id }) => containers.pause(&id).map_err(plain),
-        OciCommand::Ps { format, id, args } => {
-            show::processes(&containers.processes(&id).map_err(plain)?, format, &args)
-        }
-        OciCommand::Resume(ContainerId { id }) => containers.resume(&id).map_err(plain),
+        OciCommand::Pause(ContainerId { id }) => containers.pause(&id).map_err(cli_error),
+        OciCommand::Ps { format, id, args } => show::processes(
+            &containers.processes(&id).map_err(cli_error)?,
+            format,
+            &args,
+        ),
+        OciCommand::Resume(ContainerId { id }) => containers.resume(&id).map_err(cli_error),
         OciCommand::Run(args) => run_container(global, &containers, &args),
         OciCommand::Spec { bundle } => spec::write(&bundle.unwrap_or_default()),
-        OciCommand::Start(ContainerId { id }) => containers.start(&id).map_err(plain),
+        OciCommand::Start(ContainerId { id }) => containers.start(&id).map_err(cli_error),
         OciCommand::State(ContainerId { id }) => {
-            show::pretty(&containers.state(&id).map_err(plain)?)
+            show::pretty(&containers.state(&id).map_err(cli_error)?)
         }
         OciCommand::Update(args) => update(&containers, &args),
     }
@@ -223,7 +226,7 @@ fn run_container(global: &Global, containers: &Containers, args: &RunArgs) -> Re
         let removed = containers.delete(id, true);
         // The container's result takes precedence over a failed removal.
         ended?;
-        return removed.map_err(plain);
+        return removed.map_err(cli_error);
     }
     ended
 }
@@ -238,7 +241,7 @@ fn exec(global: &Global, containers: &Containers, args: ExecArgs) -> Result {
     let (options, warnings) = process::options(containers, args).map_err(not_executed)?;
     warn(global, &warnings);
     let created = containers.exec(&id, &options);
-    let created = created.map_err(|error| not_executed(plain(error)))?;
+    let created = created.map_err(|error| not_executed(cli_error(error)))?;
     if detach {
         return Ok(());
     }
@@ -269,7 +272,7 @@ fn update(containers: &Containers, args: &UpdateArgs) -> Result {
     };
     let resources = shoal_runtime::oci::read_resources(&resources)
         .map_err(|error| CliError::message(format!("resources: {error}")))?;
-    containers.update(&args.id, &resources).map_err(plain)
+    containers.update(&args.id, &resources).map_err(cli_error)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use shoal_runtime::{
 
 use super::{
     args::ExecArgs,
-    common::{console, plain, read_file},
+    common::{cli_error, console, read_file},
 };
 
 /// Reads the `--process` file, or applies the flags to a copy of the container's main process. Also returns warnings.
@@ -24,7 +24,7 @@ pub(super) fn options(
     let process = if let Some(file) = &args.process {
         read_file(file)?
     } else {
-        let first = containers.process(&args.id).map_err(plain)?;
+        let first = containers.process(&args.id).map_err(cli_error)?;
         let first = serde_json::to_value(first).expect("a process is plain data");
         apply_flags(first, &args)?.to_string().into_bytes()
     };
@@ -42,7 +42,7 @@ pub(super) fn options(
 
 fn apply_flags(mut process: Value, args: &ExecArgs) -> Result<Value> {
     if args.args.is_empty() {
-        let text = "no command: give its words after the container, or --process";
+        let text = "no command specified: add it after the container ID, or use --process";
         return Err(CliError::message(text));
     }
     process["args"] = json!(args.args);
@@ -63,7 +63,7 @@ fn apply_flags(mut process: Value, args: &ExecArgs) -> Result<Value> {
         let (uid, gid) = user.split_once(':').unwrap_or((user, "0"));
         let number = |text: &str| text.parse::<u32>().ok();
         let (Some(uid), Some(gid)) = (number(uid), number(gid)) else {
-            let text = format!("--user {user:?}: not the numbers of a user and a group");
+            let text = format!("--user {user:?}: expected a numeric UID or UID:GID");
             return Err(CliError::message(text));
         };
         process["user"] = json!({"uid": uid, "gid": gid});

@@ -58,7 +58,7 @@ fn filter_ps(pids: &[u32], table: &str) -> Result<String> {
     let mut lines = table.lines();
     let head = lines.next().unwrap_or_default();
     let column = head.split_whitespace().position(|name| name == "PID");
-    let column = column.ok_or_else(|| CliError::message("ps prints no column PID"))?;
+    let column = column.ok_or_else(|| CliError::message("the output of ps has no PID column"))?;
     let is_of = |line: &&str| {
         let pid = line.split_whitespace().nth(column);
         pid.and_then(|pid| pid.parse().ok())

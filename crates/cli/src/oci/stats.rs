@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use shoal_commands::{error::Result, opts::GoDuration, output};
 use shoal_runtime::{BlockStatistic, Statistics, oci::Containers};
 
-use super::common::plain;
+use super::common::cli_error;
 
 /// Prints the statistics once, or periodically until the container exits.
 pub(super) fn print(containers: &Containers, id: &str, interval: Option<GoDuration>) -> Result {
-    let first = containers.statistics(id).map_err(plain)?;
+    let first = containers.statistics(id).map_err(cli_error)?;
     output::write(line(id, &first))?;
     let Some(interval) = interval else {
         return Ok(());

@@ -20,13 +20,13 @@ pub(crate) struct BuildArgs {
     /// Additional build contexts (format: "name=path")
     #[arg(long, value_name = "list")]
     pub(super) build_context: Vec<String>,
-    /// Images whose steps need not be done again
+    /// Images to use as cache sources
     #[arg(long, value_name = "list")]
     pub(super) cache_from: Vec<String>,
     /// Check the Dockerfile without building it
     #[arg(long)]
     pub(super) check: bool,
-    /// Accepted: the context is sent as it is
+    /// Ignored: the build context is never compressed
     #[arg(long)]
     pub(super) compress: bool,
     /// Limit the CPU CFS (Completely Fair Scheduler) period
@@ -38,16 +38,16 @@ pub(crate) struct BuildArgs {
     /// CPU shares (relative weight)
     #[arg(short, long, value_name = "int")]
     pub(super) cpu_shares: Option<u64>,
-    /// CPUs in which to allow execution (0-3, 0,1)
+    /// CPUs that the container may use (e.g. "0-3" or "0,1")
     #[arg(long, value_name = "string")]
     pub(super) cpuset_cpus: Option<String>,
-    /// MEMs in which to allow execution (0-3, 0,1)
+    /// Memory (NUMA) nodes that the container may use (e.g. "0-3" or "0,1")
     #[arg(long, value_name = "string")]
     pub(super) cpuset_mems: Option<String>,
     /// Name of the Dockerfile (default: "PATH/Dockerfile")
     #[arg(short, long, value_name = "string")]
     pub(super) file: Option<PathBuf>,
-    /// Accepted: containers of steps are always removed
+    /// Ignored: intermediate containers are always removed
     #[arg(long)]
     pub(super) force_rm: bool,
     /// Write the image ID to a file
@@ -56,13 +56,13 @@ pub(crate) struct BuildArgs {
     /// Set metadata for an image
     #[arg(long, value_name = "list")]
     pub(super) label: Vec<String>,
-    /// Accepted: an image is the node's without it
+    /// Ignored: the image is stored on the node by default
     #[arg(long)]
     pub(super) load: bool,
-    /// Memory limit of each step
+    /// Memory limit for each build step
     #[arg(short, long, value_name = "bytes")]
     pub(super) memory: Option<Bytes>,
-    /// Swap limit equal to memory plus swap: -1 to enable unlimited swap
+    /// Limit for memory plus swap (-1 for unlimited swap)
     #[arg(long, value_name = "bytes", allow_hyphen_values = true)]
     pub(super) memory_swap: Option<Bytes>,
     /// Write build result metadata to a file
@@ -80,28 +80,28 @@ pub(crate) struct BuildArgs {
     /// Output destination (format: "type=local,dest=path")
     #[arg(short, long, value_name = "string")]
     pub(super) output: Option<String>,
-    /// Set the platform; steps that run programs need a node of it
+    /// Target platform; RUN instructions need a node of that platform
     #[arg(long, value_name = "string", default_value = "")]
     pub(super) platform: String,
     /// Set type of progress output
     #[arg(long, value_name = "string", default_value = "auto")]
     pub(super) progress: Progress,
-    /// Accepted as "false": images have no attestations
+    /// Only "false" is supported: Shoal does not create attestations
     #[arg(long, value_name = "string", value_parser = ["false"])]
     pub(super) provenance: Option<String>,
     /// Always attempt to pull a newer version of the image
     #[arg(long)]
     pub(super) pull: bool,
-    /// Push the image under each of its names
+    /// Push all tags of the image after the build
     #[arg(long)]
     pub(super) push: bool,
     /// Suppress the build output and print image ID on success
     #[arg(short, long)]
     pub(super) quiet: bool,
-    /// Accepted: containers of steps are always removed
+    /// Ignored: intermediate containers are always removed
     #[arg(long, value_name = "bool")]
     pub(super) rm: Option<bool>,
-    /// Accepted as "false": images have no attestations
+    /// Only "false" is supported: Shoal does not create attestations
     #[arg(long, value_name = "string", value_parser = ["false"])]
     pub(super) sbom: Option<String>,
     /// Secret to expose to the build (format: "id=mysecret,src=/local/secret")
@@ -116,7 +116,7 @@ pub(crate) struct BuildArgs {
     /// Name and optionally a tag in the "name:tag" format
     #[arg(short, long, value_name = "list")]
     pub(super) tag: Vec<String>,
-    /// Set the target build stage to build
+    /// Name of the build stage to build
     #[arg(long, value_name = "string", default_value = "")]
     pub(super) target: String,
     /// Ulimit options

@@ -13,7 +13,7 @@ use shoal_buildkit::{
 };
 use shoal_image::dockerfile::{IMAGE_SCHEME, context_name, is_remote};
 
-use super::files::{Part, Texts};
+use super::files::{MemoryFiles, PartialDirectory};
 use crate::{
     config::Config,
     credentials,
@@ -28,7 +28,7 @@ const IGNORE_FILE: &str = ".dockerignore";
 #[derive(Default)]
 pub(super) struct LocalDirectories {
     pub(super) on_disk: BTreeMap<String, PathBuf>,
-    pub(super) in_memory: BTreeMap<String, Texts>,
+    pub(super) in_memory: BTreeMap<String, MemoryFiles>,
 }
 
 impl LocalDirectories {
@@ -46,15 +46,17 @@ impl LocalDirectories {
                 return Ok(Box::new(texts.clone()));
             }
             let root = self.on_disk.get(name);
-            let root = root.ok_or_else(|| io::Error::other(format!("no directory {name}")))?;
+            let root = root.ok_or_else(|| {
+                io::Error::other(format!("the build requested an unknown directory: {name}"))
+            })?;
             // Unlike other files of a context, the ignore file may be a link to outside the directory.
             if selection.paths == [IGNORE_FILE] && selection.ignored.is_empty() {
-                let mut list = Texts::default();
+                let mut list = MemoryFiles::default();
                 list.read(IGNORE_FILE, &root.join(IGNORE_FILE))
                     .map_err(|error| io::Error::other(error.to_string()))?;
                 return Ok(Box::new(list));
             }
-            Ok(Box::new(Part::new(root.clone(), selection)?))
+            Ok(Box::new(PartialDirectory::new(root.clone(), selection)?))
         })
     }
 }
@@ -156,7 +158,7 @@ pub(super) fn context(text: &str) -> Result<(String, String, Option<PathBuf>)> {
     }
     if value.starts_with("target:") {
         return Err(invalid(
-            "targets need a file that builds several images: in compose.yaml, use additional_contexts: service:NAME",
+            "target: contexts are not supported; in a Compose file, use additional_contexts with service:NAME",
         ));
     }
     if value.contains("://") {

@@ -15,12 +15,12 @@ pub(crate) enum BuilderCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct PruneArgs {
-    /// Remove all unused build cache, not just dangling ones
+    /// Remove all unused build cache, not just dangling entries
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]
     flags: PruneFlags,
-    /// Amount of disk space to keep for cache
+    /// Keep up to this much build cache
     #[arg(long, value_name = "bytes")]
     keep_storage: Option<Bytes>,
 }

@@ -8,7 +8,7 @@ use std::{
 
 use shoal_image::begins_an_archive;
 
-use super::files::Texts;
+use super::files::MemoryFiles;
 use crate::{
     error::{CliError, Result},
     input_files,
@@ -21,7 +21,7 @@ pub(super) struct Sources {
     /// The name of the Dockerfile, in `local_files` or else in the context.
     pub(super) dockerfile: String,
     /// The Dockerfile and the `.dockerignore` that is named after it, unless the daemon finds them in the context.
-    pub(super) local_files: Option<Texts>,
+    pub(super) local_files: Option<MemoryFiles>,
 }
 
 pub(super) enum Context {
@@ -72,12 +72,12 @@ impl Sources {
                 local_files: None,
             });
         };
-        let place = file.map_or_else(|| default_dockerfile(root), Path::to_owned);
-        let (dockerfile, own) = read_dockerfile(&place)?;
+        let path = file.map_or_else(|| default_dockerfile(root), Path::to_owned);
+        let (dockerfile, files) = read_dockerfile(&path)?;
         Ok(Self {
             context,
             dockerfile,
-            local_files: Some(own),
+            local_files: Some(files),
         })
     }
 
@@ -85,26 +85,26 @@ impl Sources {
         Self {
             context,
             dockerfile: DOCKERFILE.to_owned(),
-            local_files: Some(Texts([(DOCKERFILE.to_owned(), text)].into())),
+            local_files: Some(MemoryFiles([(DOCKERFILE.to_owned(), text)].into())),
         }
     }
 }
 
 fn default_dockerfile(root: &Path) -> PathBuf {
-    let [usual, small] = [DOCKERFILE, "dockerfile"].map(|name| root.join(name));
-    if !usual.exists() && small.exists() {
-        small
+    let [usual, lowercase] = [DOCKERFILE, "dockerfile"].map(|name| root.join(name));
+    if !usual.exists() && lowercase.exists() {
+        lowercase
     } else {
         usual
     }
 }
 
 /// Reads the Dockerfile and its ignore file once, because the Dockerfile may be a pipe.
-fn read_dockerfile(place: &Path) -> Result<(String, Texts)> {
-    let text = input_files::read_bytes(place).map_err(|error| {
-        let podmans = place.with_file_name("Containerfile");
-        let other = if podmans.is_file() {
-            format!(" {}", podmans.display())
+fn read_dockerfile(path: &Path) -> Result<(String, MemoryFiles)> {
+    let text = input_files::read_bytes(path).map_err(|error| {
+        let containerfile = path.with_file_name("Containerfile");
+        let other = if containerfile.is_file() {
+            format!(" {}", containerfile.display())
         } else {
             String::new()
         };
@@ -112,18 +112,18 @@ fn read_dockerfile(place: &Path) -> Result<(String, Texts)> {
             "failed to read the Dockerfile: {error}; name another one with --file{other}"
         ))
     })?;
-    let name = place.file_name().and_then(|name| name.to_str());
+    let name = path.file_name().and_then(|name| name.to_str());
     let name = name.unwrap_or(DOCKERFILE).to_owned();
-    let mut own = Texts([(name.clone(), text)].into());
+    let mut files = MemoryFiles([(name.clone(), text)].into());
     let list = format!("{name}.dockerignore");
-    own.read(&list, &place.with_file_name(&list))?;
-    Ok((name, own))
+    files.read(&list, &path.with_file_name(&list))?;
+    Ok((name, files))
 }
 
 /// Reads `count` bytes, or everything.
 fn read_stdin(count: Option<u64>) -> Result<Vec<u8>> {
     let read = input_files::bounded(io::stdin().take(count.unwrap_or(u64::MAX)));
-    read.map_err(CliError::file("read standard input"))
+    read.map_err(CliError::file("failed to read standard input"))
 }
 
 /// Returns a stream of `head` followed by the rest of standard input.
@@ -132,7 +132,7 @@ pub(super) fn whole_stdin(head: Vec<u8>) -> Result<tokio::net::UnixStream> {
         ours.set_nonblocking(true)?;
         Ok((tokio::net::UnixStream::from_std(ours)?, theirs))
     });
-    let (ours, mut theirs) = pair.map_err(CliError::file("send the context"))?;
+    let (ours, mut theirs) = pair.map_err(CliError::file("failed to send the build context"))?;
     std::thread::spawn(move || {
         let sent = theirs.write_all(&head);
         // After an error, the daemon reports a truncated archive.

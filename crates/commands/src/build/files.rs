@@ -28,21 +28,21 @@ const TIMESTAMP_RESOLUTION: i64 = 2;
 
 /// Files in memory, by name.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Texts(pub(super) BTreeMap<String, Vec<u8>>);
+pub(super) struct MemoryFiles(pub(super) BTreeMap<String, Vec<u8>>);
 
-impl Texts {
-    /// Adds the file at `place`, if there is one.
-    pub(super) fn read(&mut self, name: &str, place: &Path) -> Result<(), CliError> {
-        match File::open(place).and_then(input_files::bounded) {
+impl MemoryFiles {
+    /// Adds the file at `file_path`, if there is one.
+    pub(super) fn read(&mut self, name: &str, file_path: &Path) -> Result<(), CliError> {
+        match File::open(file_path).and_then(input_files::bounded) {
             Ok(text) => drop(self.0.insert(name.to_owned(), text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(CliError::path(place)(error)),
+            Err(error) => return Err(CliError::path(file_path)(error)),
         }
         Ok(())
     }
 }
 
-impl Directory for Texts {
+impl Directory for MemoryFiles {
     fn list(&self, each: &mut dyn FnMut(Stat) -> io::Result<()>) -> io::Result<()> {
         self.0.iter().try_for_each(|(name, text)| {
             each(Stat {
@@ -61,7 +61,7 @@ impl Directory for Texts {
 }
 
 /// The part of a directory that a build requests. All files are reported as owned by root.
-pub(super) struct Part {
+pub(super) struct PartialDirectory {
     root: PathBuf,
     paths: Vec<String>,
     ignored: Ignored,
@@ -77,7 +77,7 @@ struct Chosen {
 }
 
 struct Walk<'a> {
-    part: &'a Part,
+    part: &'a PartialDirectory,
     chosen: Chosen,
     /// Ignored directories that are being read. They are listed only if one of their entries is.
     held: Vec<Stat>,
@@ -86,7 +86,7 @@ struct Walk<'a> {
     each: &'a mut dyn FnMut(Stat) -> io::Result<()>,
 }
 
-impl Part {
+impl PartialDirectory {
     pub(super) fn new(root: PathBuf, selection: Selection) -> io::Result<Self> {
         let ignored = Ignored::of(selection.ignored.iter().map(String::as_str));
         Ok(Self {
@@ -104,10 +104,10 @@ impl Part {
 
     fn failed(&self, path: &[u8]) -> impl FnOnce(io::Error) -> io::Error {
         move |error| {
-            let place = self.local_path(path);
+            let file_path = self.local_path(path);
             io::Error::other(format!(
                 "failed to read {}: {}; if the build does not need it, add it to .dockerignore",
-                place.display(),
+                file_path.display(),
                 lower_os(&error)
             ))
         }
@@ -178,7 +178,7 @@ impl Part {
     }
 }
 
-impl Directory for Part {
+impl Directory for PartialDirectory {
     fn list(&self, each: &mut dyn FnMut(Stat) -> io::Result<()>) -> io::Result<()> {
         let chosen = self.chosen();
         let is_whole = chosen.whole.contains(&b""[..]);
@@ -340,7 +340,7 @@ mod tests {
             ignored: owned(ignored),
         };
         let mut all = Vec::new();
-        let part = Part::new(root.path().to_owned(), selection).unwrap();
+        let part = PartialDirectory::new(root.path().to_owned(), selection).unwrap();
         part.list(&mut |stat| {
             let line = String::from_utf8([stat.path, stat.link].join(&b'>')).unwrap();
             all.push(line.trim_end_matches('>').to_owned());

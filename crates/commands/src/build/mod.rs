@@ -37,7 +37,7 @@ use self::{
     args::Progress,
     attachments::LocalDirectories,
     context::{Context, Sources},
-    files::Texts,
+    files::MemoryFiles,
     output::Output,
 };
 use crate::{
@@ -57,11 +57,11 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     let output = args.output.as_deref().map(Output::parse);
     let output = output.transpose()?.unwrap_or(Output::Image);
     if args.push && output != Output::Image {
-        let text = "--push is for images of the node: leave --output out";
+        let text = "--push cannot be combined with an --output to files";
         return Err(CliError::Usage(text.to_owned()));
     }
     if args.push && args.tag.is_empty() {
-        let text = "--push needs a name to push to: add --tag REGISTRY/NAME";
+        let text = "--push needs an image name: add --tag REGISTRY/NAME";
         return Err(CliError::Usage(text.to_owned()));
     }
     let shown = match args.progress {
@@ -152,7 +152,7 @@ fn prepare(
     let name = "context".to_owned();
     match sources.context {
         Context::Directory(root) => drop(directories.on_disk.insert(name, root)),
-        Context::Nothing => drop(directories.in_memory.insert(name, Texts::default())),
+        Context::Nothing => drop(directories.in_memory.insert(name, MemoryFiles::default())),
         Context::Remote(url) => set(&name, url),
         Context::Archive(head) => {
             archives.insert(PIPED.to_owned(), context::whole_stdin(head)?);

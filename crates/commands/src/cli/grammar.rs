@@ -22,7 +22,7 @@ use crate::{
     system::{EventsArgs, SystemCommand},
 };
 
-/// Services across machines, in one binary
+/// A container engine and orchestrator in one binary
 #[derive(Debug, Parser)]
 #[command(
     name = "shoal",
@@ -97,7 +97,7 @@ pub(crate) enum TopCommand {
     /// Manage Swarm
     #[command(subcommand)]
     Swarm(SwarmCommand),
-    /// Manage the engine
+    /// Manage the daemon's data and show its status
     #[command(subcommand)]
     System(SystemCommand),
     /// Manage volumes
@@ -108,9 +108,9 @@ pub(crate) enum TopCommand {
         #[arg(value_name = "SHELL")]
         shell: Shell,
     },
-    /// Compare the node's kernel state with the cluster state
+    /// Check that this node's kernel configuration matches the cluster state
     Doctor(ObjectFormat),
-    /// Get real time events from the server
+    /// Stream events from the daemon in real time
     Events(EventsArgs),
     /// List images
     Images(image::ImagesArgs),
@@ -130,7 +130,7 @@ pub(crate) enum TopCommand {
     /// Generate the command reference as man pages or as Markdown
     #[command(hide = true)]
     Manual {
-        /// Write a page for each command into this directory, for man(1), instead of one page in Markdown
+        /// Write man pages to this directory instead of printing Markdown
         #[arg(long, value_name = "directory")]
         man: Option<PathBuf>,
     },

@@ -112,20 +112,20 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
                 .to_owned();
         }
         "context" => {
-            return "\nThere are no contexts: name the daemon with --host or in SHOAL_HOST"
+            return "\nContexts are not supported: select the daemon with --host or SHOAL_HOST"
                 .to_owned();
         }
         "secret update" | "secret edit" | "config update" | "config edit" => {
-            return "\nIt cannot be changed: create one with a new name, and update the service to use it".to_owned();
+            return "\nSecrets and configs cannot be changed: create one with a new name, and update the service to use it".to_owned();
         }
-        "docker" | "shoal" | "podman" => return format!("\nLeave {word} out"),
-        "plugin" => return "\nThere are no plugins".to_owned(),
+        "docker" | "shoal" | "podman" => return format!("\nRemove the extra word {word}"),
+        "plugin" => return "\nPlugins are not supported".to_owned(),
         _ => {}
     }
-    let behind = words.iter().skip_while(|typed| *typed != word).nth(1);
-    let behind = behind.and_then(|behind| group.find_subcommand(behind));
+    let next = words.iter().skip_while(|typed| *typed != word).nth(1);
+    let next = next.and_then(|next| group.find_subcommand(next));
     // Swapped words: `ls service`, `service web ps`.
-    let swapped = behind.filter(|sub| {
+    let swapped = next.filter(|sub| {
         !sub.has_subcommands() && path != "shoal" || sub.find_subcommand(word).is_some()
     });
     let known = COMMANDS
@@ -137,7 +137,7 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
         });
     let swapped = swapped.map(|sub| format!("{} {word}", sub.get_name()));
     let meant = if path == "shoal" {
-        swapped.or(known).or_else(|| alike(group, word))
+        swapped.or(known).or_else(|| similar_command(group, word))
     } else {
         // Container commands are skipped, because they would do something other than what was meant.
         let at_top = || {
@@ -146,7 +146,7 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
             is_general.then(|| format!("shoal {word}"))
         };
         known
-            .or_else(|| alike(group, word))
+            .or_else(|| similar_command(group, word))
             .or(swapped)
             .or_else(at_top)
     };
@@ -154,7 +154,7 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
 }
 
 /// Finds the subcommand of `group` for which `word` is a synonym, a part or a misspelling.
-fn alike(group: &Command, word: &str) -> Option<String> {
+fn similar_command(group: &Command, word: &str) -> Option<String> {
     let below = below(group);
     let names = || below.iter().map(|sub| sub.get_name());
     let mut synonyms = SYNONYMS.iter().filter(|(_, others)| others.contains(&word));
@@ -206,12 +206,12 @@ pub(super) fn arguments(path: &str, words: &[OsString]) -> String {
 }
 
 /// Returns advice for a flag that has no equivalent in the command at `path`.
-fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
+fn flag_advice(path: &str, word: &str) -> Option<&'static str> {
     let flag = word.split('=').next().unwrap_or(word);
     let command = path.replacen("shoal container ", "shoal ", 1);
     Some(match (command.strip_prefix("shoal ")?, flag) {
         ("run" | "create", "--replicas" | "--secret" | "--constraint" | "--mode") => {
-            "That is a flag of shoal service create"
+            "This flag belongs to shoal service create"
         }
         ("run" | "create" | "service create", "--image") => {
             "Give the image as an argument after the flags"
@@ -235,18 +235,18 @@ fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
         }
         (command, "-y" | "--yes") if command.ends_with("prune") => "Did you mean --force?",
         ("service update", "--host") => return None,
-        (_, "-H" | "--host") => "That goes before the command: shoal --host ADDRESS COMMAND",
+        (_, "-H" | "--host") => "This flag goes before the command: shoal --host ADDRESS COMMAND",
         ("stack deploy" | "stack rm", "--wait") => "Did you mean --detach=false?",
         ("stop", "-f" | "--force") => "Use shoal kill to stop a container immediately",
         (_, "--sort") => "The order is fixed: use --format and pipe the output to sort(1)",
         ("service create", "--global") => "Did you mean --mode global?",
         ("service update", "--restart") => {
-            "--force restarts its tasks; --restart-condition sets when they restart automatically"
+            "--force restarts the service's tasks; --restart-condition sets when they restart automatically"
         }
         ("service rm" | "stack rm", "-f" | "--force") | ("events", "--follow") => {
-            "Omit it: that is the default"
+            "Omit this flag: it is the default behavior"
         }
-        ("cp", "-r" | "-R") => "Omit it: directories are always copied recursively",
+        ("cp", "-r" | "-R") => "Omit this flag: directories are always copied recursively",
         ("service scale", "--replicas") => "Example: shoal service scale web=5",
         _ => return None,
     })
@@ -256,7 +256,7 @@ fn elsewhere(path: &str, word: &str) -> Option<&'static str> {
 /// command line.
 pub(super) fn flag(command: &Command, path: &str, word: &str, words: &[OsString]) -> String {
     let asked = |flag| format!("Did you mean {flag}?");
-    let hint = elsewhere(path, word)
+    let hint = flag_advice(path, word)
         .map(str::to_owned)
         .or_else(|| same_flag(command, word, words).map(asked))
         .or_else(|| misspelt_flag(command, word).map(asked));
@@ -351,7 +351,7 @@ mod tests {
             ("container run --replicas=2 a", "shoal service create"),
             ("service update --mode global a", "create it again"),
             ("service update web shoal/hello", "--image IMAGE"),
-            ("docker ps", "Leave docker out"),
+            ("docker ps", "Remove the extra word docker"),
             ("kill -9 a", "--signal"),
             ("build", "--tag NAME ."),
         ] {

@@ -19,7 +19,7 @@ pub(crate) struct ContainerFlags {
     /// Attach to STDIN, STDOUT or STDERR
     #[arg(short, long, value_name = "list", value_parser = list::stream)]
     pub(super) attach: Vec<String>,
-    /// Write the container ID to the file
+    /// Write the container ID to a file
     #[arg(long, value_name = "string")]
     pub(super) cidfile: Option<PathBuf>,
     /// Container NIS domain name
@@ -40,16 +40,16 @@ pub(crate) struct ContainerFlags {
     /// Container host name
     #[arg(short = 'h', long, value_name = "string")]
     pub(super) hostname: Option<String>,
-    /// Run an init inside the container that forwards signals and reaps processes
+    /// Run an init process that forwards signals and reaps child processes
     #[arg(long, value_name = "bool")]
     pub(super) init: Option<bool>,
     /// Keep STDIN open even if not attached
     #[arg(short, long)]
     pub(super) interactive: bool,
-    /// Set meta data on a container
+    /// Set metadata on a container
     #[arg(short, long, value_name = "list", value_parser = list::label)]
     pub(super) label: Vec<String>,
-    /// Read in a line delimited file of labels
+    /// Read labels from a file, one per line
     #[arg(long, value_name = "list")]
     pub(super) label_file: Vec<PathBuf>,
     /// Logging driver for the container
@@ -61,7 +61,7 @@ pub(crate) struct ContainerFlags {
     /// Assign a name to the container
     #[arg(long, value_name = "string")]
     pub(super) name: Option<String>,
-    /// Set platform if server is multi-platform capable
+    /// Platform of the image (format: "os[/arch[/variant]]")
     #[arg(long, value_name = "string")]
     pub(super) platform: Option<String>,
     /// Pull image before running ("always", "missing", "never")
@@ -105,7 +105,7 @@ pub(crate) struct ContainerFlags {
     pub(super) network: NetworkFlags,
     #[command(flatten)]
     pub(super) storage: StorageFlags,
-    /// The image, then the command's words: flags end at the image.
+    /// The image, followed by the command and its arguments.
     #[arg(required = true, value_name = "IMAGE", num_args = 1..)]
     pub(super) words: Vec<String>,
 }
@@ -145,22 +145,22 @@ pub(crate) struct HealthFlags {
     /// Command to run to check health
     #[arg(long, value_name = "string")]
     pub(super) health_cmd: Option<String>,
-    /// Time between running the check (ms|s|m|h) (default 0s)
+    /// Interval between health checks (ms|s|m|h) (default 0s)
     #[arg(long, value_name = "duration")]
     pub(super) health_interval: Option<GoDuration>,
     /// Consecutive failures needed to report unhealthy
     #[arg(long, value_name = "int", value_parser = int)]
     pub(super) health_retries: Option<i64>,
-    /// Time between running the check during the start period (ms|s|m|h) (default 0s)
+    /// Interval between health checks during the start period (ms|s|m|h) (default 0s)
     #[arg(long, value_name = "duration")]
     pub(super) health_start_interval: Option<GoDuration>,
-    /// Start period for the container to initialize before starting health-retries countdown (ms|s|m|h) (default 0s)
+    /// Time after the start during which failed health checks do not count (ms|s|m|h) (default 0s)
     #[arg(long, value_name = "duration")]
     pub(super) health_start_period: Option<GoDuration>,
     /// Maximum time to allow one check to run (ms|s|m|h) (default 0s)
     #[arg(long, value_name = "duration")]
     pub(super) health_timeout: Option<GoDuration>,
-    /// Disable any container-specified HEALTHCHECK
+    /// Disable the image's HEALTHCHECK
     #[arg(long)]
     pub(super) no_healthcheck: bool,
 }
@@ -180,7 +180,7 @@ pub(crate) struct IsolationFlags {
     /// Cgroup namespace to use (host|private)
     #[arg(long, value_name = "string")]
     pub(super) cgroupns: Option<String>,
-    /// Add additional groups to join
+    /// Add supplementary groups to the container's user
     #[arg(long, value_name = "list")]
     pub(super) group_add: Vec<String>,
     /// IPC mode to use
@@ -201,7 +201,7 @@ pub(crate) struct IsolationFlags {
     /// Runtime to use for this container
     #[arg(long, value_name = "string")]
     pub(super) runtime: Option<String>,
-    /// Security Options
+    /// Security options
     #[arg(long, value_name = "list")]
     pub(super) security_opt: Vec<String>,
     /// Sysctl options
@@ -239,10 +239,10 @@ pub(crate) struct LimitFlags {
     /// Number of CPUs
     #[arg(long, value_name = "decimal")]
     pub(super) cpus: Option<NanoCpus>,
-    /// CPUs in which to allow execution (0-3, 0,1)
+    /// CPUs that the container may use (e.g. "0-3" or "0,1")
     #[arg(long, value_name = "string")]
     pub(super) cpuset_cpus: Option<String>,
-    /// MEMs in which to allow execution (0-3, 0,1)
+    /// Memory (NUMA) nodes that the container may use (e.g. "0-3" or "0,1")
     #[arg(long, value_name = "string")]
     pub(super) cpuset_mems: Option<String>,
     /// Kernel memory limit (deprecated: it has no effect)
@@ -254,10 +254,10 @@ pub(crate) struct LimitFlags {
     /// Memory soft limit
     #[arg(long, value_name = "bytes")]
     pub(super) memory_reservation: Option<Bytes>,
-    /// Swap limit equal to memory plus swap: '-1' to enable unlimited swap
+    /// Limit for memory plus swap (-1 for unlimited swap)
     #[arg(long, value_name = "bytes")]
     pub(super) memory_swap: Option<Bytes>,
-    /// Tune container pids limit (set -1 for unlimited)
+    /// Maximum number of processes (-1 for unlimited)
     #[arg(long, value_name = "int", value_parser = int)]
     pub(super) pids_limit: Option<i64>,
 }
@@ -289,7 +289,7 @@ pub(crate) struct FixedLimitFlags {
     /// Disable OOM Killer
     #[arg(long)]
     pub(super) oom_kill_disable: bool,
-    /// Tune host's OOM preferences (-1000 to 1000)
+    /// Adjust the container's OOM killer score (-1000 to 1000)
     #[arg(long, value_name = "int", value_parser = int)]
     pub(super) oom_score_adj: Option<i64>,
     /// Size of /dev/shm

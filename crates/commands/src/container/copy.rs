@@ -38,10 +38,10 @@ pub(crate) struct CopyArgs {
     /// Archive mode (copy all uid/gid information)
     #[arg(short, long)]
     archive: bool,
-    /// Always follow symbol link in SRC_PATH
+    /// Follow SRC_PATH if it is a symbolic link
     #[arg(short = 'L', long)]
     follow_link: bool,
-    /// Suppress progress output during copy. Progress output is automatically suppressed if no terminal is attached
+    /// Suppress progress output (the default without a terminal)
     #[arg(short, long, value_name = "bool")]
     quiet: Option<bool>,
     #[arg(value_name = "SOURCE")]
@@ -75,33 +75,33 @@ fn split(text: &str) -> Option<(&str, &str)> {
 
 /// The type of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum FileKind {
     Directory,
     Other,
 }
 
 /// The directory to extract an archive into, and an optional new name for its content.
 #[derive(Debug, PartialEq, Eq)]
-struct Place {
+struct Destination {
     directory: String,
     name: Option<String>,
 }
 
-impl Place {
+impl Destination {
     /// Like `cp -a`, copies into an existing directory, or else to the destination's name.
-    fn decide(destination: &str, there: Option<Kind>, source: Kind) -> Result<Self> {
+    fn resolve(destination: &str, existing: Option<FileKind>, source: FileKind) -> Result<Self> {
         let is_directory = destination.ends_with('/') || destination.ends_with("/.");
-        let message = match (there, source) {
-            (Some(Kind::Directory), _) => {
+        let message = match (existing, source) {
+            (Some(FileKind::Directory), _) => {
                 return Ok(Self {
                     directory: destination.to_owned(),
                     name: None,
                 });
             }
-            (Some(Kind::Other), Kind::Directory) => {
+            (Some(FileKind::Other), FileKind::Directory) => {
                 "cannot copy directory: the destination is a file"
             }
-            (_, Kind::Other) if is_directory => {
+            (_, FileKind::Other) if is_directory => {
                 "no such directory: create it first, or give a file name as the destination"
             }
             _ => {
@@ -128,7 +128,7 @@ fn parent(path: &str) -> (String, String) {
 
 /// A path in a container, as the daemon describes it.
 struct Stat {
-    kind: Kind,
+    kind: FileKind,
     /// The absolute target, if the path is a symbolic link.
     link: Option<String>,
 }
@@ -143,9 +143,9 @@ impl Stat {
         let is_link = stat.mode & Self::LINK != 0 && !target.is_empty();
         Self {
             kind: if is_directory {
-                Kind::Directory
+                FileKind::Directory
             } else {
-                Kind::Other
+                FileKind::Other
             },
             link: is_link.then(|| {
                 if target.starts_with('/') {
@@ -178,7 +178,7 @@ fn note_size(size: u64, to: &str) {
 async fn receive(session: &Session, args: &CopyArgs, container: &str, path: &str) -> Result {
     let api = &session.api;
     let to = args.destination.as_str();
-    let there = if to == "-" { None } else { local(to)? };
+    let existing = if to == "-" { None } else { local(to)? };
     let container = find::inspect(api, container).await?.id;
     let mut source = path.to_owned();
     let mut own_name = None;
@@ -193,10 +193,10 @@ async fn receive(session: &Session, args: &CopyArgs, container: &str, path: &str
     if to == "-" {
         return Output::new(false)?.copy(archive).await;
     }
-    let kind = stat.map_or(Kind::Other, |stat| Stat::new(stat, &source).kind);
-    let place = Place::decide(to, there, kind)?;
-    let directory = PathBuf::from(place.directory);
-    let size = match place.name.or(own_name) {
+    let kind = stat.map_or(FileKind::Other, |stat| Stat::new(stat, &source).kind);
+    let resolved = Destination::resolve(to, existing, kind)?;
+    let directory = PathBuf::from(resolved.directory);
+    let size = match resolved.name.or(own_name) {
         None => unpack(archive, &directory).await?,
         Some(name) => {
             let is_bare = source.ends_with("/.") || matches!(source.as_str(), "" | "." | "/");
@@ -210,7 +210,7 @@ async fn receive(session: &Session, args: &CopyArgs, container: &str, path: &str
 }
 
 /// Returns the type of the local destination, or `None` if it does not exist.
-fn local(path: &str) -> Result<Option<Kind>> {
+fn local(path: &str) -> Result<Option<FileKind>> {
     let (directory, _) = parent(path);
     if !Path::new(&directory).exists() {
         return Err(CliError::message(format!(
@@ -218,8 +218,8 @@ fn local(path: &str) -> Result<Option<Kind>> {
         )));
     }
     match fs::metadata(path) {
-        Ok(found) if found.is_dir() => Ok(Some(Kind::Directory)),
-        Ok(found) if found.is_file() => Ok(Some(Kind::Other)),
+        Ok(found) if found.is_dir() => Ok(Some(FileKind::Directory)),
+        Ok(found) if found.is_file() => Ok(Some(FileKind::Other)),
         Ok(_) => Err(CliError::message(format!(
             "invalid output path: {path:?} must be a directory or a regular file"
         ))),
@@ -230,23 +230,23 @@ fn local(path: &str) -> Result<Option<Kind>> {
 /// Extracts an archive into a temporary directory and renames its content to `name`, so that a file is replaced atomically.
 /// `is_bare` means that the archive has the entries of a directory without the directory itself.
 async fn unpack_as(body: ByteStream, directory: &Path, name: &str, is_bare: bool) -> Result<u64> {
-    let aside = directory.join(format!(".shoal-cp-{}", std::process::id()));
-    fs::create_dir(&aside).map_err(CliError::path(&aside))?;
-    let unpacked = unpack(body, &aside).await.and_then(|size| {
-        let place = directory.join(name);
-        let content = fs::read_dir(&aside)
-            .map_err(CliError::path(&aside))?
+    let staging = directory.join(format!(".shoal-cp-{}", std::process::id()));
+    fs::create_dir(&staging).map_err(CliError::path(&staging))?;
+    let unpacked = unpack(body, &staging).await.and_then(|size| {
+        let resolved = directory.join(name);
+        let content = fs::read_dir(&staging)
+            .map_err(CliError::path(&staging))?
             .flatten()
             .next();
         let from = match content {
             Some(content) if !is_bare => content.path(),
-            _ => aside.clone(),
+            _ => staging.clone(),
         };
-        fs::rename(from, &place).map_err(CliError::path(&place))?;
+        fs::rename(from, &resolved).map_err(CliError::path(&resolved))?;
         Ok(size)
     });
     // The temporary directory itself may have been renamed.
-    let _ = fs::remove_dir_all(&aside);
+    let _ = fs::remove_dir_all(&staging);
     unpacked
 }
 
@@ -299,19 +299,19 @@ async fn send(session: &Session, args: &CopyArgs, container: &str, path: &str) -
     let from = args.source.as_str();
     let container_id = find::inspect(api, container).await?.id;
     let mut target = path.to_owned();
-    let mut there = Stat::ask(api, &container_id, path).await?;
-    if let Some(link) = there.as_mut().and_then(|stat| stat.link.take()) {
-        there = Stat::ask(api, &container_id, &link).await?;
+    let mut existing = Stat::ask(api, &container_id, path).await?;
+    if let Some(link) = existing.as_mut().and_then(|stat| stat.link.take()) {
+        existing = Stat::ask(api, &container_id, &link).await?;
         target = link;
     }
-    let there = there.map(|stat| stat.kind);
+    let existing = existing.map(|stat| stat.kind);
     let put = |directory: &str| {
         api.upload_to(&container_id, directory)
             .query("noOverwriteDirNonDir", "true")
             .query("copyUIDGID", if args.archive { "true" } else { "" })
     };
     if from == "-" {
-        if there != Some(Kind::Directory) {
+        if existing != Some(FileKind::Directory) {
             return Err(CliError::message(format!(
                 "destination \"{container}:{path}\" must be a directory"
             )));
@@ -328,28 +328,28 @@ async fn send(session: &Session, args: &CopyArgs, container: &str, path: &str) -
     };
     let content = content.map_err(CliError::file(from))?;
     let kind = if content.is_dir() {
-        Kind::Directory
+        FileKind::Directory
     } else {
-        Kind::Other
+        FileKind::Other
     };
-    let place = Place::decide(&target, there, kind)?;
+    let resolved = Destination::resolve(&target, existing, kind)?;
     let own_name = match from {
         "." | "/" => ".".to_owned(),
         _ if from.ends_with("/.") => ".".to_owned(),
         _ if from.ends_with("..") => file_name(from)?,
         _ => parent(from).1,
     };
-    let name = place.name.unwrap_or(own_name);
-    let packed = Packed::default();
-    let archive = packed.pack(PathBuf::from(from), PathBuf::from(name), args.follow_link);
+    let name = resolved.name.unwrap_or(own_name);
+    let upload = Upload::default();
+    let archive = upload.pack(PathBuf::from(from), PathBuf::from(name), args.follow_link);
     let archive = archive.map_err(CliError::file(from))?;
-    let sent = put(&place.directory).tar(archive).await;
-    if let Some(why) = packed.failure.get() {
+    let sent = put(&resolved.directory).tar(archive).await;
+    if let Some(why) = upload.failure.get() {
         return Err(CliError::message(why));
     }
     sent?;
     if !is_quiet(args) {
-        let size = packed.size.load(Ordering::Relaxed);
+        let size = upload.size.load(Ordering::Relaxed);
         note_size(size, &format!("{container}:{target}"));
     }
     Ok(())
@@ -364,12 +364,12 @@ fn file_name(path: &str) -> Result<String> {
 
 /// An archive that is created while it is sent.
 #[derive(Default)]
-struct Packed {
+struct Upload {
     size: Arc<AtomicU64>,
     failure: Arc<OnceLock<String>>,
 }
 
-impl Packed {
+impl Upload {
     /// Archives `source` under `name`. A read error aborts the stream, so that the daemon does not accept a partial archive.
     fn pack(
         &self,
@@ -381,7 +381,7 @@ impl Packed {
         let (done, ended) = oneshot::channel();
         let (size, failure) = (self.size.clone(), self.failure.clone());
         tokio::task::spawn_blocking(move || {
-            let writer = Counted { writer, size };
+            let writer = CountingWriter { writer, size };
             let result = archive(writer, &source, &name, follows);
             if let Err(error) = &result {
                 let _ = failure.set(error.to_string());
@@ -400,12 +400,12 @@ impl Packed {
     }
 }
 
-struct Counted {
+struct CountingWriter {
     writer: io::PipeWriter,
     size: Arc<AtomicU64>,
 }
 
-impl Write for Counted {
+impl Write for CountingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = self.writer.write(bytes)?;
         self.size.fetch_add(count as u64, Ordering::Relaxed);
@@ -472,19 +472,19 @@ mod tests {
 
     #[test]
     fn content_goes_into_a_directory_or_takes_the_name_of_its_place() {
-        let place = |to: &str, there, source| {
-            let place = Place::decide(to, there, source).ok();
-            place.map(|place| (place.directory, place.name.unwrap_or_default()))
+        let resolved = |to: &str, existing, source| {
+            let resolved = Destination::resolve(to, existing, source).ok();
+            resolved.map(|resolved| (resolved.directory, resolved.name.unwrap_or_default()))
         };
         let at = |directory: &str, name: &str| Some((directory.to_owned(), name.to_owned()));
-        let (directory, file) = (Kind::Directory, Kind::Other);
-        assert_eq!(place("/a/b", Some(directory), file), at("/a/b", ""));
-        assert_eq!(place("/a/b", Some(file), file), at("/a", "b"));
-        assert_eq!(place("/a/b", Some(file), directory), None);
-        assert_eq!(place("/a/b", None, file), at("/a", "b"));
-        assert_eq!(place("/b/", None, directory), at("/", "b"));
-        assert_eq!(place("b", None, directory), at(".", "b"));
-        assert_eq!(place("/a/b/", None, file), None);
+        let (directory, file) = (FileKind::Directory, FileKind::Other);
+        assert_eq!(resolved("/a/b", Some(directory), file), at("/a/b", ""));
+        assert_eq!(resolved("/a/b", Some(file), file), at("/a", "b"));
+        assert_eq!(resolved("/a/b", Some(file), directory), None);
+        assert_eq!(resolved("/a/b", None, file), at("/a", "b"));
+        assert_eq!(resolved("/b/", None, directory), at("/", "b"));
+        assert_eq!(resolved("b", None, directory), at(".", "b"));
+        assert_eq!(resolved("/a/b/", None, file), None);
     }
 
     #[test]

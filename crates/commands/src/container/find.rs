@@ -67,7 +67,7 @@ async fn on_other_node(api: &Client, name: &str) -> Option<String> {
 fn note_chosen_task(service: &str, task: &str) {
     if io::stderr().is_terminal() {
         output::note(format!(
-            "{service} is a service: this is its task {task} alone"
+            "{service} is a service; using only its task {task}"
         ));
     }
 }

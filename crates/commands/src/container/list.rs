@@ -21,10 +21,10 @@ pub(crate) struct PsArgs {
     all: bool,
     #[command(flatten)]
     list: opts::ListArgs,
-    /// Show n last created containers (includes all states) (default -1)
+    /// Show this many of the newest containers, in any state (default -1)
     #[arg(short = 'n', long, value_name = "int", allow_hyphen_values = true)]
     last: Option<i64>,
-    /// Show the latest created container (includes all states)
+    /// Show the newest container, in any state
     #[arg(short, long)]
     latest: bool,
     /// Don't truncate output

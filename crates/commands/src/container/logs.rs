@@ -9,13 +9,13 @@ use crate::{error::Result, logs::point_in_time, session::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// Show extra details provided to logs
+    /// Show the attributes that log options add to each line
     #[arg(long)]
     details: bool,
     /// Follow log output
     #[arg(short, long)]
     follow: bool,
-    /// Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for 42 minutes)
+    /// Show logs since a timestamp (e.g. "2013-01-02T13:23:37Z") or a duration ago (e.g. "42m")
     #[arg(long, value_name = "string", default_value = "")]
     since: String,
     /// Number of lines to show from the end of the logs
@@ -24,7 +24,7 @@ pub(crate) struct LogsArgs {
     /// Show timestamps
     #[arg(short, long)]
     timestamps: bool,
-    /// Show logs before a timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for 42 minutes)
+    /// Show logs until a timestamp (e.g. "2013-01-02T13:23:37Z") or a duration ago (e.g. "42m")
     #[arg(long, value_name = "string", default_value = "")]
     until: String,
     #[arg(value_name = "CONTAINER")]

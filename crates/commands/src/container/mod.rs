@@ -81,7 +81,7 @@ pub(crate) enum SharedCommand {
     Run(Box<run::RunArgs>),
     /// Start one or more stopped containers
     Start(start::StartArgs),
-    /// Display a live stream of container(s) resource usage statistics
+    /// Display the live resource usage of containers
     Stats(stats::StatsArgs),
     /// Stop one or more running containers
     Stop(life::StopArgs),

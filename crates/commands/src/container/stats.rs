@@ -26,7 +26,7 @@ pub(crate) struct StatsArgs {
     all: bool,
     #[command(flatten)]
     format: TableFormat,
-    /// Disable streaming stats and only pull the first result
+    /// Print the statistics once and exit
     #[arg(long)]
     no_stream: bool,
     /// Do not truncate output
@@ -151,7 +151,7 @@ async fn container_ids(api: &Client, all: bool) -> Result<Vec<String>> {
     Ok(containers.map(|container| container.id).collect())
 }
 
-/// A container's name, and its next sample. `None` means that no sample receiver in time.
+/// A container's name, and its next sample. `None` means that no sample arrived in time.
 type Sample = (String, Result<Option<Stats>>);
 
 /// A container whose samples are received until this is dropped.
@@ -200,7 +200,7 @@ struct Usage {
     /// The name or ID that the user gave.
     name: String,
     latest: Option<Stats>,
-    /// Whether the first sample has receiver or timed out.
+    /// Whether the first sample has arrived or timed out.
     has_reported: bool,
     /// The container's real name and ID, which stay visible when samples stop.
     identity: (String, String),

@@ -72,7 +72,7 @@ pub(crate) fn fit(text: &str, most: usize) -> String {
         }
     }
     table.shorten(&SHORTER);
-    table.leave_out(&EXPENDABLE);
+    table.drop_columns(&EXPENDABLE);
     if text.starts_with("CONTAINER ID") {
         table.shorten(&OF_CONTAINERS);
     }
@@ -80,7 +80,7 @@ pub(crate) fn fit(text: &str, most: usize) -> String {
         table.shorten(&[("NAME", short_node)]);
     }
     table.shorten(&SHORTEST);
-    table.leave_out(&DETAILS);
+    table.drop_columns(&DETAILS);
     let has_ids = table.rows[0]
         .first()
         .is_some_and(|title| title.ends_with("ID"));
@@ -160,10 +160,13 @@ impl Table {
         }
     }
 
-    fn leave_out(&mut self, titles: &[&str]) {
+    fn drop_columns(&mut self, titles: &[&str]) {
         for title in titles {
             if let Some(column) = self.to_narrow(title)
-                && !self.rows.iter().any(|row| belies(&row[column..]))
+                && !self
+                    .rows
+                    .iter()
+                    .any(|row| runs_unexpectedly(&row[column..]))
             {
                 self.remove(column);
             }
@@ -174,11 +177,11 @@ impl Table {
     fn cut(&mut self, first: usize, spared: &[&str]) {
         let mut widths = self.widths();
         let titles = &self.rows[0];
-        let may_go = |column: &usize| {
+        let may_truncate = |column: &usize| {
             let title = titles[*column].as_str();
             !NAMES.contains(&title) && !spared.contains(&title)
         };
-        let columns: Vec<usize> = (first..widths.len()).filter(may_go).collect();
+        let columns: Vec<usize> = (first..widths.len()).filter(may_truncate).collect();
         while self.is_wide_with(&widths) {
             match columns.iter().max_by_key(|column| widths[**column]) {
                 Some(&widest) if widths[widest] > NARROWEST => widths[widest] -= 1,
@@ -200,7 +203,7 @@ impl Table {
 }
 
 /// Whether the first two cells show a task that should not be running but is. Its node may be down.
-fn belies(cells: &[String]) -> bool {
+fn runs_unexpectedly(cells: &[String]) -> bool {
     matches!(cells, [desired, current, ..] if desired == "Shutdown" && current.starts_with("Running"))
 }
 

@@ -105,7 +105,7 @@ fn with_columns(error: TemplateError, columns: &Columns) -> TemplateError {
             let names = columns.titles.iter().map(|(name, _)| format!(".{name}"));
             let names: Vec<String> = names.collect();
             let message = format!(
-                "can't evaluate field {field}. There are: {}",
+                "can't evaluate field {field}. Available fields: {}",
                 names.join(", ")
             );
             TemplateError::Execute { at, message }
@@ -246,7 +246,10 @@ mod tests {
         );
         let error = render("{{.Foo}}", false, &COLUMNS, &rows()).unwrap_err();
         let error = error.to_string();
-        assert!(error.ends_with("There are: .ID, .Name, .Image"), "{error}");
+        assert!(
+            error.ends_with("Available fields: .ID, .Name, .Image"),
+            "{error}"
+        );
         assert_eq!(
             text("raw", false),
             "id: abcdefghijkl\nname: web\nimage: a:1\n\nid: x\nname: a-longer-name\nimage: \n\n"

@@ -22,7 +22,7 @@ pub(crate) struct CaSettings {
     /// Validity period for node certificates (ns|us|ms|s|m|h) (default 2160h0m0s)
     #[arg(long, value_name = "duration")]
     cert_expiry: Option<GoDuration>,
-    /// Not supported: specifications of one or more certificate signing endpoints
+    /// Not supported: external certificate signing endpoints
     #[arg(long, value_name = "external-ca", value_parser = external_ca)]
     external_ca: Vec<ExternalCa>,
 }

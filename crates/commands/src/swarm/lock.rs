@@ -11,7 +11,7 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct UnlockKeyArgs {
-    /// Only display token
+    /// Only display the unlock key
     #[arg(short, long)]
     quiet: bool,
     /// Rotate unlock key

@@ -14,7 +14,7 @@ use crate::{
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct PruneArgs {
-    /// Remove all unused images not just dangling ones
+    /// Remove all unused images, not just untagged ones
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]

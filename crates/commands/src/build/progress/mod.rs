@@ -42,14 +42,14 @@ pub(super) async fn show<T, E>(
     let (began, mut steps) = (Instant::now(), Steps::default());
     let mut frames = time::interval(FRAME);
     frames.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let (mut build, mut result, mut is_told) = (pin!(build), None, false);
+    let (mut build, mut result, mut is_stream_closed) = (pin!(build), None, false);
     let result = loop {
-        if is_told && let Some(result) = result {
+        if is_stream_closed && let Some(result) = result {
             break result;
         }
         // Cancel-safe: messages stay in their buffer, and the build is polled again.
         tokio::select! {
-            message = messages.next::<StatusResponse>(), if !is_told => match message {
+            message = messages.next::<StatusResponse>(), if !is_stream_closed => match message {
                 Ok(Some(message)) => {
                     let changes = steps.take(message, began.elapsed());
                     if let Form::Plain(plain) = &mut form {
@@ -57,7 +57,7 @@ pub(super) async fn show<T, E>(
                     }
                 }
                 // The build ends with the same error.
-                Ok(None) | Err(_) => is_told = true,
+                Ok(None) | Err(_) => is_stream_closed = true,
             },
             ended = &mut build, if result.is_none() => result = Some(ended),
             _ = frames.tick(), if matches!(form, Form::Screen(_)) => {

@@ -20,8 +20,8 @@ impl Plain {
                 self.last = Some(*at);
             }
             let line = match (change, &step.end) {
-                (Change::Said(line), _) => line.clone(),
-                (Change::Did(what), _) => format!("{what} done"),
+                (Change::Output(line), _) => line.clone(),
+                (Change::PartDone(what), _) => format!("{what} done"),
                 (Change::Began, _) | (Change::Ended, None) => continue,
                 (Change::Ended, Some((ended, end))) => match end {
                     End::Done => format!("DONE {:.1}s", step.seconds(*ended)),

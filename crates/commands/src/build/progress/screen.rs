@@ -24,7 +24,7 @@ impl Screen {
         end: Option<&str>,
     ) -> String {
         let rows = if end.is_some() { usize::MAX } else { rows };
-        let lines = picture(steps, now, (columns, rows), end);
+        let lines = frame(steps, now, (columns, rows), end);
         let mut out = match self.drawn {
             0 => String::new(),
             up => format!("\r\x1b[{up}A"),
@@ -36,7 +36,7 @@ impl Screen {
 }
 
 /// Returns a frame that fits the terminal, because the cursor cannot return to lines that have scrolled or wrapped.
-pub(super) fn picture(
+pub(super) fn frame(
     steps: &Steps,
     now: Duration,
     (columns, rows): (usize, usize),

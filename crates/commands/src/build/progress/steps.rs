@@ -20,7 +20,7 @@ const CANCELED: &str = "context canceled";
 pub(super) struct Steps {
     /// In start order.
     pub(super) all: Vec<Step>,
-    places: HashMap<String, usize>,
+    indexes: HashMap<String, usize>,
     warnings: Vec<String>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Step {
     /// The last lines of output.
     pub(super) lines: VecDeque<String>,
     /// Output since the last line break.
-    begun: Vec<u8>,
+    partial_line: Vec<u8>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,8 +55,8 @@ pub(super) struct Part {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Began,
-    Said(String),
-    Did(String),
+    Output(String),
+    PartDone(String),
     Ended,
 }
 
@@ -65,9 +65,9 @@ impl Steps {
     pub(super) fn take(&mut self, message: StatusResponse, now: Duration) -> Vec<(usize, Change)> {
         let mut changes = Vec::new();
         for vertex in &message.vertexes {
-            if vertex.started.is_some() && !self.places.contains_key(&vertex.digest) {
+            if vertex.started.is_some() && !self.indexes.contains_key(&vertex.digest) {
                 changes.push((self.all.len(), Change::Began));
-                self.places.insert(vertex.digest.clone(), self.all.len());
+                self.indexes.insert(vertex.digest.clone(), self.all.len());
                 self.all.push(Step {
                     name: printable::one_line(&vertex.name).into_owned(),
                     began: now,
@@ -76,21 +76,21 @@ impl Steps {
             }
         }
         for status in &message.statuses {
-            if let Some(&at) = self.places.get(&status.vertex) {
+            if let Some(&at) = self.indexes.get(&status.vertex) {
                 changes.extend(self.all[at].advance(status).map(|did| (at, did)));
             }
         }
         for log in &message.logs {
-            if let Some(&at) = self.places.get(&log.vertex) {
-                let lines = self.all[at].hear(&log.text);
-                changes.extend(lines.into_iter().map(|line| (at, Change::Said(line))));
+            if let Some(&at) = self.indexes.get(&log.vertex) {
+                let lines = self.all[at].append_output(&log.text);
+                changes.extend(lines.into_iter().map(|line| (at, Change::Output(line))));
             }
         }
         for vertex in message.vertexes.iter().filter(|v| v.completed.is_some()) {
-            if let Some(&at) = self.places.get(&vertex.digest) {
+            if let Some(&at) = self.indexes.get(&vertex.digest) {
                 let step = &mut self.all[at];
-                if !step.begun.is_empty() {
-                    changes.push((at, Change::Said(step.end_line())));
+                if !step.partial_line.is_empty() {
+                    changes.push((at, Change::Output(step.end_line())));
                 }
                 if step.end.replace((now, End::of(vertex))).is_none() {
                     changes.push((at, Change::Ended));
@@ -168,14 +168,14 @@ impl Step {
             Some(old) => *old = part,
             None => self.parts.push(part),
         }
-        status.completed.map(|_| Change::Did(text))
+        status.completed.map(|_| Change::PartDone(text))
     }
 
-    fn hear(&mut self, output: &[u8]) -> Vec<String> {
+    fn append_output(&mut self, output: &[u8]) -> Vec<String> {
         let mut lines = Vec::new();
         for piece in output.split_inclusive(|byte| *byte == b'\n') {
-            self.begun.extend_from_slice(piece);
-            if piece.ends_with(b"\n") || self.begun.len() >= LINE_MAX {
+            self.partial_line.extend_from_slice(piece);
+            if piece.ends_with(b"\n") || self.partial_line.len() >= LINE_MAX {
                 lines.push(self.end_line());
             }
         }
@@ -183,8 +183,8 @@ impl Step {
     }
 
     fn end_line(&mut self) -> String {
-        let line = readable(&String::from_utf8_lossy(&self.begun));
-        self.begun.clear();
+        let line = readable(&String::from_utf8_lossy(&self.partial_line));
+        self.partial_line.clear();
         if self.lines.len() == KEPT {
             self.lines.pop_front();
         }

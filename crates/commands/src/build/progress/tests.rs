@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 use shoal_buildkit::messages::{Timestamp, Vertex, VertexLog};
 
-use super::{screen::picture, *};
+use super::{screen::frame, *};
 use crate::output::tabs;
 
 fn step(name: &str, end: Option<&str>) -> StatusResponse {
@@ -67,7 +67,7 @@ fn a_low_terminal_shows_what_runs() {
         step("a step with a long name", None),
         said("a step with a long name", "1\n2\n3\n"),
     ]);
-    let at = |rows| picture(&steps, Duration::from_secs(5), (25, rows), None);
+    let at = |rows| frame(&steps, Duration::from_secs(5), (25, rows), None);
     assert_eq!(
         at(7),
         [
@@ -93,7 +93,7 @@ proptest! {
             [step(name, None), said(name, output), step(name, ends.then_some(""))]
         });
         let (steps, _) = after(messages.collect());
-        let lines = picture(&steps, Duration::from_secs(100), (columns, rows), None);
+        let lines = frame(&steps, Duration::from_secs(100), (columns, rows), None);
         prop_assert!(lines.len() < rows);
         for line in lines {
             prop_assert!(tabs::width(&line) < columns && !line.contains(char::is_control), "{line:?}");

@@ -20,21 +20,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::node::Node;
-
-/// Why a document could not be read.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    #[error("invalid JSON: {0}")]
-    Syntax(serde_json::Error),
-    #[error("unexpected content after JSON")]
-    Trailing,
-    /// `path` is like `Mounts[1].ReadOnly`, or a dot for the document itself.
-    #[error("invalid JSON: {path}: {reason}")]
-    Field {
-        path: String,
-        reason: serde_json::Error,
-    },
-}
+pub use crate::{node::Schema, reader::ReadError};
 
 /// Reads a text that holds exactly one document.
 pub fn from_slice<T: DeserializeOwned>(text: &[u8]) -> Result<T, ReadError> {
@@ -49,15 +35,6 @@ pub fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, ReadError> {
 /// A parsed document that keeps the order of its keys and their duplicates. The default is `null`.
 #[derive(Debug, Clone, Default)]
 pub struct Document(Node);
-
-/// The field names of a Go struct, for [`Document::canonical`].
-#[derive(Debug, Clone, Copy)]
-pub struct Schema {
-    /// Fields whose values are copied unchanged.
-    pub fields: &'static [&'static str],
-    /// Fields that hold a struct or a list of structs.
-    pub nested: &'static [(&'static str, Self)],
-}
 
 impl From<Value> for Document {
     fn from(value: Value) -> Self {

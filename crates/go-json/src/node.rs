@@ -5,7 +5,14 @@ use std::{borrow::Cow, fmt};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
-use crate::Schema;
+/// The field names of a Go struct, for [`Document::canonical`](crate::Document::canonical).
+#[derive(Debug, Clone, Copy)]
+pub struct Schema {
+    /// Fields whose values are copied unchanged.
+    pub fields: &'static [&'static str],
+    /// Fields that hold a struct or a list of structs.
+    pub nested: &'static [(&'static str, Self)],
+}
 
 /// A JSON value whose objects keep every entry, in the order of the text.
 #[derive(Debug, Clone, Default)]

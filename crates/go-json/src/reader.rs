@@ -13,10 +13,22 @@ use serde::{
     forward_to_deserialize_any,
 };
 
-use crate::{
-    ReadError,
-    node::{self, Node},
-};
+use crate::node::{self, Node};
+
+/// Why a document could not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error("invalid JSON: {0}")]
+    Syntax(serde_json::Error),
+    #[error("unexpected content after JSON")]
+    Trailing,
+    /// `path` is like `Mounts[1].ReadOnly`, or a dot for the document itself.
+    #[error("invalid JSON: {path}: {reason}")]
+    Field {
+        path: String,
+        reason: serde_json::Error,
+    },
+}
 
 /// Serde does not tell which fields of a struct lack a default until one is missing. So each such field is noted, and
 /// the document is read again with `null` for it. The number of passes is bounded by the type, not by the input.

@@ -4,7 +4,7 @@ use std::{fmt, io, path::PathBuf, str::FromStr};
 
 use tokio::net::{TcpStream, UnixStream};
 
-use super::{Connection, TlsFiles};
+use super::{connection::Connection, tls::TlsFiles};
 
 /// A daemon address, in the format of `DOCKER_HOST`.
 #[derive(Debug, Clone, PartialEq, Eq)]

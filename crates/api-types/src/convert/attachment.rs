@@ -2,7 +2,7 @@
 
 use shoal_types::{NetworkId, spec::NetworkAttachmentSpec};
 
-use super::{Result, SpecError};
+use super::error::{Result, SpecError};
 use crate::wire;
 
 /// Resolves the names and ids that a spec refers to.

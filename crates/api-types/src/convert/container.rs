@@ -8,7 +8,11 @@ use shoal_types::spec::{
 };
 
 use super::{
-    Result, SpecError, duration, mount::mount, only_empty, possible, reference::image_reference,
+    error::{Result, SpecError},
+    fields::{duration, only_empty},
+    mount::mount,
+    possible,
+    reference::image_reference,
 };
 use crate::wire;
 

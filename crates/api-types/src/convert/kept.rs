@@ -4,7 +4,9 @@ use std::mem::take;
 
 use shoal_types::NetworkId;
 
-use super::{Resolve, SpecError, service_spec, service_spec_out};
+use super::{
+    attachment::Resolve, error::SpecError, service::service_spec, service_out::service_spec_out,
+};
 use crate::wire;
 
 struct Nowhere;

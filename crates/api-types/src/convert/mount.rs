@@ -4,7 +4,11 @@ use std::path::{Component, Path, PathBuf};
 
 use shoal_types::spec::{Bind, Mount, MountKind, Tmpfs, VolumeMount};
 
-use super::{Result, SpecError, only_empty, reference::image_reference};
+use super::{
+    error::{Result, SpecError},
+    fields::only_empty,
+    reference::image_reference,
+};
 use crate::wire;
 
 /// `base` is the path of the field that contains the mount.

@@ -8,7 +8,7 @@ use shoal_types::{
     template,
 };
 
-use super::{Result, SpecError};
+use super::error::{Result, SpecError};
 use crate::wire::ErrorCode;
 
 const FIELD: &str = "TaskTemplate.ContainerSpec";

@@ -2,7 +2,7 @@
 
 use shoal_image_name::reference::{ParseReferenceError, Reference};
 
-use super::{Result, SpecError};
+use super::error::{Result, SpecError};
 
 /// Checks the syntax of a container spec's image reference, with Docker's error messages.
 pub(super) fn image_reference(image: &str) -> Result<()> {

@@ -13,8 +13,12 @@ use shoal_types::{
 };
 
 use super::{
-    Resolve, Result, SpecError, attachment::networks, client_diff, container::container_spec,
-    dns_name, duration, only_empty, service_out::service_spec_out,
+    attachment::{Resolve, networks},
+    client_diff,
+    container::container_spec,
+    error::{Result, SpecError},
+    fields::{dns_name, duration, only_empty},
+    service_out::service_spec_out,
 };
 use crate::wire;
 

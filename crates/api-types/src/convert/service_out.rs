@@ -10,7 +10,11 @@ use shoal_types::{
     },
 };
 
-use super::{client_diff, created, mount::mount_out, nanos, updated, version};
+use super::{
+    client_diff,
+    fields::{created, nanos, updated, version},
+    mount::mount_out,
+};
 use crate::wire;
 
 /// `prefix` returns the prefix length of a network, which Docker appends to virtual IPs. With `defaults`, omitted fields are

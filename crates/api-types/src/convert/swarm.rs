@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use shoal_types::object::{Cluster, SnapshotSettings, UnlockKey};
 use x509_parser::pem::parse_x509_pem;
 
-use super::{created, nanos, updated, version};
+use super::fields::{created, nanos, updated, version};
 use crate::wire;
 
 /// Docker's default: 90 days.

@@ -2,7 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{ImageConfig, Map, Time, Ulimit, object};
+use super::{
+    common::{Map, object},
+    image::ImageConfig,
+    service::Ulimit,
+    time::Time,
+};
 
 /// The same structure as an image's own config.
 pub type ContainerConfig = ImageConfig;
@@ -208,7 +213,7 @@ object! {
         cpu_percent: i64 = "CpuPercent";
         io_maximum_iops: u64 = "IOMaximumIOps";
         io_maximum_bandwidth: u64 = "IOMaximumBandwidth";
-        mounts: Vec<super::Mount> = "Mounts" omitempty;
+        mounts: Vec<super::service::Mount> = "Mounts" omitempty;
         masked_paths: Option<Vec<String>> = "MaskedPaths";
         readonly_paths: Option<Vec<String>> = "ReadonlyPaths";
     }

@@ -1,6 +1,6 @@
 //! Events (moby `api/types/events`).
 
-use super::{Map, object};
+use super::common::{Map, object};
 
 object! {
     Event {

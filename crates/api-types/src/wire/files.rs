@@ -1,6 +1,6 @@
 //! The files of containers (moby `api/types/container`).
 
-use super::{Time, object};
+use super::{common::object, time::Time};
 
 object! {
     /// In the header `X-Docker-Container-Path-Stat`.

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{HealthConfig, Map, Time, object};
+use super::{
+    common::{Map, object},
+    service::HealthConfig,
+    time::Time,
+};
 
 object! {
     /// An image in `GET /images/json`.

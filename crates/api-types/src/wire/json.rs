@@ -104,14 +104,11 @@ pub(super) mod base64_bytes {
     use base64::{DecodeError, Engine, engine::general_purpose::STANDARD};
     use serde::{Deserialize, Deserializer, Serializer, de};
 
-    pub(in crate::wire) fn serialize<S: Serializer>(
-        data: &[u8],
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(data: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&STANDARD.encode(data))
     }
 
-    pub(in crate::wire) fn deserialize<'de, D: Deserializer<'de>>(
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Vec<u8>, D::Error> {
         let text = String::deserialize(deserializer)?;

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{Map, Time, object};
+use super::{
+    common::{Map, object},
+    time::Time,
+};
 
 object! {
     NetworksPruned {
@@ -97,7 +100,7 @@ object! {
 
     NetworkConnect {
         container: String = "Container";
-        endpoint_config: Option<super::EndpointSettings> = "EndpointConfig";
+        endpoint_config: Option<super::container::EndpointSettings> = "EndpointConfig";
     }
 
     NetworkDisconnect {

@@ -1,6 +1,11 @@
 //! Nodes (moby `api/types/swarm/node.go`).
 
-use super::{Map, Resources, Time, Version, json::base64_bytes, object};
+use super::{
+    common::{Map, Version, object},
+    json::base64_bytes,
+    service::{Platform, Resources},
+    time::Time,
+};
 
 object! {
     Node {
@@ -29,11 +34,6 @@ object! {
         resources: Resources = "Resources";
         engine: EngineDescription = "Engine";
         tls_info: TlsInfo = "TLSInfo";
-    }
-
-    Platform {
-        architecture: String = "Architecture" omitempty;
-        os: String = "OS" omitempty;
     }
 
     EngineDescription {

@@ -1,6 +1,11 @@
 //! Secrets and configs (moby `api/types/swarm/{secret,config}.go`).
 
-use super::{DriverConfig, Map, Time, Version, json::base64_bytes, object};
+use super::{
+    common::{Map, Version, object},
+    json::base64_bytes,
+    service::DriverConfig,
+    time::Time,
+};
 
 object! {
     /// A secret or a config. They have the same fields, except that a config has no driver.

@@ -1,6 +1,10 @@
 //! Services and their specs (moby `api/types/swarm/{service,task,container}.go`).
 
-use super::{Map, Platform, Time, Version, json::base64_bytes, object};
+use super::{
+    common::{Map, Version, object},
+    json::base64_bytes,
+    time::Time,
+};
 
 object! {
     /// A service as listed and inspected.
@@ -188,6 +192,11 @@ object! {
         preferences: Vec<PlacementPreference> = "Preferences" omitempty;
         max_replicas: u64 = "MaxReplicas" omitempty;
         platforms: Vec<Platform> = "Platforms" omitempty;
+    }
+
+    Platform {
+        architecture: String = "Architecture" omitempty;
+        os: String = "OS" omitempty;
     }
 
     PlacementPreference {

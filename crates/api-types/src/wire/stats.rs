@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Time, object};
+use super::{common::object, time::Time};
 
 object! {
     /// `GET /containers/{id}/stats`, each second.
@@ -17,7 +17,7 @@ object! {
         blkio_stats: BlkioStats = "blkio_stats";
         /// Windows only.
         num_procs: u32 = "num_procs";
-        storage_stats: super::Empty = "storage_stats";
+        storage_stats: super::image::Empty = "storage_stats";
         cpu_stats: CpuStats = "cpu_stats";
         precpu_stats: CpuStats = "precpu_stats";
         memory_stats: MemoryStats = "memory_stats";

@@ -1,6 +1,11 @@
 //! The swarm (moby `api/types/swarm/swarm.go`).
 
-use super::{DriverConfig, Map, Time, TlsInfo, Version, object};
+use super::{
+    common::{Map, Version, object},
+    node::TlsInfo,
+    service::DriverConfig,
+    time::Time,
+};
 
 /// Replaces the join tokens of a swarm that other nodes cannot join. Docker's client prints the
 /// tokens unchanged, and there is no other way to make it show an error.
@@ -123,9 +128,9 @@ object! {
     DeploymentCheck {
         /// The IDs of the services that the deployment removes first.
         remove: Vec<String> = "Remove" omitempty;
-        networks: Vec<super::NetworkCreate> = "Networks" omitempty;
-        secrets: Vec<super::SecretSpec> = "Secrets" omitempty;
-        configs: Vec<super::SecretSpec> = "Configs" omitempty;
+        networks: Vec<super::network::NetworkCreate> = "Networks" omitempty;
+        secrets: Vec<super::secret::SecretSpec> = "Secrets" omitempty;
+        configs: Vec<super::secret::SecretSpec> = "Configs" omitempty;
         services: Vec<DeployedService> = "Services" omitempty;
     }
 
@@ -133,7 +138,7 @@ object! {
         /// `None` for a new service.
         id: Option<String> = "ID";
         /// Refers to secrets and configs by name.
-        spec: super::ServiceSpec = "Spec";
+        spec: super::service::ServiceSpec = "Spec";
     }
 
     DeploymentProblem {

@@ -2,7 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{ContainerSummary, GenericResource, ImageSummary, Map, SwarmInfo, object};
+use super::{
+    common::{Map, object},
+    container::ContainerSummary,
+    image::ImageSummary,
+    service::GenericResource,
+    swarm::SwarmInfo,
+};
 
 object! {
     /// `GET /version`.
@@ -136,7 +142,7 @@ object! {
         layers_size: i64 = "LayersSize";
         images: Option<Vec<ImageSummary>> = "Images";
         containers: Option<Vec<ContainerSummary>> = "Containers";
-        volumes: Option<Vec<super::Volume>> = "Volumes";
+        volumes: Option<Vec<super::volume::Volume>> = "Volumes";
         build_cache: Option<Vec<BuildCacheUsage>> = "BuildCache";
     }
 

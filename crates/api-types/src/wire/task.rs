@@ -1,6 +1,10 @@
 //! Tasks (moby `api/types/swarm/task.go`).
 
-use super::{GenericResource, Map, PortConfig, TaskSpec, Time, Version, object};
+use super::{
+    common::{Map, Version, object},
+    service::{GenericResource, PortConfig, TaskSpec},
+    time::Time,
+};
 
 object! {
     Task {
@@ -56,14 +60,14 @@ object! {
         created_at: Time = "CreatedAt";
         updated_at: Time = "UpdatedAt";
         spec: SwarmNetworkSpec = "Spec";
-        driver_state: super::DriverConfig = "DriverState";
+        driver_state: super::service::DriverConfig = "DriverState";
         ipam_options: Option<SwarmIpam> = "IPAMOptions" omitempty;
     }
 
     SwarmNetworkSpec {
         name: String = "Name" omitempty;
         labels: Map = "Labels";
-        driver_configuration: Option<super::DriverConfig> = "DriverConfiguration" omitempty;
+        driver_configuration: Option<super::service::DriverConfig> = "DriverConfiguration" omitempty;
         ipv6_enabled: bool = "IPv6Enabled" omitempty;
         internal: bool = "Internal" omitempty;
         attachable: bool = "Attachable" omitempty;
@@ -73,7 +77,7 @@ object! {
     }
 
     SwarmIpam {
-        driver: super::DriverConfig = "Driver";
+        driver: super::service::DriverConfig = "Driver";
         configs: Vec<SwarmIpamConfig> = "Configs" omitempty;
     }
 

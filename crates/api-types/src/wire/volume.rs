@@ -1,6 +1,9 @@
 //! Volumes (moby `api/types/volume`).
 
-use super::{Map, Time, object};
+use super::{
+    common::{Map, object},
+    time::Time,
+};
 
 object! {
     Volume {

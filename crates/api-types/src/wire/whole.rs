@@ -1,32 +1,23 @@
 //! Objects in the form that Go templates use: fields that JSON omits when empty are present, with
 //! their zero value.
 
-use std::cell::Cell;
-
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-thread_local! {
-    static IS_WHOLE: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Whether `omitempty` is currently suspended.
-pub(super) fn is_whole() -> bool {
-    IS_WHOLE.get()
-}
+use super::common::KEEPS_EMPTY;
 
 /// Adds the omitted fields to `document`, the inspect response for an object below `/PATH`. Returns `None` if it is not such
 /// an object.
 pub fn whole(path: &str, document: &str) -> Option<Value> {
     let typed = match path {
-        "containers" => typed::<super::ContainerInspect>,
-        "images" => typed::<super::ImageInspect>,
-        "networks" => typed::<super::NetworkInspect>,
-        "nodes" => typed::<super::Node>,
-        "configs" | "secrets" => typed::<super::Secret>,
-        "services" => typed::<super::Service>,
-        "tasks" => typed::<super::Task>,
-        "volumes" => typed::<super::Volume>,
+        "containers" => typed::<super::container::ContainerInspect>,
+        "images" => typed::<super::image::ImageInspect>,
+        "networks" => typed::<super::network::NetworkInspect>,
+        "nodes" => typed::<super::node::Node>,
+        "configs" | "secrets" => typed::<super::secret::Secret>,
+        "services" => typed::<super::service::Service>,
+        "tasks" => typed::<super::task::Task>,
+        "volumes" => typed::<super::volume::Volume>,
         _ => return None,
     };
     typed(document)
@@ -34,9 +25,9 @@ pub fn whole(path: &str, document: &str) -> Option<Value> {
 
 fn typed<T: DeserializeOwned + Serialize>(document: &str) -> Option<Value> {
     let object: T = super::json::from_slice(document.as_bytes()).ok()?;
-    IS_WHOLE.set(true);
+    KEEPS_EMPTY.set(true);
     let text = serde_json::to_vec(&object);
-    IS_WHOLE.set(false);
+    KEEPS_EMPTY.set(false);
     serde_json::from_slice(&text.ok()?).ok()
 }
 
@@ -50,7 +41,7 @@ mod tests {
         let whole = whole("services", service).unwrap();
         assert_eq!(whole["Spec"]["Name"], "web");
         assert!(whole["UpdateStatus"].is_null() && whole.get("UpdateStatus").is_some());
-        let typed: super::super::Service = serde_json::from_str(service).unwrap();
+        let typed: super::super::service::Service = serde_json::from_str(service).unwrap();
         assert!(
             serde_json::to_value(typed)
                 .unwrap()

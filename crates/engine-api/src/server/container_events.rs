@@ -9,10 +9,10 @@ use shoal_engine::{
     events::{Event, EventKind, Subject, VolumeMounted},
     image::Reference,
 };
+use shoal_types::Timestamp;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::events::local_event;
 use crate::{
     NodeInfo,
     wire::{self, Map},
@@ -164,4 +164,47 @@ fn map<const N: usize>(pairs: [(&str, String); N]) -> Map {
 /// The container that uses a network or a volume.
 fn user(subject: &Subject) -> (&'static str, String) {
     ("container", subject.id.to_string())
+}
+
+/// Builds an event of this node. Events of containers and images also have the fields of API versions before 1.22.
+pub(super) fn local_event(
+    at: Timestamp,
+    kind: &str,
+    action: &str,
+    id: String,
+    attributes: Map,
+) -> wire::Event {
+    let mut event = new_event(kind, action, id, attributes, "local", at);
+    if matches!(kind, "container" | "image") {
+        action.clone_into(&mut event.status);
+        event.id = event.actor.id.clone();
+    }
+    if kind == "container" {
+        event.from = event
+            .actor
+            .attributes
+            .get("image")
+            .cloned()
+            .unwrap_or_default();
+    }
+    event
+}
+
+pub(super) fn new_event(
+    kind: &str,
+    action: &str,
+    id: String,
+    attributes: Map,
+    scope: &str,
+    at: Timestamp,
+) -> wire::Event {
+    wire::Event {
+        kind: kind.to_owned(),
+        action: action.to_owned(),
+        actor: wire::Actor { id, attributes },
+        scope: scope.to_owned(),
+        time: at.0.div_euclid(1_000_000_000),
+        time_nano: at.0,
+        ..wire::Event::default()
+    }
 }

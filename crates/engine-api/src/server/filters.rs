@@ -6,10 +6,7 @@ use jiff::{SignedDuration, civil::DateTime, tz::TimeZone};
 use serde_json::Value;
 use shoal_types::Timestamp;
 
-use super::{
-    error::{ApiError, ApiResult},
-    query::moment,
-};
+use super::error::{ApiError, ApiResult};
 
 /// Filter values by key. An object must match every key, and any one value of a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -173,6 +170,21 @@ impl Filters {
 pub(crate) fn matches(pattern: &str, name: &str) -> bool {
     let found = || regex::Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(name));
     pattern == name || found()
+}
+
+/// Seconds since the epoch with up to nine digits of fraction, or RFC 3339.
+pub(crate) fn moment(text: &str) -> Option<Timestamp> {
+    if let Ok(time) = text.parse::<crate::wire::Time>() {
+        return time.0;
+    }
+    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let digits = fraction.bytes().all(|b| b.is_ascii_digit()) && fraction.len() <= 9;
+    if !digits {
+        return None;
+    }
+    let seconds: i64 = seconds.parse().ok()?;
+    let nanos: u32 = format!("{fraction:0<9}").parse().ok()?;
+    Some(Timestamp::from_unix(seconds, nanos))
 }
 
 #[cfg(test)]

@@ -20,7 +20,10 @@ use tokio::{
     time::{Duration, sleep},
 };
 
-use super::events::{leader_changed, local_event, of_change};
+use super::{
+    container_events::local_event,
+    swarm_events::{leader_changed, of_change},
+};
 use crate::{
     swarm::{Changes, Membership, SwarmState},
     wire::Event,

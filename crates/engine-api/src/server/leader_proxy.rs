@@ -26,7 +26,7 @@ use tokio::time::{Duration, Instant, sleep, timeout};
 use tokio_util::io::InspectWriter;
 
 use super::{
-    Backend,
+    backend::Backend,
     body::{BODY_LIMIT, read},
     error::{ApiError, ApiResult, NotLeader},
     proxy,

@@ -17,7 +17,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Api,
+    api::Api,
     connection_limit::{Connection, Connections},
     first_line::FirstLine,
 };

@@ -3,6 +3,7 @@
 //! A request passes `listen`, `version` and `router`, which looks it up in `routes::table`, authorizes it, and either calls the
 //! handler or forwards the request through `leader_proxy` or `node_proxy`.
 
+mod api;
 mod auth;
 mod backend;
 mod body;
@@ -29,63 +30,13 @@ mod route;
 mod router;
 mod routes;
 mod stream;
+mod swarm_events;
 mod taken;
 mod version;
 
-use axum::{extract::Request, response::Response};
-
 pub use self::{
+    api::Api,
     auth::Permission,
     backend::Backend,
     listen::{Listener, serve, serve_stream},
 };
-use self::{
-    auth::{Caller, Origin},
-    backend::Manager,
-    router::Router,
-};
-
-/// The API as served to one kind of caller. Cheap to clone.
-#[derive(Clone)]
-pub struct Api {
-    router: Router,
-    caller: Caller,
-}
-
-impl Api {
-    /// The API for clients. Requests about the cluster are forwarded to the leader.
-    pub fn new(backend: Backend) -> Self {
-        Self::for_origin(&backend, Origin::Client)
-    }
-
-    /// The API for requests that other managers forward. If a request needs the leader and this node is not the leader, it has
-    /// no effect and fails with 503 and the header `X-Shoal-Not-Leader: 1`.
-    pub fn for_managers(backend: Backend) -> Self {
-        Self::for_origin(&backend, Origin::Manager)
-    }
-
-    /// Rejects, with 403, the requests that need more than `granted`.
-    #[must_use]
-    pub fn restricted_to(mut self, granted: Permission) -> Self {
-        self.caller.granted = granted;
-        self
-    }
-
-    fn for_origin(backend: &Backend, origin: Origin) -> Self {
-        let granted = Permission::Admin;
-        Self {
-            router: Router::new(backend, routes::table::routes()),
-            caller: Caller { origin, granted },
-        }
-    }
-
-    async fn answer(&self, request: Request) -> Response {
-        version::negotiate(request, |request| self.router.call(self.caller, request)).await
-    }
-}
-
-impl std::fmt::Debug for Api {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Api")
-    }
-}

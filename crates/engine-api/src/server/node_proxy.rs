@@ -12,7 +12,7 @@ use shoal_types::{
 };
 
 use super::{
-    Backend,
+    backend::Backend,
     error::{ApiError, ApiResult},
     proxy::{self, ON_NODE},
 };

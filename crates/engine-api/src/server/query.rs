@@ -8,7 +8,7 @@ use shoal_types::{Timestamp, Version};
 
 use super::{
     error::{ApiError, ApiResult},
-    filters::Filters,
+    filters::{Filters, moment},
 };
 
 /// The parameters of a request, in order.
@@ -79,21 +79,6 @@ impl Query {
         let invalid = || ApiError::bad_request(format!("invalid value for \"{key}\": {text:?}"));
         moment(text).map(Some).ok_or_else(invalid)
     }
-}
-
-/// Seconds since the epoch with up to nine digits of fraction, or RFC 3339.
-pub(crate) fn moment(text: &str) -> Option<Timestamp> {
-    if let Ok(time) = text.parse::<crate::wire::Time>() {
-        return time.0;
-    }
-    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let digits = fraction.bytes().all(|b| b.is_ascii_digit()) && fraction.len() <= 9;
-    if !digits {
-        return None;
-    }
-    let seconds: i64 = seconds.parse().ok()?;
-    let nanos: u32 = format!("{fraction:0<9}").parse().ok()?;
-    Some(Timestamp::from_unix(seconds, nanos))
 }
 
 /// Decodes a path segment, in which a plus sign is literal.

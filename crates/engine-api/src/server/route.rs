@@ -6,7 +6,7 @@ use axum::{extract::Request, response::Response};
 use futures_util::future::BoxFuture;
 use http::Method;
 
-use super::{Backend, auth::Permission};
+use super::{auth::Permission, backend::Backend};
 
 /// Selects the node that serves a client's request.
 pub(super) enum Scope {

@@ -15,8 +15,8 @@ use shoal_types::NodeId;
 use tower::ServiceExt;
 
 use super::{
-    Backend,
     auth::{Caller, Origin},
+    backend::Backend,
     error::{ApiError, ApiResult},
     leader_proxy::{self, LeaderRequest},
     node_proxy, proxy, query,

@@ -9,10 +9,15 @@ use futures_util::{
     Stream, StreamExt,
     stream::{self, SelectAll},
 };
-use shoal_engine::{LogRecord, runtime::Stream as OutputStream};
+use shoal_engine::{LogRecord, clock::now, runtime::Stream as OutputStream};
+use shoal_manager::State;
 use shoal_types::{ServiceId, TaskId, object::Task, wire::LogOptions};
 
-use super::{Line, Lines, details, grabbing_failed, lines, now, resume, with_output};
+use super::{
+    details,
+    lines::{Line, Lines, grabbing_failed, lines},
+    resume,
+};
 use crate::swarm::{Changes, Control, Membership, Result, SwarmError};
 
 /// The tasks of a service, each opened once.
@@ -147,4 +152,10 @@ pub(super) fn follow(
 
 async fn next_change(changes: &mut Option<Changes>) -> Option<crate::swarm::Change> {
     changes.as_mut()?.next().await
+}
+
+/// Returns the tasks of a service, except those on nodes that were removed.
+pub(super) fn with_output(state: &State, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+    let tasks = state.tasks_of(service);
+    tasks.filter(|task| task.node.is_some_and(|node| state.node(&node).is_some()))
 }

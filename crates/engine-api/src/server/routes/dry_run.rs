@@ -14,7 +14,7 @@ use super::{named::new_object, secrets::FileKind, services::Resolve};
 use crate::{
     convert,
     server::{
-        Backend,
+        backend::Backend,
         body::{Document, Json},
         error::{ApiError, ApiResult},
         find,

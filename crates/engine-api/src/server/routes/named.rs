@@ -10,7 +10,7 @@ use shoal_types::{
 
 use crate::{
     convert::SpecError,
-    server::{Backend, body::Json, error::ApiResult, find, query::Query},
+    server::{backend::Backend, body::Json, error::ApiResult, find, query::Query},
     wire,
 };
 

@@ -4,7 +4,7 @@ use axum::extract::{Path, State};
 
 use crate::{
     convert,
-    server::{Backend, body::Json, error::ApiResult, find, query::Query},
+    server::{backend::Backend, body::Json, error::ApiResult, find, query::Query},
     wire,
 };
 

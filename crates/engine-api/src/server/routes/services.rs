@@ -15,7 +15,7 @@ use shoal_types::{
 use crate::{
     convert,
     server::{
-        Backend,
+        backend::Backend,
         body::{Json, registry_auth},
         error::{ApiError, ApiResult},
         find, names,

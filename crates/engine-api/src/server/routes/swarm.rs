@@ -6,7 +6,7 @@ use super::swarm_input::{init_request, join_request, settings};
 use crate::{
     convert,
     server::{
-        Backend,
+        backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         query::Query,

@@ -15,7 +15,7 @@ use super::{containers, images, volumes};
 use crate::{
     NodeInfo, convert,
     server::{
-        Backend,
+        backend::Backend,
         body::Json,
         engine_errors::resolve_error,
         error::ApiResult,

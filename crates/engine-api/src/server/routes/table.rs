@@ -11,8 +11,8 @@ use super::{
     named, networks, nodes, services, swarm, system, tasks, volumes,
 };
 use crate::server::{
-    Backend,
     auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
+    backend::Backend,
     error::ApiError,
     events, logs,
     route::{

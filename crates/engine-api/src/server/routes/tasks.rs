@@ -11,7 +11,9 @@ use shoal_types::{
 
 use crate::{
     convert,
-    server::{Backend, body::Json, error::ApiResult, filters::Filters, find, query::Query},
+    server::{
+        backend::Backend, body::Json, error::ApiResult, filters::Filters, find, query::Query,
+    },
     wire,
 };
 

@@ -16,7 +16,7 @@ use shoal_types::ContainerId;
 
 use crate::{
     server::{
-        Backend,
+        backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         filters::{Filters, matches},

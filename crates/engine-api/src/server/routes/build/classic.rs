@@ -20,7 +20,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use super::{request, version2};
 use crate::server::{
-    Backend,
+    backend::Backend,
     body::reader,
     error::{ApiError, ApiResult},
     query::Query,

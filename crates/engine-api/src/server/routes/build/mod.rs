@@ -10,15 +10,15 @@ use axum::{
 };
 use shoal_build::{CacheEntry, CacheFilter, SpaceLimits};
 use shoal_buildkit::{metadata, protocol, server::Events as _};
+use shoal_engine::clock::now;
 
 use crate::{
     server::{
-        Backend,
+        backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         hijack::hijack,
         query::Query,
-        routes::now,
     },
     wire,
 };

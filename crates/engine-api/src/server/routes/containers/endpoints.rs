@@ -11,7 +11,7 @@ use shoal_engine::{
 use shoal_types::NetworkId;
 
 use crate::{
-    server::{Backend, error::ApiResult},
+    server::{backend::Backend, error::ApiResult},
     wire::{self, EndpointSettings},
 };
 

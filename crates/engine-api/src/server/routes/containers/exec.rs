@@ -11,7 +11,7 @@ use shoal_engine::{Snapshot, runtime::ExecStart, standalone::Status};
 use super::streams::console_size;
 use crate::{
     server::{
-        Backend,
+        backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
     },

@@ -13,7 +13,7 @@ use shoal_engine::{Archive, CopyRules, Files, NewImage, PathStat, Snapshot};
 use super::{inspect::details, request::with_request};
 use crate::{
     server::{
-        Backend,
+        backend::Backend,
         body::{Document, Json, reader},
         error::{ApiError, ApiResult},
         query::Query,

@@ -22,9 +22,7 @@ use super::{
 };
 use crate::{
     convert,
-    server::{
-        Backend, body::Json, error::ApiResult, query::Query, routes::set, version::ApiVersion,
-    },
+    server::{backend::Backend, body::Json, error::ApiResult, query::Query, version::ApiVersion},
     wire,
 };
 
@@ -302,4 +300,10 @@ fn network_settings(
         mac_address: bridge.mac_address,
         ..wire::NetworkSettings::default()
     }
+}
+
+/// Encodes a set as Go does: a map with empty objects as values.
+fn set(list: &[String]) -> BTreeMap<String, wire::Empty> {
+    let empty = |item: &String| (item.clone(), wire::Empty::default());
+    list.iter().map(empty).collect()
 }

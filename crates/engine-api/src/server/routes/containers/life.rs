@@ -10,17 +10,18 @@ use http::StatusCode;
 use shoal_engine::{
     Command, EngineError, NetworkChoice, Snapshot, Update, WaitFor,
     blueprint::{MountPoint, MountSource},
+    clock::now,
     standalone::{Desired, RestartPolicy},
 };
 
 use crate::{
     convert,
     server::{
-        Backend,
+        backend::Backend,
         body::{Document, Json},
         error::{ApiError, ApiResult},
         query::Query,
-        routes::{networks::connect::locate, now},
+        routes::networks::connect::locate,
         stream::response,
         version::ApiVersion,
     },

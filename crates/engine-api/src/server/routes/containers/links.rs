@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_engine::Snapshot;
 
 use super::endpoints::{network_mode, networks};
-use crate::server::Backend;
+use crate::server::backend::Backend;
 
 /// Splits `CONTAINER[:ALIAS]` into the target and its alias.
 fn parts(link: &str) -> [&str; 2] {

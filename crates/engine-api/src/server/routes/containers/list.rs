@@ -3,7 +3,9 @@
 use std::ops::RangeInclusive;
 
 use axum::extract::State;
-use shoal_engine::{Selection, Snapshot, container::health::HealthStatus, standalone::Status};
+use shoal_engine::{
+    Selection, Snapshot, clock::now, container::health::HealthStatus, standalone::Status,
+};
 use shoal_types::{Timestamp, spec::Protocol};
 
 use super::{
@@ -15,12 +17,11 @@ use super::{
 };
 use crate::{
     server::{
-        Backend,
+        backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         filters::{Filters, matches},
         query::Query,
-        routes::now,
     },
     wire,
 };

@@ -9,7 +9,7 @@ use shoal_engine::{
     clean_path,
 };
 
-use crate::{server::Backend, wire};
+use crate::{server::backend::Backend, wire};
 
 /// Lists the mounts. As in Docker, those of `--tmpfs` only appear in `HostConfig.Tmpfs`.
 pub(super) fn mounts(backend: &Backend, container: &Snapshot) -> Vec<wire::MountPoint> {

@@ -13,7 +13,7 @@ use tokio::time::{self, MissedTickBehavior};
 
 use crate::{
     server::{
-        Backend,
+        backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         query::Query,

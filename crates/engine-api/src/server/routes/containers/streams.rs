@@ -23,7 +23,7 @@ use tokio_util::io::ReaderStream;
 use super::exec_drain::until;
 use crate::{
     server::{
-        Backend,
+        backend::Backend,
         body::read,
         error::{ApiError, ApiResult},
         hijack::{Client, PIECE, Shared, feed, frame, hijack, kind, multiplex, pour},

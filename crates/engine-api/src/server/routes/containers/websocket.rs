@@ -19,7 +19,7 @@ use tokio_tungstenite::{
 
 use super::streams::AttachSession;
 use crate::server::{
-    Backend,
+    backend::Backend,
     error::{ApiError, ApiResult},
     hijack::PIECE,
     query::Query,

@@ -1,6 +1,6 @@
 //! Lists, inspects, tags and removes this node's images.
 
-mod names;
+pub(crate) mod names;
 mod search;
 pub(super) mod transfer;
 
@@ -12,27 +12,28 @@ use axum::{
 };
 use http::StatusCode;
 use shoal_engine::{
+    clock::now,
     image::{Digest, HELLO_LABEL, HELLO_REFERENCE, Image, ImageId, Removal, Removed},
     image_labels,
 };
 use shoal_types::Timestamp;
 
 use self::names::{check_platform, check_target, familiar, with_tag};
-pub(crate) use self::{names::repository, search::search};
 use crate::{
     convert,
     server::{
-        Backend,
+        backend::Backend,
         body::Json,
         engine_errors::{remove_error, tag_error},
         error::{ApiError, ApiResult},
         filters::Filters,
         query::Query,
-        routes::now,
         version::ApiVersion,
     },
     wire,
 };
+
+pub(crate) use self::search::search;
 
 const FILTERS: &[&str] = &[
     "before",

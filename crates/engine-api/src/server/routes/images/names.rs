@@ -5,7 +5,7 @@ use shoal_engine::image::{ParsePlatformError, ParseReferenceError, Platform, Ref
 
 use crate::{
     server::{
-        Backend,
+        backend::Backend,
         error::{ApiError, ApiResult},
         query::Query,
     },

@@ -6,7 +6,7 @@ use shoal_types::text::error_chain;
 
 use crate::{
     server::{
-        Backend,
+        backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         query::Query,

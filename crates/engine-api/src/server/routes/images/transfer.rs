@@ -16,7 +16,7 @@ use super::names::{
 };
 use crate::{
     server::{
-        Backend,
+        backend::Backend,
         body::{Json, reader, registry_auth},
         engine_errors::{failed, pull_error, resolve_error},
         error::{ApiError, ApiResult},

@@ -11,7 +11,7 @@ use super::node::is_bridge;
 use crate::{
     convert,
     server::{
-        Backend,
+        backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         find,

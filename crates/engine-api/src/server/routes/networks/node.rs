@@ -21,8 +21,8 @@ use super::{
 use crate::{
     convert,
     server::{
-        Backend,
         auth::Caller,
+        backend::Backend,
         body::{Json, read},
         error::ApiResult,
         leader_proxy::{LeaderRequest, is_short},

@@ -22,7 +22,7 @@ use super::view::{ListFilter, PruneFilter};
 use crate::{
     convert,
     server::{
-        Backend, Manager,
+        backend::{Backend, Manager},
         body::Json,
         error::{ApiError, ApiResult},
         find,

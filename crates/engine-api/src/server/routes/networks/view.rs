@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use shoal_engine::clock::now;
 use shoal_types::Timestamp;
 
 use crate::{
@@ -9,7 +10,6 @@ use crate::{
         error::ApiResult,
         filters::{Filters, matches},
         query::Query,
-        routes::now,
     },
     wire,
 };

@@ -1,0 +1,172 @@
+//! Derives swarm events from commits and leader changes (moby `daemon/cluster/noderunner.go`).
+
+use shoal_manager::ObjectChange;
+use shoal_types::{
+    NodeId, Timestamp,
+    object::{Node, Service},
+    spec::ServiceMode,
+};
+
+use super::container_events::new_event;
+use crate::{
+    swarm::Change,
+    wire::{Event, Map},
+};
+
+/// Returns the events of one commit. As in Docker, tasks and the cluster object have none.
+pub(super) fn of_change(change: &Change) -> Vec<Event> {
+    change
+        .objects
+        .iter()
+        .filter_map(|object| of_object(object, change.at))
+        .collect()
+}
+
+fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
+    let swarm = |kind: &str, action: &str, id: String, attributes: Map| {
+        Some(new_event(kind, action, id, attributes, "swarm", at))
+    };
+    let named = |name: &str| Map::from([("name".to_owned(), name.to_owned())]);
+    match object {
+        ObjectChange::Node { before, after } => {
+            let node = after.as_ref().or(before.as_ref())?;
+            let action = action(before.is_some(), after.is_some());
+            let changed = node_changes(before.as_deref(), after.as_deref());
+            // Heartbeats and node descriptions produce no events.
+            if action == "update"
+                && changed.is_empty()
+                && same_node_spec(before.as_deref(), after.as_deref())
+            {
+                return None;
+            }
+            let mut attributes = named(name_of(node));
+            attributes.extend(changed);
+            swarm("node", action, node.id.to_string(), attributes)
+        }
+        ObjectChange::Service { before, after } => {
+            let service = after.as_ref().or(before.as_ref())?;
+            let mut attributes = named(&service.spec.name);
+            attributes.extend(service_changes(before.as_deref(), after.as_deref()));
+            let action = action(before.is_some(), after.is_some());
+            swarm("service", action, service.id.to_string(), attributes)
+        }
+        ObjectChange::Network { before, after } => {
+            let network = after.as_ref().or(before.as_ref())?;
+            let action = action(before.is_some(), after.is_some());
+            let attributes = named(&network.spec.name);
+            swarm("network", action, network.id.to_string(), attributes)
+        }
+        ObjectChange::Named { before, after } => {
+            let object = after.as_ref().or(before.as_ref())?;
+            let action = action(before.is_some(), after.is_some());
+            let (kind, id) = (object.kind().as_str(), object.id().to_string());
+            swarm(kind, action, id, named(object.name()))
+        }
+        ObjectChange::Cluster { .. } | ObjectChange::Task { .. } => None,
+    }
+}
+
+/// Returns the name that users know a node by.
+fn name_of(node: &Node) -> &str {
+    if node.spec.name.is_empty() {
+        &node.description.hostname
+    } else {
+        &node.spec.name
+    }
+}
+
+/// Returns one event each for the old and the new leader, unless it has left the swarm.
+pub(super) fn leader_changed(
+    state: &shoal_manager::State,
+    before: &NodeId,
+    after: &NodeId,
+    at: Timestamp,
+) -> Vec<Event> {
+    let event = |id: &NodeId, leads: bool| {
+        let node = state.node(id)?;
+        let mut attributes = Map::from([("name".to_owned(), name_of(node).to_owned())]);
+        let (old, new) = (!leads, leads);
+        pair(
+            &mut attributes,
+            "leader",
+            &old.to_string(),
+            &new.to_string(),
+        );
+        Some(new_event(
+            "node",
+            "update",
+            id.to_string(),
+            attributes,
+            "swarm",
+            at,
+        ))
+    };
+    [event(before, false), event(after, true)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn action(before: bool, after: bool) -> &'static str {
+    match (before, after) {
+        (false, _) => "create",
+        (true, true) => "update",
+        (true, false) => "remove",
+    }
+}
+
+fn same_node_spec(before: Option<&Node>, after: Option<&Node>) -> bool {
+    before.map(|n| &n.spec) == after.map(|n| &n.spec)
+}
+
+/// Adds `x.new` and `x.old` for a value that changed.
+fn pair(out: &mut Map, name: &str, old: &str, new: &str) {
+    if old != new {
+        out.insert(format!("{name}.new"), new.to_owned());
+        out.insert(format!("{name}.old"), old.to_owned());
+    }
+}
+
+fn node_changes(before: Option<&Node>, after: Option<&Node>) -> Map {
+    let mut out = Map::new();
+    if let (Some(old), Some(new)) = (before, after) {
+        let availability = |n: &Node| n.spec.availability.as_str();
+        pair(
+            &mut out,
+            "availability",
+            availability(old),
+            availability(new),
+        );
+        pair(
+            &mut out,
+            "role",
+            old.spec.role.as_str(),
+            new.spec.role.as_str(),
+        );
+        pair(
+            &mut out,
+            "state",
+            old.status.state.as_str(),
+            new.status.state.as_str(),
+        );
+    }
+    out
+}
+
+fn service_changes(before: Option<&Service>, after: Option<&Service>) -> Map {
+    let mut out = Map::new();
+    if let (Some(old), Some(new)) = (before, after) {
+        let image = |s: &Service| s.spec.task.container.image.clone();
+        pair(&mut out, "image", &image(old), &image(new));
+        let replicas = |s: &Service| match s.spec.mode {
+            ServiceMode::Replicated { replicas } => replicas.to_string(),
+            _ => String::new(),
+        };
+        pair(&mut out, "replicas", &replicas(old), &replicas(new));
+        let update = |s: &Service| s.update.as_ref().map_or("", |u| u.state.as_str());
+        if !update(new).is_empty() {
+            pair(&mut out, "updatestate", update(old), update(new));
+        }
+    }
+    out
+}

@@ -1,9 +1,11 @@
 //! The state that all request handlers share.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
-use http::StatusCode;
+use axum::extract::FromRequestParts;
+use http::{StatusCode, request::Parts};
 use shoal_buildkit::server::Server;
+use shoal_engine::Engine;
 use tokio::sync::watch;
 
 use super::{
@@ -19,7 +21,7 @@ use crate::{
 /// The parts of a node that serve the API. Cheap to clone.
 #[derive(Clone)]
 pub struct Backend {
-    pub(crate) engine: shoal_engine::Engine,
+    pub(crate) engine: Engine,
     pub(crate) membership: Arc<dyn Membership>,
     pub(crate) info: watch::Receiver<NodeInfo>,
     pub(crate) journal: Arc<Journal>,
@@ -29,7 +31,7 @@ pub struct Backend {
 impl Backend {
     /// Spawns the task that records events. Each change of `info` is reported as a reload of the daemon.
     pub fn new(
-        engine: shoal_engine::Engine,
+        engine: Engine,
         membership: Arc<dyn Membership>,
         info: watch::Receiver<NodeInfo>,
     ) -> Self {
@@ -47,12 +49,12 @@ impl Backend {
     }
 
     /// Returns the engine, unless the node only simulates tasks and so has no containers or local networks.
-    pub(crate) fn real_engine(&self) -> Option<shoal_engine::Engine> {
+    pub(crate) fn real_engine(&self) -> Option<Engine> {
         (!self.engine.is_in_memory()).then(|| self.engine.clone())
     }
 
     /// Like [`Self::real_engine`], for requests that fail without it.
-    pub(crate) fn require_real_engine(&self) -> ApiResult<shoal_engine::Engine> {
+    pub(crate) fn require_real_engine(&self) -> ApiResult<Engine> {
         self.real_engine()
             .ok_or_else(|| ApiError::not_yet("running containers on this node"))
     }
@@ -64,10 +66,7 @@ impl Backend {
     }
 
     /// Returns the engine for a command that only standalone containers accept.
-    pub(crate) async fn require_standalone(
-        &self,
-        reference: &str,
-    ) -> ApiResult<shoal_engine::Engine> {
+    pub(crate) async fn require_standalone(&self, reference: &str) -> ApiResult<Engine> {
         let container = self.engine.inspect(reference).await?;
         if !container.is_managed {
             return Ok(self.engine.clone());
@@ -85,14 +84,12 @@ impl Backend {
     }
 
     /// Returns this node's manager, or Docker's error for a node that is not a manager.
-    pub(crate) fn manager(&self) -> Result<Manager, ApiError> {
-        let control = if let Some(control) = self.membership.control() {
-            control
-        } else {
-            let swarm = self.managed_swarm()?;
-            swarm.control.ok_or_else(ApiError::not_a_manager)?
-        };
-        Ok(Manager { control })
+    pub(crate) fn manager(&self) -> ApiResult<Arc<dyn Control>> {
+        if let Some(control) = self.membership.control() {
+            return Ok(control);
+        }
+        let swarm = self.managed_swarm()?;
+        swarm.control.ok_or_else(ApiError::not_a_manager)
     }
 
     /// Returns the state of the swarm that this node manages.
@@ -114,7 +111,11 @@ impl std::fmt::Debug for Backend {
     }
 }
 
-/// A node that manages a swarm.
-pub(crate) struct Manager {
-    pub(crate) control: Arc<dyn Control>,
+/// Lets a handler take the backend as an argument.
+impl FromRequestParts<Self> for Backend {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(_: &mut Parts, backend: &Self) -> Result<Self, Infallible> {
+        Ok(backend.clone())
+    }
 }

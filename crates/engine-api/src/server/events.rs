@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::{Extension, extract::State, response::Response};
+use axum::response::Response;
 use futures_util::{StreamExt, future, stream};
 use shoal_types::Timestamp;
 use tokio::time::{Duration, sleep};
@@ -40,8 +40,8 @@ const FILTERS: &[&str] = &[
 /// Streams the stored events from `since`, then new events until `until`. As in Docker, `until` alone includes all stored events,
 /// and a request with neither includes none.
 pub(crate) async fn events(
-    State(backend): State<Backend>,
-    version: Option<Extension<ApiVersion>>,
+    backend: Backend,
+    version: ApiVersion,
     query: Query,
 ) -> ApiResult<Response> {
     let filters = query.filters(FILTERS)?;
@@ -56,7 +56,7 @@ pub(crate) async fn events(
         )));
     }
     // Builds have sent `image create` since API 1.46.
-    let is_old = version.is_some_and(|version| version.minor < 46);
+    let is_old = version.minor < 46;
     backend.journal.catch_up().await;
     let nothing = end.map_or(Timestamp(i64::MAX), |_| Timestamp::EPOCH);
     let (past, live) = backend.journal.read(since.unwrap_or(nothing));

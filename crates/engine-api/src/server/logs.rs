@@ -10,10 +10,7 @@ mod resume;
 
 use std::collections::BTreeSet;
 
-use axum::{
-    extract::{Path, State},
-    response::Response,
-};
+use axum::{extract::Path, response::Response};
 use bytes::Bytes;
 use futures_util::{
     Stream, StreamExt, TryStreamExt,
@@ -41,7 +38,7 @@ use super::{
 use crate::swarm::Result;
 
 pub(crate) async fn container(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
@@ -107,13 +104,13 @@ pub(super) async fn write_all(
 }
 
 pub(crate) async fn task(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
     let (request, format) = options(&query)?;
     let manager = backend.manager()?;
-    let state = manager.control.state().await?;
+    let state = manager.state().await?;
     let task = find::task(&state, &id)?;
     readable(keeps_output(&task.spec))?;
     let format = Format {
@@ -131,15 +128,15 @@ pub(crate) async fn task(
 }
 
 pub(crate) async fn service(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
     let (request, format) = options(&query)?;
     let manager = backend.manager()?;
     // Subscribes before listing, so that no task is missed.
-    let changes = manager.control.changes();
-    let state = manager.control.state().await?;
+    let changes = manager.changes();
+    let state = manager.state().await?;
     let service = find::service(&state, &id)?;
     // Tasks from before logging was disabled still have readable logs.
     let mut tasks = state.tasks_of(service.id);
@@ -165,7 +162,7 @@ pub(crate) async fn service(
         return Ok(answer(in_order(opened), format));
     }
     merge.open.extend(opened);
-    Ok(answer(follow(merge, manager.control, changes), format))
+    Ok(answer(follow(merge, manager, changes), format))
 }
 
 fn keeps_output(task: &TaskSpec) -> bool {

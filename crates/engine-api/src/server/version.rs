@@ -1,10 +1,13 @@
 //! API versions: the path prefix of a request, and the version headers of every response.
 
+use std::convert::Infallible;
+
 use axum::{
     body::Body,
+    extract::FromRequestParts,
     response::{IntoResponse, Response},
 };
-use http::{HeaderName, HeaderValue, Request, Uri, header, uri::PathAndQuery};
+use http::{HeaderValue, Request, Uri, request::Parts, uri::PathAndQuery};
 
 use super::{drain::Drained, error::ApiError, query::unescape};
 
@@ -25,6 +28,15 @@ pub(crate) struct ApiVersion {
     pub(crate) minor: u32,
 }
 
+/// A request without a version prefix gets the newest version.
+impl<S: Sync> FromRequestParts<S> for ApiVersion {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(parts.extensions.get().copied().unwrap_or(MAX))
+    }
+}
+
 impl std::fmt::Display for ApiVersion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}.{}", self.major, self.minor)
@@ -43,20 +55,16 @@ pub(super) async fn negotiate<F: Future<Output = Response>>(
         Ok(request) => serve(request).await,
         Err(error) => error.into_response(),
     };
-    let headers = response.headers_mut();
-    headers.insert(header::SERVER, HeaderValue::from_static(SERVER.as_str()));
-    headers.insert(
-        HeaderName::from_static("api-version"),
-        HeaderValue::from_static("1.51"),
-    );
-    headers.insert(
-        HeaderName::from_static("ostype"),
-        HeaderValue::from_static("linux"),
-    );
-    headers.insert(
-        HeaderName::from_static("docker-experimental"),
-        HeaderValue::from_static("false"),
-    );
+    for (name, value) in [
+        ("server", SERVER.as_str()),
+        ("api-version", "1.51"),
+        ("ostype", "linux"),
+        ("docker-experimental", "false"),
+    ] {
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
+    }
     response
 }
 

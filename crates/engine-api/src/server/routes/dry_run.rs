@@ -5,7 +5,6 @@
 //! for a new service). Services refer to secrets and configs by name, and these are assumed to exist. The response is a list of
 //! `{Kind, Name, Message}`.
 
-use axum::extract::State;
 use serde_json::{Value, json};
 use shoal_manager::DryRun;
 use shoal_types::object::kind;
@@ -25,10 +24,10 @@ use crate::{
 type Check = fn(&mut DryRun, &Value) -> ApiResult<()>;
 
 pub(super) async fn check(
-    State(backend): State<Backend>,
+    backend: Backend,
     Document(request): Document,
 ) -> ApiResult<Json<Vec<Value>>> {
-    let state = backend.manager()?.control.basis().await?;
+    let state = backend.manager()?.basis().await?;
     let mut run = DryRun::new(&state);
     let request = request.to_value();
     let list = |key: &str| request[key].as_array().into_iter().flatten();

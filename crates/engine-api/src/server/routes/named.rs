@@ -1,6 +1,6 @@
 //! Handlers that list, inspect, create, update and remove named objects of any kind.
 
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use http::StatusCode;
 use serde::{Serialize, de::DeserializeOwned};
 use shoal_types::{
@@ -29,12 +29,12 @@ pub(crate) trait Resource: NamedKind {
 }
 
 pub(crate) async fn list<K: Resource>(
-    State(backend): State<Backend>,
+    backend: Backend,
     query: Query,
 ) -> ApiResult<Json<Vec<K::Inspect>>> {
     let manager = backend.manager()?;
     let filters = query.filters(K::FILTERS)?;
-    let state = manager.control.state().await?;
+    let state = manager.state().await?;
     let objects = state.list::<K>().filter(|object| {
         filters.exact("names", &object.name)
             && filters.prefix("name", &object.name)
@@ -45,21 +45,21 @@ pub(crate) async fn list<K: Resource>(
 }
 
 pub(crate) async fn inspect<K: Resource>(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
 ) -> ApiResult<Json<K::Inspect>> {
-    let state = backend.manager()?.control.state().await?;
+    let state = backend.manager()?.state().await?;
     Ok(Json(K::inspect(find::named::<K>(&state, &id)?)))
 }
 
 pub(crate) async fn create<K: Resource>(
-    State(backend): State<Backend>,
+    backend: Backend,
     Json(spec): Json<K::Spec>,
 ) -> ApiResult<(StatusCode, Json<wire::Created>)> {
     let manager = backend.manager()?;
     let object = new_object::<K>(spec)?;
     let id = object.id().to_string();
-    manager.control.create_named(object).await?;
+    manager.create_named(object).await?;
     Ok((StatusCode::CREATED, Json(wire::Created { id })))
 }
 
@@ -72,26 +72,26 @@ pub(super) fn new_object<K: Resource>(spec: K::Spec) -> ApiResult<AnyNamed> {
 }
 
 pub(crate) async fn update<K: Resource>(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
     Json(spec): Json<K::Spec>,
 ) -> ApiResult<()> {
     let manager = backend.manager()?;
     let version = query.version(K::KIND.as_str())?;
-    let state = manager.control.basis().await?;
+    let state = manager.basis().await?;
     let mut object = Named::clone(find::named::<K>(&state, &id)?);
     K::update(&mut object, spec)?;
-    Ok(manager.control.update_named(version, object.into()).await?)
+    Ok(manager.update_named(version, object.into()).await?)
 }
 
 pub(crate) async fn remove<K: Resource>(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
     let manager = backend.manager()?;
-    let state = manager.control.basis().await?;
+    let state = manager.basis().await?;
     let object = K::erase(find::named::<K>(&state, &id)?.clone());
-    manager.control.remove_named(object).await?;
+    manager.remove_named(object).await?;
     Ok(StatusCode::NO_CONTENT)
 }

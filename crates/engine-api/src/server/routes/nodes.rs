@@ -1,6 +1,6 @@
 //! Nodes of the swarm.
 
-use axum::extract::{Path, State};
+use axum::extract::Path;
 
 use crate::{
     convert,
@@ -10,15 +10,12 @@ use crate::{
 
 const FILTERS: &[&str] = &["id", "label", "membership", "name", "node.label", "role"];
 
-pub(crate) async fn list(
-    State(backend): State<Backend>,
-    query: Query,
-) -> ApiResult<Json<Vec<wire::Node>>> {
+pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::Node>>> {
     let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
     filters.one_of("role", &["worker", "manager"])?;
     filters.one_of("membership", &["accepted", "pending"])?;
-    let state = manager.control.state().await?;
+    let state = manager.state().await?;
     let nodes = state.nodes().filter(|node| {
         let (spec, description) = (&node.spec, &node.description);
         filters.prefix("id", node.id.as_str())
@@ -35,17 +32,16 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn inspect(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::Node>> {
-    let manager = backend.manager()?;
-    let state = manager.control.state().await?;
+    let state = backend.manager()?.state().await?;
     let node = find::node(&state, &id)?;
     Ok(Json(convert::node(node, &backend.managed_swarm()?)))
 }
 
 pub(crate) async fn update(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
     Json(spec): Json<wire::NodeSpec>,
@@ -53,23 +49,20 @@ pub(crate) async fn update(
     let manager = backend.manager()?;
     let version = query.version("node")?;
     let spec = convert::node_spec(spec)?;
-    let state = manager.control.basis().await?;
+    let state = manager.basis().await?;
     let node = find::node(&state, &id)?.id;
-    manager.control.update_node(node, version, spec).await?;
+    manager.update_node(node, version, spec).await?;
     Ok(())
 }
 
 pub(crate) async fn remove(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<()> {
     let manager = backend.manager()?;
-    let state = manager.control.basis().await?;
+    let state = manager.basis().await?;
     let node = find::node(&state, &id)?.id;
-    manager
-        .control
-        .remove_node(node, query.flag("force"))
-        .await?;
+    manager.remove_node(node, query.flag("force")).await?;
     Ok(())
 }

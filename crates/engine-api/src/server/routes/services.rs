@@ -1,7 +1,7 @@
 //! Services.
 
 use axum::{
-    extract::{Path, State},
+    extract::Path,
     response::{IntoResponse, Response},
 };
 use http::{HeaderMap, StatusCode};
@@ -39,10 +39,7 @@ impl convert::Resolve for Resolve<'_> {
     }
 }
 
-pub(crate) async fn list(
-    State(backend): State<Backend>,
-    query: Query,
-) -> ApiResult<Json<Vec<wire::Service>>> {
+pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::Service>>> {
     let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
     filters.one_of(
@@ -50,7 +47,7 @@ pub(crate) async fn list(
         &["replicated", "global", "replicated-job", "global-job"],
     )?;
     filters.one_of("runtime", &["container", "plugin"])?;
-    let state = manager.control.state().await?;
+    let state = manager.state().await?;
     let services = state.services().filter(|service| {
         filters.prefix("id", service.id.as_str())
             && filters.prefix("name", &service.spec.name)
@@ -130,29 +127,28 @@ fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus {
 }
 
 pub(crate) async fn inspect(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::Service>> {
-    let manager = backend.manager()?;
-    let state = manager.control.state().await?;
+    let state = backend.manager()?.state().await?;
     let service = find::service(&state, &id)?;
     Ok(Json(show(&state, service, query.flag("insertDefaults"))))
 }
 
 pub(crate) async fn create(
-    State(backend): State<Backend>,
+    backend: Backend,
     headers: HeaderMap,
     Json(spec): Json<wire::ServiceSpec>,
 ) -> ApiResult<Response> {
     let manager = backend.manager()?;
-    let state = manager.control.basis().await?;
+    let state = manager.basis().await?;
     let warnings = convert::service_warnings(&spec);
     let mut spec = convert::service_spec(spec, registry_auth(&headers), &Resolve(&state))?;
     if spec.name.is_empty() {
         spec.name = names::random();
     }
-    let id = manager.control.create_service(spec).await?;
+    let id = manager.create_service(spec).await?;
     let created = wire::ServiceCreated {
         id: id.to_string(),
         warnings,
@@ -161,7 +157,7 @@ pub(crate) async fn create(
 }
 
 pub(crate) async fn update(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
     headers: HeaderMap,
@@ -177,7 +173,7 @@ pub(crate) async fn update(
             return Err(ApiError::bad_request(message));
         }
     };
-    let state = manager.control.basis().await?;
+    let state = manager.basis().await?;
     let service = find::service(&state, &id)?;
     let auth = registry_auth(&headers);
     let auth = if auth.is_some() {
@@ -191,15 +187,9 @@ pub(crate) async fn update(
         spec.name.clone_from(&service.spec.name);
     }
     if rollback {
-        manager
-            .control
-            .rollback_service(service.id, version)
-            .await?;
+        manager.rollback_service(service.id, version).await?;
     } else {
-        manager
-            .control
-            .update_service(service.id, version, spec)
-            .await?;
+        manager.update_service(service.id, version, spec).await?;
     }
     Ok(Json(wire::ServiceUpdated { warnings }))
 }
@@ -220,13 +210,10 @@ fn kept_auth(service: &Service, from: &str) -> ApiResult<Option<String>> {
     }
 }
 
-pub(crate) async fn remove(
-    State(backend): State<Backend>,
-    Path(id): Path<String>,
-) -> ApiResult<()> {
+pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResult<()> {
     let manager = backend.manager()?;
-    let state = manager.control.basis().await?;
+    let state = manager.basis().await?;
     let service = find::service(&state, &id)?.id;
-    manager.control.remove_service(service).await?;
+    manager.remove_service(service).await?;
     Ok(())
 }

@@ -1,7 +1,5 @@
 //! The swarm of this node.
 
-use axum::extract::State;
-
 use super::swarm_input::{init_request, join_request, settings};
 use crate::{
     convert,
@@ -15,9 +13,9 @@ use crate::{
     wire,
 };
 
-pub(crate) async fn inspect(State(backend): State<Backend>) -> ApiResult<Json<wire::Swarm>> {
+pub(crate) async fn inspect(backend: Backend) -> ApiResult<Json<wire::Swarm>> {
     let manager = backend.manager()?;
-    let state = manager.control.state().await?;
+    let state = manager.state().await?;
     let cluster = state.cluster().ok_or_else(ApiError::no_swarm)?;
     let swarm = backend.managed_swarm()?;
     let shown = |token: String| {
@@ -35,7 +33,7 @@ pub(crate) async fn inspect(State(backend): State<Backend>) -> ApiResult<Json<wi
 }
 
 pub(crate) async fn init(
-    State(backend): State<Backend>,
+    backend: Backend,
     Json(request): Json<wire::InitRequest>,
 ) -> ApiResult<Json<String>> {
     if !request.force_new_cluster {
@@ -49,7 +47,7 @@ pub(crate) async fn init(
 }
 
 pub(crate) async fn join(
-    State(backend): State<Backend>,
+    backend: Backend,
     Json(request): Json<wire::JoinRequest>,
 ) -> ApiResult<()> {
     // The node itself knows whether a worker needs other managers than those it had, or is joining already.
@@ -78,7 +76,7 @@ fn already_member() -> ApiError {
     )
 }
 
-pub(crate) async fn leave(State(backend): State<Backend>, query: Query) -> ApiResult<()> {
+pub(crate) async fn leave(backend: Backend, query: Query) -> ApiResult<()> {
     let force = query.flag("force");
     match backend.membership.swarm() {
         SwarmState::Inactive => {
@@ -97,18 +95,18 @@ pub(crate) async fn leave(State(backend): State<Backend>, query: Query) -> ApiRe
 }
 
 pub(crate) async fn update(
-    State(backend): State<Backend>,
+    backend: Backend,
     query: Query,
     Json(spec): Json<wire::SwarmSpec>,
 ) -> ApiResult<()> {
-    let manager = backend.manager()?;
+    let control = backend.manager()?;
     let version = query.version("swarm")?;
     let which = Rotation {
         worker: query.flag("rotateWorkerToken"),
         manager: query.flag("rotateManagerToken"),
         unlock_key: query.flag("rotateManagerUnlockKey"),
     };
-    let control = &manager.control;
+
     let state = control.state().await?;
     let current = state.cluster().ok_or_else(ApiError::no_swarm)?;
     let current = convert::swarm_spec(current);
@@ -142,8 +140,8 @@ pub(crate) async fn update(
 }
 
 /// Empty for a swarm that is not to be locked.
-pub(crate) async fn unlock_key(State(backend): State<Backend>) -> ApiResult<Json<wire::UnlockKey>> {
-    let state = backend.manager()?.control.state().await?;
+pub(crate) async fn unlock_key(backend: Backend) -> ApiResult<Json<wire::UnlockKey>> {
+    let state = backend.manager()?.state().await?;
     let cluster = state.cluster().ok_or_else(ApiError::no_swarm)?;
     let key = cluster.unlock_key.as_ref();
     let unlock_key = key.map_or_else(String::new, convert::unlock_key);
@@ -151,7 +149,7 @@ pub(crate) async fn unlock_key(State(backend): State<Backend>) -> ApiResult<Json
 }
 
 pub(crate) async fn unlock(
-    State(backend): State<Backend>,
+    backend: Backend,
     Json(request): Json<wire::UnlockKey>,
 ) -> ApiResult<()> {
     if !matches!(backend.membership.swarm(), SwarmState::Locked) {

@@ -2,10 +2,7 @@
 
 mod disk;
 
-use axum::{
-    extract::State,
-    response::{IntoResponse, Response},
-};
+use axum::response::{IntoResponse, Response};
 use http::{HeaderName, HeaderValue, header};
 use shoal_api_types::DOCKER_VERSION;
 use shoal_engine::{Selection, container::apparmor, image::RegistryAuth, standalone::Status};
@@ -26,7 +23,7 @@ use crate::{
     wire,
 };
 
-pub(crate) async fn ping(State(backend): State<Backend>) -> Response {
+pub(crate) async fn ping(backend: Backend) -> Response {
     let swarm = match backend.membership.swarm() {
         SwarmState::Inactive => "inactive",
         SwarmState::Pending(_) => "pending",
@@ -60,7 +57,7 @@ pub(crate) async fn ping(State(backend): State<Backend>) -> Response {
 
 /// Checks credentials against their registry, for `docker login`.
 pub(crate) async fn login(
-    State(backend): State<Backend>,
+    backend: Backend,
     Json(auth): Json<wire::RegistryAuth>,
 ) -> ApiResult<Json<wire::LoggedIn>> {
     let mut credentials = RegistryAuth::basic(auth.username, auth.password);
@@ -75,7 +72,7 @@ pub(crate) async fn login(
     }))
 }
 
-pub(crate) async fn version(State(backend): State<Backend>) -> ApiResult<Json<wire::VersionInfo>> {
+pub(crate) async fn version(backend: Backend) -> ApiResult<Json<wire::VersionInfo>> {
     let info = backend.info.borrow().clone();
     let details = [
         ("ApiVersion", MAX.to_string()),
@@ -132,7 +129,7 @@ pub(crate) fn architecture(machine: &str) -> &str {
     }
 }
 
-pub(crate) async fn info(State(backend): State<Backend>) -> ApiResult<Json<wire::Info>> {
+pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
     let mut node = backend.info.borrow().clone();
     node.warnings.extend(disk::warning(&node.data_root));
     let containers = backend.engine.statuses().await?;
@@ -352,14 +349,11 @@ fn active(swarm: ActiveSwarm, base: wire::SwarmInfo) -> wire::SwarmInfo {
 }
 
 /// Serves `shoal doctor`. Docker has no such route.
-pub(crate) async fn doctor(State(backend): State<Backend>) -> ApiResult<Json<wire::Diagnosis>> {
+pub(crate) async fn doctor(backend: Backend) -> ApiResult<Json<wire::Diagnosis>> {
     Ok(Json(backend.membership.doctor().await))
 }
 
-pub(crate) async fn disk_usage(
-    State(backend): State<Backend>,
-    query: Query,
-) -> ApiResult<Json<wire::DiskUsage>> {
+pub(crate) async fn disk_usage(backend: Backend, query: Query) -> ApiResult<Json<wire::DiskUsage>> {
     let kinds: Vec<&str> = query.all("type").collect();
     let wanted = |kind: &str| kinds.is_empty() || kinds.contains(&kind);
     let mut usage = wire::DiskUsage::default();

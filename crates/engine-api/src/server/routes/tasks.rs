@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use shoal_manager::State as Cluster;
 use shoal_types::{
     Desired,
@@ -28,10 +28,7 @@ const FILTERS: &[&str] = &[
     "_up-to-date",
 ];
 
-pub(crate) async fn list(
-    State(backend): State<Backend>,
-    query: Query,
-) -> ApiResult<Json<Vec<wire::Task>>> {
+pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::Task>>> {
     let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
     let known = [
@@ -40,7 +37,7 @@ pub(crate) async fn list(
     filters.one_of("desired-state", &known)?;
     filters.one_of("runtime", &["container", "plugin"])?;
     let up_to_date = filters.flag("_up-to-date")?.unwrap_or(false);
-    let state = manager.control.state().await?;
+    let state = manager.state().await?;
     let services = found(&filters, "service", |text| {
         find::service(&state, text).map(|s| s.id)
     })?;
@@ -130,10 +127,9 @@ fn show(state: &Cluster, task: &Task) -> wire::Task {
 }
 
 pub(crate) async fn inspect(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::Task>> {
-    let manager = backend.manager()?;
-    let state = manager.control.state().await?;
+    let state = backend.manager()?.state().await?;
     Ok(Json(show(&state, find::task(&state, &id)?)))
 }

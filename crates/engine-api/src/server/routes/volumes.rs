@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::{
-    Extension,
-    extract::{Path, State},
+    extract::Path,
     response::{IntoResponse, Response},
 };
 use http::StatusCode;
@@ -26,10 +25,7 @@ use crate::{
     wire,
 };
 
-pub(crate) async fn list(
-    State(backend): State<Backend>,
-    query: Query,
-) -> ApiResult<Json<wire::VolumeList>> {
+pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<wire::VolumeList>> {
     let filters = query.filters(&["dangling", "driver", "label", "name"])?;
     let dangling = filters.flag("dangling")?;
     let volumes = backend.engine.list_volumes().await?;
@@ -51,7 +47,7 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn inspect(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(name): Path<String>,
 ) -> ApiResult<Json<wire::Volume>> {
     let volume = backend.engine.inspect_volume(&name).await;
@@ -68,7 +64,7 @@ fn about(name: &str, error: EngineError) -> ApiError {
 }
 
 pub(crate) async fn create(
-    State(backend): State<Backend>,
+    backend: Backend,
     Json(mut request): Json<wire::VolumeCreate>,
 ) -> ApiResult<Response> {
     if request.cluster.is_some() {
@@ -100,7 +96,7 @@ pub(crate) async fn create(
 }
 
 pub(crate) async fn remove(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -123,13 +119,13 @@ fn note(backend: &Backend, action: &str, name: &str) {
 
 /// Removes unused volumes: the anonymous ones, or all with the filter `all`.
 pub(crate) async fn prune(
-    State(backend): State<Backend>,
-    version: Option<Extension<ApiVersion>>,
+    backend: Backend,
+    version: ApiVersion,
     query: Query,
 ) -> ApiResult<Json<wire::VolumesPruned>> {
     let filters = query.filters(&["label", "label!", "all"])?;
     // Before API 1.42, prune always included named volumes.
-    let takes_all = version.is_some_and(|Extension(version)| version.minor < 42);
+    let takes_all = version.minor < 42;
     let all = filters.flag("all")?.unwrap_or(takes_all);
     let mut pruned = wire::VolumesPruned {
         deleted: Some(Vec::new()),

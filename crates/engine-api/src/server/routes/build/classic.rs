@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use axum::{body::Body, extract::State, response::Response};
+use axum::{body::Body, response::Response};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
@@ -31,7 +31,7 @@ use crate::server::{
 const HUB: &str = "https://index.docker.io/v1/";
 
 pub(crate) async fn build(
-    State(backend): State<Backend>,
+    backend: Backend,
     query: Query,
     headers: HeaderMap,
     body: Body,

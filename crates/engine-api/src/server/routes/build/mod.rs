@@ -4,10 +4,7 @@ pub(super) mod classic;
 mod request;
 mod version2;
 
-use axum::{
-    extract::{Request, State},
-    response::Response,
-};
+use axum::{extract::Request, response::Response};
 use shoal_build::{CacheEntry, CacheFilter, SpaceLimits};
 use shoal_buildkit::{metadata, protocol, server::Events as _};
 use shoal_engine::clock::now;
@@ -26,19 +23,13 @@ use crate::{
 const PRUNE_FILTERS: &[&str] = &["id", "type", "type!", "until", "unused-for"];
 
 /// `POST /grpc`: upgrades to a gRPC connection on which the client calls the daemon.
-pub(crate) async fn grpc(
-    State(backend): State<Backend>,
-    mut request: Request,
-) -> ApiResult<Response> {
+pub(crate) async fn grpc(backend: Backend, mut request: Request) -> ApiResult<Response> {
     let server = backend.require_builder()?.clone();
     hijack(&mut request, false, |client| server.serve(client)).ok_or_else(not_upgraded)
 }
 
 /// `POST /session`: upgrades to a gRPC connection on which the daemon calls the client.
-pub(crate) async fn session(
-    State(backend): State<Backend>,
-    mut request: Request,
-) -> ApiResult<Response> {
+pub(crate) async fn session(backend: Backend, mut request: Request) -> ApiResult<Response> {
     let (server, headers) = (
         backend.require_builder()?.clone(),
         request.headers().clone(),
@@ -55,7 +46,7 @@ fn not_upgraded() -> ApiError {
 }
 
 /// Cancels a build that was started with `POST /build?version=2`. Succeeds if there is no such build.
-pub(crate) async fn cancel(State(backend): State<Backend>, query: Query) {
+pub(crate) async fn cancel(backend: Backend, query: Query) {
     backend.buildkit.cancel(query.text("id"));
 }
 
@@ -75,10 +66,7 @@ pub(super) async fn usage(backend: &Backend) -> Vec<wire::BuildCacheUsage> {
     entries.into_iter().map(view).collect()
 }
 
-pub(crate) async fn prune(
-    State(backend): State<Backend>,
-    query: Query,
-) -> ApiResult<Json<wire::BuildsPruned>> {
+pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire::BuildsPruned>> {
     backend.require_builder()?;
     let filters = query.filters(PRUNE_FILTERS)?;
     let before = filters.until(now())?;

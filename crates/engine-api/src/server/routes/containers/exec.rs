@@ -1,7 +1,7 @@
 //! Creates and inspects execs.
 
 use axum::{
-    extract::{Path, State},
+    extract::Path,
     response::{IntoResponse, Response},
 };
 use http::StatusCode;
@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub(crate) async fn create_exec(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     Json(request): Json<wire::ExecCreate>,
 ) -> ApiResult<Response> {
@@ -82,7 +82,7 @@ fn term(container: &Snapshot, has_terminal: bool) -> Option<&'static str> {
 }
 
 pub(crate) async fn inspect_exec(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::ExecInspect>> {
     let exec = backend.engine.inspect_exec(&id)?;

@@ -2,7 +2,7 @@
 
 use axum::{
     body::Body,
-    extract::{Path, State},
+    extract::Path,
     response::{IntoResponse, Response},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -34,7 +34,7 @@ fn path(query: &Query) -> ApiResult<&str> {
 }
 
 pub(crate) async fn stat(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
@@ -44,7 +44,7 @@ pub(crate) async fn stat(
 }
 
 pub(crate) async fn copy_out(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
@@ -56,7 +56,7 @@ pub(crate) async fn copy_out(
 }
 
 pub(crate) async fn copy_in(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
     body: Body,
@@ -71,10 +71,7 @@ pub(crate) async fn copy_in(
     Ok(StatusCode::OK)
 }
 
-pub(crate) async fn export(
-    State(backend): State<Backend>,
-    Path(id): Path<String>,
-) -> ApiResult<Response> {
+pub(crate) async fn export(backend: Backend, Path(id): Path<String>) -> ApiResult<Response> {
     let mut response = archived(files(&backend, &id).await?.export().await?);
     let kind = HeaderValue::from_static("application/octet-stream");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -89,7 +86,7 @@ fn archived(archive: Archive) -> Response {
 
 /// As in Docker, an empty list is `null`.
 pub(crate) async fn changes(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
 ) -> ApiResult<Json<Option<Vec<wire::FilesystemChange>>>> {
     let changes = files(&backend, &id).await?.changes().await?;
@@ -131,7 +128,7 @@ fn go_mode(mode: u32) -> u32 {
 }
 
 pub(crate) async fn commit(
-    State(backend): State<Backend>,
+    backend: Backend,
     query: Query,
     Document(sent): Document,
 ) -> ApiResult<Response> {

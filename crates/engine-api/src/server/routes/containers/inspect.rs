@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::{
-    Extension,
-    extract::{Path, State},
-};
+use axum::extract::Path;
 use shoal_engine::{
     EngineError, Selection, Snapshot, container::health::Probe, runtime::default_spec,
     standalone::Status,
@@ -27,14 +24,14 @@ use crate::{
 };
 
 pub(crate) async fn inspect(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
-    version: Option<Extension<ApiVersion>>,
+    version: ApiVersion,
     query: Query,
 ) -> ApiResult<Json<serde_json::Value>> {
     let container = &backend.engine.inspect(&id).await?;
     let mut shown = details(&backend, container);
-    if version.is_some_and(|version| version.minor < 45) {
+    if version.minor < 45 {
         add_legacy_aliases(&mut shown.network_settings.networks, container);
     }
     if query.flag("size") {
@@ -49,9 +46,9 @@ pub(crate) async fn inspect(
 
 /// Inspects a linked container by the name `CONTAINER/ALIAS`.
 pub(crate) async fn inspect_link(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path((owner, alias)): Path<(String, String)>,
-    version: Option<Extension<ApiVersion>>,
+    version: ApiVersion,
     query: Query,
 ) -> ApiResult<Json<serde_json::Value>> {
     let containers = backend.engine.containers(Selection::Active).await?;
@@ -59,7 +56,7 @@ pub(crate) async fn inspect_link(
     let mut linked = links::names(&backend, &containers).into_iter();
     let linked = linked.find(|(_, names)| names.contains(&name));
     let (id, _) = linked.ok_or_else(|| EngineError::NotFound(format!("{owner}/{alias}")))?;
-    inspect(State(backend), Path(id), version, query).await
+    inspect(backend, Path(id), version, query).await
 }
 
 /// Fills in the host paths of the container's files.

@@ -1,8 +1,7 @@
 //! Creates, starts, stops, updates and removes containers.
 
 use axum::{
-    Extension,
-    extract::{Path, State},
+    extract::Path,
     response::{IntoResponse, Response},
 };
 use futures_util::stream;
@@ -29,8 +28,8 @@ use crate::{
 };
 
 pub(crate) async fn create(
-    State(backend): State<Backend>,
-    version: Option<Extension<ApiVersion>>,
+    backend: Backend,
+    version: ApiVersion,
     query: Query,
     Document(request): Document,
 ) -> ApiResult<Response> {
@@ -42,7 +41,7 @@ pub(crate) async fn create(
     }
     let config: wire::ContainerConfig = request.read()?;
     let mut more: wire::ContainerCreate = request.read()?;
-    let is_before_private_ipc = version.is_some_and(|Extension(version)| version.minor < 40);
+    let is_before_private_ipc = version.minor < 40;
     if is_before_private_ipc && more.host_config.ipc_mode.is_empty() {
         "shareable".clone_into(&mut more.host_config.ipc_mode);
     }
@@ -140,15 +139,12 @@ fn unless_image(error: ApiError) -> ApiError {
     }
 }
 
-pub(crate) async fn start(
-    State(backend): State<Backend>,
-    Path(id): Path<String>,
-) -> ApiResult<StatusCode> {
+pub(crate) async fn start(backend: Backend, Path(id): Path<String>) -> ApiResult<StatusCode> {
     run(&backend, &id, Command::Start).await
 }
 
 pub(crate) async fn stop(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -157,7 +153,7 @@ pub(crate) async fn stop(
 }
 
 pub(crate) async fn restart(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -192,7 +188,7 @@ fn done(result: Result<(), EngineError>) -> ApiResult<StatusCode> {
 }
 
 pub(crate) async fn kill(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -200,22 +196,16 @@ pub(crate) async fn kill(
     run(&backend, &id, Command::Kill { signal }).await
 }
 
-pub(crate) async fn pause(
-    State(backend): State<Backend>,
-    Path(id): Path<String>,
-) -> ApiResult<StatusCode> {
+pub(crate) async fn pause(backend: Backend, Path(id): Path<String>) -> ApiResult<StatusCode> {
     run(&backend, &id, Command::Pause).await
 }
 
-pub(crate) async fn unpause(
-    State(backend): State<Backend>,
-    Path(id): Path<String>,
-) -> ApiResult<StatusCode> {
+pub(crate) async fn unpause(backend: Backend, Path(id): Path<String>) -> ApiResult<StatusCode> {
     run(&backend, &id, Command::Unpause).await
 }
 
 pub(crate) async fn rename(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -224,7 +214,7 @@ pub(crate) async fn rename(
 }
 
 pub(crate) async fn remove(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -237,7 +227,7 @@ pub(crate) async fn remove(
 }
 
 pub(crate) async fn unlink(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path((id, link)): Path<(String, String)>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -249,9 +239,9 @@ pub(crate) async fn unlink(
 }
 
 pub(crate) async fn update(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
-    version: Option<Extension<ApiVersion>>,
+    version: ApiVersion,
     Document(request): Document,
 ) -> ApiResult<Json<wire::ContainerUpdated>> {
     let container = backend.engine.inspect(&id).await?;
@@ -264,7 +254,7 @@ pub(crate) async fn update(
         .filter(|(key, value)| is_updatable(key) && !is_nothing(value))
         .collect();
     // Zero and negative values remove the limit. Before API 1.40, clients sent zero for "unchanged".
-    let is_old = version.is_some_and(|version| version.minor < 40);
+    let is_old = version.minor < 40;
     if let Some(pids) = host.pids_limit.filter(|pids| *pids != 0 || !is_old) {
         given.insert("PidsLimit".to_owned(), pids.max(0).into());
     }
@@ -319,7 +309,7 @@ pub(super) fn is_nothing(value: &serde_json::Value) -> bool {
 
 /// Sends the response headers immediately, because clients wait for them before they start the container.
 pub(crate) async fn wait(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
@@ -346,7 +336,7 @@ pub(crate) async fn wait(
 }
 
 pub(crate) async fn prune(
-    State(backend): State<Backend>,
+    backend: Backend,
     query: Query,
 ) -> ApiResult<Json<wire::ContainersPruned>> {
     let filters = query.filters(&["label", "label!", "until"])?;
@@ -369,7 +359,7 @@ pub(crate) async fn prune(
 
 /// Runs the host's `ps` and keeps the container's processes.
 pub(crate) async fn top(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::TopList>> {

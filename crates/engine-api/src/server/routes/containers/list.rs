@@ -2,7 +2,6 @@
 
 use std::ops::RangeInclusive;
 
-use axum::extract::State;
 use shoal_engine::{
     Selection, Snapshot, clock::now, container::health::HealthStatus, standalone::Status,
 };
@@ -45,7 +44,7 @@ const FILTERS: &[&str] = &[
 ];
 
 pub(crate) async fn list(
-    State(backend): State<Backend>,
+    backend: Backend,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::ContainerSummary>>> {
     let filters = query.filters(FILTERS)?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::{
-    extract::{Path, State},
+    extract::Path,
     response::{IntoResponse, Response},
 };
 use futures_util::stream;
@@ -25,7 +25,7 @@ use crate::{
 const PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) async fn stats(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {

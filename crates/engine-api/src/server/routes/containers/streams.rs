@@ -2,7 +2,7 @@
 
 use axum::{
     body::Body,
-    extract::{Path, State},
+    extract::Path,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -37,7 +37,7 @@ use crate::{
 const ERROR_STREAM: u8 = 3;
 
 pub(crate) async fn attach(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
     mut request: Request<Body>,
@@ -213,7 +213,7 @@ fn detach_keys(query: &Query, has_terminal: bool) -> ApiResult<DetachKeys> {
 }
 
 pub(crate) async fn resize(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -244,7 +244,7 @@ pub(super) fn console_size(size: Option<[u16; 2]>) -> Option<TerminalSize> {
 }
 
 pub(crate) async fn start_exec(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     mut request: Request<Body>,
 ) -> ApiResult<Response> {
@@ -396,7 +396,7 @@ fn output_of(
 }
 
 pub(crate) async fn resize_exec(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {

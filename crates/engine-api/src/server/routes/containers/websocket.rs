@@ -4,7 +4,7 @@ use std::io;
 
 use axum::{
     body::Body,
-    extract::{Path, State},
+    extract::Path,
     response::{IntoResponse, Response},
 };
 use futures_util::{SinkExt, StreamExt, future};
@@ -29,7 +29,7 @@ use crate::server::{
 const FRAME_HEAD: usize = 8;
 
 pub(crate) async fn attach(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
     mut request: Request<Body>,

@@ -6,10 +6,7 @@ pub(super) mod transfer;
 
 use std::collections::BTreeMap;
 
-use axum::{
-    Extension,
-    extract::{Path, State},
-};
+use axum::extract::Path;
 use http::StatusCode;
 use shoal_engine::{
     clock::now,
@@ -46,8 +43,8 @@ const FILTERS: &[&str] = &[
 ];
 
 pub(crate) async fn list(
-    State(backend): State<Backend>,
-    version: Option<Extension<ApiVersion>>,
+    backend: Backend,
+    version: ApiVersion,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::ImageSummary>>> {
     let filters = query.filters(FILTERS)?;
@@ -80,8 +77,8 @@ pub(crate) async fn list(
 }
 
 /// Before API 1.44, the size is also reported as `VirtualSize`.
-fn has_virtual_size(version: Option<Extension<ApiVersion>>) -> bool {
-    version.is_some_and(|Extension(version)| version.minor < 44)
+fn has_virtual_size(version: ApiVersion) -> bool {
+    version.minor < 44
 }
 
 /// The creation times of the images that the filter `key` names.
@@ -168,8 +165,8 @@ pub(crate) fn usage(backend: &Backend) -> (Vec<wire::ImageSummary>, i64) {
 }
 
 pub(crate) async fn inspect(
-    State(backend): State<Backend>,
-    version: Option<Extension<ApiVersion>>,
+    backend: Backend,
+    version: ApiVersion,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::ImageInspect>> {
@@ -182,7 +179,7 @@ pub(crate) async fn inspect(
 }
 
 pub(crate) async fn history(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::History>>> {
@@ -193,7 +190,7 @@ pub(crate) async fn history(
 }
 
 pub(crate) async fn tag(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
@@ -215,7 +212,7 @@ pub(crate) async fn tag(
 }
 
 pub(crate) async fn remove(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::DeleteItem>>> {
@@ -260,10 +257,7 @@ fn note_removed(backend: &Backend, id: &ImageId, removed: &[Removed]) {
 }
 
 /// Removes unused images: the untagged ones, or all with `dangling=false`.
-pub(crate) async fn prune(
-    State(backend): State<Backend>,
-    query: Query,
-) -> ApiResult<Json<wire::ImagesPruned>> {
+pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire::ImagesPruned>> {
     let filters = query.filters(&["dangling", "label", "label!", "until"])?;
     let until = filters.until(now())?;
     let dangling = filters.flag("dangling")?.unwrap_or(true);

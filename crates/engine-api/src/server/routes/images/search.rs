@@ -1,6 +1,5 @@
 //! Searches registries for repositories.
 
-use axum::extract::State;
 use shoal_engine::image::FoundRepository;
 use shoal_types::text::error_chain;
 
@@ -19,7 +18,7 @@ const LIMIT: usize = 25;
 const LIMIT_MAX: usize = 100;
 
 pub(crate) async fn search(
-    State(backend): State<Backend>,
+    backend: Backend,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::SearchResult>>> {
     let term = query.text("term");

@@ -1,10 +1,6 @@
 //! Pulls, pushes, imports, loads and saves images.
 
-use axum::{
-    body::Body,
-    extract::{Path, State},
-    response::Response,
-};
+use axum::{body::Body, extract::Path, response::Response};
 use http::{HeaderMap, StatusCode};
 use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, RegistryError};
 use shoal_types::text::error_chain;
@@ -32,7 +28,7 @@ const PIPE_BYTES: usize = 256 << 10;
 
 /// Pulls or imports an image.
 pub(crate) async fn create(
-    State(backend): State<Backend>,
+    backend: Backend,
     query: Query,
     headers: HeaderMap,
     body: Body,
@@ -135,11 +131,7 @@ async fn import(backend: Backend, query: &Query, body: Body) -> ApiResult<Respon
     stream::with_progress(progress().1, work).await
 }
 
-pub(crate) async fn load(
-    State(backend): State<Backend>,
-    query: Query,
-    body: Body,
-) -> ApiResult<Response> {
+pub(crate) async fn load(backend: Backend, query: Query, body: Body) -> ApiResult<Response> {
     let platform = platform(&query)?;
     let (sink, lines) = progress();
     // As in Docker, `quiet` is the default.
@@ -183,7 +175,7 @@ pub(crate) async fn load(
 }
 
 pub(crate) async fn save_one(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
@@ -191,7 +183,7 @@ pub(crate) async fn save_one(
     save(&backend, &[name])
 }
 
-pub(crate) async fn save_many(State(backend): State<Backend>, query: Query) -> ApiResult<Response> {
+pub(crate) async fn save_many(backend: Backend, query: Query) -> ApiResult<Response> {
     let names: Vec<String> = query.all("names").map(str::to_owned).collect();
     if names.is_empty() {
         return Err(ApiError::bad_request(
@@ -244,7 +236,7 @@ fn save(backend: &Backend, names: &[String]) -> ApiResult<Response> {
 }
 
 pub(crate) async fn distribution(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(name): Path<String>,
     headers: HeaderMap,
 ) -> ApiResult<Json<wire::Distribution>> {
@@ -278,7 +270,7 @@ fn credentials(headers: &HeaderMap) -> Option<RegistryAuth> {
 
 /// Pushes one tag, or all local tags of a repository.
 pub(crate) async fn push(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(name): Path<String>,
     query: Query,
     headers: HeaderMap,

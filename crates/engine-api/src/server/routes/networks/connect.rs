@@ -1,6 +1,6 @@
 //! Connects containers to networks and disconnects them.
 
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use http::StatusCode;
 use shoal_engine::{
     NetworkRequest,
@@ -21,7 +21,7 @@ use crate::{
 };
 
 pub(crate) async fn connect(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     Json(request): Json<wire::NetworkConnect>,
 ) -> ApiResult<StatusCode> {
@@ -33,7 +33,7 @@ pub(crate) async fn connect(
 }
 
 pub(crate) async fn disconnect(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(network): Path<String>,
     Json(request): Json<wire::NetworkDisconnect>,
 ) -> ApiResult<StatusCode> {

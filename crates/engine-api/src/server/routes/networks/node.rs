@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::{
     Extension,
     body::Body,
-    extract::{Path, Request, State},
+    extract::{Path, Request},
     response::{IntoResponse, Response},
 };
 use http::{HeaderValue, Method, StatusCode, Uri, header};
@@ -34,7 +34,7 @@ use crate::{
 };
 
 pub(crate) async fn list(
-    State(backend): State<Backend>,
+    backend: Backend,
     Extension(leader): Extension<LeaderRequest>,
     query: Query,
 ) -> ApiResult<Response> {
@@ -62,7 +62,7 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn inspect(
-    State(backend): State<Backend>,
+    backend: Backend,
     Extension(leader): Extension<LeaderRequest>,
     Extension(router): Extension<Router>,
     Extension(caller): Extension<Caller>,
@@ -112,7 +112,7 @@ fn create_overlay(local: &LocalNetwork) -> Request {
 }
 
 pub(crate) async fn create(
-    State(backend): State<Backend>,
+    backend: Backend,
     Extension(leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     let request = json::from_slice(leader.body()).ok().filter(is_local);
@@ -139,7 +139,7 @@ fn is_local(request: &wire::NetworkCreate) -> bool {
 }
 
 pub(crate) async fn remove(
-    State(backend): State<Backend>,
+    backend: Backend,
     Extension(mut leader): Extension<LeaderRequest>,
     Path(reference): Path<String>,
 ) -> ApiResult<Response> {
@@ -157,7 +157,7 @@ pub(crate) async fn remove(
 
 /// Removes the local networks that no container uses, running or not. On a manager, the leader prunes the swarm's networks first.
 pub(crate) async fn prune(
-    State(backend): State<Backend>,
+    backend: Backend,
     Extension(leader): Extension<LeaderRequest>,
     query: Query,
 ) -> ApiResult<Response> {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{
-    extract::{Path, State},
+    extract::Path,
     response::{IntoResponse, Response},
 };
 use futures_util::StreamExt;
@@ -22,14 +22,14 @@ use super::view::{ListFilter, PruneFilter};
 use crate::{
     convert,
     server::{
-        backend::{Backend, Manager},
+        backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         find,
         query::Query,
         routes::containers::network_members,
     },
-    swarm::ControlError,
+    swarm::{Control, ControlError},
     wire,
 };
 
@@ -37,7 +37,7 @@ use crate::{
 const STOP_MARGIN: Duration = Duration::from_secs(20);
 
 pub(crate) async fn list(
-    State(backend): State<Backend>,
+    backend: Backend,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::NetworkInspect>>> {
     let filter = ListFilter::parse(&query)?;
@@ -51,7 +51,7 @@ pub(crate) async fn list(
         });
         return Ok(Json(networks.chain(builtin).collect()));
     };
-    let state = manager.control.state().await?;
+    let state = manager.state().await?;
     let networks = state.networks().filter_map(|network| {
         let shown = convert::network_inspect(network);
         filter
@@ -105,7 +105,7 @@ fn is_used(state: &Cluster, network: &Network) -> bool {
 }
 
 pub(crate) async fn inspect(
-    State(backend): State<Backend>,
+    backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::NetworkInspect>> {
@@ -132,7 +132,7 @@ pub(crate) async fn inspect(
             ..network
         }));
     };
-    let state = manager.control.state().await?;
+    let state = manager.state().await?;
     let network = find::network(&state, &id)?;
     Ok(Json(wire::NetworkInspect {
         containers: Some(network_members(&backend, network.id.as_str()).await?),
@@ -198,13 +198,13 @@ fn services(state: &Cluster, network: &Network) -> BTreeMap<String, wire::Networ
 }
 
 pub(crate) async fn create(
-    State(backend): State<Backend>,
+    backend: Backend,
     Json(request): Json<wire::NetworkCreate>,
 ) -> ApiResult<Response> {
     let warning = convert::network_warnings(&request);
     let spec = convert::network_spec(request)?;
     let manager = backend.manager()?;
-    let created = manager.control.create_network(spec).await;
+    let created = manager.create_network(spec).await;
     let id = created.map_err(|error| match error {
         // Docker checks the name before it asks the manager, so this is not an RPC error.
         ControlError::NameConflict { name, .. } => ApiError::new(
@@ -220,10 +220,7 @@ pub(crate) async fn create(
     Ok((StatusCode::CREATED, Json(created)).into_response())
 }
 
-pub(crate) async fn remove(
-    State(backend): State<Backend>,
-    Path(id): Path<String>,
-) -> ApiResult<StatusCode> {
+pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResult<StatusCode> {
     let manager = backend.manager()?;
     let predefined = |name: &str| {
         let message = format!("{name} is a pre-defined network and cannot be removed");
@@ -232,14 +229,14 @@ pub(crate) async fn remove(
     if let Some(network) = find::own_network(&id) {
         return predefined(&network.name);
     }
-    let state = manager.control.basis().await?;
+    let state = manager.basis().await?;
     let network = find::network(&state, &id)?;
     if network.predefined && !network.spec.ingress {
         return predefined(&network.spec.name);
     }
     let id = network.id;
-    wait_for_stopping_tasks(&manager, id).await?;
-    manager.control.remove_network(id).await?;
+    wait_for_stopping_tasks(&*manager, id).await?;
+    manager.remove_network(id).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -250,16 +247,16 @@ pub(super) fn removal_timeout(state: &Cluster) -> Duration {
 }
 
 /// Waits while only stopping tasks use the network. `stack rm` removes networks right after services, and does not retry.
-async fn wait_for_stopping_tasks(manager: &Manager, network: NetworkId) -> ApiResult<()> {
-    let mut changes = manager.control.changes();
+async fn wait_for_stopping_tasks(manager: &dyn Control, network: NetworkId) -> ApiResult<()> {
+    let mut changes = manager.changes();
     let graces = |state: &Cluster| {
         let users = state.tasks().filter(|task| is_user(task, network));
         users.map(|task| task.spec.container.stop_grace).max()
     };
-    let grace = graces(&*manager.control.state().await?).unwrap_or_default();
+    let grace = graces(&*manager.state().await?).unwrap_or_default();
     let mut end = std::pin::pin!(sleep(STOP_MARGIN.saturating_add(grace)));
     loop {
-        if !has_only_stopping_tasks(&*manager.control.state().await?, network) {
+        if !has_only_stopping_tasks(&*manager.state().await?, network) {
             return Ok(());
         }
         tokio::select! {
@@ -295,13 +292,10 @@ fn is_user(task: &Task, network: NetworkId) -> bool {
 }
 
 /// Removes the networks that no service and no task uses.
-pub(crate) async fn prune(
-    State(backend): State<Backend>,
-    query: Query,
-) -> ApiResult<Json<wire::NetworksPruned>> {
+pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire::NetworksPruned>> {
     let filter = PruneFilter::parse(&query)?;
     let manager = backend.manager()?;
-    let state = manager.control.basis().await?;
+    let state = manager.basis().await?;
     let mut pruned = wire::NetworksPruned::default();
     for network in state.networks() {
         if network.predefined
@@ -311,7 +305,7 @@ pub(crate) async fn prune(
         {
             continue;
         }
-        match manager.control.remove_network(network.id).await {
+        match manager.remove_network(network.id).await {
             Ok(()) => {
                 let deleted = pruned.deleted.get_or_insert_default();
                 deleted.push(network.spec.name.clone());

@@ -1,7 +1,7 @@
 //! Multiplexed output: a byte for the stream, three zero bytes, a big-endian length, then the payload
 //! (moby `api/pkg/stdcopy`).
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 /// Which stream a frame belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,15 +36,18 @@ const HEADER: usize = 8;
 /// Writers split longer lines into several frames.
 const MAX_FRAME: u32 = 16 << 20;
 
+impl LogStream {
+    /// Encodes `payload` as one frame of this stream.
+    pub fn frame(self, payload: &[u8]) -> Bytes {
+        let length = u32::try_from(payload.len()).expect("output is read in small pieces");
+        let header = [[self as u8, 0, 0, 0], length.to_be_bytes()];
+        [header.as_flattened(), payload].concat().into()
+    }
+}
+
 impl LogFrame {
     pub fn encode(&self) -> Bytes {
-        let length = u32::try_from(self.payload.len()).expect("output is read in small pieces");
-        let mut out = BytesMut::with_capacity(HEADER + self.payload.len());
-        out.put_u8(self.stream as u8);
-        out.put_bytes(0, 3);
-        out.put_u32(length);
-        out.put_slice(&self.payload);
-        out.freeze()
+        self.stream.frame(&self.payload)
     }
 }
 

@@ -1,18 +1,13 @@
 //! Limits the connections of a listener, so that idle clients cannot use up the daemon's file descriptors.
 
-use std::{
-    pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
-    },
-    task::{Context, Poll},
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, AtomicUsize, Ordering},
 };
 
-use axum::{Error, body::Body};
-use bytes::Bytes;
+use axum::body::Body;
 use http::Response;
-use http_body::{Frame, SizeHint};
+use http_body_util::BodyExt;
 use rustix::process::{Resource, getrlimit};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -53,12 +48,12 @@ pub(super) struct Request(Arc<Connection>);
 impl Request {
     /// Keeps the request active until the response's body ends.
     pub(super) fn until_answered(self, response: Response<Body>) -> Response<Body> {
-        response.map(|body| {
-            Body::new(Answer {
-                body,
-                _request: self,
-            })
-        })
+        // The closure owns the guard. Unlike `map_frame`, `map_err` preserves the body's length.
+        let hold = move |error: axum::Error| {
+            let _request = &self;
+            error
+        };
+        response.map(|body| Body::new(body.map_err(hold)))
     }
 }
 
@@ -67,31 +62,6 @@ impl Drop for Request {
         let now = u64::try_from(self.0.accepted.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.0.answered.store(now, Ordering::Relaxed);
         self.0.requests.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-struct Answer {
-    body: Body,
-    _request: Request,
-}
-
-impl http_body::Body for Answer {
-    type Data = Bytes;
-    type Error = Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

@@ -17,11 +17,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A body that is drained when it is dropped. Otherwise a client that is still sending would see a broken connection instead of
 /// the response.
-pub(super) struct Drained(Option<Body>);
+pub(super) struct Drained(Body);
 
 impl Drained {
     pub(super) fn around(body: Body) -> Body {
-        Body::new(Self(Some(body)))
+        Body::new(Self(body))
     }
 }
 
@@ -33,29 +33,24 @@ impl http_body::Body for Drained {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        match &mut self.0 {
-            Some(body) => Pin::new(body).poll_frame(context),
-            None => Poll::Ready(None),
-        }
+        Pin::new(&mut self.0).poll_frame(context)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(http_body::Body::is_end_stream)
+        self.0.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0
-            .as_ref()
-            .map_or_else(SizeHint::default, http_body::Body::size_hint)
+        self.0.size_hint()
     }
 }
 
 impl Drop for Drained {
     fn drop(&mut self) {
-        let unread = self.0.take();
-        let Some(mut body) = unread.filter(|body| !http_body::Body::is_end_stream(body)) else {
+        if http_body::Body::is_end_stream(&self.0) {
             return;
-        };
+        }
+        let mut body = std::mem::take(&mut self.0);
         let rest = async move {
             let mut read = 0;
             while let Some(Ok(frame)) = body.frame().await {

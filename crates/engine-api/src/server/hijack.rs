@@ -19,11 +19,7 @@ use shoal_api_types::DetachKeys;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::taken::taken;
-use crate::swarm::BoxDuplex;
-
-const RAW: HeaderValue = HeaderValue::from_static("application/vnd.docker.raw-stream");
-const MULTIPLEXED: HeaderValue =
-    HeaderValue::from_static("application/vnd.docker.multiplexed-stream");
+use crate::{swarm::BoxDuplex, wire::LogStream};
 
 /// The size of a read buffer.
 pub(crate) const PIECE: usize = 64 << 10;
@@ -108,13 +104,20 @@ where
     let headers = HeaderMap::from_iter([
         (header::CONNECTION, HeaderValue::from_static("Upgrade")),
         (header::UPGRADE, protocol),
-        (header::CONTENT_TYPE, kind(is_framed)),
+        (
+            header::CONTENT_TYPE,
+            HeaderValue::from_static(media_type(is_framed)),
+        ),
     ]);
     Some((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
-pub(crate) fn kind(is_framed: bool) -> HeaderValue {
-    if is_framed { MULTIPLEXED } else { RAW }
+pub(crate) fn media_type(is_framed: bool) -> &'static str {
+    if is_framed {
+        "application/vnd.docker.multiplexed-stream"
+    } else {
+        "application/vnd.docker.raw-stream"
+    }
 }
 
 /// Copies a client's input to a container until either side closes. Returns `true` if the client typed the detach keys.
@@ -158,40 +161,24 @@ pub(crate) async fn pour(
 
 /// Writes the output of two pipes as frames, without buffering.
 pub(crate) async fn multiplex(
-    stdout: Option<impl AsyncRead + Unpin>,
-    stderr: Option<impl AsyncRead + Unpin>,
+    mut stdout: Option<impl AsyncRead + Unpin>,
+    mut stderr: Option<impl AsyncRead + Unpin>,
     mut client: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let (mut stdout, mut stderr) = (stdout, stderr);
     let (mut out, mut err) = (vec![0; PIECE], vec![0; PIECE]);
     while stdout.is_some() || stderr.is_some() {
         // Cancel-safe: bytes are taken only by the read that returns them.
-        let (stream, count) = tokio::select! {
-            count = read(&mut stdout, &mut out) => (1, count?),
-            count = read(&mut stderr, &mut err) => (2, count?),
+        let (stream, bytes) = tokio::select! {
+            count = read(&mut stdout, &mut out) => (LogStream::Stdout, &out[..count?]),
+            count = read(&mut stderr, &mut err) => (LogStream::Stderr, &err[..count?]),
         };
-        let bytes = if stream == 1 { &out } else { &err };
-        if count == 0 {
-            if stream == 1 {
-                stdout = None;
-            } else {
-                stderr = None;
-            }
-            continue;
+        match (stream, bytes) {
+            (LogStream::Stdout, []) => stdout = None,
+            (_, []) => stderr = None,
+            _ => client.write_all(&stream.frame(bytes)).await?,
         }
-        client.write_all(&frame(stream, &bytes[..count])).await?;
     }
     Ok(())
-}
-
-/// Encodes one frame of Docker's multiplexed stream format.
-pub(crate) fn frame(stream: u8, bytes: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(bytes.len()).expect("a piece is small");
-    let mut frame = Vec::with_capacity(8 + bytes.len());
-    frame.extend([stream, 0, 0, 0]);
-    frame.extend(length.to_be_bytes());
-    frame.extend(bytes);
-    frame
 }
 
 async fn read(from: &mut Option<impl AsyncRead + Unpin>, into: &mut [u8]) -> io::Result<usize> {

@@ -32,6 +32,7 @@ use super::{
     backend::Backend,
     error::{ApiError, ApiResult},
     find,
+    hijack::media_type,
     query::Query,
     stream::response,
 };
@@ -51,11 +52,8 @@ pub(crate) async fn container(
         tty: container.spec().tty,
         ..format
     };
-    let records = backend
-        .engine
-        .logs(container.id(), request)
-        .err_into()
-        .boxed();
+    let records = backend.engine.logs(container.id(), request);
+    let records = records.err_into().boxed();
     Ok(answer(
         lines(records, details::of_container(&container)),
         format,
@@ -82,11 +80,8 @@ pub(super) fn past(
         details: false,
         tty: container.spec().tty,
     };
-    let records = backend
-        .engine
-        .logs(container.id(), request)
-        .err_into()
-        .boxed();
+    let records = backend.engine.logs(container.id(), request);
+    let records = records.err_into().boxed();
     lines(records, "".into()).map(move |line| encode(line, format))
 }
 
@@ -206,10 +201,6 @@ fn options(query: &Query) -> ApiResult<(LogOptions, Format)> {
 }
 
 fn answer(lines: impl Stream<Item = Result<Line>> + Send + 'static, format: Format) -> Response {
-    let media_type = if format.tty {
-        "application/vnd.docker.raw-stream"
-    } else {
-        "application/vnd.docker.multiplexed-stream"
-    };
-    response(media_type, lines.map(move |line| encode(line, format)))
+    let pieces = lines.map(move |line| encode(line, format));
+    response(media_type(!format.tty), pieces)
 }

@@ -1,96 +1,84 @@
 //! Streaming responses. hyper drops a response when its client disconnects, which cancels the work behind it.
 
-use axum::{body::Body, response::Response};
-use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::{FutureExt, Stream, future::BoxFuture, stream};
-use http::{HeaderValue, header};
-use std::convert::Infallible;
+use std::{convert::Infallible, iter};
 
+use axum::{
+    body::Body,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use futures_util::{
+    FutureExt, Stream, StreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use http::header;
+use serde::Serialize;
 use shoal_engine::image;
+use tokio::{io::AsyncRead, task::coop::unconstrained};
+use tokio_util::io::ReaderStream;
 
-use super::{error::ApiResult, progress::ProgressReceiver};
+use super::{
+    error::{ApiError, ApiResult},
+    hijack::PIECE,
+    progress::ProgressReceiver,
+};
 use crate::wire::{Progress, ProgressDetail, json};
 
 /// Returns a streaming response with the given media type.
-pub(crate) fn response<S>(media_type: &'static str, pieces: S) -> Response
+pub(crate) fn response(
+    media_type: &'static str,
+    pieces: impl Stream<Item = Bytes> + Send + 'static,
+) -> Response {
+    let body = Body::from_stream(pieces.map(Ok::<_, Infallible>));
+    ([(header::CONTENT_TYPE, media_type)], body).into_response()
+}
+
+/// Streams `lines` while `work` runs, then the lines that it returns. As in Docker, an error before the first line is returned
+/// for an HTTP error, and `failure` turns a later error into the last line.
+pub(crate) async fn while_running<T, E>(
+    lines: BoxStream<'static, T>,
+    work: BoxFuture<'static, Result<Vec<T>, E>>,
+    failure: fn(E) -> T,
+) -> Result<Response, E>
 where
-    S: Stream<Item = Bytes> + Send + 'static,
+    T: Serialize + Send + 'static,
+    E: Send + 'static,
 {
-    let pieces = futures_util::StreamExt::map(pieces, Ok::<_, Infallible>);
-    let mut response = Response::new(Body::from_stream(pieces));
-    let media_type = HeaderValue::from_static(media_type);
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, media_type);
-    response
-}
-
-/// A running operation and its progress messages.
-struct Work {
-    /// `None` once the operation has finished. Its result is sent last.
-    future: Option<BoxFuture<'static, ApiResult<Vec<Progress>>>>,
-    lines: ProgressReceiver,
-    last: Vec<Progress>,
-}
-
-impl Work {
-    /// Returns the next message. An error is returned once, as the last item.
-    async fn next(&mut self) -> Option<ApiResult<Bytes>> {
-        loop {
-            let Some(future) = &mut self.future else {
-                // Does not wait for the channel to close, because a sink may still be held.
-                if let Some(Some(line)) = self.lines.next().now_or_never() {
-                    return Some(Ok(encode(&progress(line))));
-                }
-                return (!self.last.is_empty()).then(|| Ok(encode(&self.last.remove(0))));
-            };
-            // Cancel-safe: a line is taken only when returned, and a future may be polled again.
-            let done = tokio::select! {
-                biased;
-                Some(line) = self.lines.next() => return Some(Ok(encode(&progress(line)))),
-                done = future => done,
-            };
-            self.future = None;
-            match done {
-                Ok(last) => self.last = last,
-                Err(error) => {
-                    while let Some(Some(line)) = self.lines.next().now_or_never() {
-                        self.last.push(progress(line));
-                    }
-                    if self.last.is_empty() {
-                        return Some(Err(error));
-                    }
-                    self.last.push(Progress::failure(error.message));
-                }
-            }
-        }
-    }
-}
-
-/// Streams the progress of `work`, then its result. As in Docker, an error before the first line is an HTTP error, and a later
-/// one is the last line of the stream.
-pub(crate) async fn with_progress<F>(lines: ProgressReceiver, work: F) -> ApiResult<Response>
-where
-    F: Future<Output = ApiResult<Vec<Progress>>> + Send + 'static,
-{
-    let mut work = Work {
-        future: Some(work.boxed()),
-        lines,
-        last: Vec::new(),
-    };
-    let first = work.next().await.transpose()?;
-    let rest = stream::unfold(work, |mut work| async move {
-        let piece = match work.next().await? {
-            Ok(piece) => piece,
-            Err(error) => encode(&Progress::failure(error.message)),
+    let batches = stream::unfold(Some((lines.fuse(), work)), |running| async move {
+        let (mut lines, mut work) = running?;
+        // Cancel-safe: a line is taken only when returned, and the work may be polled again.
+        let result = tokio::select! {
+            biased;
+            Some(line) = lines.next() => return Some((vec![Ok(line)], Some((lines, work)))),
+            result = &mut work => result,
         };
-        Some((piece, work))
+        // Takes only the queued lines, because a sender may outlive the work. Tokio's task budget must not end this early.
+        let queued = iter::from_fn(|| unconstrained(lines.next()).now_or_never()?);
+        let mut last: Vec<Result<T, E>> = queued.map(Ok).collect();
+        match result {
+            Ok(results) => last.extend(results.into_iter().map(Ok)),
+            Err(error) => last.push(Err(error)),
+        }
+        Some((last, None))
     });
-    let first = stream::iter(first);
-    Ok(response(
-        "application/json",
-        futures_util::StreamExt::chain(first, rest),
-    ))
+    let mut lines = batches.flat_map(stream::iter).boxed().fuse();
+    let first = lines.next().await.transpose()?;
+    let rest = lines.map(move |line| line.unwrap_or_else(failure));
+    let all = stream::iter(first).chain(rest);
+    Ok(response("application/json", all.map(|line| encode(&line))))
+}
+
+/// Streams the progress of an image operation, then its result.
+pub(crate) async fn with_progress(
+    lines: ProgressReceiver,
+    work: impl Future<Output = ApiResult<Vec<Progress>>> + Send + 'static,
+) -> ApiResult<Response> {
+    let lines = stream::unfold(lines, |mut lines| async move {
+        Some((progress(lines.next().await?), lines))
+    });
+    let failure = |error: ApiError| Progress::failure(error.message);
+    while_running(lines.boxed(), work.boxed(), failure).await
 }
 
 fn progress(line: image::Progress) -> Progress {
@@ -108,30 +96,46 @@ fn progress(line: image::Progress) -> Progress {
     }
 }
 
-/// Docker ends each object of such a stream with CR LF.
-fn encode(line: &Progress) -> Bytes {
+/// Docker ends each object of a progress stream with CR LF.
+pub(crate) fn encode(line: &impl Serialize) -> Bytes {
     let text = json::to_bytes(line);
-    let mut out = BytesMut::with_capacity(text.len() + 1);
-    out.put_slice(text.trim_ascii_end());
-    out.put_slice(b"\r\n");
-    out.freeze()
+    [text.trim_ascii_end(), b"\r\n"].concat().into()
 }
 
 /// Streams one JSON document per line.
-pub(crate) fn json_lines<T, S>(items: S) -> Response
-where
-    T: serde::Serialize,
-    S: Stream<Item = T> + Send + 'static,
-{
-    response(
-        "application/json",
-        futures_util::StreamExt::map(items, |item| json::to_bytes(&item)),
-    )
+pub(crate) fn json_lines(items: impl Stream<Item: Serialize> + Send + 'static) -> Response {
+    response("application/json", items.map(|item| json::to_bytes(&item)))
+}
+
+/// Returns a response that streams the bytes of `reader`.
+pub(crate) fn from_reader(
+    media_type: &'static str,
+    reader: impl AsyncRead + Send + 'static,
+) -> Response {
+    let body = Body::from_stream(ReaderStream::with_capacity(reader, PIECE));
+    ([(header::CONTENT_TYPE, media_type)], body).into_response()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn lines_precede_the_error_and_an_error_without_lines_is_returned() {
+        let run = |count: usize| {
+            let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
+            let work = async move {
+                (0..count).for_each(|_| sender.send(1).unwrap());
+                Err(7)
+            };
+            let lines = stream::poll_fn(move |context| receiver.poll_recv(context));
+            while_running(lines.boxed(), work.boxed(), |error: u8| error)
+        };
+        assert_eq!(run(0).await.err(), Some(7));
+        let body = run(1000).await.unwrap().into_body();
+        let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
+        assert_eq!(body, "1\r\n".repeat(1000) + "7\r\n");
+    }
 
     #[test]
     fn only_lines_of_layers_have_details() {

@@ -6,11 +6,9 @@
 use std::{
     io,
     os::fd::{AsFd, AsRawFd},
-    pin::Pin,
-    task::{Context, Poll},
 };
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use hyper::upgrade::Upgraded;
 use hyper_util::{
     rt::TokioIo,
@@ -18,7 +16,7 @@ use hyper_util::{
 };
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpStream, UnixStream},
     time::{Duration, Instant, sleep},
 };
@@ -63,12 +61,16 @@ fn keep_alive(socket: &impl AsFd) {
     let _ = setsockopt(socket, sockopt::TcpKeepInterval, &IDLE_SECONDS);
 }
 
+/// Returns a stream that yields `early`, the bytes that were already read from `stream`, first.
 fn with(early: Bytes, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> BoxDuplex {
     if early.is_empty() {
-        Box::new(stream)
-    } else {
-        Box::new(Early { early, stream })
+        return Box::new(stream);
     }
+    let (reader, writer) = tokio::io::split(stream);
+    Box::new(tokio::io::join(
+        io::Cursor::new(early).chain(reader),
+        writer,
+    ))
 }
 
 async fn read_by_peer(stream: &impl AsFd) {
@@ -92,49 +94,8 @@ fn unread(socket: &impl AsFd) -> io::Result<libc::c_int> {
     Ok(bytes)
 }
 
-/// A stream with bytes that were already read from it.
-struct Early<S> {
-    early: Bytes,
-    stream: S,
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Early<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.early.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(context, buffer);
-        }
-        let count = self.early.len().min(buffer.remaining());
-        buffer.put_slice(&self.early[..count]);
-        self.early.advance(count);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Early<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 

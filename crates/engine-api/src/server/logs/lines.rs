@@ -9,7 +9,7 @@ use shoal_types::Timestamp;
 
 use crate::{
     swarm::{LogRecords, Result, SwarmError},
-    wire::{LogFrame, LogStream},
+    wire::LogStream,
 };
 
 /// Longer lines are stored in pieces of this size.
@@ -130,7 +130,7 @@ pub(super) fn encode(line: Result<Line>, format: Format) -> Bytes {
     if format.tty {
         payload
     } else {
-        LogFrame { stream, payload }.encode()
+        stream.frame(&payload)
     }
 }
 

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{body::Body, response::Response};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE};
-use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http::HeaderMap;
 use parking_lot::Mutex;
@@ -16,7 +15,7 @@ use shoal_build::{
 use shoal_buildkit::server::Events as _;
 use shoal_engine::{Tree, image::RegistryAuth};
 use shoal_types::text::without_error_numbers;
-use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::sync::mpsc::{self, UnboundedSender};
 
 use super::{request, version2};
 use crate::server::{
@@ -24,7 +23,7 @@ use crate::server::{
     body::reader,
     error::{ApiError, ApiResult},
     query::Query,
-    stream::response,
+    stream::while_running,
 };
 
 /// Docker Hub's key in a client's configuration.
@@ -57,10 +56,10 @@ pub(crate) async fn build(
         }
     };
     let (request, context) = with_files(request, files, &dockerfile).await?;
-    let (lines, receiver) = mpsc::unbounded_channel();
+    let (lines, mut receiver) = mpsc::unbounded_channel();
     let client = Arc::new(Classic {
         context,
-        lines: lines.clone(),
+        lines,
         is_quiet,
         pending_id: Mutex::default(),
     });
@@ -68,10 +67,10 @@ pub(crate) async fn build(
         let built = shoal_build::build(&backend.engine, request, client, credentials).await?;
         built.store(&names).await?;
         backend.journal.image_stored(built.id.as_str(), &names);
-        report_result(&lines, &built, &names, is_quiet);
-        Ok(())
+        Ok(result_lines(&built, &names, is_quiet))
     };
-    respond(receiver, work.boxed()).await
+    let lines = stream::poll_fn(move |context| receiver.poll_recv(context));
+    Ok(while_running(lines.boxed(), work.boxed(), failure).await?)
 }
 
 /// Reads the Dockerfile and the ignore file, and removes the ignored files from the context.
@@ -212,7 +211,7 @@ fn text_line(text: &str) -> Value {
 }
 
 /// Clients parse these lines to find the image.
-fn report_result(lines: &UnboundedSender<Value>, built: &Built, names: &[String], is_quiet: bool) {
+fn result_lines(built: &Built, names: &[String], is_quiet: bool) -> Vec<Value> {
     let id = built.id.to_string();
     let mut last = vec![json!({"aux": {"ID": id}})];
     if is_quiet {
@@ -234,77 +233,15 @@ fn report_result(lines: &UnboundedSender<Value>, built: &Built, names: &[String]
             .map(|name| text_line(&format!("Successfully tagged {name}\n")));
         last.extend(tagged);
     }
-    for line in last {
-        let _ = lines.send(line);
-    }
-}
-
-type Work = BoxFuture<'static, Result<(), BuildError>>;
-
-/// Streams lines while `work` runs. An error before the first line becomes an HTTP error, as in Docker. Dropping the response
-/// cancels the build.
-async fn respond(lines: UnboundedReceiver<Value>, work: Work) -> ApiResult<Response> {
-    let mut sending = Sending {
-        lines,
-        work: Some(work),
-    };
-    let first = match sending.next().await {
-        Some(Ok(first)) => Some(first),
-        Some(Err(error)) => return Err(error.into()),
-        None => None,
-    };
-    let rest = stream::unfold(sending, |mut sending| async move {
-        let line = match sending.next().await? {
-            Ok(line) => line,
-            Err(error) => failure(&error),
-        };
-        Some((line, sending))
-    });
-    let all = stream::iter(first).chain(rest);
-    Ok(response(
-        "application/json",
-        all.map(|line| Bytes::from(format!("{line}\r\n"))),
-    ))
-}
-
-struct Sending {
-    lines: UnboundedReceiver<Value>,
-    /// `None` once it is done.
-    work: Option<Work>,
-}
-
-impl Sending {
-    async fn next(&mut self) -> Option<Result<Value, BuildError>> {
-        let Some(work) = &mut self.work else {
-            return self.lines.try_recv().ok().map(Ok);
-        };
-        // Cancel-safe: a line is taken only when returned, and the work may be polled again.
-        let done = tokio::select! {
-            biased;
-            Some(line) = self.lines.recv() => return Some(Ok(line)),
-            done = work => done,
-        };
-        self.work = None;
-        match done {
-            Ok(()) => self.lines.try_recv().ok().map(Ok),
-            Err(error) => {
-                // Queued lines precede the error.
-                if let Ok(line) = self.lines.try_recv() {
-                    self.work = Some(std::future::ready(Err(error)).boxed());
-                    return Some(Ok(line));
-                }
-                Some(Err(error))
-            }
-        }
-    }
+    last
 }
 
 /// The last line of a failed build. Clients exit with its code.
-fn failure(error: &BuildError) -> Value {
+fn failure(error: BuildError) -> Value {
     let (message, code) = match error {
         BuildError::Command { command, code, .. } => (
             format!("The command '{command}' returned a non-zero code: {code}"),
-            *code,
+            code,
         ),
         error => (without_error_numbers(&error.to_string()), 1),
     };

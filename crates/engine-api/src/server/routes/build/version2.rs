@@ -10,7 +10,6 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use prost::Message as _;
 use serde_json::{Value, json};
@@ -25,7 +24,7 @@ use crate::server::{
     body::{Json, reader},
     error::ApiResult,
     query::Query,
-    stream::response,
+    stream::{encode, response},
 };
 
 /// The value of `remote` when the context is a directory of the session.
@@ -49,8 +48,10 @@ pub(super) async fn build(server: &Server, query: &Query, body: Body) -> ApiResu
     let is_quiet = query.flag("q");
     let updates = server.solve(request);
     let lines = updates.flat_map(move |update| stream::iter(lines(update, is_quiet)));
-    let lines = lines.map(|line| Bytes::from(format!("{line}\r\n")));
-    Ok(response("application/json", lines))
+    Ok(response(
+        "application/json",
+        lines.map(|line| encode(&line)),
+    ))
 }
 
 /// Returns the JSON lines for an update. A quiet client gets only the result.

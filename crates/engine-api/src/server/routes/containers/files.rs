@@ -50,9 +50,8 @@ pub(crate) async fn copy_out(
 ) -> ApiResult<Response> {
     let path = path(&query)?;
     let (stat, archive) = files(&backend, &id).await?.copy_out(path).await?;
-    let mut response = archived(archive);
-    response.headers_mut().insert(STAT, stat_header(stat));
-    Ok(response)
+    let headers = [(STAT, stat_header(stat))];
+    Ok((headers, archived("application/x-tar", archive)).into_response())
 }
 
 pub(crate) async fn copy_in(
@@ -72,16 +71,14 @@ pub(crate) async fn copy_in(
 }
 
 pub(crate) async fn export(backend: Backend, Path(id): Path<String>) -> ApiResult<Response> {
-    let mut response = archived(files(&backend, &id).await?.export().await?);
-    let kind = HeaderValue::from_static("application/octet-stream");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    Ok(response)
+    let archive = files(&backend, &id).await?.export().await?;
+    Ok(archived("application/octet-stream", archive))
 }
 
 /// Streams an archive. An error aborts the connection, so that the client can tell that the archive is truncated.
-fn archived(archive: Archive) -> Response {
-    let kind = HeaderValue::from_static("application/x-tar");
-    ([(header::CONTENT_TYPE, kind)], Body::from_stream(archive)).into_response()
+fn archived(media_type: &'static str, archive: Archive) -> Response {
+    let body = Body::from_stream(archive);
+    ([(header::CONTENT_TYPE, media_type)], body).into_response()
 }
 
 /// As in Docker, an empty list is `null`.

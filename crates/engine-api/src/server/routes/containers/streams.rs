@@ -18,7 +18,6 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy},
     time::{Duration, timeout},
 };
-use tokio_util::io::ReaderStream;
 
 use super::exec_drain::until;
 use crate::{
@@ -26,15 +25,13 @@ use crate::{
         backend::Backend,
         body::read,
         error::{ApiError, ApiResult},
-        hijack::{Client, PIECE, Shared, feed, frame, hijack, kind, multiplex, pour},
+        hijack::{Client, PIECE, Shared, feed, hijack, media_type, multiplex, pour},
         logs,
         query::Query,
+        stream::from_reader,
     },
-    wire::{self, json},
+    wire::{self, LogStream, json},
 };
-
-/// The stream number of frames that carry a daemon error.
-const ERROR_STREAM: u8 = 3;
 
 pub(crate) async fn attach(
     backend: Backend,
@@ -48,8 +45,7 @@ pub(crate) async fn attach(
         // Without an upgrade, the client can only read.
         let (here, there) = tokio::io::duplex(PIECE);
         tokio::spawn(session.serve(Box::new(there)));
-        let output = Body::from_stream(ReaderStream::with_capacity(here, PIECE));
-        return Ok(([(header::CONTENT_TYPE, kind(is_framed))], output).into_response());
+        return Ok(from_reader(media_type(is_framed), here));
     }
     let answer = hijack(&mut request, is_framed, |client| session.serve(client));
     answer.ok_or_else(|| ApiError::bad_request("this connection cannot be upgraded"))
@@ -90,12 +86,8 @@ impl AttachSession {
             None
         };
         let attachment = if query.flag("stream") {
-            Some(
-                backend
-                    .engine
-                    .attach(container.id().as_str(), requested)
-                    .await?,
-            )
+            let id = container.id();
+            Some(backend.engine.attach(id.as_str(), requested).await?)
         } else {
             None
         };
@@ -109,6 +101,7 @@ impl AttachSession {
         })
     }
 
+    /// Copies between a client and a container until the container exits, or the client disconnects or detaches.
     pub(super) async fn serve(self, client: Client) {
         let mut client = Shared::new(client);
         if let Some(past) = self.past
@@ -123,67 +116,48 @@ impl AttachSession {
             },
             None => None,
         };
-        if let Some(streams) = streams {
-            serve(
-                client,
-                streams,
-                &self.keys,
-                self.outlives_input,
-                self.is_framed,
-            )
-            .await;
-        } else {
+        let Some(Streams { output, input }) = streams else {
             let _ = client.shutdown().await;
-        }
-    }
-}
-
-/// Copies between a client and a container until the container exits, or the client disconnects or detaches. With
-/// `outlives_input`, the output continues after the client closes its input.
-async fn serve(
-    client: Shared,
-    streams: Streams,
-    keys: &DetachKeys,
-    outlives_input: bool,
-    is_framed: bool,
-) {
-    let (mut reader, mut writer) = (client.clone(), client.clone());
-    let Streams { output, input } = streams;
-    let has_output = output.is_some();
-    let outgoing = async {
-        if let Some(mut output) = output
-            && let Err(error) = pour(&mut output, &mut writer).await
-        {
-            // Report that the output is incomplete. If the client's connection failed, this write fails too.
-            let message = if is_framed {
-                frame(ERROR_STREAM, format!("{error}\n").as_bytes())
-            } else {
-                format!("\r\nerror from daemon in stream: {error}\r\n").into_bytes()
-            };
-            let _ = writer.write_all(&message).await;
-        }
-        let _ = writer.shutdown().await;
-    };
-    let incoming = async {
-        // The container decides how to react to the end of its input.
-        let detached = match input {
-            Some(input) => feed(&mut reader, input, keys).await,
-            None => discard(&mut reader).await,
+            return;
         };
-        if !detached && has_output && outlives_input {
-            client.closed().await;
+        let (mut reader, mut writer) = (client.clone(), client.clone());
+
+        let has_output = output.is_some();
+        let outgoing = async {
+            if let Some(mut output) = output
+                && let Err(error) = pour(&mut output, &mut writer).await
+            {
+                // Report that the output is incomplete. If the client's connection failed, this write fails too.
+                let message = if self.is_framed {
+                    LogStream::System.frame(format!("{error}\n").as_bytes())
+                } else {
+                    format!("\r\nerror from daemon in stream: {error}\r\n").into()
+                };
+                let _ = writer.write_all(&message).await;
+            }
+            let _ = writer.shutdown().await;
+        };
+        let incoming = async {
+            // The container decides how to react to the end of its input.
+            let detached = match input {
+                Some(input) => feed(&mut reader, input, &self.keys).await,
+                None => discard(&mut reader).await,
+            };
+            if !detached && has_output && self.outlives_input {
+                client.closed().await;
+            }
+        };
+        if has_output {
+            tokio::select! {
+                () = outgoing => {}
+                () = incoming => {}
+            }
+        } else {
+            incoming.await;
+            outgoing.await;
         }
-    };
-    if has_output {
-        tokio::select! {
-            () = outgoing => {}
-            () = incoming => {}
-        }
-    } else {
-        incoming.await;
-        outgoing.await;
+        close(reader, writer).await;
     }
-    close(reader, writer).await;
 }
 
 /// Shuts down our side and drains the client's input. Closing a connection with unread data resets it, and the client would
@@ -218,11 +192,8 @@ pub(crate) async fn resize(
     query: Query,
 ) -> ApiResult<StatusCode> {
     let size = size(&query)?;
-    backend
-        .require_standalone(&id)
-        .await?
-        .resize(&id, size)
-        .await?;
+    let engine = backend.require_standalone(&id).await?;
+    engine.resize(&id, size).await?;
     Ok(StatusCode::OK)
 }
 
@@ -286,9 +257,9 @@ fn failed_exec(request: &mut Request<Body>, why: &str, is_framed: bool) -> Respo
         "OCI runtime exec failed: exec failed: unable to start container process: {why}: unknown\r\n"
     );
     let text = if is_framed {
-        frame(1, text.as_bytes())
+        LogStream::Stdout.frame(text.as_bytes())
     } else {
-        text.into_bytes()
+        text.into()
     };
     let said = text.clone();
     let serve = async move |mut client: Client| {
@@ -297,7 +268,7 @@ fn failed_exec(request: &mut Request<Body>, why: &str, is_framed: bool) -> Respo
         }
     };
     hijack(request, is_framed, serve)
-        .unwrap_or_else(|| ([(header::CONTENT_TYPE, kind(is_framed))], text).into_response())
+        .unwrap_or_else(|| ([(header::CONTENT_TYPE, media_type(is_framed))], text).into_response())
 }
 
 async fn serve_exec(
@@ -386,13 +357,7 @@ fn output_of(
         }
         engine.wait_exec(&id).await;
     });
-    let mut response = Response::new(Body::from_stream(ReaderStream::with_capacity(
-        reader, PIECE,
-    )));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, kind(is_framed));
-    response
+    from_reader(media_type(is_framed), reader)
 }
 
 pub(crate) async fn resize_exec(

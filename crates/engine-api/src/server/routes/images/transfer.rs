@@ -4,7 +4,6 @@ use axum::{body::Body, extract::Path, response::Response};
 use http::{HeaderMap, StatusCode};
 use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, RegistryError};
 use shoal_types::text::error_chain;
-use tokio_util::io::ReaderStream;
 
 use super::names::{
     check_platform, check_reference, check_target, familiar, platform, repository as name_of,
@@ -224,15 +223,7 @@ fn save(backend: &Backend, names: &[String]) -> ApiResult<Response> {
             tracing::warn!(error = error_chain(&error), "failed to save images");
         }
     });
-    let mut response = Response::new(Body::from_stream(ReaderStream::with_capacity(
-        archive,
-        64 << 10,
-    )));
-    let kind = http::HeaderValue::from_static("application/x-tar");
-    response
-        .headers_mut()
-        .insert(http::header::CONTENT_TYPE, kind);
-    Ok(response)
+    Ok(stream::from_reader("application/x-tar", archive))
 }
 
 pub(crate) async fn distribution(

@@ -195,13 +195,13 @@ fn file_references<Id: std::str::FromStr>(
             reference: id.clone(),
         })?;
         let name = name.clone();
-        let file = reference.file.ok_or_else(|| {
+        let no_target = |name: &str| {
             let message = format!("malformed file {singular} reference, no target file provided");
-            SpecError::invalid(format!("{field}.File"), message)
-        })?;
+            SpecError::invalid(format!("{field}.{name}"), message)
+        };
+        let file = reference.file.ok_or_else(|| no_target("File"))?;
         if file.name.is_empty() {
-            let message = format!("malformed file {singular} reference, no target file provided");
-            return Err(SpecError::invalid(format!("{field}.File.Name"), message));
+            return Err(no_target("File.Name"));
         }
         if !targets.insert(file.name.clone()) {
             let message = format!(

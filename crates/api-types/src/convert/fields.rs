@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use shoal_types::{object::Meta, spec::check_name};
+use shoal_types::{
+    object::Meta,
+    spec::{ServiceMode, check_name},
+};
 
 use super::error::{Result, SpecError};
 use crate::wire::{Time, Version};
@@ -45,4 +48,16 @@ pub fn updated(meta: &Meta) -> Time {
 /// Checks the name of a service or network.
 pub fn dns_name(name: &str, field: &str) -> Result<()> {
     check_name(name).map_err(|error| SpecError::invalid(field, error.to_string()))
+}
+
+/// Converts to Go's `int64`, saturating.
+pub fn signed(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+pub fn is_job(mode: ServiceMode) -> bool {
+    matches!(
+        mode,
+        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob
+    )
 }

@@ -19,7 +19,7 @@ mod swarm;
 pub use self::{
     attachment::{Resolve, service_warnings},
     error::{Result, SpecError, with_field},
-    fields::{created, dns_name, duration, nanos, only_empty, updated, version},
+    fields::{created, dns_name, duration, is_job, nanos, only_empty, signed, updated, version},
     kept::kept_spec,
     mount::{mount, tmpfs_option},
     possible::{check_container, for_container},
@@ -29,8 +29,7 @@ pub use self::{
         ulimit,
     },
     swarm::{
-        CERTIFICATE_LIFE, cluster_info, parse_unlock_key, snapshots, swarm, swarm_spec, tls_info,
-        unlock_key,
+        CERTIFICATE_LIFE, parse_unlock_key, snapshots, swarm, swarm_spec, tls_info, unlock_key,
     },
 };
 

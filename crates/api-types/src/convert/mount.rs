@@ -6,7 +6,7 @@ use shoal_types::spec::{Bind, Mount, MountKind, Tmpfs, VolumeMount};
 
 use super::{
     error::{Result, SpecError},
-    fields::only_empty,
+    fields::{only_empty, signed},
     reference::image_reference,
 };
 use crate::wire;
@@ -37,22 +37,14 @@ pub fn mount(base: &str, mut mount: wire::Mount) -> Result<Mount> {
         }
         Ok(())
     };
-    foreign(
-        mount.kind != "bind" && mount.bind_options.is_some(),
-        "BindOptions",
-    )?;
-    foreign(
-        mount.kind != "volume" && mount.volume_options.is_some(),
-        "VolumeOptions",
-    )?;
-    foreign(
-        mount.kind != "tmpfs" && mount.tmpfs_options.is_some(),
-        "TmpfsOptions",
-    )?;
-    foreign(
-        mount.kind != "image" && mount.image_options.is_some(),
-        "ImageOptions",
-    )?;
+    for (kind, name, is_given) in [
+        ("bind", "BindOptions", mount.bind_options.is_some()),
+        ("volume", "VolumeOptions", mount.volume_options.is_some()),
+        ("tmpfs", "TmpfsOptions", mount.tmpfs_options.is_some()),
+        ("image", "ImageOptions", mount.image_options.is_some()),
+    ] {
+        foreign(is_given && mount.kind != kind, name)?;
+    }
     let kind = match mount.kind.as_str() {
         "bind" => bind(mount.source, mount.bind_options.unwrap_or_default(), base)?,
         "volume" => volume(mount.source, mount.volume_options.unwrap_or_default(), base)?,
@@ -256,7 +248,7 @@ pub(super) fn mount_out(mount: &Mount) -> wire::Mount {
         }
         MountKind::Tmpfs(tmpfs) => {
             let options = wire::TmpfsOptions {
-                size_bytes: i64::try_from(tmpfs.size_bytes).unwrap_or(i64::MAX),
+                size_bytes: signed(tmpfs.size_bytes),
                 mode: tmpfs.mode,
                 options: tmpfs
                     .options

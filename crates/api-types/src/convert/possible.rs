@@ -70,49 +70,39 @@ fn runnable(spec: &ContainerSpec) -> Result<()> {
         for (n, name) in names.iter().enumerate() {
             let bare = name.to_ascii_uppercase();
             let bare = bare.strip_prefix("CAP_").unwrap_or(&bare);
-            refuse(bare != "ALL" && !is_in(CAPABILITIES, bare), || {
-                (
-                    format!("{field}[{n}]"),
-                    format!("unknown capability: {name:?}"),
-                )
-            })
-            .map_err(|error| error.with_code(ErrorCode::InvalidCapability))?;
+            if bare != "ALL" && !is_in(CAPABILITIES, bare) {
+                let message = format!("unknown capability: {name:?}");
+                let error = invalid(&format!("{field}[{n}]"), message);
+                return Err(error.with_code(ErrorCode::InvalidCapability));
+            }
         }
     }
     let signal = spec.stop_signal.as_str();
-    refuse(!signal.is_empty() && !is_signal(signal), || {
-        ("StopSignal".into(), format!("invalid signal: {signal:?}"))
-    })
-    .map_err(|error| error.with_code(ErrorCode::InvalidSignal))?;
-    for (n, limit) in spec.ulimits.iter().enumerate() {
-        let field = || format!("Ulimits[{n}]");
-        refuse(!is_in(LIMITS, &limit.name), || {
-            (field(), format!("invalid ulimit type: {:?}", limit.name))
-        })
-        .map_err(|error| error.with_code(ErrorCode::InvalidUlimit))?;
-        let is_above = limit.hard != -1 && (limit.soft == -1 || limit.soft > limit.hard);
-        refuse(is_above, || {
-            (
-                field(),
-                format!("{}: the soft limit is above the hard one", limit.name),
-            )
-        })?;
+    if !signal.is_empty() && !is_signal(signal) {
+        let error = invalid("StopSignal", format!("invalid signal: {signal:?}"));
+        return Err(error.with_code(ErrorCode::InvalidSignal));
     }
-    for key in spec.sysctls.keys() {
-        refuse(!is_namespaced(key), || {
-            (
-                "Sysctls".into(),
-                format!("sysctl {key:?} is not in a separate kernel namespace"),
-            )
-        })?;
+    for (n, limit) in spec.ulimits.iter().enumerate() {
+        let field = format!("Ulimits[{n}]");
+        if !is_in(LIMITS, &limit.name) {
+            let message = format!("invalid ulimit type: {:?}", limit.name);
+            return Err(invalid(&field, message).with_code(ErrorCode::InvalidUlimit));
+        }
+        if limit.hard != -1 && (limit.soft == -1 || limit.soft > limit.hard) {
+            let message = format!("{}: the soft limit is above the hard limit", limit.name);
+            return Err(invalid(&field, message));
+        }
+    }
+    if let Some(key) = spec.sysctls.keys().find(|key| !is_namespaced(key)) {
+        let message = format!("sysctl {key:?} is not in a separate kernel namespace");
+        return Err(invalid("Sysctls", message));
     }
     let dir = spec.dir.as_str();
-    refuse(!dir.is_empty() && !dir.starts_with('/'), || {
-        (
-            "Dir".into(),
-            format!("the working directory {dir:?} is invalid, it needs to be an absolute path"),
-        )
-    })?;
+    if !dir.is_empty() && !dir.starts_with('/') {
+        let message =
+            format!("the working directory {dir:?} is invalid, it needs to be an absolute path");
+        return Err(invalid("Dir", message));
+    }
     hosts(spec)?;
     for (n, mount) in spec.mounts.iter().enumerate() {
         let target = mount
@@ -123,19 +113,17 @@ fn runnable(spec: &ContainerSpec) -> Result<()> {
                 std::path::Component::ParentDir => depth.saturating_sub(1),
                 _ => depth,
             });
-        refuse(target == 0, || {
-            (
-                format!("Mounts[{n}].Target"),
-                "the destination can't be '/'".into(),
-            )
-        })?;
-        if let MountKind::Volume { name, .. } = &mount.kind {
-            refuse(!is_volume(name), || {
-                let message = format!(
-                    "{name:?} is not a valid volume name: use at least two letters, digits, '_', '.' or '-'"
-                );
-                (format!("Mounts[{n}].Source"), message)
-            })?;
+        if target == 0 {
+            let message = "the destination can't be '/'";
+            return Err(invalid(&format!("Mounts[{n}].Target"), message));
+        }
+        if let MountKind::Volume { name, .. } = &mount.kind
+            && !is_volume(name)
+        {
+            let message = format!(
+                "{name:?} is not a valid volume name: use at least two letters, digits, '_', '.' or '-'"
+            );
+            return Err(invalid(&format!("Mounts[{n}].Source"), message));
         }
     }
     Ok(())
@@ -160,15 +148,14 @@ fn texts(spec: &ContainerSpec) -> Result<()> {
         ("DNSConfig.Options", spec.dns.options.clone(), true),
     ] {
         for text in texts {
-            refuse(text.contains('\0'), || {
-                (field.into(), "contains a zero byte".into())
-            })?;
-            refuse(is_line && text.chars().any(char::is_control), || {
-                (
-                    field.into(),
-                    format!("contains a line break or another control character: {text:?}"),
-                )
-            })?;
+            if text.contains('\0') {
+                return Err(invalid(field, "contains a zero byte"));
+            }
+            if is_line && text.chars().any(char::is_control) {
+                let message =
+                    format!("contains a line break or another control character: {text:?}");
+                return Err(invalid(field, message));
+            }
         }
     }
     Ok(())
@@ -176,9 +163,8 @@ fn texts(spec: &ContainerSpec) -> Result<()> {
 
 /// Refuses placeholders that no node can expand.
 fn templates(spec: &ContainerSpec) -> Result<()> {
-    let check = |field: &str, text: &str| match template::check(text) {
-        Ok(()) => Ok(()),
-        Err(error) => refuse(true, || (field.to_owned(), error.to_string())),
+    let check = |field: &str, text: &str| {
+        template::check(text).map_err(|error| invalid(field, error.to_string()))
     };
     check("Hostname", &spec.hostname)?;
     for (n, variable) in spec.env.iter().enumerate() {
@@ -221,43 +207,30 @@ fn templates(spec: &ContainerSpec) -> Result<()> {
 
 fn hosts(spec: &ContainerSpec) -> Result<()> {
     let hostname = spec.hostname.as_str();
-    refuse(
-        !hostname.contains("{{") && hostname.contains(char::is_whitespace),
-        || {
-            (
-                "Hostname".into(),
-                format!("{hostname:?} is not a valid hostname"),
-            )
-        },
-    )?;
+    if !hostname.contains("{{") && hostname.contains(char::is_whitespace) {
+        let message = format!("{hostname:?} is not a valid hostname");
+        return Err(invalid("Hostname", message));
+    }
     for (n, line) in spec.hosts.iter().enumerate() {
         let mut words = line.split_whitespace();
         let address = words.next().unwrap_or_default();
         let is_address = address == "host-gateway" || address.parse::<IpAddr>().is_ok();
-        refuse(!is_address || words.next().is_none(), || {
-            (
-                format!("Hosts[{n}]"),
-                format!("{line:?} is not an IP address followed by a name"),
-            )
-        })?;
+        if !is_address || words.next().is_none() {
+            let message = format!("{line:?} is not an IP address followed by a name");
+            return Err(invalid(&format!("Hosts[{n}]"), message));
+        }
     }
     for (n, server) in spec.dns.nameservers.iter().enumerate() {
-        refuse(server.parse::<IpAddr>().is_err(), || {
-            (
-                format!("DNSConfig.Nameservers[{n}]"),
-                format!("{server:?} is not an IP address"),
-            )
-        })?;
+        if server.parse::<IpAddr>().is_err() {
+            let message = format!("{server:?} is not an IP address");
+            return Err(invalid(&format!("DNSConfig.Nameservers[{n}]"), message));
+        }
     }
     Ok(())
 }
 
-fn refuse(is_wrong: bool, why: impl FnOnce() -> (String, String)) -> Result<()> {
-    if !is_wrong {
-        return Ok(());
-    }
-    let (field, message) = why();
-    Err(SpecError::invalid(format!("{FIELD}.{field}"), message))
+fn invalid(field: &str, message: impl Into<String>) -> SpecError {
+    SpecError::invalid(format!("{FIELD}.{field}"), message)
 }
 
 fn is_in(words: &str, word: &str) -> bool {

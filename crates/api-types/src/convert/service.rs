@@ -17,7 +17,7 @@ use super::{
     client_diff,
     container::container_spec,
     error::{Result, SpecError},
-    fields::{dns_name, duration, only_empty},
+    fields::{dns_name, duration, is_job, only_empty},
     service_out::service_spec_out,
 };
 use crate::wire;
@@ -37,10 +37,7 @@ pub fn service_spec(
         dns_name(&spec.name, "Name")?;
     }
     let mode = mode(&spec.mode)?;
-    let job = matches!(
-        mode,
-        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob
-    );
+    let job = is_job(mode);
     let jobs_do_not_update = "update configuration is not allowed for jobs";
     if job && spec.update_config.is_some() {
         return Err(SpecError::invalid("UpdateConfig", jobs_do_not_update));

@@ -12,7 +12,7 @@ use shoal_types::{
 
 use super::{
     client_diff,
-    fields::{created, nanos, updated, version},
+    fields::{created, is_job, nanos, signed, updated, version},
     mount::mount_out,
 };
 use crate::wire;
@@ -24,10 +24,7 @@ pub fn service(
     defaults: bool,
     prefix: &dyn Fn(shoal_types::NetworkId) -> u8,
 ) -> wire::Service {
-    let job = matches!(
-        service.spec.mode,
-        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob
-    );
+    let job = is_job(service.spec.mode);
     wire::Service {
         id: service.id.to_string(),
         version: version(&service.meta),
@@ -56,10 +53,7 @@ pub fn service(
 }
 
 pub fn service_spec_out(spec: &ServiceSpec, defaults: bool) -> wire::ServiceSpec {
-    let job = matches!(
-        spec.mode,
-        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob
-    );
+    let job = is_job(spec.mode);
     let shown = wire::ServiceSpec {
         name: spec.name.clone(),
         labels: spec.labels.clone(),
@@ -210,7 +204,6 @@ pub fn task_spec_out(spec: &TaskSpec, defaults: bool) -> wire::TaskSpec {
 
 fn resources(spec: &TaskSpec, defaults: bool) -> Option<wire::ResourceRequirements> {
     let (limits, reservations, swap) = (&spec.limits, &spec.reservations, spec.swap);
-    let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let limit = wire::Limit {
         nano_cpus: signed(limits.nano_cpus),
         memory_bytes: signed(limits.memory_bytes),
@@ -245,7 +238,7 @@ pub fn generic_resources(resources: &[GenericResource]) -> Vec<wire::GenericReso
             named: None,
             discrete: Some(wire::DiscreteResource {
                 kind: kind.clone(),
-                value: i64::try_from(*count).unwrap_or(i64::MAX),
+                value: signed(*count),
             }),
         },
     };

@@ -105,8 +105,9 @@ pub fn tls_info(trust_root: &str) -> wire::TlsInfo {
     info
 }
 
-pub fn cluster_info(cluster: &Cluster, trust_root: &str) -> wire::ClusterInfo {
-    wire::ClusterInfo {
+pub fn swarm(cluster: &Cluster, trust_root: &str, join_tokens: wire::JoinTokens) -> wire::Swarm {
+    wire::Swarm {
+        join_tokens,
         id: cluster.id.to_string(),
         version: version(&cluster.meta),
         created_at: created(&cluster.meta),
@@ -121,22 +122,5 @@ pub fn cluster_info(cluster: &Cluster, trust_root: &str) -> wire::ClusterInfo {
             .collect(),
         subnet_size: cluster.subnet_prefix.into(),
         data_path_port: cluster.data_path_port.into(),
-    }
-}
-
-pub fn swarm(cluster: &Cluster, trust_root: &str, tokens: wire::JoinTokens) -> wire::Swarm {
-    let info = cluster_info(cluster, trust_root);
-    wire::Swarm {
-        id: info.id,
-        version: info.version,
-        created_at: info.created_at,
-        updated_at: info.updated_at,
-        spec: info.spec,
-        tls_info: info.tls_info,
-        root_rotation_in_progress: info.root_rotation_in_progress,
-        default_addr_pool: info.default_addr_pool,
-        subnet_size: info.subnet_size,
-        data_path_port: info.data_path_port,
-        join_tokens: tokens,
     }
 }

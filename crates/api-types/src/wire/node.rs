@@ -65,7 +65,8 @@ object! {
 
     ManagerStatus {
         leader: bool = "Leader" omitempty;
-        reachability: Reachability = "Reachability" omitempty;
+        /// `unknown`, `unreachable` or `reachable`.
+        reachability: String = "Reachability" omitempty;
         addr: String = "Addr" omitempty;
     }
 }
@@ -80,6 +81,3 @@ impl Node {
         }
     }
 }
-
-/// `unknown`, `unreachable` or `reachable`.
-pub type Reachability = String;

@@ -12,6 +12,9 @@ use super::{
 pub const NO_JOIN_TOKEN: &str =
     "<none: start the daemon without --local to let nodes join, see shoal swarm join-token worker>";
 
+/// The swarm as included in `GET /info`, without its join tokens.
+pub type ClusterInfo = Swarm;
+
 object! {
     /// `GET /swarm`.
     Swarm {
@@ -25,21 +28,8 @@ object! {
         default_addr_pool: Vec<String> = "DefaultAddrPool";
         subnet_size: u32 = "SubnetSize";
         data_path_port: u32 = "DataPathPort";
-        join_tokens: JoinTokens = "JoinTokens";
-    }
-
-    /// The swarm without its join tokens, as included in `GET /info`.
-    ClusterInfo {
-        id: String = "ID";
-        version: Version = "Version";
-        created_at: Time = "CreatedAt";
-        updated_at: Time = "UpdatedAt";
-        spec: SwarmSpec = "Spec";
-        tls_info: TlsInfo = "TLSInfo";
-        root_rotation_in_progress: bool = "RootRotationInProgress";
-        default_addr_pool: Vec<String> = "DefaultAddrPool";
-        subnet_size: u32 = "SubnetSize";
-        data_path_port: u32 = "DataPathPort";
+        /// Empty in `GET /info`.
+        join_tokens: JoinTokens = "JoinTokens" omitempty;
     }
 
     JoinTokens {

@@ -1,5 +1,6 @@
 //! Validates a build's options by the rules for containers.
 
+use shoal_api_types::convert::signed;
 use shoal_build::{BuildError, Request};
 
 use super::run::limits;
@@ -8,7 +9,6 @@ use crate::wire;
 /// Rejects resource limits that would be invalid for a container.
 pub(crate) fn check_build_limits(request: &Request) -> Result<(), BuildError> {
     let host = &request.host.limits;
-    let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     limits(&wire::HostConfig {
         memory: signed(request.limits.memory_bytes),
         memory_swap: host.memory_and_swap,

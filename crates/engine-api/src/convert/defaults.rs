@@ -1,5 +1,6 @@
 //! The daemon's defaults that a container stores at creation, so that `inspect` shows them.
 
+use shoal_api_types::convert::signed;
 use shoal_engine::{blueprint::Explicit, defaults::Defaults};
 
 use crate::wire;
@@ -7,7 +8,7 @@ use crate::wire;
 /// Fills the fields that the request leaves unset.
 pub(crate) fn fill_defaults(host: &mut wire::HostConfig, defaults: &Defaults) {
     if host.shm_size == 0 {
-        host.shm_size = i64::try_from(defaults.shm_bytes).unwrap_or(i64::MAX);
+        host.shm_size = signed(defaults.shm_bytes);
     }
     if host.ipc_mode.is_empty() && defaults.shareable_ipc {
         "shareable".clone_into(&mut host.ipc_mode);

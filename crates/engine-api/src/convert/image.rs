@@ -1,5 +1,6 @@
 //! Converts images to Docker's JSON.
 
+use shoal_api_types::convert::signed;
 use shoal_engine::{clock::from_jiff, image::Image, image_config, image_labels};
 use shoal_types::{Timestamp, spec::HealthCheck};
 
@@ -19,7 +20,7 @@ pub(crate) fn image_summary(image: &Image, containers: usize) -> wire::ImageSumm
         repo_digests: image.repo_digests.clone(),
         repo_tags: image.repo_tags.clone(),
         shared_size: -1,
-        size: i64::try_from(image.size).unwrap_or(i64::MAX),
+        size: signed(image.size),
         virtual_size: 0,
     }
 }
@@ -66,7 +67,7 @@ pub(crate) fn image_inspect(image: &Image) -> wire::ImageInspect {
         architecture: document.architecture().to_string(),
         variant: document.variant().clone().unwrap_or_default(),
         os: document.os().to_string(),
-        size: i64::try_from(image.size).unwrap_or(i64::MAX),
+        size: signed(image.size),
         graph_driver: wire::DriverData {
             data: None,
             name: "overlay2".to_owned(),
@@ -106,7 +107,7 @@ pub(crate) fn image_history(image: &Image) -> Vec<wire::History> {
             .created
             .map_or(0, |at| from_jiff(at).0.div_euclid(1_000_000_000)),
         created_by: step.created_by.clone(),
-        size: i64::try_from(step.size).unwrap_or(i64::MAX),
+        size: signed(step.size),
         ..wire::History::default()
     });
     let mut steps: Vec<_> = steps.collect();

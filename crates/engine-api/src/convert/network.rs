@@ -1,11 +1,11 @@
 //! Converts networks to and from Docker's JSON.
 
-use std::net::IpAddr;
+use std::{fmt::Display, net::IpAddr};
 
 use shoal_api_types::convert::{
     Result, SpecError, created, dns_name, only_empty, updated, version,
 };
-use shoal_engine::network::{NewNetwork, NewPool6};
+use shoal_engine::network::{LocalNetwork, NewNetwork, NewPool6};
 use shoal_types::{NetworkId, object::Network, spec::NetworkSpec, wire::NetworkAssignment};
 
 use super::ipam::addresses;
@@ -158,53 +158,59 @@ pub(crate) fn network_warnings(request: &wire::NetworkCreate) -> String {
     warnings.join("; ")
 }
 
+/// Returns the fields that all networks have in common, with Docker's defaults for the rest.
+fn inspect(name: &str, id: &str, scope: &str, driver: &str) -> wire::NetworkInspect {
+    wire::NetworkInspect {
+        name: name.to_owned(),
+        id: id.to_owned(),
+        scope: scope.to_owned(),
+        driver: driver.to_owned(),
+        enable_ipv4: true,
+        ipam: ipam(Vec::new(), None),
+        options: Some(wire::Map::new()),
+        labels: Some(wire::Map::new()),
+        ..wire::NetworkInspect::default()
+    }
+}
+
+fn ipam(config: Vec<wire::IpamConfig>, options: Option<wire::Map>) -> wire::Ipam {
+    wire::Ipam {
+        driver: "default".to_owned(),
+        options,
+        config: Some(config),
+    }
+}
+
+fn pool<N: Display>(subnet: N, range: Option<N>, gateway: impl Display) -> wire::IpamConfig {
+    wire::IpamConfig {
+        subnet: subnet.to_string(),
+        ip_range: range.map(|range| range.to_string()).unwrap_or_default(),
+        gateway: gateway.to_string(),
+        aux_address: wire::Map::new(),
+    }
+}
+
 /// Converts a swarm network, without its containers.
 pub(crate) fn network_inspect(network: &Network) -> wire::NetworkInspect {
+    let spec = &network.spec;
+    let mut pool = pool(network.subnet, spec.ipam.range, network.gateway);
+    for (name, addr) in &spec.set_aside {
+        pool.aux_address.insert(name.clone(), addr.to_string());
+    }
     wire::NetworkInspect {
-        name: network.spec.name.clone(),
-        id: network.id.to_string(),
         created: created(&network.meta),
-        scope: "swarm".to_owned(),
-        driver: network.spec.driver.clone(),
-        enable_ipv4: true,
-        enable_ipv6: false,
-        ipam: wire::Ipam {
-            driver: "default".to_owned(),
-            options: network.spec.ipam_options.clone(),
-            config: Some(vec![wire::IpamConfig {
-                subnet: network.subnet.to_string(),
-                ip_range: network
-                    .spec
-                    .ipam
-                    .range
-                    .map(|r| r.to_string())
-                    .unwrap_or_default(),
-                gateway: network.gateway.to_string(),
-                aux_address: network
-                    .spec
-                    .set_aside
-                    .iter()
-                    .map(|(name, addr)| (name.clone(), addr.to_string()))
-                    .collect(),
-            }]),
-        },
-        internal: network.spec.internal,
-        attachable: network.spec.attachable,
-        ingress: network.spec.ingress,
-        config_from: wire::ConfigReference::default(),
-        config_only: false,
-        containers: None,
+        ipam: ipam(vec![pool], spec.ipam_options.clone()),
+        internal: spec.internal,
+        attachable: spec.attachable,
+        ingress: spec.ingress,
         options: Some(options(network)),
-        labels: Some(network.spec.labels.clone()),
-        peers: Vec::new(),
-        services: std::collections::BTreeMap::new(),
+        labels: Some(spec.labels.clone()),
+        ..inspect(&spec.name, network.id.as_str(), "swarm", &spec.driver)
     }
 }
 
 /// Converts a local network, without its containers.
-pub(crate) fn bridge_network(
-    network: &shoal_engine::network::LocalNetwork,
-) -> wire::NetworkInspect {
+pub(crate) fn bridge_network(network: &LocalNetwork) -> wire::NetworkInspect {
     let set_aside = |is_v6: bool| {
         let here = network.set_aside.iter();
         let here = here.filter(|(_, addr)| IpAddr::is_ipv6(addr) == is_v6);
@@ -212,97 +218,47 @@ pub(crate) fn bridge_network(
             .collect()
     };
     let v4 = wire::IpamConfig {
-        subnet: network.subnet.to_string(),
-        ip_range: network
-            .range
-            .map(|range| range.to_string())
-            .unwrap_or_default(),
-        gateway: network.gateway.to_string(),
         aux_address: set_aside(false),
+        ..pool(network.subnet, network.range, network.gateway)
     };
-    let v6 = network.v6.as_ref().map(|pool| wire::IpamConfig {
-        subnet: pool.subnet.to_string(),
-        ip_range: pool
-            .range
-            .map(|range| range.to_string())
-            .unwrap_or_default(),
-        gateway: pool.gateway.to_string(),
+    let v6 = network.v6.as_ref().map(|v6| wire::IpamConfig {
         aux_address: set_aside(true),
+        ..pool(v6.subnet, v6.range, v6.gateway)
     });
+    let pools = std::iter::once(v4).chain(v6).collect();
     wire::NetworkInspect {
-        name: network.name.clone(),
-        id: network.id.clone(),
         created: network.created.into(),
-        scope: "local".to_owned(),
-        driver: "bridge".to_owned(),
-        enable_ipv4: true,
         enable_ipv6: network.v6.is_some(),
-        ipam: wire::Ipam {
-            driver: "default".to_owned(),
-            options: network.ipam_options.clone(),
-            config: Some(std::iter::once(v4).chain(v6).collect()),
-        },
+        ipam: ipam(pools, network.ipam_options.clone()),
         internal: network.internal,
         attachable: network.attachable,
         options: Some(network.options.clone()),
         labels: Some(network.labels.clone()),
-        ..wire::NetworkInspect::default()
+        ..inspect(&network.name, &network.id, "local", "bridge")
     }
 }
 
 /// Converts a swarm network from the assignment that a worker has for it.
 pub(crate) fn assigned_network(network: &NetworkAssignment) -> wire::NetworkInspect {
+    let driver = match network.name.as_str() {
+        "bridge" => "bridge",
+        _ => OVERLAY,
+    };
+    let vxlan_id = (NetworkSpec::VXLAN_IDS.to_owned(), network.vni.to_string());
     wire::NetworkInspect {
-        name: network.name.clone(),
-        id: network.id.to_string(),
-        scope: "swarm".to_owned(),
-        driver: if network.name == "bridge" {
-            "bridge"
-        } else {
-            "overlay"
-        }
-        .to_owned(),
-        enable_ipv4: true,
-        ipam: wire::Ipam {
-            driver: "default".to_owned(),
-            options: None,
-            config: Some(vec![wire::IpamConfig {
-                subnet: network.subnet.to_string(),
-                gateway: network.gateway.to_string(),
-                ..wire::IpamConfig::default()
-            }]),
-        },
+        ipam: ipam(vec![pool(network.subnet, None, network.gateway)], None),
         internal: network.internal,
         ingress: network.ingress,
-        options: Some(wire::Map::from([(
-            NetworkSpec::VXLAN_IDS.to_owned(),
-            network.vni.to_string(),
-        )])),
-        labels: Some(wire::Map::new()),
-        ..wire::NetworkInspect::default()
+        options: Some([vxlan_id].into()),
+        ..inspect(&network.name, network.id.as_str(), "swarm", driver)
     }
 }
 
 /// Returns `host` and `none`, which exist on every node. Services cannot use `none`.
 pub(crate) fn own_networks() -> [wire::NetworkInspect; 2] {
-    let own = |name: &str, id: &str, driver: &str| wire::NetworkInspect {
-        name: name.to_owned(),
-        id: id.to_owned(),
-        scope: "local".to_owned(),
-        driver: driver.to_owned(),
-        enable_ipv4: true,
-        ipam: wire::Ipam {
-            driver: "default".to_owned(),
-            options: None,
-            config: Some(Vec::new()),
-        },
-        options: Some(wire::Map::new()),
-        labels: Some(wire::Map::new()),
-        ..wire::NetworkInspect::default()
-    };
     [
-        own("host", NetworkId::HOST.as_str(), "host"),
-        own("none", NO_NETWORK, "null"),
+        inspect("host", NetworkId::HOST.as_str(), "local", "host"),
+        inspect("none", NO_NETWORK, "local", "null"),
     ]
 }
 
@@ -313,20 +269,16 @@ pub(crate) fn is_predefined(name: &str) -> bool {
 
 /// Converts a network for a task's `NetworksAttachments`.
 pub(crate) fn swarm_network(network: &Network) -> wire::SwarmNetwork {
+    let pool = pool(network.subnet, network.spec.ipam.range, network.gateway);
     let ipam = wire::SwarmIpam {
         driver: wire::DriverConfig {
             name: "default".to_owned(),
             options: wire::Map::new(),
         },
         configs: vec![wire::SwarmIpamConfig {
-            subnet: network.subnet.to_string(),
-            range: network
-                .spec
-                .ipam
-                .range
-                .map(|r| r.to_string())
-                .unwrap_or_default(),
-            gateway: network.gateway.to_string(),
+            subnet: pool.subnet,
+            range: pool.ip_range,
+            gateway: pool.gateway,
         }],
     };
     wire::SwarmNetwork {

@@ -1,7 +1,7 @@
 //! Converts nodes to and from Docker's JSON.
 
 use shoal_api_types::convert::{
-    Result, SpecError, created, generic_resources, tls_info, updated, version,
+    Result, SpecError, created, generic_resources, signed, tls_info, updated, version,
 };
 use shoal_types::{
     object::{Node, NodeState},
@@ -47,7 +47,6 @@ pub(crate) fn node(node: &Node, swarm: &ActiveSwarm) -> wire::Node {
             .copied()
             .unwrap_or(node.status.state != NodeState::Down);
     let description = &node.description;
-    let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     wire::Node {
         id: node.id.to_string(),
         version: version(&node.meta),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use futures_util::{StreamExt, future, stream};
+use shoal_engine::clock::now;
 use shoal_types::Timestamp;
 use tokio::time::{Duration, sleep};
 use tokio_stream::wrappers::BroadcastStream;
@@ -81,9 +82,7 @@ async fn deadline(end: Option<Timestamp>) {
     let Some(end) = end else {
         return future::pending().await;
     };
-    let now = jiff::Timestamp::now().as_nanosecond();
-    let left = i128::from(end.0) - now;
-    if let Ok(nanos) = u64::try_from(left) {
+    if let Ok(nanos) = u64::try_from(end.0.saturating_sub(now().0)) {
         sleep(Duration::from_nanos(nanos)).await;
     }
 }
@@ -100,26 +99,15 @@ fn wanted(filters: &Filters, event: &Event) -> bool {
                         .is_some_and(|name| name.starts_with(wanted)))
         })
     };
+    // The other filters name a type of object.
+    let is_object = |key: &&&str| !matches!(**key, "type" | "event" | "scope" | "label" | "image");
     // The filter `exec_create` matches `exec_create: cmd`.
     let action = event.action.split(':').next().unwrap_or_default();
     filters.exact("type", &event.kind)
         && filters.any("event", |wanted| wanted == action || wanted == event.action)
         && filters.exact("scope", &event.scope)
         && filters.labels("label", &actor.attributes)
-        && [
-            "container",
-            "volume",
-            "network",
-            "daemon",
-            "service",
-            "node",
-            "secret",
-            "config",
-            "plugin",
-            "builder",
-        ]
-        .iter()
-        .all(|kind| of_kind(kind))
+        && FILTERS.iter().filter(is_object).all(|kind| of_kind(kind))
         && filters.any("image", |wanted| {
             // The image filter also matches containers.
             let name = if event.kind == "image" {

@@ -86,9 +86,10 @@ impl Filters {
             })
     }
 
-    /// Whether the negative label filter `key` excludes these labels.
-    pub(crate) fn spares(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
-        !self.get(key).is_empty() && self.labels(key, labels)
+    /// Whether the labels match the `label` filter, and are not excluded by the `label!` filter.
+    pub(crate) fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
+        let is_excluded = !self.get("label!").is_empty() && self.labels("label!", labels);
+        self.labels("label", labels) && !is_excluded
     }
 
     /// Returns the single `until` value: seconds since the epoch, a date, or a duration before `now` (`24h`, `1h30m`).

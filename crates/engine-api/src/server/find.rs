@@ -87,12 +87,12 @@ pub(crate) fn no_network_at_all() -> ApiError {
     ApiError::new(http::StatusCode::NOT_FOUND, message)
 }
 
-fn by_prefix<'a, T, Id: Display>(
+pub(crate) fn by_prefix<T, Id: Display>(
     kind: &str,
-    objects: impl Iterator<Item = &'a Arc<T>>,
+    objects: impl Iterator<Item = T>,
     id: impl Fn(&T) -> Id,
     reference: &str,
-) -> ApiResult<&'a Arc<T>> {
+) -> ApiResult<T> {
     if reference.is_empty() {
         return Err(ApiError::not_found(kind, reference));
     }
@@ -100,12 +100,8 @@ fn by_prefix<'a, T, Id: Display>(
     match (found.next(), found.next()) {
         (Some(only), None) => Ok(only),
         (None, _) => Err(ApiError::not_found(kind, reference)),
-        (Some(_), Some(_)) => Err(ambiguous(kind, reference)),
+        (Some(_), Some(_)) => Err(ApiError::bad_request(format!(
+            "{kind} {reference} is ambiguous (2 or more matches found): give more of its id"
+        ))),
     }
-}
-
-pub(crate) fn ambiguous(kind: &str, reference: &str) -> ApiError {
-    ApiError::bad_request(format!(
-        "{kind} {reference} is ambiguous (2 or more matches found): give more of its id"
-    ))
 }

@@ -14,6 +14,7 @@ use futures_util::{
 };
 use http::header;
 use serde::Serialize;
+use shoal_api_types::convert::signed;
 use shoal_engine::image;
 use tokio::{io::AsyncRead, task::coop::unconstrained};
 use tokio_util::io::ReaderStream;
@@ -82,7 +83,7 @@ pub(crate) async fn with_progress(
 }
 
 fn progress(line: image::Progress) -> Progress {
-    let bytes = |n: Option<u64>| n.map_or(0, |n| i64::try_from(n).unwrap_or(i64::MAX));
+    let bytes = |n: Option<u64>| n.map_or(0, signed);
     // Docker's client redraws a line with details in place, so only layer lines may have them.
     let is_of_layer = line.id.is_some() && !line.status.starts_with("Pulling from ");
     Progress {

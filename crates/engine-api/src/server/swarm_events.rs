@@ -85,21 +85,10 @@ pub(super) fn leader_changed(
     let event = |id: &NodeId, leads: bool| {
         let node = state.node(id)?;
         let mut attributes = Map::from([("name".to_owned(), name_of(node).to_owned())]);
-        let (old, new) = (!leads, leads);
-        pair(
-            &mut attributes,
-            "leader",
-            &old.to_string(),
-            &new.to_string(),
-        );
-        Some(new_event(
-            "node",
-            "update",
-            id.to_string(),
-            attributes,
-            "swarm",
-            at,
-        ))
+        let (old, new) = ((!leads).to_string(), leads.to_string());
+        pair(&mut attributes, "leader", &old, &new);
+        let id = id.to_string();
+        Some(new_event("node", "update", id, attributes, "swarm", at))
     };
     [event(before, false), event(after, true)]
         .into_iter()
@@ -130,25 +119,16 @@ fn pair(out: &mut Map, name: &str, old: &str, new: &str) {
 fn node_changes(before: Option<&Node>, after: Option<&Node>) -> Map {
     let mut out = Map::new();
     if let (Some(old), Some(new)) = (before, after) {
-        let availability = |n: &Node| n.spec.availability.as_str();
-        pair(
-            &mut out,
-            "availability",
-            availability(old),
-            availability(new),
-        );
-        pair(
-            &mut out,
-            "role",
-            old.spec.role.as_str(),
-            new.spec.role.as_str(),
-        );
-        pair(
-            &mut out,
-            "state",
-            old.status.state.as_str(),
-            new.status.state.as_str(),
-        );
+        let watched = |node: &Node| {
+            [
+                ("availability", node.spec.availability.as_str()),
+                ("role", node.spec.role.as_str()),
+                ("state", node.status.state.as_str()),
+            ]
+        };
+        for ((name, old), (_, new)) in watched(old).into_iter().zip(watched(new)) {
+            pair(&mut out, name, old, new);
+        }
     }
     out
 }

@@ -25,18 +25,11 @@ pub(super) fn network(mode: &str, config: wire::NetworkingConfig) -> Result<Netw
     };
     let own = endpoints.remove(mode).or_else(|| endpoints.remove(first));
     // If the request lists only other networks, the default network is not added.
-    if matches!(mode, "" | "default") && own.is_none() && !endpoints.is_empty() {
-        let wishes = endpoints
-            .into_iter()
-            .map(|(name, endpoint)| wish(name, endpoint));
-        return Ok(NetworkChoice::Own(wishes.collect::<Result<_>>()?));
-    }
-    let own = wish(first.to_owned(), own.unwrap_or_default());
-    let others = endpoints
-        .into_iter()
-        .map(|(name, endpoint)| wish(name, endpoint));
-    let wishes = std::iter::once(own).chain(others).collect::<Result<_>>()?;
-    Ok(NetworkChoice::Own(wishes))
+    let skips_default = matches!(mode, "" | "default") && own.is_none() && !endpoints.is_empty();
+    let own = (!skips_default).then(|| (first.to_owned(), own.unwrap_or_default()));
+    let all = own.into_iter().chain(endpoints);
+    let requests = all.map(|(name, endpoint)| wish(name, endpoint));
+    Ok(NetworkChoice::Own(requests.collect::<Result<_>>()?))
 }
 
 pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<NetworkRequest> {

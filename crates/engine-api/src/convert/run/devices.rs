@@ -10,7 +10,7 @@ use shoal_engine::{
 use crate::wire;
 
 pub(super) fn devices(host: &wire::HostConfig) -> Result<Vec<DeviceMapping>> {
-    let all = host.devices.as_deref().unwrap_or_default().iter();
+    let all = host.devices.iter().flatten();
     all.map(|device| {
         let access = match device.cgroup_permissions.as_str() {
             "" => "rwm",
@@ -36,11 +36,7 @@ pub(super) fn devices(host: &wire::HostConfig) -> Result<Vec<DeviceMapping>> {
 
 /// Parses rules of the form `TYPE MAJOR:MINOR ACCESS`, where `*` matches any number.
 pub(super) fn device_rules(host: &wire::HostConfig) -> Result<Vec<DeviceAccess>> {
-    let all = host
-        .device_cgroup_rules
-        .as_deref()
-        .unwrap_or_default()
-        .iter();
+    let all = host.device_cgroup_rules.iter().flatten();
     let parse = |text: &str| {
         let mut words = text.split_whitespace();
         let (kind, numbers, access) = (words.next()?, words.next()?, words.next()?);
@@ -73,7 +69,7 @@ pub(super) fn device_rules(host: &wire::HostConfig) -> Result<Vec<DeviceAccess>>
 
 /// Returns the CDI names of the requested devices. `--gpus` selects the devices of one vendor.
 pub(super) fn named_devices(host: &wire::HostConfig) -> Result<Vec<String>> {
-    let requests = host.device_requests.as_deref().unwrap_or_default().iter();
+    let requests = host.device_requests.iter().flatten();
     let names = requests.map(named).collect::<Result<Vec<_>>>()?;
     Ok(names.concat())
 }

@@ -133,15 +133,13 @@ fn throttles(host: &wire::HostConfig) -> Vec<Throttle> {
         (&host.blkio_read_iops, ThrottleKind::ReadOperations),
         (&host.blkio_write_iops, ThrottleKind::WriteOperations),
     ];
-    let of = |(devices, kind): (&Option<Vec<wire::ThrottleDevice>>, ThrottleKind)| {
-        let devices = devices.clone().unwrap_or_default().into_iter();
-        devices
-            .map(|device| Throttle {
-                device: device.path.into(),
-                kind,
-                rate: device.rate,
-            })
-            .collect::<Vec<_>>()
-    };
-    all.into_iter().flat_map(of).collect()
+    let mut throttles = Vec::new();
+    for (devices, kind) in all {
+        throttles.extend(devices.iter().flatten().map(|device| Throttle {
+            device: device.path.clone().into(),
+            kind,
+            rate: device.rate,
+        }));
+    }
+    throttles
 }

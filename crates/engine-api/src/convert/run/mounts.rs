@@ -186,7 +186,7 @@ fn bytes(text: &str) -> Option<u64> {
 }
 
 pub(super) fn volumes_from(host: &wire::HostConfig) -> Result<Vec<VolumesFrom>> {
-    let all = host.volumes_from.as_deref().unwrap_or_default().iter();
+    let all = host.volumes_from.iter().flatten();
     all.map(|text| {
         let (container, options) = text.split_once(':').unwrap_or((text, ""));
         let mode = Mode::parse(options);

@@ -77,52 +77,39 @@ fn show(state: &Cluster, service: &Service, defaults: bool) -> wire::Service {
     convert::service(service, defaults, &prefix)
 }
 
-/// How many tasks run, should run, and have run to their end.
+/// Counts the running, desired and completed tasks.
 fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus {
-    let tasks = || state.tasks_of(service.id);
-    let wanted = |task: &&std::sync::Arc<shoal_types::object::Task>| task.desired.wants_run();
-    let of_this_job = |task: &&std::sync::Arc<shoal_types::object::Task>| {
-        task.spec_version == service.spec_version
+    let is_job = convert::is_job(service.spec.mode);
+    let current = state.tasks_of(service.id).filter(|task| {
+        if is_job {
+            task.spec_version == service.spec_version
+        } else {
+            task.desired.wants_run()
+        }
+    });
+    let (mut total, mut running, mut completed) = (0, 0, 0);
+    for task in current {
+        let node = task.node.and_then(|id| state.node(&id));
+        let is_up = node.is_some_and(|node| node.status.state != NodeState::Down);
+        total += 1;
+        running += u64::from(is_up && task.status.state == TaskState::Running);
+        completed += u64::from(is_job && task.status.state == TaskState::Complete);
+    }
+    let desired = match service.spec.mode {
+        ServiceMode::Replicated { replicas } => replicas,
+        ServiceMode::Global => total,
+        ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent,
+        ServiceMode::GlobalJob => {
+            let active = state
+                .nodes()
+                .filter(|node| node.spec.availability == Availability::Active);
+            (active.count() as u64).saturating_sub(completed)
+        }
     };
-    let is_running = |task: &&std::sync::Arc<shoal_types::object::Task>| {
-        task.status.state == TaskState::Running
-            && task.node.is_some_and(|id| {
-                state
-                    .node(&id)
-                    .is_some_and(|node| node.status.state != NodeState::Down)
-            })
-    };
-    let running = tasks().filter(is_running);
-    let completed = tasks().filter(of_this_job);
-    let completed = completed
-        .filter(|t| t.status.state == TaskState::Complete)
-        .count() as u64;
-    let usable = || {
-        state
-            .nodes()
-            .filter(|node| node.spec.availability == Availability::Active)
-    };
-    match service.spec.mode {
-        ServiceMode::Replicated { replicas } => wire::ServiceStatus {
-            running_tasks: running.filter(wanted).count() as u64,
-            desired_tasks: replicas,
-            completed_tasks: 0,
-        },
-        ServiceMode::Global => wire::ServiceStatus {
-            running_tasks: running.filter(wanted).count() as u64,
-            desired_tasks: tasks().filter(wanted).count() as u64,
-            completed_tasks: 0,
-        },
-        ServiceMode::ReplicatedJob { max_concurrent, .. } => wire::ServiceStatus {
-            running_tasks: running.filter(of_this_job).count() as u64,
-            desired_tasks: max_concurrent,
-            completed_tasks: completed,
-        },
-        ServiceMode::GlobalJob => wire::ServiceStatus {
-            running_tasks: running.filter(of_this_job).count() as u64,
-            desired_tasks: (usable().count() as u64).saturating_sub(completed),
-            completed_tasks: completed,
-        },
+    wire::ServiceStatus {
+        running_tasks: running,
+        desired_tasks: desired,
+        completed_tasks: completed,
     }
 }
 

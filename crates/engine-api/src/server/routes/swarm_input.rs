@@ -218,26 +218,22 @@ fn availability(text: &str) -> ApiResult<Availability> {
 /// What can be changed. The ticks of Docker's own Raft are taken and have no effect, so that the rest of the request has its; what
 /// people would rely on must be left out or as it is. What is left out gets its default, as in Docker.
 pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
-    let kept = |is_kept: bool, field: &str| {
-        if is_kept {
-            Ok(())
-        } else {
-            Err(ApiError::not_yet(&format!("changing {field}")))
-        }
-    };
     if !matches!(spec.name.as_str(), "" | "default") {
         return Err(wrong("Name", "swarm spec must be named \"default\""));
     }
     let ca = &spec.ca_config;
-    kept(ca.external_cas.is_empty(), "CAConfig.ExternalCAs")?;
-    kept(
-        ca.signing_ca_cert.is_empty() && ca.signing_ca_key.is_empty() && ca.force_rotate == 0,
-        "the root certificate (CAConfig)",
-    )?;
-    kept(
-        spec.task_defaults.log_driver.is_none(),
-        "TaskDefaults.LogDriver",
-    )?;
+    let changes_root =
+        !ca.signing_ca_cert.is_empty() || !ca.signing_ca_key.is_empty() || ca.force_rotate != 0;
+    let sets_log_driver = spec.task_defaults.log_driver.is_some();
+    for (is_changed, field) in [
+        (!ca.external_cas.is_empty(), "CAConfig.ExternalCAs"),
+        (changes_root, "the root certificate (CAConfig)"),
+        (sets_log_driver, "TaskDefaults.LogDriver"),
+    ] {
+        if is_changed {
+            return Err(ApiError::not_yet(&format!("changing {field}")));
+        }
+    }
     Ok(ClusterSettings {
         labels: spec.labels.clone().unwrap_or_default(),
         task_history_limit: spec

@@ -3,7 +3,6 @@
 mod disk;
 
 use axum::response::{IntoResponse, Response};
-use http::{HeaderName, HeaderValue, header};
 use shoal_api_types::DOCKER_VERSION;
 use shoal_engine::{Selection, container::apparmor, image::RegistryAuth, standalone::Status};
 use shoal_types::spec::LogDriver;
@@ -33,24 +32,12 @@ pub(crate) async fn ping(backend: Backend) -> Response {
         SwarmState::Active(_) => "active/worker",
     };
     let headers = [
-        (
-            header::CACHE_CONTROL,
-            HeaderValue::from_static("no-cache, no-store, must-revalidate"),
-        ),
-        (header::PRAGMA, HeaderValue::from_static("no-cache")),
-        (
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("text/plain; charset=utf-8"),
-        ),
+        ("cache-control", "no-cache, no-store, must-revalidate"),
+        ("pragma", "no-cache"),
+        ("content-type", "text/plain; charset=utf-8"),
         // Version 1 is the classic builder.
-        (
-            HeaderName::from_static("builder-version"),
-            HeaderValue::from_static("1"),
-        ),
-        (
-            HeaderName::from_static("swarm"),
-            HeaderValue::from_static(swarm),
-        ),
+        ("builder-version", "1"),
+        ("swarm", swarm),
     ];
     (headers, "OK").into_response()
 }
@@ -109,12 +96,10 @@ pub(crate) async fn version(backend: Backend) -> ApiResult<Json<wire::VersionInf
         api_version: MAX.to_string(),
         min_api_version: MIN.to_string(),
         git_commit: info.commit,
-        go_version: String::new(),
         os: "linux".to_owned(),
         arch: architecture(&info.machine).to_owned(),
         kernel_version: info.kernel_version,
-        experimental: false,
-        build_time: String::new(),
+        ..wire::VersionInfo::default()
     }))
 }
 
@@ -133,29 +118,21 @@ pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
     let mut node = backend.info.borrow().clone();
     node.warnings.extend(disk::warning(&node.data_root));
     let containers = backend.engine.statuses().await?;
-    let images = backend.engine.list_images().len() as u64;
     let count = |state| containers.iter().filter(|c| **c == state).count() as u64;
-    let running = count(Status::Running);
-    let paused = count(Status::Paused);
+    let (running, paused) = (count(Status::Running), count(Status::Paused));
     let total = containers.len() as u64;
-    let counts = Counts {
-        total,
-        running,
-        paused,
-        images,
-    };
-    let swarm = swarm_info(backend.membership.swarm());
-    Ok(Json(describe(node, counts, swarm)))
+    Ok(Json(wire::Info {
+        containers: total,
+        containers_running: running,
+        containers_paused: paused,
+        containers_stopped: total - running - paused,
+        images: backend.engine.list_images().len() as u64,
+        swarm: swarm_info(backend.membership.swarm()),
+        ..describe(node)
+    }))
 }
 
-struct Counts {
-    total: u64,
-    running: u64,
-    paused: u64,
-    images: u64,
-}
-
-fn describe(node: NodeInfo, counts: Counts, swarm: wire::SwarmInfo) -> wire::Info {
+fn describe(node: NodeInfo) -> wire::Info {
     let own = "shoal".to_owned();
     let list = |items: &[&str]| items.iter().map(|i| (*i).to_owned()).collect::<Vec<_>>();
     let system_time = jiff::Timestamp::now().to_string();
@@ -164,10 +141,7 @@ fn describe(node: NodeInfo, counts: Counts, swarm: wire::SwarmInfo) -> wire::Inf
         .iter()
         .map(|(k, v)| format!("{k}={v}"))
         .collect();
-    let commit = |id: &str| wire::Commit {
-        id: id.to_owned(),
-        expected: String::new(),
-    };
+
     let security_options = security_options(&node);
     let [http_proxy, https_proxy, no_proxy] = node.proxies;
     let pools = node.address_pools.iter().map(|pool| wire::AddressPool {
@@ -182,11 +156,7 @@ fn describe(node: NodeInfo, counts: Counts, swarm: wire::SwarmInfo) -> wire::Inf
         default_address_pools: pools.collect(),
         cdi_spec_dirs: cdi_dirs.collect(),
         id: node.id,
-        containers: counts.total,
-        containers_running: counts.running,
-        containers_paused: counts.paused,
-        containers_stopped: counts.total - counts.running - counts.paused,
-        images: counts.images,
+
         driver: "overlay2".to_owned(),
         plugins: wire::Plugins {
             volume: list(&["local"]),
@@ -234,13 +204,10 @@ fn describe(node: NodeInfo, counts: Counts, swarm: wire::SwarmInfo) -> wire::Inf
         } else {
             node.default_runtime
         },
-        swarm,
         // Containers outlive the daemon.
         live_restore_enabled: true,
         init_binary: "shoal".to_owned(),
-        containerd_commit: commit(""),
-        runc_commit: commit(""),
-        init_commit: commit(""),
+
         security_options,
         warnings: Some(node.warnings).filter(|w| !w.is_empty()),
         ..wire::Info::default()
@@ -292,22 +259,17 @@ fn registries(insecure: &[String], mirrors: &[String]) -> wire::Registries {
 }
 
 fn swarm_info(state: SwarmState) -> wire::SwarmInfo {
-    let named = |state: &str| wire::SwarmInfo {
-        local_node_state: state.to_owned(),
-        ..wire::SwarmInfo::default()
+    let (name, error) = match state {
+        SwarmState::Active(swarm) => return active(*swarm),
+        SwarmState::Inactive => ("inactive", String::new()),
+        SwarmState::Pending(error) => ("pending", error),
+        SwarmState::Error(error) => ("error", error),
+        SwarmState::Locked => ("locked", String::new()),
     };
-    match state {
-        SwarmState::Inactive => named("inactive"),
-        SwarmState::Pending(error) => wire::SwarmInfo {
-            error,
-            ..named("pending")
-        },
-        SwarmState::Error(error) => wire::SwarmInfo {
-            error,
-            ..named("error")
-        },
-        SwarmState::Locked => named("locked"),
-        SwarmState::Active(swarm) => active(*swarm, named("active")),
+    wire::SwarmInfo {
+        local_node_state: name.to_owned(),
+        error,
+        ..wire::SwarmInfo::default()
     }
 }
 
@@ -315,7 +277,7 @@ const TWO_MANAGERS: &str = "\
 WARNING: Running Swarm in a two-manager configuration: if either is lost, the
          cluster cannot be changed. Promote a third node, or demote one.";
 
-fn active(swarm: ActiveSwarm, base: wire::SwarmInfo) -> wire::SwarmInfo {
+fn active(swarm: ActiveSwarm) -> wire::SwarmInfo {
     let managers = swarm.managers.iter();
     let managers = managers.map(|(id, addr)| wire::Peer {
         node_id: id.to_string(),
@@ -327,7 +289,8 @@ fn active(swarm: ActiveSwarm, base: wire::SwarmInfo) -> wire::SwarmInfo {
         control_available: swarm.control.is_some(),
         remote_managers: Some(managers.collect()),
         error: swarm.trouble.unwrap_or_default(),
-        ..base
+        local_node_state: "active".to_owned(),
+        ..wire::SwarmInfo::default()
     };
     let Some(control) = &swarm.control else {
         return info;
@@ -338,7 +301,7 @@ fn active(swarm: ActiveSwarm, base: wire::SwarmInfo) -> wire::SwarmInfo {
     info.managers = state.nodes().filter(|n| n.manager.is_some()).count() as u64;
     info.cluster = state
         .cluster()
-        .map(|c| convert::cluster_info(c, &swarm.trust_root));
+        .map(|c| convert::swarm(c, &swarm.trust_root, wire::JoinTokens::default()));
     if swarm.leader.is_none() && info.error.is_empty() {
         info.error = ControlError::NoLeader { leader: None }.to_string();
     }

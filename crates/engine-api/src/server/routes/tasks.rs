@@ -4,10 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::extract::Path;
 use shoal_manager::State as Cluster;
-use shoal_types::{
-    Desired,
-    object::{NodeState, Task},
-};
+use shoal_types::object::{NodeState, Task};
 
 use crate::{
     convert,
@@ -31,6 +28,7 @@ const FILTERS: &[&str] = &[
 pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::Task>>> {
     let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
+    // As in Docker, `accepted` is valid but matches no task.
     let known = [
         "ready", "running", "complete", "shutdown", "accepted", "remove",
     ];
@@ -52,30 +50,19 @@ pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<w
                 .as_ref()
                 .is_none_or(|ids| task.meant_node().is_some_and(|n| ids.contains(&n)))
             && filters.prefix("id", task.id.as_str())
-            && filters.any("desired-state", |text| is_desired(task.desired, text))
+            && filters.exact("desired-state", task.desired.as_state().as_str())
             && filters.labels("label", &task.service_labels)
             && (filters.prefix("name", &task.name()) || filters.prefix("name", &task.service_name))
             && filters.exact("runtime", "container")
             && (!up_to_date || is_up_to_date(&state, task))
     };
-    // One service is what nearly every client asks for, and it has an index.
-    let tasks: Vec<_> = match services
-        .as_ref()
-        .and_then(|ids| ids.first())
-        .filter(|_| services.as_ref().is_some_and(|s| s.len() == 1))
-    {
-        Some(only) => state
-            .tasks_of(*only)
-            .filter(|t| wanted(t))
-            .map(|t| show(&state, t))
-            .collect(),
-        None => state
-            .tasks()
-            .filter(|t| wanted(t))
-            .map(|t| show(&state, t))
-            .collect(),
+    // Most clients ask for the tasks of one service, which have an index.
+    let tasks: Vec<_> = match services.iter().flatten().collect::<Vec<_>>()[..] {
+        [only] => state.tasks_of(*only).collect(),
+        _ => state.tasks().collect(),
     };
-    Ok(Json(tasks))
+    let tasks = tasks.into_iter().filter(|task| wanted(task));
+    Ok(Json(tasks.map(|task| show(&state, task)).collect()))
 }
 
 /// The ids behind the values of `key`; `None` when it was not given.
@@ -93,11 +80,6 @@ fn found<Id: Ord>(
         .map(|text| find(text))
         .collect::<ApiResult<_>>()
         .map(Some)
-}
-
-/// Docker's `accepted` is a state that no task is ever asked to go to, as in Docker.
-fn is_desired(desired: Desired, text: &str) -> bool {
-    desired.as_state().as_str() == text
 }
 
 /// Whether the task is what its service would make today.

@@ -7,6 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::StatusCode;
+use shoal_api_types::convert::signed;
 use shoal_engine::{
     EngineError, Selection,
     volumes::{ANONYMOUS_LABEL, Volume},
@@ -18,7 +19,7 @@ use crate::{
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
-        filters::{Filters, matches},
+        filters::matches,
         query::Query,
         version::ApiVersion,
     },
@@ -132,7 +133,7 @@ pub(crate) async fn prune(
         ..wire::VolumesPruned::default()
     };
     for volume in backend.engine.list_volumes().await? {
-        if !(all || volume.is_anonymous()) || !is_pruned(&filters, &volume) {
+        if !(all || volume.is_anonymous()) || !filters.selects(&volume.labels) {
             continue;
         }
         let name = volume.name;
@@ -156,10 +157,6 @@ pub(crate) async fn prune(
     Ok(Json(pruned))
 }
 
-fn is_pruned(filters: &Filters, volume: &Volume) -> bool {
-    filters.labels("label", &volume.labels) && !filters.spares("label!", &volume.labels)
-}
-
 /// Lists the volumes with their sizes and reference counts, for `docker system df`.
 pub(super) async fn usage(backend: &Backend) -> ApiResult<Vec<wire::Volume>> {
     let users = users(backend).await?;
@@ -174,7 +171,7 @@ pub(super) async fn usage(backend: &Backend) -> ApiResult<Vec<wire::Volume>> {
         let usage = wire::VolumeUsage {
             ref_count: users.get(&volume.name).copied().unwrap_or(0),
             // Docker reports an unknown size as -1.
-            size: size.map_or(-1, |size| i64::try_from(size).unwrap_or(i64::MAX)),
+            size: size.map_or(-1, signed),
         };
         volumes.push(wire::Volume {
             usage: Some(usage),

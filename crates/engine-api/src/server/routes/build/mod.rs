@@ -5,6 +5,7 @@ mod request;
 mod version2;
 
 use axum::{extract::Request, response::Response};
+use shoal_api_types::convert::signed;
 use shoal_build::{CacheEntry, CacheFilter, SpaceLimits};
 use shoal_buildkit::{metadata, protocol, server::Events as _};
 use shoal_engine::clock::now;
@@ -60,7 +61,7 @@ pub(super) async fn usage(backend: &Backend) -> Vec<wire::BuildCacheUsage> {
         created_at: entry.used.to_string(),
         last_used_at: entry.used.to_string(),
         usage_count: 0,
-        size: i64::try_from(entry.bytes).unwrap_or(i64::MAX),
+        size: signed(entry.bytes),
     };
     let entries = shoal_build::cache_entries(&backend.engine).await;
     entries.into_iter().map(view).collect()

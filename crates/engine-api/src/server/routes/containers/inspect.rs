@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::extract::Path;
+use shoal_api_types::convert::signed;
 use shoal_engine::{
     EngineError, Selection, Snapshot, container::health::Probe, runtime::default_spec,
     standalone::Status,
@@ -12,7 +13,7 @@ use shoal_types::Timestamp;
 use super::{
     endpoints::{add_legacy_aliases, network_mode, networks},
     links,
-    list::{signed, sizes},
+    list::sizes,
     mounts::mounts,
     ports::ports,
     request::{is_privileged, profile, with_request},

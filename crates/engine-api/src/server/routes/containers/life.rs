@@ -82,11 +82,15 @@ pub(crate) async fn create(
             from.mounts = Some(borrowed_mounts(&found));
         }
     }
-    let id = match engine.create(new).await {
-        Err(error @ EngineError::NoImage(_)) => return Err(error.into()),
-        Err(error) => return Err(unless_image(error.into())),
-        Ok(id) => id,
-    };
+    let id = engine.create(new).await.map_err(|error| {
+        let is_missing_image = matches!(error, EngineError::NoImage(_));
+        let mut error = ApiError::from(error);
+        // Clients respond to any 404 here by pulling the image.
+        if error.status == StatusCode::NOT_FOUND && !is_missing_image {
+            error.status = StatusCode::BAD_REQUEST;
+        }
+        error
+    })?;
     let created = wire::ContainerCreated {
         id: id.to_string(),
         warnings,
@@ -125,18 +129,6 @@ fn of_platform(engine: &shoal_engine::Engine, image: &str, platform: &str) -> Ap
              platform ({platform})"
         ),
     ))
-}
-
-/// Turns a 404 into a 400, because clients respond to any 404 here by pulling the image.
-fn unless_image(error: ApiError) -> ApiError {
-    if error.status == StatusCode::NOT_FOUND {
-        ApiError {
-            status: StatusCode::BAD_REQUEST,
-            ..error
-        }
-    } else {
-        error
-    }
 }
 
 pub(crate) async fn start(backend: Backend, Path(id): Path<String>) -> ApiResult<StatusCode> {
@@ -342,9 +334,7 @@ pub(crate) async fn prune(
     let filters = query.filters(&["label", "label!", "until"])?;
     let until = filters.until(now())?;
     let filter = |record: &Desired| {
-        let labels = &record.blueprint.spec.labels;
-        filters.labels("label", labels)
-            && !filters.spares("label!", labels)
+        filters.selects(&record.blueprint.spec.labels)
             && until.is_none_or(|until| record.created <= until)
     };
     let (removed, reclaimed) = backend.engine.prune(filter).await;

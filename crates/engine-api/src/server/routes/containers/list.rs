@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use shoal_api_types::convert::signed;
 use shoal_engine::{
     Selection, Snapshot, clock::now, container::health::HealthStatus, standalone::Status,
 };
@@ -156,10 +157,6 @@ fn command_line(words: &[String]) -> String {
         }
     });
     quoted.collect::<Vec<_>>().join(" ")
-}
-
-pub(super) fn signed(count: u64) -> i64 {
-    i64::try_from(count).unwrap_or(i64::MAX)
 }
 
 /// The port ranges of a filter, each written `number[-number][/protocol]`.

@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures_util::stream;
-use shoal_engine::{Packets, Traffic, Usage, runtime::BlockStatistic};
+use shoal_engine::{Traffic, Usage, runtime::BlockStatistic};
 use shoal_types::ContainerId;
 use tokio::time::{self, MissedTickBehavior};
 
@@ -143,25 +143,16 @@ fn block(all: Vec<BlockStatistic>) -> Option<Vec<wire::BlkioEntry>> {
 }
 
 fn interface((name, traffic): (String, Traffic)) -> (String, wire::NetworkStats) {
-    let numbers = |packets: Packets| {
-        (
-            packets.bytes,
-            packets.packets,
-            packets.errors,
-            packets.dropped,
-        )
-    };
-    let (rx_bytes, rx_packets, rx_errors, rx_dropped) = numbers(traffic.received);
-    let (tx_bytes, tx_packets, tx_errors, tx_dropped) = numbers(traffic.sent);
+    let (received, sent) = (traffic.received, traffic.sent);
     let shown = wire::NetworkStats {
-        rx_bytes,
-        rx_packets,
-        rx_errors,
-        rx_dropped,
-        tx_bytes,
-        tx_packets,
-        tx_errors,
-        tx_dropped,
+        rx_bytes: received.bytes,
+        rx_packets: received.packets,
+        rx_errors: received.errors,
+        rx_dropped: received.dropped,
+        tx_bytes: sent.bytes,
+        tx_packets: sent.packets,
+        tx_errors: sent.errors,
+        tx_dropped: sent.dropped,
     };
     (name, shown)
 }

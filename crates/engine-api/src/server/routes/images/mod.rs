@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use http::StatusCode;
+use shoal_api_types::convert::signed;
 use shoal_engine::{
     clock::now,
     image::{Digest, HELLO_LABEL, HELLO_REFERENCE, Image, ImageId, Removal, Removed},
@@ -59,8 +60,7 @@ pub(crate) async fn list(
             && before.is_none_or(|other| created < other)
             && since.is_none_or(|other| created > other)
             && dangling.is_none_or(|wanted| wanted == image.repo_tags.is_empty())
-            && filters.labels("label", &labels)
-            && !filters.spares("label!", &labels)
+            && filters.selects(&labels)
     });
     images.sort_by_key(|(image, _)| std::cmp::Reverse(convert::image_created(image)));
     let images = images
@@ -151,7 +151,6 @@ pub(crate) fn usage(backend: &Backend) -> (Vec<wire::ImageSummary>, i64) {
             shared.insert(digest, size);
         }
     }
-    let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let shown = images.iter().map(|(image, containers)| wire::ImageSummary {
         shared_size: signed(
             layers(image)
@@ -270,8 +269,7 @@ pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire
         if containers != 0
             || is_idle_builtin(&image, containers)
             || dangling && !is_dangling
-            || !filters.labels("label", &labels)
-            || filters.spares("label!", &labels)
+            || !filters.selects(&labels)
             || until.is_some_and(|until| convert::image_created(&image) > until)
         {
             continue;

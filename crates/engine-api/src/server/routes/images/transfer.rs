@@ -2,6 +2,7 @@
 
 use axum::{body::Body, extract::Path, response::Response};
 use http::{HeaderMap, StatusCode};
+use shoal_api_types::convert::signed;
 use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, RegistryError};
 use shoal_types::text::error_chain;
 
@@ -248,7 +249,7 @@ pub(crate) async fn distribution(
         descriptor: wire::Descriptor {
             media_type: found.descriptor.media_type,
             digest: found.descriptor.digest.to_string(),
-            size: i64::try_from(found.descriptor.size).unwrap_or(i64::MAX),
+            size: signed(found.descriptor.size),
         },
         platforms: Some(platforms.collect()),
     }))

@@ -79,25 +79,13 @@ fn find_local(
     if let Some(found) = networks.iter().find(is_exact) {
         return Ok(found.clone());
     }
-    let has_prefix =
-        |n: &wire::NetworkInspect| !reference.is_empty() && n.id.as_str().starts_with(reference);
-    let mut found = networks.into_iter().filter(has_prefix);
-    match (found.next(), found.next()) {
-        (Some(only), None) => Ok(only),
-        (None, _) => Err(ApiError::not_found("network", reference)),
-        (Some(_), Some(_)) => Err(find::ambiguous("network", reference)),
-    }
+    find::by_prefix("network", networks.into_iter(), |n| n.id.clone(), reference)
 }
 
 fn is_used(state: &Cluster, network: &Network) -> bool {
     network.spec.ingress
-        || state
-            .services()
-            .any(|s| s.spec.task.networks.iter().any(|n| n.network == network.id))
-        || state.tasks().any(|task| {
-            task.status.state <= TaskState::Running
-                && task.attachments.iter().any(|a| a.network == network.id)
-        })
+        || has_service(state, network.id)
+        || state.tasks().any(|task| is_user(task, network.id))
         || state.nodes().any(|node| {
             let mut given = node.containers.iter().flat_map(|place| &place.given);
             given.any(|(id, _)| *id == network.id)
@@ -148,10 +136,7 @@ pub(crate) async fn inspect(
 
 /// Returns the nodes that run tasks on the network. Every node is on the ingress network.
 fn peers(state: &Cluster, network: &Network) -> Vec<wire::NetworkPeer> {
-    let active = state
-        .tasks()
-        .filter(|task| task.status.state <= TaskState::Running);
-    let here = active.filter(|task| task.attachments.iter().any(|a| a.network == network.id));
+    let here = state.tasks().filter(|task| is_user(task, network.id));
     let here: BTreeSet<_> = here.filter_map(|task| task.node).collect();
     let nodes = state.nodes().filter(|node| {
         node.status.state == NodeState::Ready && (network.spec.ingress || here.contains(&node.id))
@@ -271,20 +256,22 @@ async fn wait_for_stopping_tasks(manager: &dyn Control, network: NetworkId) -> A
 }
 
 fn has_only_stopping_tasks(state: &Cluster, network: NetworkId) -> bool {
-    let has_service = state
-        .services()
-        .any(|s| s.spec.task.networks.iter().any(|n| n.network == network));
     let mut users = state
         .tasks()
         .filter(|task| is_user(task, network))
         .peekable();
-    !has_service
+    !has_service(state, network)
         && users.peek().is_some()
         && users.all(|task| {
             // The orchestrator may not have stopped the tasks of a removed service yet.
             state.service(&task.service).is_none()
                 || matches!(task.desired, Desired::Shutdown | Desired::Remove)
         })
+}
+
+fn has_service(state: &Cluster, network: NetworkId) -> bool {
+    let mut attached = state.services().flat_map(|s| &s.spec.task.networks);
+    attached.any(|n| n.network == network)
 }
 
 fn is_user(task: &Task, network: NetworkId) -> bool {

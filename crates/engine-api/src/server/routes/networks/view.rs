@@ -61,8 +61,6 @@ impl PruneFilter {
     }
 
     pub(super) fn matches(&self, labels: &BTreeMap<String, String>, created: Timestamp) -> bool {
-        self.filters.labels("label", labels)
-            && !self.filters.spares("label!", labels)
-            && self.until.is_none_or(|until| created <= until)
+        self.filters.selects(labels) && self.until.is_none_or(|until| created <= until)
     }
 }

@@ -73,12 +73,13 @@ pub fn to_value<T: Serialize + ?Sized>(value: &T) -> Value {
     serde_json::from_slice(&to_bytes(value)).expect("serde_json writes valid JSON")
 }
 
-/// Writes an empty list as `null`, like a Go slice that was never assigned.
-pub(super) fn null_if_empty<S: serde::Serializer>(
-    items: &[String],
+/// Writes an empty value as `null`, like a Go slice that was never assigned.
+pub(super) fn null_if_empty<T: Serialize + Default + PartialEq, S: serde::Serializer>(
+    value: &T,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    (!items.is_empty()).then_some(items).serialize(serializer)
+    let value = (*value != T::default()).then_some(value);
+    value.serialize(serializer)
 }
 
 /// A float as Go writes it: whole numbers without a fraction.

@@ -136,7 +136,9 @@ object! {
         kind: String = "Kind";
         name: String = "Name";
         message: String = "Message";
+        code: Option<super::error::ErrorCode> = "Code";
         /// The path of the invalid field.
+        #[serde(serialize_with = "super::json::null_if_empty")]
         field: String = "Field";
     }
 

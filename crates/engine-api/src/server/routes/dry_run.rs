@@ -1,11 +1,8 @@
 //! `POST /swarm/check`, an extension of Docker's API: reports which objects of a deployment the cluster would refuse, and changes
 //! nothing.
 //!
-//! The body has the lists `Remove` (service ids), `Networks`, `Secrets`, `Configs` and `Services` (each `{ID, Spec}`, without `ID`
-//! for a new service). Services refer to secrets and configs by name, and these are assumed to exist. The response is a list of
-//! `{Kind, Name, Message}`.
+//! Services refer to secrets and configs by name, and these are assumed to exist.
 
-use serde_json::{Value, json};
 use shoal_manager::DryRun;
 use shoal_types::object::kind;
 
@@ -14,62 +11,69 @@ use crate::{
     convert,
     server::{
         backend::Backend,
-        body::{Document, Json},
+        body::Json,
         error::{ApiError, ApiResult},
         find,
     },
-    wire::{self, json::from_value},
+    wire,
 };
-
-type Check = fn(&mut DryRun, &Value) -> ApiResult<()>;
 
 pub(super) async fn check(
     backend: Backend,
-    Document(request): Document,
-) -> ApiResult<Json<Vec<Value>>> {
+    Json(request): Json<wire::DeploymentCheck>,
+) -> ApiResult<Json<Vec<wire::DeploymentProblem>>> {
     let state = backend.manager()?.basis().await?;
     let mut run = DryRun::new(&state);
-    let request = request.to_value();
-    let list = |key: &str| request[key].as_array().into_iter().flatten();
-    for id in list("Remove").filter_map(Value::as_str) {
+    for id in &request.remove {
         let id = find::service(run.state(), id)?.id;
         run.remove_service(id)?;
     }
-    let kinds: [(&str, Check); 4] = [
-        ("Networks", network),
-        ("Secrets", file::<kind::Secret>),
-        ("Configs", file::<kind::Config>),
-        ("Services", service),
-    ];
-    let mut problems = Vec::new();
-    for (kind, check) in kinds {
-        for object in list(kind) {
-            if let Err(error) = check(&mut run, object) {
-                let name = &object.get("Spec").unwrap_or(object)["Name"];
-                problems.push(json!({
-                    "Kind": kind,
-                    "Name": name,
-                    "Message": error.message,
-                    "Code": error.code,
-                    "Field": error.field,
-                }));
-            }
-        }
-        // Services would only report that the refused objects are missing.
-        if !problems.is_empty() {
-            break;
-        }
+    // Stops at the first kind with problems: services would only report that the refused objects are missing.
+    let mut found = problems("Networks", request.networks, |new| {
+        (new.name.clone(), network(&mut run, new))
+    });
+    if found.is_empty() {
+        found = problems("Secrets", request.secrets, |spec| {
+            (spec.name.clone(), file::<kind::Secret>(&run, spec))
+        });
     }
-    Ok(Json(problems))
+    if found.is_empty() {
+        found = problems("Configs", request.configs, |spec| {
+            (spec.name.clone(), file::<kind::Config>(&run, spec))
+        });
+    }
+    if found.is_empty() {
+        found = problems("Services", request.services, |new| {
+            (new.spec.name.clone(), service(&mut run, new))
+        });
+    }
+    Ok(Json(found))
 }
 
-fn network(run: &mut DryRun, request: &Value) -> ApiResult<()> {
-    let spec = convert::network_spec(from_value(request.clone())?)?;
-    Ok(run.create_network(spec)?)
+/// Collects the errors of `check`, which returns the name of an object and its result.
+fn problems<T>(
+    kind: &str,
+    objects: Vec<T>,
+    check: impl FnMut(T) -> (String, ApiResult<()>),
+) -> Vec<wire::DeploymentProblem> {
+    let problem = |(name, result): (String, ApiResult<()>)| {
+        let error = result.err()?;
+        Some(wire::DeploymentProblem {
+            kind: kind.to_owned(),
+            name,
+            message: error.message,
+            code: Some(error.code),
+            field: error.field.unwrap_or_default(),
+        })
+    };
+    objects.into_iter().map(check).filter_map(problem).collect()
 }
 
-fn file<K: FileKind>(run: &mut DryRun, spec: &Value) -> ApiResult<()> {
-    let spec: wire::SecretSpec = from_value(spec.clone())?;
+fn network(run: &mut DryRun, request: wire::NetworkCreate) -> ApiResult<()> {
+    Ok(run.create_network(convert::network_spec(request)?)?)
+}
+
+fn file<K: FileKind>(run: &DryRun, spec: wire::SecretSpec) -> ApiResult<()> {
     let Some(old) = run.state().get_by_name::<K>(&spec.name) else {
         return new_object::<K>(spec).map(drop);
     };
@@ -82,8 +86,8 @@ fn file<K: FileKind>(run: &mut DryRun, spec: &Value) -> ApiResult<()> {
     ))
 }
 
-fn service(run: &mut DryRun, service: &Value) -> ApiResult<()> {
-    let mut spec: wire::ServiceSpec = from_value(service["Spec"].clone())?;
+fn service(run: &mut DryRun, service: wire::DeployedService) -> ApiResult<()> {
+    let mut spec = service.spec;
     if let Some(container) = &mut spec.task_template.container_spec {
         for file in &mut container.secrets {
             let id = run.assume::<kind::Secret>(&file.secret_name);
@@ -95,7 +99,7 @@ fn service(run: &mut DryRun, service: &Value) -> ApiResult<()> {
         }
     }
     let spec = convert::service_spec(spec, None, &Resolve(run.state()))?;
-    let result = match service["ID"].as_str() {
+    let result = match &service.id {
         Some(id) => {
             let id = find::service(run.state(), id)?.id;
             run.update_service(id, spec)

@@ -2,6 +2,7 @@
 
 use std::{
     error::Error,
+    fmt::Debug,
     io,
     pin::Pin,
     task::{Context, Poll},
@@ -13,28 +14,17 @@ use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf, WriteHalf},
-    net::{TcpStream, UnixStream},
+    net::TcpStream,
 };
-use tokio_rustls::client::TlsStream;
 
 /// A stream to a daemon. Write errors are ignored after the daemon has closed its side, so that its error response can still
 /// be read.
 #[derive(Debug)]
-pub enum Connection {
-    Unix(UnixStream),
-    Tcp(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
+pub struct Connection(pub(super) Pin<Box<dyn Stream>>);
 
-macro_rules! delegate {
-    ($self:ident.$method:ident($($arg:expr),*)) => {
-        match $self.get_mut() {
-            Connection::Unix(stream) => Pin::new(stream).$method($($arg),*),
-            Connection::Tcp(stream) => Pin::new(stream).$method($($arg),*),
-            Connection::Tls(stream) => Pin::new(stream).$method($($arg),*),
-        }
-    };
-}
+pub(super) trait Stream: AsyncRead + AsyncWrite + Debug + Send + Sync {}
+
+impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync> Stream for T {}
 
 impl AsyncRead for Connection {
     fn poll_read(
@@ -42,7 +32,7 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        delegate!(self.poll_read(cx, buf))
+        self.get_mut().0.as_mut().poll_read(cx, buf)
     }
 }
 
@@ -52,17 +42,17 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = delegate!(self.poll_write(cx, buf));
+        let written = self.get_mut().0.as_mut().poll_write(cx, buf);
         written.map(|written| written.or_else(|error| closed(error, buf.len())))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = delegate!(self.poll_flush(cx));
+        let flushed = self.get_mut().0.as_mut().poll_flush(cx);
         flushed.map(|flushed| flushed.or_else(|error| closed(error, ())))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        delegate!(self.poll_shutdown(cx))
+        self.get_mut().0.as_mut().poll_shutdown(cx)
     }
 }
 
@@ -116,6 +106,13 @@ impl Hijacked {
 
 pub type HijackedReader = ReadHalf<TokioIo<Upgraded>>;
 pub type HijackedWriter = WriteHalf<TokioIo<Upgraded>>;
+
+pub(super) async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    // Requests are small, and each one waits for its response.
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
 
 #[cfg(test)]
 mod tests {

@@ -2,9 +2,12 @@
 
 use std::{fmt, io, path::PathBuf, str::FromStr};
 
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 
-use super::{connection::Connection, tls::TlsFiles};
+use super::{
+    connection::{Connection, connect_tcp},
+    tls::TlsFiles,
+};
 
 /// A daemon address, in the format of `DOCKER_HOST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,19 +69,11 @@ impl fmt::Display for Endpoint {
 
 impl Endpoint {
     pub async fn connect(&self) -> io::Result<Connection> {
-        match self {
-            Self::Unix(path) => UnixStream::connect(path).await.map(Connection::Unix),
-            Self::Tcp(address) => {
-                let stream = TcpStream::connect(address.as_str()).await?;
-                // Requests are small, and each one waits for its response.
-                stream.set_nodelay(true)?;
-                Ok(Connection::Tcp(stream))
-            }
-            Self::Tls(address, files) => {
-                let stream = files.connect(address).await?;
-                Ok(Connection::Tls(Box::new(stream)))
-            }
-        }
+        Ok(Connection(match self {
+            Self::Unix(path) => Box::pin(UnixStream::connect(path).await?),
+            Self::Tcp(address) => Box::pin(connect_tcp(address).await?),
+            Self::Tls(address, files) => Box::pin(files.connect(address).await?),
+        }))
     }
 }
 

@@ -14,6 +14,8 @@ use rustls::{
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
+use super::connection::connect_tcp;
+
 /// PEM files. Without a client certificate, the client does not authenticate itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
@@ -38,8 +40,7 @@ impl TlsFiles {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
+        let stream = connect_tcp(address).await?;
         TlsConnector::from(Arc::new(config))
             .connect(name, stream)
             .await

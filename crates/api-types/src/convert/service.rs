@@ -150,18 +150,14 @@ fn task_spec(
 }
 
 fn swap(bytes: Option<i64>, swappiness: Option<i64>, limits: &Resources) -> Result<Swap> {
+    const FIELD: &str = "TaskTemplate.Resources.SwapBytes";
     if bytes.is_some() && limits.memory_bytes == 0 {
-        return Err(SpecError::invalid(
-            "TaskTemplate.Resources.SwapBytes",
-            "swap can only be limited together with memory",
-        ));
+        let message = "swap can only be limited together with memory";
+        return Err(SpecError::invalid(FIELD, message));
     }
     if let Some(less) = bytes.filter(|bytes| *bytes < -1) {
         let message = format!("invalid amount of swap {less}: Must be -1 (unlimited) or more");
-        return Err(SpecError::invalid(
-            "TaskTemplate.Resources.SwapBytes",
-            message,
-        ));
+        return Err(SpecError::invalid(FIELD, message));
     }
     // Docker's -1 means the kernel's default.
     let swappiness = swappiness.filter(|swappiness| *swappiness != -1);

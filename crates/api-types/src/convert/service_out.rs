@@ -22,7 +22,7 @@ use crate::wire;
 pub fn service(
     service: &Service,
     defaults: bool,
-    prefix: &dyn Fn(shoal_types::NetworkId) -> u8,
+    prefix: &dyn Fn(NetworkId) -> u8,
 ) -> wire::Service {
     let job = is_job(service.spec.mode);
     wire::Service {
@@ -130,7 +130,7 @@ fn endpoint_mode(mode: EndpointMode) -> &'static str {
 fn endpoint(
     endpoint: &Endpoint,
     spec: &ServiceSpec,
-    prefix: &dyn Fn(shoal_types::NetworkId) -> u8,
+    prefix: &dyn Fn(NetworkId) -> u8,
 ) -> wire::Endpoint {
     wire::Endpoint {
         spec: wire::EndpointSpec {

@@ -1,5 +1,7 @@
 //! Converts images to Docker's JSON.
 
+use std::collections::BTreeMap;
+
 use shoal_api_types::convert::signed;
 use shoal_engine::{clock::from_jiff, image::Image, image_config, image_labels};
 use shoal_types::{Timestamp, spec::HealthCheck};
@@ -32,11 +34,7 @@ pub(crate) fn image_inspect(image: &Image) -> wire::ImageInspect {
         image_config(Some(image)),
     );
     let some = |list: Option<&Vec<String>>| list.filter(|list| !list.is_empty()).cloned();
-    let set = |list: Vec<String>| {
-        list.into_iter()
-            .map(|item| (item, wire::Empty::default()))
-            .collect()
-    };
+
     wire::ImageInspect {
         id: image.id.to_string(),
         repo_tags: image.repo_tags.clone(),
@@ -51,11 +49,11 @@ pub(crate) fn image_inspect(image: &Image) -> wire::ImageInspect {
         author: document.author().clone().unwrap_or_default(),
         config: wire::ImageConfig {
             user: config.user().clone().unwrap_or_default(),
-            exposed_ports: set(config.exposed_ports().clone().unwrap_or_default()),
+            exposed_ports: set(config.exposed_ports().as_deref().unwrap_or_default()),
             env: Some(config.env().clone().unwrap_or_default()),
             cmd: some(config.cmd().as_ref()),
             healthcheck: image_health_check(image),
-            volumes: some(config.volumes().as_ref()).map(set),
+            volumes: some(config.volumes().as_ref()).as_deref().map(set),
             working_dir: config.working_dir().clone().unwrap_or_default(),
             entrypoint: some(config.entrypoint().as_ref()),
             on_build: some(Some(&docker.on_build)),
@@ -116,4 +114,10 @@ pub(crate) fn image_history(image: &Image) -> Vec<wire::History> {
         newest.tags = Some(image.repo_tags.clone()).filter(|tags| !tags.is_empty());
     }
     steps
+}
+
+/// Encodes a set as Go does: a map with empty objects as values.
+pub(crate) fn set(list: &[String]) -> BTreeMap<String, wire::Empty> {
+    let empty = |item: &String| (item.clone(), wire::Empty::default());
+    list.iter().map(empty).collect()
 }

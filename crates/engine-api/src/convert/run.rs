@@ -259,17 +259,10 @@ fn refuse(host: &wire::HostConfig) -> Result<()> {
         &field("StorageOpt"),
         "the size of the writable layer cannot be limited",
     )?;
-    let realtime = "realtime CPU time cannot be limited";
-    only_empty(
-        &host.cpu_realtime_period,
-        &field("CpuRealtimePeriod"),
-        realtime,
-    )?;
-    only_empty(
-        &host.cpu_realtime_runtime,
-        &field("CpuRealtimeRuntime"),
-        realtime,
-    )
+    let why = "realtime CPU time cannot be limited";
+    let (period, runtime) = (host.cpu_realtime_period, host.cpu_realtime_runtime);
+    only_empty(&period, &field("CpuRealtimePeriod"), why)?;
+    only_empty(&runtime, &field("CpuRealtimeRuntime"), why)
 }
 
 /// Returns the parent cgroup as a path below the cgroup root, or an empty string for the default.

@@ -24,8 +24,9 @@ pub(crate) struct Json<T>(pub(crate) T);
 impl<T: DeserializeOwned, S: Sync> FromRequest<S> for Json<T> {
     type Rejection = ApiError;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
-        Ok(Self(json::from_slice(&typed(request).await?)?))
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        let Document(document) = Document::from_request(request, state).await?;
+        Ok(Self(document.read()?))
     }
 }
 
@@ -36,17 +37,13 @@ impl<S: Sync> FromRequest<S> for Document {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
-        Ok(Self(json::document(&typed(request).await?)?))
+        let (parts, body) = request.into_parts();
+        let body = read(body).await?;
+        if !body.is_empty() {
+            check_type(&parts.headers)?;
+        }
+        Ok(Self(json::document(&body)?))
     }
-}
-
-async fn typed(request: Request) -> Result<bytes::Bytes, ApiError> {
-    let (parts, body) = request.into_parts();
-    let body = read(body).await?;
-    if !body.is_empty() {
-        check_type(&parts.headers)?;
-    }
-    Ok(body)
 }
 
 impl<T: Serialize> IntoResponse for Json<T> {

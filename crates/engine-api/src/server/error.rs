@@ -1,7 +1,7 @@
 //! Error responses: the status and message that Docker's clients expect, and a code for programs.
 
 use axum::response::{IntoResponse, Response};
-use http::{HeaderValue, StatusCode, header};
+use http::{StatusCode, header};
 use shoal_types::{
     object::Kind,
     text::{error_chain, without_error_numbers},
@@ -156,9 +156,8 @@ impl IntoResponse for ApiError {
                 .object
                 .filter(|object| object.name.len() <= MESSAGE_LIMIT),
         });
-        let mut response = (self.status, body).into_response();
-        let kind = HeaderValue::from_static("application/json");
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        let headers = [(header::CONTENT_TYPE, "application/json")];
+        let mut response = (self.status, headers, body).into_response();
         if self.not_leader {
             response.extensions_mut().insert(NotLeader);
         }

@@ -102,6 +102,11 @@ impl Journal {
         self.note(kind, "prune", "", [("reclaimed", &reclaimed.to_string())]);
     }
 
+    /// Records an event of the image with this ID and name.
+    pub(super) fn note_image(&self, action: &str, id: &str, name: &str) {
+        self.note("image", action, id, [("name", name)]);
+    }
+
     /// Records an event with the current time.
     pub(super) fn note<const N: usize>(
         &self,
@@ -123,9 +128,9 @@ impl Journal {
 
 impl shoal_buildkit::server::Events for Journal {
     fn image_stored(&self, id: &str, tags: &[String]) {
-        self.note("image", "create", id, [("name", id)]);
+        self.note_image("create", id, id);
         for tag in tags {
-            self.note("image", "tag", id, [("name", tag.as_str())]);
+            self.note_image("tag", id, tag.as_str());
         }
     }
 

@@ -143,13 +143,3 @@ pub enum Forward {
     /// There is no quorum. The text names the unreachable managers and the remedy.
     Nobody(String),
 }
-
-impl fmt::Debug for Forward {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Here => "Here",
-            Self::To(_) => "To(..)",
-            Self::Nobody(_) => "Nobody(..)",
-        })
-    }
-}

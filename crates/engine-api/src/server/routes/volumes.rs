@@ -136,13 +136,8 @@ pub(crate) async fn prune(
         if !(all || volume.is_anonymous()) || !filters.selects(&volume.labels) {
             continue;
         }
+        let size = size(&backend, &volume).await.unwrap_or(0);
         let name = volume.name;
-        // Removing a volume with options frees no local space.
-        let size = if volume.options.is_empty() {
-            backend.engine.volume_size(&name).await.unwrap_or(0)
-        } else {
-            0
-        };
         match backend.engine.remove_volume(&name).await {
             Ok(()) => {
                 note(&backend, "destroy", &name);
@@ -162,12 +157,7 @@ pub(super) async fn usage(backend: &Backend) -> ApiResult<Vec<wire::Volume>> {
     let users = users(backend).await?;
     let mut volumes = Vec::new();
     for volume in backend.engine.list_volumes().await? {
-        // A volume with options may be remote, and too slow to measure.
-        let size = if volume.options.is_empty() {
-            backend.engine.volume_size(&volume.name).await.ok()
-        } else {
-            None
-        };
+        let size = size(backend, &volume).await;
         let usage = wire::VolumeUsage {
             ref_count: users.get(&volume.name).copied().unwrap_or(0),
             // Docker reports an unknown size as -1.
@@ -179,6 +169,14 @@ pub(super) async fn usage(backend: &Backend) -> ApiResult<Vec<wire::Volume>> {
         });
     }
     Ok(volumes)
+}
+
+/// Returns `None` for a volume with options, which may be remote and too slow to measure.
+async fn size(backend: &Backend, volume: &Volume) -> Option<u64> {
+    if !volume.options.is_empty() {
+        return None;
+    }
+    backend.engine.volume_size(&volume.name).await.ok()
 }
 
 /// Counts the mounts of each volume.

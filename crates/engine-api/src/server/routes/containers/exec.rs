@@ -5,10 +5,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::StatusCode;
-use shoal_api_types::DetachKeys;
 use shoal_engine::{Snapshot, runtime::ExecStart, standalone::Status};
 
-use super::streams::console_size;
+use super::streams::{console_size, detach_keys};
 use crate::{
     server::{
         backend::Backend,
@@ -39,10 +38,7 @@ pub(crate) async fn create_exec(
         }
     }
     let keys = request.detach_keys;
-    if DetachKeys::parse(&keys).is_none() {
-        let message = format!("Invalid detach keys ({keys}) provided");
-        return Err(ApiError::bad_request(message));
-    }
+    detach_keys(&keys)?;
     if !request.user.is_empty() {
         let files = backend.engine.files(&container, container.id().as_str());
         files.check_user(&request.user).await?;
@@ -86,18 +82,15 @@ pub(crate) async fn inspect_exec(
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::ExecInspect>> {
     let exec = backend.engine.inspect_exec(&id)?;
-    let (program, arguments) = exec.start.args.split_first().map_or_else(
-        || (String::new(), Vec::new()),
-        |(program, arguments)| (program.clone(), arguments.to_vec()),
-    );
+    let mut args = exec.start.args.into_iter();
     Ok(Json(wire::ExecInspect {
         id: exec.id,
         running: exec.is_running,
         exit_code: exec.code.map(i64::from),
         process_config: wire::ExecProcess {
             tty: exec.start.terminal,
-            entrypoint: program,
-            arguments,
+            entrypoint: args.next().unwrap_or_default(),
+            arguments: args.collect(),
             privileged: exec.start.privileged,
             user: exec.start.user.unwrap_or_default(),
         },

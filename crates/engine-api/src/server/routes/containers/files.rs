@@ -153,9 +153,7 @@ pub(crate) async fn commit(
         })
         .await?;
     if let Some(name) = &reference {
-        backend
-            .journal
-            .note("image", "tag", &id, [("name", name.as_str())]);
+        backend.journal.note_image("tag", &id, name.as_str());
     }
     Ok((StatusCode::CREATED, Json(wire::Committed { id })).into_response())
 }

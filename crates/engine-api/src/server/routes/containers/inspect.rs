@@ -19,7 +19,7 @@ use super::{
     request::{is_privileged, profile, with_request},
 };
 use crate::{
-    convert,
+    convert::{self, set},
     server::{backend::Backend, body::Json, error::ApiResult, query::Query, version::ApiVersion},
     wire,
 };
@@ -244,12 +244,8 @@ fn state(container: &Snapshot) -> wire::ContainerState {
 
 fn health(container: &Snapshot) -> Option<wire::ContainerHealth> {
     let status = container.health_status()?.as_str().to_owned();
-    let Some(health) = &container.observed.health else {
-        return Some(wire::ContainerHealth {
-            status,
-            ..wire::ContainerHealth::default()
-        });
-    };
+    let health = container.observed.health.as_ref();
+    let log = health.into_iter().flat_map(|health| &health.log);
     let result = |result: &Probe| wire::HealthResult {
         start: result.start.into(),
         end: result.end.into(),
@@ -258,8 +254,8 @@ fn health(container: &Snapshot) -> Option<wire::ContainerHealth> {
     };
     Some(wire::ContainerHealth {
         status,
-        failing_streak: health.failing_streak,
-        log: health.log.iter().map(result).collect(),
+        failing_streak: health.map_or(0, |health| health.failing_streak),
+        log: log.map(result).collect(),
     })
 }
 
@@ -298,10 +294,4 @@ fn network_settings(
         mac_address: bridge.mac_address,
         ..wire::NetworkSettings::default()
     }
-}
-
-/// Encodes a set as Go does: a map with empty objects as values.
-fn set(list: &[String]) -> BTreeMap<String, wire::Empty> {
-    let empty = |item: &String| (item.clone(), wire::Empty::default());
-    list.iter().map(empty).collect()
 }

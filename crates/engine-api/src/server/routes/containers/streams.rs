@@ -73,7 +73,12 @@ impl AttachSession {
             );
             return Err(ApiError::new(StatusCode::CONFLICT, message));
         }
-        let keys = detach_keys(query, container.spec().tty)?;
+        // Without a terminal the input is data, so detach keys do not apply.
+        let keys = if container.spec().tty {
+            detach_keys(query.text("detachKeys"))?
+        } else {
+            DetachKeys::none()
+        };
         let requested = StreamRequest {
             stdin: query.flag("stdin"),
             stdout: query.flag("stdout"),
@@ -176,12 +181,7 @@ async fn discard(mut reader: impl tokio::io::AsyncRead + Unpin) -> bool {
     false
 }
 
-fn detach_keys(query: &Query, has_terminal: bool) -> ApiResult<DetachKeys> {
-    let text = query.text("detachKeys");
-    // Without a terminal the input is data, so detach keys do not apply.
-    if !has_terminal {
-        return Ok(DetachKeys::none());
-    }
+pub(super) fn detach_keys(text: &str) -> ApiResult<DetachKeys> {
     let invalid = || ApiError::bad_request(format!("Invalid detach keys ({text}) provided"));
     DetachKeys::parse(text).ok_or_else(invalid)
 }

@@ -205,8 +205,7 @@ pub(crate) async fn tag(
     let tagged = backend.engine.images().tag(&name, &target).await;
     tagged.map_err(|error| tag_error(&name, error))?;
     let id = backend.engine.inspect_image(&target)?.id.to_string();
-    let attributes = [("name", familiar(&target))];
-    backend.journal.note("image", "tag", &id, attributes);
+    backend.journal.note_image("tag", &id, familiar(&target));
     Ok(StatusCode::CREATED)
 }
 
@@ -230,16 +229,11 @@ pub(crate) async fn remove(
 }
 
 fn deleted_item(removed: Removed) -> wire::DeleteItem {
-    match removed {
-        Removed::Untagged(untagged) => wire::DeleteItem {
-            untagged,
-            deleted: String::new(),
-        },
-        Removed::Deleted(deleted) => wire::DeleteItem {
-            deleted: deleted.to_string(),
-            untagged: String::new(),
-        },
-    }
+    let (untagged, deleted) = match removed {
+        Removed::Untagged(name) => (name, String::new()),
+        Removed::Deleted(id) => (String::new(), id.to_string()),
+    };
+    wire::DeleteItem { deleted, untagged }
 }
 
 fn note_removed(backend: &Backend, id: &ImageId, removed: &[Removed]) {
@@ -249,9 +243,7 @@ fn note_removed(backend: &Backend, id: &ImageId, removed: &[Removed]) {
             Removed::Deleted(deleted) if deleted == id => "delete",
             Removed::Deleted(_) => continue,
         };
-        backend
-            .journal
-            .note("image", action, id.as_str(), [("name", id.as_str())]);
+        backend.journal.note_image(action, id.as_str(), id.as_str());
     }
 }
 

@@ -76,7 +76,7 @@ async fn pull(
             let familiar = familiar(&reference);
             backend
                 .journal
-                .note("image", "pull", familiar, [("name", name_of(familiar))]);
+                .note_image("pull", familiar, name_of(familiar));
         }
         Ok(Vec::new())
     };
@@ -117,12 +117,9 @@ async fn import(backend: Backend, query: &Query, body: Body) -> ApiResult<Respon
         let image = imported.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
         let id = image.id.to_string();
         if let Some(name) = name {
-            let name = [("name", familiar(name))];
-            backend.journal.note("image", "tag", &id, name);
+            backend.journal.note_image("tag", &id, familiar(name));
         }
-        backend
-            .journal
-            .note("image", "import", &id, [("name", &*id)]);
+        backend.journal.note_image("import", &id, &id);
         Ok(vec![wire::Progress {
             status: id,
             ..wire::Progress::default()
@@ -155,7 +152,7 @@ pub(crate) async fn load(backend: Backend, query: Query, body: Body) -> ApiResul
         for name in &loaded {
             if let Ok(image) = backend.engine.inspect_image(name) {
                 let id = image.id.as_str();
-                backend.journal.note("image", "load", id, [("name", id)]);
+                backend.journal.note_image("load", id, id);
             }
         }
         let line = |name: String| {
@@ -214,7 +211,7 @@ fn save(backend: &Backend, names: &[String]) -> ApiResult<Response> {
     let found = names.iter().map(|name| backend.engine.inspect_image(name));
     for image in found.collect::<Result<Vec<_>, _>>()? {
         let id = image.id.as_str();
-        backend.journal.note("image", "save", id, [("name", id)]);
+        backend.journal.note_image("save", id, id);
     }
     let (archive, writer) = tokio::io::duplex(PIPE_BYTES);
     let images = backend.engine.images().clone();
@@ -303,8 +300,9 @@ pub(crate) async fn push(
                 .await;
             let pushed = pushed.map_err(|error| push_error(&error))?;
             let familiar = familiar(&reference);
-            let name = [("name", name_of(familiar))];
-            backend.journal.note("image", "push", familiar, name);
+            backend
+                .journal
+                .note_image("push", familiar, name_of(familiar));
             last.push(wire::Progress {
                 progress_detail: Some(wire::ProgressDetail::default()),
                 aux: Some(serde_json::json!({

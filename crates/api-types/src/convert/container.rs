@@ -11,8 +11,8 @@ use super::{
     error::{Result, SpecError},
     fields::{duration, only_empty},
     mount::mount,
-    possible,
     reference::image_reference,
+    validate,
 };
 use crate::wire;
 
@@ -83,7 +83,7 @@ pub fn container_spec(
         oom_score_adj: oom_score(spec.oom_score_adj)?,
         registry_auth: registry_auth.filter(|auth| !auth.is_empty()),
     };
-    possible::check(&container)?;
+    validate::check(&container)?;
     Ok(container)
 }
 

@@ -8,21 +8,20 @@ mod client_diff;
 pub mod container;
 mod error;
 mod fields;
-mod kept;
 mod mount;
-mod possible;
+mod normalize;
 mod reference;
 mod service;
 mod service_out;
 mod swarm;
+mod validate;
 
 pub use self::{
     attachment::{Resolve, service_warnings},
     error::{Result, SpecError, with_field},
     fields::{created, dns_name, duration, is_job, nanos, only_empty, signed, updated, version},
-    kept::kept_spec,
     mount::{mount, tmpfs_option},
-    possible::{check_container, for_container},
+    normalize::kept_spec,
     service::service_spec,
     service_out::{
         generic_resources, health_check, port_config, service, service_spec_out, task_spec_out,
@@ -31,6 +30,7 @@ pub use self::{
     swarm::{
         CERTIFICATE_LIFE, parse_unlock_key, snapshots, swarm, swarm_spec, tls_info, unlock_key,
     },
+    validate::{check_container, for_container},
 };
 
 #[cfg(test)]

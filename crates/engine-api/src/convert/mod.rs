@@ -17,11 +17,14 @@ pub(crate) use self::{
     defaults::fill_defaults,
     image::{image_created, image_health_check, image_history, image_inspect, image_summary, set},
     network::{
-        assigned_network, bridge_network, is_predefined, network_inspect, network_spec,
-        network_warnings, new_network, own_networks,
+        assigned_network, bridge_network, builtin_networks, is_predefined, network_inspect,
+        network_spec, network_warnings, new_network,
     },
     node::{availability, node, node_spec},
-    run::{check_reservation, document, limits, new_container, restart_policy, warnings, wish},
+    run::{
+        check_reservation, document, limits, network_request, new_container, restart_policy,
+        warnings,
+    },
     task::task,
 };
 

@@ -255,7 +255,7 @@ pub(crate) fn assigned_network(network: &NetworkAssignment) -> wire::NetworkInsp
 }
 
 /// Returns `host` and `none`, which exist on every node. Services cannot use `none`.
-pub(crate) fn own_networks() -> [wire::NetworkInspect; 2] {
+pub(crate) fn builtin_networks() -> [wire::NetworkInspect; 2] {
     [
         inspect("host", NetworkId::HOST.as_str(), "local", "host"),
         inspect("none", NO_NETWORK, "local", "null"),

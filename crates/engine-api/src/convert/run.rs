@@ -30,12 +30,12 @@ use shoal_engine::{
 use shoal_types::spec::{ContainerSpec, DnsConfig, LogDriver, Privileges};
 
 pub(crate) use self::{
-    connections::wish,
+    connections::network_request,
     limits::{check_reservation, limits},
     warnings::warnings,
 };
 use self::{
-    connections::{agree, exposed, links, mac_address, network, ports},
+    connections::{check_network_conflicts, exposed, links, mac_address, network, ports},
     devices::{device_rules, devices, named_devices},
     mounts::{mounts, volumes_from, writable_submounts},
     security::Security,
@@ -71,7 +71,7 @@ pub(crate) fn new_container(
             return Err(SpecError::invalid("HostConfig.CgroupnsMode", message));
         }
     };
-    agree(&config, &host)?;
+    check_network_conflicts(&config, &host)?;
     let security = Security::parse(host.security_opt.as_deref().unwrap_or_default())?;
     if uts == Share::Host && !config.hostname.is_empty() {
         let message = "conflicting options: hostname and the UTS mode";
@@ -79,9 +79,9 @@ pub(crate) fn new_container(
     }
     let links = links(host.links.iter().flatten());
     let mut network = network(&host.network_mode, more.networking_config)?;
-    if let (NetworkChoice::Own(wishes), mac) = (&mut network, &more.mac_address)
+    if let (NetworkChoice::Own(endpoints), mac) = (&mut network, &more.mac_address)
         && !mac.is_empty()
-        && let Some(first) = wishes.first_mut()
+        && let Some(first) = endpoints.first_mut()
     {
         first.mac = Some(mac_address(mac, "MacAddress")?);
     }
@@ -425,11 +425,11 @@ mod tests {
         assert_eq!(targets, ["/data", "/cache", "/t"]);
         assert_eq!(new.volumes, [Path::new("/own")]);
         assert!(new.mounts[0].read_only);
-        let NetworkChoice::Own(wishes) = &new.network else {
+        let NetworkChoice::Own(endpoints) = &new.network else {
             panic!("{:?}", new.network)
         };
         assert_eq!(
-            (wishes[0].network.as_str(), &wishes[0].aliases[..]),
+            (endpoints[0].network.as_str(), &endpoints[0].aliases[..]),
             ("back", &["web".to_owned()][..])
         );
         let port = |p: &shoal_engine::blueprint::PortBinding| {

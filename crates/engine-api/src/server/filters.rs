@@ -116,7 +116,9 @@ impl Filters {
             Some(Timestamp(i64::try_from(at.as_nanosecond()).ok()?))
         };
         let times = self.get("until").iter().map(|text| {
-            let at = moment(text).or_else(|| ago(text)).or_else(|| date(text));
+            let at = parse_time(text)
+                .or_else(|| ago(text))
+                .or_else(|| date(text));
             at.ok_or_else(|| {
                 ApiError::bad_request(format!(
                     "failed to parse value as time or duration: {text:?} (until)"
@@ -174,7 +176,7 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
 }
 
 /// Seconds since the epoch with up to nine digits of fraction, or RFC 3339.
-pub(crate) fn moment(text: &str) -> Option<Timestamp> {
+pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
     if let Ok(time) = text.parse::<crate::wire::Time>() {
         return time.0;
     }

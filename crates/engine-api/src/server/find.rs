@@ -55,7 +55,7 @@ pub(crate) fn network<'a>(state: &'a State, reference: &str) -> ApiResult<&'a Ar
     let whole = reference.parse().ok().and_then(|id| state.network(&id));
     match whole.or_else(|| state.network_named(reference)) {
         Some(found) => Ok(found),
-        None if reference == "none" => Err(no_network_at_all()),
+        None if reference == "none" => Err(none_in_swarm()),
         None => by_prefix("network", state.networks(), |n| n.id, reference),
     }
 }
@@ -72,17 +72,17 @@ pub(crate) fn named<'a, K: NamedKind>(
 }
 
 /// Finds a built-in local network by name, ID or short ID.
-pub(crate) fn own_network(reference: &str) -> Option<wire::NetworkInspect> {
+pub(crate) fn builtin_network(reference: &str) -> Option<wire::NetworkInspect> {
     const SHOWN: usize = 12;
     let is_it = |network: &wire::NetworkInspect| {
         let begins = reference.len() >= SHOWN && network.id.starts_with(reference);
         network.name == reference || begins
     };
-    convert::own_networks().into_iter().find(is_it)
+    convert::builtin_networks().into_iter().find(is_it)
 }
 
 /// The error for using the network `none` as a swarm network.
-pub(crate) fn no_network_at_all() -> ApiError {
+pub(crate) fn none_in_swarm() -> ApiError {
     let message = "network none not found: a container without a network cannot be made; use one that is internal";
     ApiError::new(http::StatusCode::NOT_FOUND, message)
 }

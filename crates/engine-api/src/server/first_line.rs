@@ -74,7 +74,7 @@ impl<Io> FirstLine<Io> {
             self.answer = format!("HTTP/1.1 200 OK\r\n{kind}\r\n\r\n").into_bytes();
             return true;
         }
-        if !is_empty_refusal(head) {
+        if !is_empty_bad_request(head) {
             return false;
         }
         let message = "the request is no HTTP/1.1: its first line must be METHOD PATH HTTP/1.1, and blanks and control characters \
@@ -93,7 +93,7 @@ impl<Io> FirstLine<Io> {
 }
 
 /// The API's own error responses always have a body.
-fn is_empty_refusal(head: &[u8]) -> bool {
+fn is_empty_bad_request(head: &[u8]) -> bool {
     let head = head.to_ascii_lowercase();
     head.starts_with(b"http/1.1 400 ")
         && head.ends_with(b"\r\n\r\n")
@@ -103,7 +103,7 @@ fn is_empty_refusal(head: &[u8]) -> bool {
 }
 
 /// `POST …/containers/ID/attach` and `POST …/exec/ID/start`.
-fn leads_to_streams(line: &[u8]) -> bool {
+fn is_stream_request(line: &[u8]) -> bool {
     let line = String::from_utf8_lossy(line);
     let mut words = line.split_ascii_whitespace();
     let is_post = words.next() == Some("POST");
@@ -122,15 +122,15 @@ impl Read {
         self.encode(piece);
         if self.is_over && !was_over {
             let end = self.bytes.iter().position(|byte| *byte == b'\n');
-            self.is_held = leads_to_streams(&self.bytes[..end.unwrap_or(0)]);
+            self.is_held = is_stream_request(&self.bytes[..end.unwrap_or(0)]);
         }
         if self.is_held {
-            self.look_at_head();
+            self.add_upgrade_header();
         }
     }
 
     /// Adds an upgrade request once the head is complete.
-    fn look_at_head(&mut self) {
+    fn add_upgrade_header(&mut self) {
         let Some(end) = self.bytes.windows(4).position(|part| part == b"\r\n\r\n") else {
             let is_over = self.bytes.windows(2).any(|part| part == b"\n\n");
             self.is_held = !is_over && self.bytes.len() < HEAD_MAX;
@@ -314,10 +314,10 @@ mod tests {
             "POST /containers/a/attach HTTP/1.0",
             "POST /attach HTTP/1.1",
         ] {
-            assert!(!leads_to_streams(line.as_bytes()), "{line}");
+            assert!(!is_stream_request(line.as_bytes()), "{line}");
         }
         let line = b"POST /v1.40/containers/a/attach?stdin=1&x=/b HTTP/1.1\r";
-        assert!(leads_to_streams(line));
+        assert!(is_stream_request(line));
     }
 
     #[tokio::test]

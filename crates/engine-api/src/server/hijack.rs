@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use shoal_api_types::DetachKeys;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-use super::taken::taken;
+use super::upgrade::take_over;
 use crate::{swarm::BoxDuplex, wire::LogStream};
 
 /// The size of a read buffer.
@@ -96,7 +96,7 @@ where
     let upgrade = request.extensions_mut().remove::<OnUpgrade>()?;
     tokio::spawn(async move {
         match upgrade.await {
-            Ok(upgraded) => serve(taken(upgraded).await).await,
+            Ok(upgraded) => serve(take_over(upgraded).await).await,
             // The client disconnected before the response.
             Err(error) => tracing::debug!(%error, "failed to hijack an API connection"),
         }
@@ -121,7 +121,7 @@ pub(crate) fn media_type(is_framed: bool) -> &'static str {
 }
 
 /// Copies a client's input to a container until either side closes. Returns `true` if the client typed the detach keys.
-pub(crate) async fn feed(
+pub(crate) async fn copy_input(
     mut client: impl AsyncRead + Unpin,
     mut input: impl AsyncWrite + Unpin,
     keys: &DetachKeys,
@@ -144,7 +144,7 @@ pub(crate) async fn feed(
 }
 
 /// Copies a container's output to a client, in chunks as large as a pipe's buffer.
-pub(crate) async fn pour(
+pub(crate) async fn copy_output(
     mut output: impl AsyncRead + Unpin,
     mut client: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {

@@ -174,7 +174,7 @@ impl Recorder {
                     }
                 },
                 Some(event) = local.next() => self.record([event]),
-                Some(()) = self.leadership.next() => self.look_who_leads(),
+                Some(()) = self.leadership.next() => self.check_leader(),
                 ask = asks.recv() => {
                     let Some(done) = ask else { return };
                     // The requester may have gone away.
@@ -207,7 +207,7 @@ impl Recorder {
     }
 
     /// The first known leader produces no event.
-    fn look_who_leads(&mut self) {
+    fn check_leader(&mut self) {
         let Some(membership) = self.membership.upgrade() else {
             return;
         };

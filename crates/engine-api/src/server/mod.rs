@@ -31,7 +31,7 @@ mod router;
 mod routes;
 mod stream;
 mod swarm_events;
-mod taken;
+mod upgrade;
 mod version;
 
 pub use self::{

@@ -8,7 +8,7 @@ use shoal_types::{Timestamp, Version};
 
 use super::{
     error::{ApiError, ApiResult},
-    filters::{Filters, moment},
+    filters::{Filters, parse_time},
 };
 
 /// The parameters of a request, in order.
@@ -77,7 +77,7 @@ impl Query {
             return Ok(None);
         }
         let invalid = || ApiError::bad_request(format!("invalid value for \"{key}\": {text:?}"));
-        moment(text).map(Some).ok_or_else(invalid)
+        parse_time(text).map(Some).ok_or_else(invalid)
     }
 }
 

@@ -28,11 +28,14 @@ pub(super) fn network(mode: &str, config: wire::NetworkingConfig) -> Result<Netw
     let skips_default = matches!(mode, "" | "default") && own.is_none() && !endpoints.is_empty();
     let own = (!skips_default).then(|| (first.to_owned(), own.unwrap_or_default()));
     let all = own.into_iter().chain(endpoints);
-    let requests = all.map(|(name, endpoint)| wish(name, endpoint));
+    let requests = all.map(|(name, endpoint)| network_request(name, endpoint));
     Ok(NetworkChoice::Own(requests.collect::<Result<_>>()?))
 }
 
-pub(crate) fn wish(network: String, endpoint: wire::EndpointSettings) -> Result<NetworkRequest> {
+pub(crate) fn network_request(
+    network: String,
+    endpoint: wire::EndpointSettings,
+) -> Result<NetworkRequest> {
     let field = |name: &str| format!("NetworkingConfig.EndpointsConfig.{network}.{name}");
     let request = super::document(&endpoint).into();
     let ipam = endpoint.ipam_config.unwrap_or_default();
@@ -79,7 +82,10 @@ fn interface(options: &wire::Map, field: &str) -> Result<Option<String>> {
 }
 
 /// Refuses settings that conflict with sharing the network of the host or of another container.
-pub(super) fn agree(config: &wire::ContainerConfig, host: &wire::HostConfig) -> Result<()> {
+pub(super) fn check_network_conflicts(
+    config: &wire::ContainerConfig,
+    host: &wire::HostConfig,
+) -> Result<()> {
     let refused = |name: &str, message: &str| {
         let message = format!("conflicting options: {message}");
         Err(SpecError::invalid(name, message))

@@ -57,15 +57,15 @@ mod tests {
 
     #[test]
     fn a_list_must_be_one_and_within_what_is_online() {
-        let told = |asked| problem(asked, Some("0-3,8"), "CPUs").unwrap_or_default();
+        let message = |asked| problem(asked, Some("0-3,8"), "CPUs").unwrap_or_default();
         for fine in ["0", "0-3", "8,1-2", "2-2"] {
-            assert_eq!(told(fine), "", "{fine}");
+            assert_eq!(message(fine), "", "{fine}");
         }
         for missing in ["4", "3-8", "0,99"] {
-            assert!(told(missing).ends_with("available: 0-3,8"), "{missing}");
+            assert!(message(missing).ends_with("available: 0-3,8"), "{missing}");
         }
         for wrong in ["x", "3-1", "-1", "0,", "+1", "0-", "99999999999"] {
-            assert!(told(wrong).starts_with("Invalid value"), "{wrong}");
+            assert!(message(wrong).starts_with("Invalid value"), "{wrong}");
         }
         assert_eq!(problem("99", None, "CPUs"), None);
     }

@@ -8,11 +8,11 @@ use super::cpuset;
 use crate::wire;
 
 /// Docker's minimum for memory limits and reservations.
-const LEAST_MEMORY: i64 = 6 << 20;
+const MIN_MEMORY: i64 = 6 << 20;
 
 /// Checks a new memory reservation. Existing containers may have a smaller one.
 pub(crate) fn check_reservation(host: &wire::HostConfig) -> Result<()> {
-    if (1..LEAST_MEMORY).contains(&host.memory_reservation) {
+    if (1..MIN_MEMORY).contains(&host.memory_reservation) {
         let message = "Minimum memory reservation allowed is 6MB";
         return Err(SpecError::invalid("HostConfig.MemoryReservation", message));
     }
@@ -28,7 +28,7 @@ pub(crate) fn limits(host: &wire::HostConfig) -> Result<(Resources, Resources, H
             .map_err(|_| SpecError::invalid(format!("HostConfig.{name}"), "it cannot be negative"))
     };
     let (memory, swap) = (host.memory, host.memory_swap);
-    if memory != 0 && memory < LEAST_MEMORY {
+    if memory != 0 && memory < MIN_MEMORY {
         return invalid("Memory", "Minimum memory limit allowed is 6MB");
     }
     if memory > 0 && swap > 0 && swap < memory {

@@ -7,7 +7,7 @@ use shoal_engine::runtime::LimitSupport;
 use crate::wire;
 
 /// Reports whether the kernel supports a limit.
-type IsThere = fn(&LimitSupport) -> bool;
+type IsSupported = fn(&LimitSupport) -> bool;
 
 pub(crate) fn warnings(host: &wire::HostConfig) -> Vec<String> {
     static SUPPORT: OnceLock<LimitSupport> = OnceLock::new();
@@ -52,7 +52,7 @@ fn discarded<'a>(
         .blkio_weight_device
         .as_ref()
         .is_some_and(|all| !all.is_empty());
-    let limits: [(bool, IsThere, &'static str); 11] = [
+    let limits: [(bool, IsSupported, &'static str); 11] = [
         (
             host.memory > 0,
             |s| s.memory,

@@ -41,7 +41,7 @@ pub(super) fn lines(
     origin: Arc<str>,
 ) -> impl Stream<Item = Result<Line>> + Send + Unpin {
     let mut cut = Vec::new();
-    whole(records).map(move |record| {
+    join_pieces(records).map(move |record| {
         let record = record?;
         let is_rest = cut.contains(&record.stream);
         cut.retain(|stream| *stream != record.stream);
@@ -59,7 +59,7 @@ fn is_cut(record: &LogRecord) -> bool {
 }
 
 /// Joins lines that were stored in pieces, so that each has one timestamp and one origin.
-fn whole(records: LogRecords) -> impl Stream<Item = Result<LogRecord>> + Send + Unpin {
+fn join_pieces(records: LogRecords) -> impl Stream<Item = Result<LogRecord>> + Send + Unpin {
     let begun: Vec<LogRecord> = Vec::new();
     let next = |(mut records, mut begun): (stream::Fuse<_>, Vec<LogRecord>)| async move {
         loop {
@@ -125,7 +125,7 @@ pub(super) fn encode(line: Result<Line>, format: Format) -> Bytes {
                 )
             }
         }
-        Err(error) => (LogStream::System, grabbing_failed(&error)),
+        Err(error) => (LogStream::System, error_text(&error)),
     };
     if format.tty {
         payload
@@ -139,7 +139,7 @@ fn fixed_time(at: Timestamp) -> String {
     format!("{:.9}", shoal_engine::clock::to_jiff(at))
 }
 
-pub(super) fn grabbing_failed(error: &SwarmError) -> Bytes {
+pub(super) fn error_text(error: &SwarmError) -> Bytes {
     let text = shoal_types::text::error_chain(error);
     Bytes::from(format!("Error grabbing logs: {text}\n"))
 }

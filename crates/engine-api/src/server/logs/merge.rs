@@ -15,7 +15,7 @@ use shoal_types::{ServiceId, TaskId, object::Task, wire::LogOptions};
 
 use super::{
     details,
-    lines::{Line, Lines, grabbing_failed, lines},
+    lines::{Line, Lines, error_text, lines},
     resume,
 };
 use crate::swarm::{Changes, Control, Membership, Result, SwarmError};
@@ -52,18 +52,18 @@ impl Merge {
         let lines = lines(records, origin.clone());
         // An error would end Docker's client, which may be following other tasks.
         Some(Box::pin(lines.map(move |line| {
-            line.or_else(|error| Ok(told(&error, origin.clone())))
+            line.or_else(|error| Ok(error_line(&error, origin.clone())))
         })))
     }
 }
 
 /// Formats an error as a log line of the task that cannot be read.
-fn told(error: &SwarmError, origin: Arc<str>) -> Line {
+fn error_line(error: &SwarmError, origin: Arc<str>) -> Line {
     Line {
         record: LogRecord {
             at: now(),
             stream: OutputStream::Stderr,
-            bytes: grabbing_failed(error),
+            bytes: error_text(error),
         },
         origin,
         is_rest: false,

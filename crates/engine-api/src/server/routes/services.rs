@@ -31,7 +31,7 @@ pub(super) struct Resolve<'a>(pub(super) &'a Cluster);
 
 impl convert::Resolve for Resolve<'_> {
     fn network(&self, reference: &str) -> Option<NetworkId> {
-        let own = find::own_network(reference);
+        let own = find::builtin_network(reference);
         if own.is_some_and(|network| network.id == NetworkId::HOST.as_str()) {
             return Some(NetworkId::HOST);
         }
@@ -166,7 +166,7 @@ pub(crate) async fn update(
     let auth = if auth.is_some() {
         auth
     } else {
-        kept_auth(service, query.text("registryAuthFrom"))?
+        stored_auth(service, query.text("registryAuthFrom"))?
     };
     let warnings = convert::service_warnings(&spec);
     let mut spec = convert::service_spec(spec, auth, &Resolve(&state))?;
@@ -182,7 +182,7 @@ pub(crate) async fn update(
 }
 
 /// The credentials of an update that brings none.
-fn kept_auth(service: &Service, from: &str) -> ApiResult<Option<String>> {
+fn stored_auth(service: &Service, from: &str) -> ApiResult<Option<String>> {
     match from {
         "" | "spec" => Ok(service.spec.task.container.registry_auth.clone()),
         "previous-spec" => {

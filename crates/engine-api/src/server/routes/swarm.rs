@@ -37,7 +37,7 @@ pub(crate) async fn init(
     Json(request): Json<wire::InitRequest>,
 ) -> ApiResult<Json<String>> {
     if !request.force_new_cluster {
-        outside(&backend)?;
+        require_no_swarm(&backend)?;
     } else if matches!(backend.membership.swarm(), SwarmState::Locked) {
         return Err(ApiError::locked());
     }
@@ -62,7 +62,7 @@ pub(crate) async fn join(
 }
 
 /// A node that could not take part in its swarm must leave it all the same before it is in another.
-fn outside(backend: &Backend) -> ApiResult<()> {
+fn require_no_swarm(backend: &Backend) -> ApiResult<()> {
     if matches!(backend.membership.swarm(), SwarmState::Inactive) {
         return Ok(());
     }

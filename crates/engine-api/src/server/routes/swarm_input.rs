@@ -30,7 +30,7 @@ const SHORTEST_CERTIFICATE: Duration = Duration::from_hours(1);
 const HEARTBEAT_PERIODS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(1);
 
-fn wrong(field: &str, why: impl std::fmt::Display) -> ApiError {
+fn invalid_field(field: &str, why: impl std::fmt::Display) -> ApiError {
     ApiError::bad_request(format!("{why} ({field})")).with_field(field)
 }
 
@@ -41,12 +41,12 @@ pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest>
         port @ 1024..=49151 => port,
         port => {
             let why = format!("Datapath port number must be in the range 1024-49151: {port}");
-            return Err(wrong("DataPathPort", why));
+            return Err(invalid_field("DataPathPort", why));
         }
     };
     let pools = request.default_addr_pool.iter().map(|text| {
         text.parse::<Ipv4Net>()
-            .map_err(|error| wrong("DefaultAddrPool", error))
+            .map_err(|error| invalid_field("DefaultAddrPool", error))
     });
     let address_pools: Vec<Ipv4Net> = pools.collect::<ApiResult<_>>()?;
     let prefix = if request.subnet_size == 0 {
@@ -63,7 +63,7 @@ pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest>
         .ok()
         .filter(|p| (largest..=29).contains(p));
     let subnet_prefix = subnet_prefix.ok_or_else(|| {
-        wrong(
+        invalid_field(
             "SubnetSize",
             format!("subnet size must be between {largest} and 29: {prefix}"),
         )
@@ -91,7 +91,7 @@ pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest>
 pub(super) fn join_request(request: wire::JoinRequest) -> ApiResult<JoinRequest> {
     let listen = listen_addr(&request.listen_addr)?;
     if request.remote_addrs.is_empty() {
-        return Err(wrong(
+        return Err(invalid_field(
             "RemoteAddrs",
             "at least 1 RemoteAddr is required to join",
         ));
@@ -100,7 +100,7 @@ pub(super) fn join_request(request: wire::JoinRequest) -> ApiResult<JoinRequest>
     let remotes = remotes.collect::<ApiResult<_>>()?;
     let token = request.join_token.trim();
     if !is_token(token) {
-        return Err(wrong(
+        return Err(invalid_field(
             "JoinToken",
             "invalid join token: take the whole of what \"docker swarm join-token\" prints on a \
              manager",
@@ -140,7 +140,7 @@ fn listen_addr(text: &str) -> ApiResult<Option<String>> {
                 "listen address must be an IP address or network interface (with optional port \
                  number), not {text:?}"
             );
-            Err(wrong("ListenAddr", why))
+            Err(invalid_field("ListenAddr", why))
         }
     }
 }
@@ -164,7 +164,8 @@ fn is_interface_name(text: &str) -> bool {
 
 /// `host:port`, with the port added where there is none.
 fn remote_addr(text: &str) -> ApiResult<String> {
-    let invalid = |why: &str| wrong("RemoteAddrs", format!("invalid remoteAddr {text:?}: {why}"));
+    let invalid =
+        |why: &str| invalid_field("RemoteAddrs", format!("invalid remoteAddr {text:?}: {why}"));
     let bare = text.strip_prefix("tcp://").unwrap_or(text);
     if bare.is_empty() {
         return Err(invalid("invalid empty address"));
@@ -219,7 +220,10 @@ fn availability(text: &str) -> ApiResult<Availability> {
 /// people would rely on must be left out or as it is. What is left out gets its default, as in Docker.
 pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
     if !matches!(spec.name.as_str(), "" | "default") {
-        return Err(wrong("Name", "swarm spec must be named \"default\""));
+        return Err(invalid_field(
+            "Name",
+            "swarm spec must be named \"default\"",
+        ));
     }
     let ca = &spec.ca_config;
     let changes_root =

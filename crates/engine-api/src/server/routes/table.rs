@@ -5,7 +5,7 @@ use shoal_types::object::kind;
 
 use super::{
     build,
-    containers::{self, exec, files, inspect, life, stats, streams, websocket},
+    containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     dry_run,
     images::{self, transfer},
     named, networks, nodes, services, swarm, system, tasks, volumes,
@@ -44,24 +44,24 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/auth"                            Node,        Admin   => system::login;
 
         GET    "/containers/json"                 Node,        Inspect => containers::list;
-        POST   "/containers/create"               Node,        Admin   => life::create;
-        POST   "/containers/prune"                Node,        Admin   => life::prune;
-        DELETE "/containers/{id}"                 Container,   Admin   => life::remove;
-        DELETE "/containers/{id}/{link}"          Container,   Admin   => life::unlink;
+        POST   "/containers/create"               Node,        Admin   => lifecycle::create;
+        POST   "/containers/prune"                Node,        Admin   => lifecycle::prune;
+        DELETE "/containers/{id}"                 Container,   Admin   => lifecycle::remove;
+        DELETE "/containers/{id}/{link}"          Container,   Admin   => lifecycle::unlink;
         GET    "/containers/{id}/json"            Container,   Inspect => inspect::inspect;
         GET    "/containers/{id}/{link}/json"     Container,   Inspect => inspect::inspect_link;
         GET    "/containers/{id}/stats"           Container,   Inspect => stats::stats;
         GET    "/containers/{id}/logs"            Container,   Read    => logs::container;
-        GET    "/containers/{id}/top"             Container,   Read    => life::top;
-        POST   "/containers/{id}/start"           Container,   Admin   => life::start;
-        POST   "/containers/{id}/stop"            Container,   Admin   => life::stop;
-        POST   "/containers/{id}/restart"         Container,   Admin   => life::restart;
-        POST   "/containers/{id}/kill"            Container,   Admin   => life::kill;
-        POST   "/containers/{id}/pause"           Container,   Admin   => life::pause;
-        POST   "/containers/{id}/unpause"         Container,   Admin   => life::unpause;
-        POST   "/containers/{id}/rename"          Container,   Admin   => life::rename;
-        POST   "/containers/{id}/update"          Container,   Admin   => life::update;
-        POST   "/containers/{id}/wait"            Container,   Admin   => life::wait;
+        GET    "/containers/{id}/top"             Container,   Read    => lifecycle::top;
+        POST   "/containers/{id}/start"           Container,   Admin   => lifecycle::start;
+        POST   "/containers/{id}/stop"            Container,   Admin   => lifecycle::stop;
+        POST   "/containers/{id}/restart"         Container,   Admin   => lifecycle::restart;
+        POST   "/containers/{id}/kill"            Container,   Admin   => lifecycle::kill;
+        POST   "/containers/{id}/pause"           Container,   Admin   => lifecycle::pause;
+        POST   "/containers/{id}/unpause"         Container,   Admin   => lifecycle::unpause;
+        POST   "/containers/{id}/rename"          Container,   Admin   => lifecycle::rename;
+        POST   "/containers/{id}/update"          Container,   Admin   => lifecycle::update;
+        POST   "/containers/{id}/wait"            Container,   Admin   => lifecycle::wait;
         POST   "/containers/{id}/attach"          Container,   Exec    => streams::attach;
         GET    "/containers/{id}/attach/ws"       Container,   Exec    => websocket::attach;
         POST   "/containers/{id}/resize"          Container,   Exec    => streams::resize;

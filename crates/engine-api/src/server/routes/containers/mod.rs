@@ -5,7 +5,7 @@ pub(super) mod exec;
 mod exec_drain;
 pub(super) mod files;
 pub(super) mod inspect;
-pub(super) mod life;
+pub(super) mod lifecycle;
 mod links;
 mod list;
 mod mounts;

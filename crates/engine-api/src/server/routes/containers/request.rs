@@ -4,7 +4,7 @@ use serde_json::Value;
 use shoal_engine::{Snapshot, container::apparmor};
 use shoal_types::spec::TaskSpec;
 
-use super::{life::is_nothing, links};
+use super::{lifecycle::is_zero_value, links};
 use crate::{convert, wire};
 
 /// Shows the fields of the request as the client sent them, since tools recreate containers from them, and adds the
@@ -135,7 +135,7 @@ fn put(shown: &mut Value, sent: &Value, skipped: &[&str]) {
         let is_default = match key.as_str() {
             // Empty values have a meaning here: no paths, a random host port, an option without a value.
             "MaskedPaths" | "ReadonlyPaths" | "PortBindings" | "Sysctls" => value.is_null(),
-            _ => is_nothing(value) && shown.get(key).is_some_and(|default| !default.is_null()),
+            _ => is_zero_value(value) && shown.get(key).is_some_and(|default| !default.is_null()),
         };
         if !is_default && !skipped.contains(&key.as_str()) {
             shown.insert(key.clone(), value.clone());

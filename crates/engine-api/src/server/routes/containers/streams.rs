@@ -25,7 +25,7 @@ use crate::{
         backend::Backend,
         body::read,
         error::{ApiError, ApiResult},
-        hijack::{Client, PIECE, Shared, feed, hijack, media_type, multiplex, pour},
+        hijack::{Client, PIECE, Shared, copy_input, copy_output, hijack, media_type, multiplex},
         logs,
         query::Query,
         stream::from_reader,
@@ -130,7 +130,7 @@ impl AttachSession {
         let has_output = output.is_some();
         let outgoing = async {
             if let Some(mut output) = output
-                && let Err(error) = pour(&mut output, &mut writer).await
+                && let Err(error) = copy_output(&mut output, &mut writer).await
             {
                 // Report that the output is incomplete. If the client's connection failed, this write fails too.
                 let message = if self.is_framed {
@@ -145,7 +145,7 @@ impl AttachSession {
         let incoming = async {
             // The container decides how to react to the end of its input.
             let detached = match input {
-                Some(input) => feed(&mut reader, input, &self.keys).await,
+                Some(input) => copy_input(&mut reader, input, &self.keys).await,
                 None => discard(&mut reader).await,
             };
             if !detached && has_output && self.outlives_input {
@@ -284,7 +284,7 @@ async fn serve_exec(
         ExecStreams::Terminal(terminal) => {
             let (output, input) = tokio::io::split(terminal);
             let incoming = async {
-                if !feed(&mut reader, input, keys).await {
+                if !copy_input(&mut reader, input, keys).await {
                     std::future::pending::<()>().await;
                 }
             };
@@ -300,7 +300,7 @@ async fn serve_exec(
         } => {
             let incoming = async {
                 match stdin {
-                    Some(stdin) => feed(&mut reader, stdin, keys).await,
+                    Some(stdin) => copy_input(&mut reader, stdin, keys).await,
                     None => discard(&mut reader).await,
                 };
                 std::future::pending::<()>().await;
@@ -332,7 +332,7 @@ async fn show(
     let _ = if is_framed {
         multiplex(Some(output), None::<tokio::io::Empty>, writer).await
     } else {
-        pour(&mut output, writer).await
+        copy_output(&mut output, writer).await
     };
 }
 

@@ -25,10 +25,10 @@ pub(crate) async fn connect(
     Path(id): Path<String>,
     Json(request): Json<wire::NetworkConnect>,
 ) -> ApiResult<StatusCode> {
-    let mut wish = convert::wish(id, request.endpoint_config.unwrap_or_default())?;
-    locate(&backend, &mut wish).await?;
+    let mut endpoint = convert::network_request(id, request.endpoint_config.unwrap_or_default())?;
+    locate(&backend, &mut endpoint).await?;
     let engine = backend.require_standalone(&request.container).await?;
-    engine.connect(&request.container, &wish).await?;
+    engine.connect(&request.container, &endpoint).await?;
     Ok(StatusCode::OK)
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn disconnect(
     Path(network): Path<String>,
     Json(request): Json<wire::NetworkDisconnect>,
 ) -> ApiResult<StatusCode> {
-    if find::own_network(&network).is_some_and(|network| network.name == "none") {
+    if find::builtin_network(&network).is_some_and(|network| network.name == "none") {
         let engine = backend.require_standalone(&request.container).await?;
         engine.leave_none(&request.container).await?;
         return Ok(StatusCode::OK);
@@ -59,26 +59,26 @@ pub(crate) async fn disconnect(
 }
 
 /// Resolves the network that a standalone container joins or leaves. A local network takes precedence over the swarm's.
-pub(crate) async fn locate(backend: &Backend, wish: &mut NetworkRequest) -> ApiResult<()> {
+pub(crate) async fn locate(backend: &Backend, endpoint: &mut NetworkRequest) -> ApiResult<()> {
     let engine = backend.require_real_engine()?;
-    if is_bridge(backend, &wish.network) {
-        BRIDGE.clone_into(&mut wish.network);
+    if is_bridge(backend, &endpoint.network) {
+        BRIDGE.clone_into(&mut endpoint.network);
         return Ok(());
     }
-    if engine.networks().find(&wish.network).is_some() {
+    if engine.networks().find(&endpoint.network).is_some() {
         return Ok(());
     }
     let forbidden = |message| Err(ApiError::new(StatusCode::FORBIDDEN, message));
-    if let Some(network) = find::own_network(&wish.network) {
+    if let Some(network) = find::builtin_network(&endpoint.network) {
         return forbidden(format!(
             "container cannot be disconnected from {0} network or connected to {0} network",
             network.name
         ));
     }
     if !matches!(backend.membership.swarm(), SwarmState::Active(_)) {
-        return Err(ApiError::not_found("network", &wish.network));
+        return Err(ApiError::not_found("network", &endpoint.network));
     }
-    wish.scope = Scope::Swarm;
+    endpoint.scope = Scope::Swarm;
     // A worker does not know every network. It asks the managers when the container starts.
     let Some(control) = backend.membership.control() else {
         return Ok(());
@@ -86,7 +86,7 @@ pub(crate) async fn locate(backend: &Backend, wish: &mut NetworkRequest) -> ApiR
     let newest = control.state().await.ok();
     let is_newest = newest.is_some();
     let state = newest.unwrap_or_else(|| control.local_state());
-    let network = match find::network(&state, &wish.network) {
+    let network = match find::network(&state, &endpoint.network) {
         Ok(network) => network,
         Err(error) if is_newest => return Err(error),
         // A follower may not have applied the creation yet.
@@ -98,6 +98,6 @@ pub(crate) async fn locate(backend: &Backend, wish: &mut NetworkRequest) -> ApiR
             network.spec.name
         ));
     }
-    wish.network = network.id.to_string();
+    endpoint.network = network.id.to_string();
     Ok(())
 }

@@ -41,7 +41,7 @@ pub(crate) async fn list(
     query: Query,
 ) -> ApiResult<Json<Vec<wire::NetworkInspect>>> {
     let filter = ListFilter::parse(&query)?;
-    let builtin = convert::own_networks().into_iter();
+    let builtin = convert::builtin_networks().into_iter();
     let builtin = builtin.filter(|network| filter.matches(network, true, || true));
     let Ok(manager) = backend.manager() else {
         let networks = assigned(&backend).into_iter();
@@ -87,7 +87,10 @@ fn is_used(state: &Cluster, network: &Network) -> bool {
         || has_service(state, network.id)
         || state.tasks().any(|task| is_user(task, network.id))
         || state.nodes().any(|node| {
-            let mut given = node.containers.iter().flat_map(|place| &place.given);
+            let mut given = node
+                .containers
+                .iter()
+                .flat_map(|container| &container.given);
             given.any(|(id, _)| *id == network.id)
         })
 }
@@ -98,12 +101,12 @@ pub(crate) async fn inspect(
     query: Query,
 ) -> ApiResult<Json<wire::NetworkInspect>> {
     let scope = query.text("scope");
-    if let Some(mut network) = find::own_network(&id) {
+    if let Some(mut network) = find::builtin_network(&id) {
         match (scope, network.name.as_str()) {
             ("" | "local", _) => {}
             // Services can use `host`, and clients look it up in the swarm scope.
             ("swarm", "host") => "swarm".clone_into(&mut network.scope),
-            ("swarm", _) => return Err(find::no_network_at_all()),
+            ("swarm", _) => return Err(find::none_in_swarm()),
             _ => return Err(ApiError::not_found("network", &id)),
         }
 
@@ -211,7 +214,7 @@ pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResul
         let message = format!("{name} is a pre-defined network and cannot be removed");
         Err(ApiError::new(StatusCode::FORBIDDEN, message))
     };
-    if let Some(network) = find::own_network(&id) {
+    if let Some(network) = find::builtin_network(&id) {
         return predefined(&network.name);
     }
     let state = manager.basis().await?;

@@ -9,9 +9,9 @@ use super::{
 };
 use crate::wire;
 
-struct Nowhere;
+struct NoNetworks;
 
-impl Resolve for Nowhere {
+impl Resolve for NoNetworks {
     fn network(&self, _reference: &str) -> Option<NetworkId> {
         None
     }
@@ -27,7 +27,7 @@ pub fn kept_spec(spec: &wire::ServiceSpec) -> Result<Option<wire::ServiceSpec>, 
     let container = spec.task_template.container_spec.as_mut();
     let files =
         container.map(|container| (take(&mut container.secrets), take(&mut container.configs)));
-    match service_spec(spec, None, &Nowhere) {
+    match service_spec(spec, None, &NoNetworks) {
         Ok(mut spec) => {
             spec.extensions.client_diff = None;
             let mut spec = service_spec_out(&spec, false);

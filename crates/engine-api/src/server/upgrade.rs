@@ -28,7 +28,7 @@ use crate::swarm::BoxDuplex;
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the client's connection once the client has read the response head.
-pub(super) async fn taken(upgraded: Upgraded) -> BoxDuplex {
+pub(super) async fn take_over(upgraded: Upgraded) -> BoxDuplex {
     let upgraded = match downcast::<TokioIo<FirstLine<UnixStream>>>(upgraded) {
         Ok(parts) => return direct(parts).await,
         Err(upgraded) => upgraded,
@@ -49,8 +49,8 @@ where
         tracing::debug!(%error, "failed to send the upgrade response");
     }
     keep_alive(&stream);
-    read_by_peer(&stream).await;
-    with([parts.read_buf, rest].concat().into(), stream)
+    wait_until_read(&stream).await;
+    with_prefix([parts.read_buf, rest].concat().into(), stream)
 }
 
 /// Enables TCP keepalive, to detect a client that has disappeared. Has no effect on Unix sockets.
@@ -62,7 +62,10 @@ fn keep_alive(socket: &impl AsFd) {
 }
 
 /// Returns a stream that yields `early`, the bytes that were already read from `stream`, first.
-fn with(early: Bytes, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> BoxDuplex {
+fn with_prefix(
+    early: Bytes,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> BoxDuplex {
     if early.is_empty() {
         return Box::new(stream);
     }
@@ -73,7 +76,7 @@ fn with(early: Bytes, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'stat
     ))
 }
 
-async fn read_by_peer(stream: &impl AsFd) {
+async fn wait_until_read(stream: &impl AsFd) {
     let began = Instant::now();
     let mut pause = Duration::from_micros(20);
     while unread(stream).is_ok_and(|bytes| bytes > 0) && began.elapsed() < READ_TIMEOUT {
@@ -115,7 +118,7 @@ mod tests {
         there.write_all(b"cd").await.unwrap();
         drop(there);
         let mut all = Vec::new();
-        with(Bytes::from_static(b"ab"), here)
+        with_prefix(Bytes::from_static(b"ab"), here)
             .read_to_end(&mut all)
             .await
             .unwrap();

@@ -46,13 +46,13 @@ pub(crate) async fn create(
         "shareable".clone_into(&mut more.host_config.ipc_mode);
     }
     convert::fill_defaults(&mut more.host_config, &engine.defaults());
-    of_platform(&engine, &config.image, query.text("platform"))?;
+    check_platform(&engine, &config.image, query.text("platform"))?;
     let warnings = convert::warnings(&more.host_config);
     let mut new = convert::new_container(query.text("name"), config, more)?;
-    if let NetworkChoice::Own(wishes) = &mut new.network {
-        for wish in wishes {
-            match locate(&backend, wish).await {
-                Err(error) if error.status == StatusCode::NOT_FOUND => wish.is_missing = true,
+    if let NetworkChoice::Own(endpoints) = &mut new.network {
+        for endpoint in endpoints {
+            match locate(&backend, endpoint).await {
+                Err(error) if error.status == StatusCode::NOT_FOUND => endpoint.is_missing = true,
                 found => found?,
             }
         }
@@ -110,7 +110,7 @@ fn borrowed_mounts(task: &Snapshot) -> Vec<MountPoint> {
 }
 
 /// Reports an image for another platform as missing, so that the client pulls the right one.
-fn of_platform(engine: &shoal_engine::Engine, image: &str, platform: &str) -> ApiResult<()> {
+fn check_platform(engine: &shoal_engine::Engine, image: &str, platform: &str) -> ApiResult<()> {
     let Ok(found) = engine.images().get(image) else {
         return Ok(());
     };
@@ -243,7 +243,7 @@ pub(crate) async fn update(
     convert::check_reservation(&host)?;
     let mut given: serde_json::Map<_, _> = convert::document(&host)
         .into_iter()
-        .filter(|(key, value)| is_updatable(key) && !is_nothing(value))
+        .filter(|(key, value)| is_updatable(key) && !is_zero_value(value))
         .collect();
     // Zero and negative values remove the limit. Before API 1.40, clients sent zero for "unchanged".
     let is_old = version.minor < 40;
@@ -288,13 +288,13 @@ fn is_updatable(field: &str) -> bool {
 }
 
 /// Returns whether this is Go's zero value. Go clients send all fields, and zero selects the default.
-pub(super) fn is_nothing(value: &serde_json::Value) -> bool {
+pub(super) fn is_zero_value(value: &serde_json::Value) -> bool {
     match value {
         serde_json::Value::Null => true,
         serde_json::Value::Number(number) => number.as_i64() == Some(0),
         serde_json::Value::String(text) => text.is_empty(),
         serde_json::Value::Array(items) => items.is_empty(),
-        serde_json::Value::Object(fields) => fields.values().all(is_nothing),
+        serde_json::Value::Object(fields) => fields.values().all(is_zero_value),
         serde_json::Value::Bool(given) => !given,
     }
 }

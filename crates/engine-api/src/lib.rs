@@ -1,10 +1,10 @@
 //! The Docker Engine API: its routes and streams.
 //!
-//! What it keeps true:
-//! - It decides nothing. A request is parsed, checked as far as its own text allows, and handed to
-//!   the manager's `Control` or to the node's engine; the answer is translated back.
-//! - What Shoal cannot do yet is refused by name (400 or 501), never dropped in silence.
-//! - A stream ends when its client goes away, and holds a bounded amount of memory however slow it is.
+//! Invariants:
+//! - A handler parses and validates a request, passes it to the manager's `Control` or to the node's engine, and converts the
+//!   result.
+//! - An unsupported feature is refused by name (400 or 501), never ignored silently.
+//! - A stream ends when its client disconnects, and uses bounded memory however slow the client is.
 
 #![expect(
     clippy::zero_sized_map_values,

@@ -76,7 +76,7 @@ async fn bad_requests_are_answered_as_docker_does() {
             "",
             "",
             400,
-            "invalid filter 'x': there are id, label, mode, name, runtime",
+            "invalid filter 'x': valid filters are id, label, mode, name, runtime",
         ),
         (
             "GET",
@@ -84,7 +84,7 @@ async fn bad_requests_are_answered_as_docker_does() {
             "",
             "",
             400,
-            "invalid filter 'x': there are id, label, mode, name, runtime",
+            "invalid filter 'x': valid filters are id, label, mode, name, runtime",
         ),
         (
             "GET",
@@ -132,7 +132,7 @@ async fn bad_requests_are_answered_as_docker_does() {
             json,
             "{}",
             400,
-            "invalid service version '': a number is needed",
+            "invalid service version '': expected a number",
         ),
         (
             "POST",
@@ -212,7 +212,7 @@ async fn bad_requests_are_answered_as_docker_does() {
     }
     let (status, _, body) = raw(&server, "GET", "/services?filters={} {}", "", "").await;
     assert!(
-        status == 400 && body.contains("%20 is a blank"),
+        status == 400 && body.contains("%20 for a space"),
         "{status} {body}"
     );
     let (status, _, body) = raw(&server, "POST", "/services/create", json, &service("")).await;

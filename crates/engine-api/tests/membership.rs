@@ -101,7 +101,7 @@ async fn joins_that_cannot_work_are_refused_before_anything_is_tried() {
         request[field] = serde_json::from_str(value).unwrap();
         request.to_string()
     };
-    let token = "invalid join token: take the whole of what \"docker swarm join-token\" prints on \
+    let token = "invalid join token: copy the complete token that \"docker swarm join-token\" prints on \
                  a manager (JoinToken)";
     for (field, value, expected) in [
         (

@@ -158,7 +158,7 @@ const OTHERS: &[Refused] = &[
         "is a pre-defined network and cannot be removed",
     ),
     ("network rm nope", "network nope not found"),
-    ("network connect kept nope", "make it with --attachable"),
+    ("network connect kept nope", "create it with --attachable"),
     ("network ls --filter foo=bar", "nvalid filter 'foo'"),
     (
         "network prune --force --filter until=soon",

@@ -65,7 +65,7 @@ pub struct LogOptions {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EventOptions {
     pub filters: Filters,
-    /// A Unix time with an optional fraction, or empty for now.
+    /// A Unix time with an optional fraction, or empty to start at the current time.
     pub since: String,
     /// A Unix time with an optional fraction, or empty to stream without end.
     pub until: String,

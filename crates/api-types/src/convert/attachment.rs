@@ -19,7 +19,7 @@ const READ_BY_DOCKER: [(&str, &str); 2] = [
     ),
     (
         "com.docker.network.endpoint.sysctls",
-        "set them for the whole container (Sysctls)",
+        "set sysctls for the whole container (Sysctls)",
     ),
 ];
 

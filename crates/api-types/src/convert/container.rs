@@ -132,7 +132,7 @@ fn privileges(privileges: wire::Privileges) -> Result<Privileges> {
             "" => false,
             "disabled" => true,
             "default" => {
-                let message = "containers have no AppArmor profile; leave it out";
+                let message = "containers have no AppArmor profile; omit the field";
                 return Err(SpecError::unsupported(field("AppArmor.Mode"), message));
             }
             other => {
@@ -186,7 +186,7 @@ fn file_references<Id: std::str::FromStr>(
         only_empty(&reference.runtime, &format!("{field}.Runtime"), runtime)?;
         let (id, name) = of(&reference);
         if id.is_empty() || name.is_empty() {
-            let message = format!("malformed {singular} reference: it needs an id and a name");
+            let message = format!("malformed {singular} reference: an ID and a name are required");
             return Err(SpecError::invalid(field, message));
         }
         let id = id.parse().map_err(|_| SpecError::NotFound {

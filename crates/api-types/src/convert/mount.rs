@@ -32,7 +32,7 @@ pub fn mount(base: &str, mut mount: wire::Mount) -> Result<Mount> {
     // "default", "consistent", "cached" and "delegated" all mean the same on Linux, as in Docker.
     let foreign = |given: bool, name: &str| {
         if given {
-            let message = format!("must not be given for a mount of type {:?}", mount.kind);
+            let message = format!("must not be set for a mount of type {:?}", mount.kind);
             return Err(SpecError::invalid(field(name), message));
         }
         Ok(())
@@ -54,7 +54,7 @@ pub fn mount(base: &str, mut mount: wire::Mount) -> Result<Mount> {
             tmpfs(mount.tmpfs_options.unwrap_or_default(), base)?
         }
         "npipe" | "cluster" => {
-            let message = format!("mounts of type {} cannot be made", mount.kind);
+            let message = format!("Shoal has no mounts of type {}", mount.kind);
             return Err(SpecError::unsupported(field("Type"), message));
         }
         other => {

@@ -293,7 +293,7 @@ fn placement(placement: wire::Placement) -> Result<Placement> {
         .map(|(n, preference)| {
             let field = format!("TaskTemplate.Placement.Preferences[{n}]");
             let spread = preference.spread.ok_or_else(|| {
-                SpecError::invalid(field, "a placement preference must be a spread")
+                SpecError::invalid(field, "a placement preference must use the spread strategy")
             })?;
             Ok(spread.spread_descriptor)
         });

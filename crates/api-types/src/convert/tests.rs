@@ -197,7 +197,7 @@ fn bad_services_are_refused_in_dockers_words_with_the_field() {
         (
             format!("{c}.Mounts"),
             serde_json::json!([{"Type": "cluster", "Target": "/a"}]),
-            "TaskTemplate.ContainerSpec.Mounts[0].Type is not supported: mounts of type cluster cannot be made",
+            "TaskTemplate.ContainerSpec.Mounts[0].Type is not supported: Shoal has no mounts of type cluster",
         ),
     ];
     for (path, value, message) in cases {

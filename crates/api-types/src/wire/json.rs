@@ -63,7 +63,7 @@ pub(super) fn words<'de, D: Deserializer<'de>>(
 pub fn to_bytes<T: Serialize + ?Sized>(value: &T) -> Bytes {
     let mut out = BytesMut::with_capacity(256).writer();
     serde_json::to_writer(&mut out, value)
-        .expect("wire types have text keys and memory never refuses a write");
+        .expect("wire types have string keys, and writing to memory cannot fail");
     out.get_mut().put_u8(b'\n');
     out.into_inner().freeze()
 }

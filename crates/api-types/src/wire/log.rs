@@ -25,9 +25,9 @@ pub struct LogFrame {
 pub enum FrameError {
     #[error("unknown output stream {0}")]
     UnknownStream(u8),
-    #[error("output frame of {0} bytes is over the limit")]
+    #[error("output frame of {0} bytes exceeds the size limit")]
     TooLarge(u32),
-    #[error("output ends inside a frame")]
+    #[error("the output ended in the middle of a frame")]
     Truncated,
 }
 

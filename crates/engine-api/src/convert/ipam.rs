@@ -136,7 +136,7 @@ impl Subnet for Ipv4Net {
     type Addr = Ipv4Addr;
 
     const RESERVED: &'static [(&'static str, &'static str)] = &[
-        ("0.0.0.0/8", "this host's own"),
+        ("0.0.0.0/8", "reserved"),
         ("127.0.0.0/8", "loopback"),
         ("169.254.0.0/16", "link-local"),
         ("224.0.0.0/3", "multicast or reserved"),

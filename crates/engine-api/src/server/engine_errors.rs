@@ -99,7 +99,7 @@ fn registry_error(reference: &str, error: &RegistryError) -> ApiError {
             ApiError::new(StatusCode::UNAUTHORIZED, error_chain(error))
         }
         _ if error.is_not_found() => ApiError::new(StatusCode::NOT_FOUND, error_chain(error)),
-        _ => failed(&format!("ask the registry for {reference}"), error),
+        _ => failed(&format!("query the registry for {reference}"), error),
     };
     match error {
         RegistryError::ManifestUnknown { .. } => response.with_code(ErrorCode::ManifestUnknown),

@@ -95,7 +95,7 @@ impl ApiError {
 
     /// Another manager is the leader.
     pub(crate) fn not_the_leader() -> Self {
-        let text = docker_phrases::rpc_error("Unavailable", "this manager does not lead the swarm");
+        let text = docker_phrases::rpc_error("Unavailable", "this manager is not the leader");
         Self {
             not_leader: true,
             ..Self::unavailable(text)
@@ -133,7 +133,7 @@ impl ApiError {
     }
 }
 
-/// Longer messages only quote the request, so their middle is cut out.
+/// A longer message is quoting the request, so its middle is removed.
 const MESSAGE_LIMIT: usize = 4096;
 
 fn clipped(mut message: String) -> String {

@@ -32,7 +32,7 @@ impl Filters {
                     .filter(|key| !key.starts_with('_'))
                     .collect();
                 return Err(ApiError::bad_request(format!(
-                    "invalid filter '{key}': there are {}",
+                    "invalid filter '{key}': valid filters are {}",
                     shown.join(", ")
                 )));
             }
@@ -201,7 +201,10 @@ mod tests {
         let old = Filters::parse(r#"{"name":["a"]}"#, &known).unwrap();
         assert_eq!(new, old);
         let error = Filters::parse(r#"{"nam":["a"]}"#, &known).unwrap_err();
-        assert_eq!(error.message, "invalid filter 'nam': there are name, label");
+        assert_eq!(
+            error.message,
+            "invalid filter 'nam': valid filters are name, label"
+        );
         for bad in ["x", "[]", r#"{"name":1}"#, r#"{"name":[1]}"#] {
             let status = Filters::parse(bad, &known).unwrap_err().status;
             assert_eq!(status, http::StatusCode::BAD_REQUEST, "{bad}");

@@ -1,4 +1,4 @@
-//! Finding objects as Docker does: whole id, then exact name, then unique prefix of an id.
+//! Finds objects as Docker does: by full ID, then by exact name, then by unique ID prefix.
 
 use std::{fmt::Display, sync::Arc};
 
@@ -43,7 +43,7 @@ pub(crate) fn node<'a>(state: &'a State, reference: &str) -> ApiResult<&'a Arc<N
                 .iter()
                 .map(|node| format!("{} ({})", node.id, node.status.state.as_str()));
             Err(ApiError::bad_request(format!(
-                "node {reference} is ambiguous ({} matches found): name one of {}",
+                "node {reference} is ambiguous ({} matches found): use one of these IDs: {}",
                 named.len(),
                 shown.collect::<Vec<_>>().join(", ")
             )))
@@ -83,7 +83,7 @@ pub(crate) fn builtin_network(reference: &str) -> Option<wire::NetworkInspect> {
 
 /// The error for using the network `none` as a swarm network.
 pub(crate) fn none_in_swarm() -> ApiError {
-    let message = "network none not found: a container without a network cannot be made; use one that is internal";
+    let message = "network none not found: services cannot use it; to isolate a service, use an internal network";
     ApiError::new(http::StatusCode::NOT_FOUND, message)
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn by_prefix<T, Id: Display>(
         (Some(only), None) => Ok(only),
         (None, _) => Err(ApiError::not_found(kind, reference)),
         (Some(_), Some(_)) => Err(ApiError::bad_request(format!(
-            "{kind} {reference} is ambiguous (2 or more matches found): give more of its id"
+            "{kind} {reference} is ambiguous (2 or more matches found): use a longer ID prefix"
         ))),
     }
 }

@@ -77,8 +77,8 @@ impl<Io> FirstLine<Io> {
         if !is_empty_bad_request(head) {
             return false;
         }
-        let message = "the request is no HTTP/1.1: its first line must be METHOD PATH HTTP/1.1, and blanks and control characters \
-                       in the path and the query must be encoded (%20 is a blank)";
+        let message = "malformed request: its first line must be METHOD PATH HTTP/1.1, and spaces and control characters \
+                       in the path and the query must be encoded (%20 for a space)";
         let body = json::to_bytes(&ErrorBody {
             code: Some(ErrorCode::InvalidArgument),
             ..ErrorBody::new(message)

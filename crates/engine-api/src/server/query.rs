@@ -65,7 +65,7 @@ impl Query {
         let text = self.text("version");
         text.parse().map(Version).map_err(|_| {
             ApiError::bad_request(format!(
-                "invalid {kind} version '{text}': a number is needed"
+                "invalid {kind} version '{text}': expected a number"
             ))
         })
     }

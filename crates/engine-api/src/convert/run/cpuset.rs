@@ -27,7 +27,7 @@ pub(super) fn check(host: &wire::HostConfig) -> Result<()> {
 fn problem(asked: &str, online: Option<&str>, what: &str) -> Option<String> {
     let Some(wanted) = ranges(asked) else {
         return Some(format!(
-            "Invalid value {asked} for cpuset {what}: it takes a list such as 0-3 or 0,1"
+            "Invalid value {asked} for cpuset {what}: expected a list such as 0-3 or 0,1"
         ));
     };
     let online = online?;

@@ -24,8 +24,9 @@ pub(crate) fn limits(host: &wire::HostConfig) -> Result<(Resources, Resources, H
     let invalid =
         |name: &str, message: &str| Err(SpecError::invalid(format!("HostConfig.{name}"), message));
     let count = |value: i64, name: &str| {
-        u64::try_from(value)
-            .map_err(|_| SpecError::invalid(format!("HostConfig.{name}"), "it cannot be negative"))
+        u64::try_from(value).map_err(|_| {
+            SpecError::invalid(format!("HostConfig.{name}"), "value cannot be negative")
+        })
     };
     let (memory, swap) = (host.memory, host.memory_swap);
     if memory != 0 && memory < MIN_MEMORY {

@@ -59,7 +59,7 @@ fn escape(text: &str) -> String {
             _ if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) => {
                 escaped.push(byte.into());
             }
-            _ => write!(escaped, "%{byte:02X}").expect("a string takes everything"),
+            _ => write!(escaped, "%{byte:02X}").expect("writing to a String cannot fail"),
         }
     }
     escaped

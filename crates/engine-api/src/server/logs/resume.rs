@@ -36,7 +36,7 @@ where
     Opening: Future<Output = Result<LogRecords>> + Send,
 {
     let request = match began {
-        // No lines were requested or existed. Lines written during the outage must not count as old.
+        // If the tail was empty, resume from the time of the request, so that lines written during the outage are included.
         Some(began) if request.tail.is_some() => {
             from(request, began.max(request.since.unwrap_or(began)))
         }

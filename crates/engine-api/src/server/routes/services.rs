@@ -26,7 +26,7 @@ use crate::{
 
 const FILTERS: &[&str] = &["id", "label", "mode", "name", "runtime"];
 
-/// Finds networks in the state of one moment.
+/// Resolves network names in one snapshot of the cluster state.
 pub(super) struct Resolve<'a>(pub(super) &'a Cluster);
 
 impl convert::Resolve for Resolve<'_> {
@@ -181,7 +181,7 @@ pub(crate) async fn update(
     Ok(Json(wire::ServiceUpdated { warnings }))
 }
 
-/// The credentials of an update that brings none.
+/// Returns the registry credentials for an update that sends none.
 fn stored_auth(service: &Service, from: &str) -> ApiResult<Option<String>> {
     match from {
         "" | "spec" => Ok(service.spec.task.container.registry_auth.clone()),

@@ -1,4 +1,4 @@
-//! The swarm of this node.
+//! Creates, joins, updates, unlocks and leaves a swarm.
 
 use super::swarm_input::{init_request, join_request, settings};
 use crate::{
@@ -50,7 +50,7 @@ pub(crate) async fn join(
     backend: Backend,
     Json(request): Json<wire::JoinRequest>,
 ) -> ApiResult<()> {
-    // The node itself knows whether a worker needs other managers than those it had, or is joining already.
+    // A worker may join again to learn new manager addresses, so the membership decides the remaining cases.
     match backend.membership.swarm() {
         SwarmState::Active(swarm) if swarm.control.is_some() => return Err(already_member()),
         SwarmState::Locked => return Err(already_member()),
@@ -61,7 +61,7 @@ pub(crate) async fn join(
     Ok(())
 }
 
-/// A node that could not take part in its swarm must leave it all the same before it is in another.
+/// A node must leave its swarm before it creates another, even if it cannot participate in the old one.
 fn require_no_swarm(backend: &Backend) -> ApiResult<()> {
     if matches!(backend.membership.swarm(), SwarmState::Inactive) {
         return Ok(());
@@ -82,7 +82,7 @@ pub(crate) async fn leave(backend: Backend, query: Query) -> ApiResult<()> {
         SwarmState::Inactive => {
             return Err(ApiError::unavailable("This node is not part of a swarm"));
         }
-        // Docker's words.
+        // Docker's message.
         SwarmState::Locked if !force => {
             return Err(ApiError::unavailable(
                 "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.",
@@ -120,26 +120,27 @@ pub(crate) async fn update(
         return Ok(());
     }
     control.update_cluster(version, wanted).await?;
-    // From here on the request has had an effect, so that nothing may send it again by itself.
+    // The request has now had an effect, so it must not be retried automatically.
     let rotate = async {
         loop {
             let state = control.basis().await?;
             let version = state.cluster().map(|cluster| cluster.meta.version);
             let version = version.unwrap_or_default();
             match control.rotate(version, which).await {
-                // Nobody named this version but ourselves.
+                // The client did not choose this version, so a conflict is retried.
                 Err(ControlError::OutOfSequence { .. }) => {}
                 done => return done,
             }
         }
     };
     rotate.await.map_err(|error: ControlError| {
-        ApiError::from(error)
-            .after_effect("the settings are changed, the join tokens and the unlock key are not")
+        ApiError::from(error).after_effect(
+            "updated the swarm settings, but failed to rotate the join tokens or the unlock key",
+        )
     })
 }
 
-/// Empty for a swarm that is not to be locked.
+/// The key is empty if autolock is disabled.
 pub(crate) async fn unlock_key(backend: Backend) -> ApiResult<Json<wire::UnlockKey>> {
     let state = backend.manager()?.state().await?;
     let cluster = state.cluster().ok_or_else(ApiError::no_swarm)?;

@@ -1,4 +1,4 @@
-//! What a request about the swarm asks for, checked as far as its text allows.
+//! Parses and validates the requests that create, join and update a swarm.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -20,13 +20,14 @@ use crate::{
 
 /// VXLAN's registered port (RFC 7348), Docker's default for traffic between containers.
 const DATA_PATH_PORT: u32 = 4789;
-/// Where managers listen, for addresses without a port.
+/// The default port on which managers listen.
 const CLUSTER_PORT: u16 = 2377;
 const SUBNET_PREFIX: u32 = 24;
 const TASK_HISTORY: i64 = 5;
-/// SwarmKit's, `ca/certificates.go`.
+/// SwarmKit's minimum (`ca/certificates.go`).
 const SHORTEST_CERTIFICATE: Duration = Duration::from_hours(1);
-/// With less, a node would be given up before TCP has repeated one lost packet; with more, never.
+/// With a shorter period, a node would be marked down before TCP retransmits a lost packet. With a longer one, failures would
+/// go unnoticed.
 const HEARTBEAT_PERIODS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(1);
 
@@ -87,7 +88,7 @@ pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest>
     })
 }
 
-/// The messages are moby's, `daemon/cluster/swarm.go`.
+/// The error messages follow moby's `daemon/cluster/swarm.go`.
 pub(super) fn join_request(request: wire::JoinRequest) -> ApiResult<JoinRequest> {
     let listen = listen_addr(&request.listen_addr)?;
     if request.remote_addrs.is_empty() {
@@ -102,7 +103,7 @@ pub(super) fn join_request(request: wire::JoinRequest) -> ApiResult<JoinRequest>
     if !is_token(token) {
         return Err(invalid_field(
             "JoinToken",
-            "invalid join token: take the whole of what \"docker swarm join-token\" prints on a \
+            "invalid join token: copy the complete token that \"docker swarm join-token\" prints on a \
              manager",
         ));
     }
@@ -116,7 +117,7 @@ pub(super) fn join_request(request: wire::JoinRequest) -> ApiResult<JoinRequest>
     })
 }
 
-/// `HOST:PORT`, `HOST` or `:PORT`, where the host is an IP address or an interface; empty: the default.
+/// Parses `HOST:PORT`, `HOST` or `:PORT`, where the host is an IP address or an interface. Returns `None` for an empty address.
 fn listen_addr(text: &str) -> ApiResult<Option<String>> {
     let bare = text.strip_prefix("tcp://").unwrap_or(text);
     if bare.is_empty() {
@@ -162,7 +163,7 @@ fn is_interface_name(text: &str) -> bool {
     (1..=15).contains(&text.len()) && text.chars().all(is_good)
 }
 
-/// `host:port`, with the port added where there is none.
+/// Returns `host:port`, with the default port if the address has none.
 fn remote_addr(text: &str) -> ApiResult<String> {
     let invalid =
         |why: &str| invalid_field("RemoteAddrs", format!("invalid remoteAddr {text:?}: {why}"));
@@ -197,8 +198,7 @@ fn remote_addr(text: &str) -> ApiResult<String> {
     }
 }
 
-/// `SWMTKN-1-` and two numbers to the base 36 (swarmkit `ca/config.go`); whether they are the right ones
-/// is for the node to say.
+/// Checks only the syntax: `SWMTKN-1-` and two base-36 numbers (swarmkit `ca/config.go`).
 fn is_token(text: &str) -> bool {
     let digits = |text: &str| {
         let digit = |byte: u8| byte.is_ascii_digit() || byte.is_ascii_lowercase();
@@ -216,8 +216,8 @@ fn availability(text: &str) -> ApiResult<Availability> {
     }
 }
 
-/// What can be changed. The ticks of Docker's own Raft are taken and have no effect, so that the rest of the request has its; what
-/// people would rely on must be left out or as it is. What is left out gets its default, as in Docker.
+/// Returns the settings that can be changed. Docker's Raft ticks are accepted and ignored, and other unsupported settings are
+/// refused. As in Docker, an omitted setting gets its default.
 pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
     if !matches!(spec.name.as_str(), "" | "default") {
         return Err(invalid_field(

@@ -65,7 +65,7 @@ pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<w
     Ok(Json(tasks.map(|task| show(&state, task)).collect()))
 }
 
-/// The ids behind the values of `key`; `None` when it was not given.
+/// Resolves the values of the filter `key` to IDs. Returns `None` if the filter is absent.
 fn found<Id: Ord>(
     filters: &Filters,
     key: &str,
@@ -82,7 +82,7 @@ fn found<Id: Ord>(
         .map(Some)
 }
 
-/// Whether the task is what its service would make today.
+/// Whether the task matches its service's current spec.
 fn is_up_to_date(state: &Cluster, task: &Task) -> bool {
     state.service(&task.service).is_some_and(|service| {
         task.spec_version == service.spec_version
@@ -97,7 +97,7 @@ fn show(state: &Cluster, task: &Task) -> wire::Task {
         .service(&task.service)
         .map(|service| service.spec.mode);
     let mut shown = convert::task(task, mode, &|id| state.network(&id).map(|n| &**n));
-    // It may never be heard of again, and so has no reason of its own.
+    // A task on a lost node cannot report an error, so the node's loss is shown instead.
     let node = task.node.and_then(|node| state.node(&node));
     if let Some(node) = node.filter(|node| node.status.state == NodeState::Down)
         && shown.status.err.is_empty()

@@ -70,7 +70,7 @@ pub(crate) async fn create(
 ) -> ApiResult<Response> {
     if request.cluster.is_some() {
         return Err(ApiError::not_yet(
-            "volumes of the cluster (ClusterVolumeSpec)",
+            "creating cluster volumes (ClusterVolumeSpec)",
         ));
     }
     if !matches!(request.driver.as_str(), "" | "local") {

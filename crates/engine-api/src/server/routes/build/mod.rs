@@ -36,7 +36,7 @@ pub(crate) async fn session(backend: Backend, mut request: Request) -> ApiResult
         request.headers().clone(),
     );
     if metadata::get(&headers, protocol::SESSION_ID).is_empty() {
-        return Err(ApiError::bad_request("a session needs an id"));
+        return Err(ApiError::bad_request("the session ID header is missing"));
     }
     let attach = |client| server.attach_session(headers, client);
     hijack(&mut request, false, attach).ok_or_else(not_upgraded)
@@ -76,7 +76,7 @@ pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire
         "" => Ok(0),
         text => text.parse::<u64>().map_err(|_| {
             ApiError::bad_request(format!(
-                "{name} is in bytes and integer in value, not {text:?}"
+                "{name} must be a whole number of bytes, not {text:?}"
             ))
         }),
     };

@@ -39,8 +39,8 @@ impl From<BuildError> for ApiError {
 pub(super) fn reject_unsupported(query: &Query) -> ApiResult<()> {
     for (key, feature) in [
         ("squash", "squashing layers"),
-        ("securityopt", "security options of builds"),
-        ("cgroupparent", "a cgroup parent of builds"),
+        ("securityopt", "setting security options for a build"),
+        ("cgroupparent", "setting a cgroup parent for a build"),
     ] {
         if !matches!(query.text(key), "" | "0" | "false" | "null" | "[]") {
             return Err(ApiError::not_yet(feature));

@@ -129,7 +129,7 @@ pub(super) fn details(backend: &Backend, container: &Snapshot) -> wire::Containe
             ipc_mode: "private".to_owned(),
             cgroupns_mode: "private".to_owned(),
             shm_size: 64 << 20,
-            // The name that tools know for the usual one.
+            // Tools expect this name for the default runtime.
             runtime: "runc".to_owned(),
             init: spec.init,
             dns: spec.dns.nameservers.clone(),

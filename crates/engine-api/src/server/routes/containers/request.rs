@@ -108,7 +108,7 @@ pub(super) fn is_privileged(container: &Snapshot) -> bool {
     container.desired.request["HostConfig"]["Privileged"] == true
 }
 
-/// The profile that confines the container; empty where the kernel has none.
+/// Returns the container's AppArmor profile, or an empty string if AppArmor is disabled.
 pub(super) fn profile(container: &Snapshot) -> String {
     if !apparmor::is_on() {
         return String::new();

@@ -94,7 +94,7 @@ pub(crate) async fn locate(backend: &Backend, endpoint: &mut NetworkRequest) -> 
     };
     if !network.spec.attachable {
         return forbidden(format!(
-            "could not attach to network {}: it is for services only; make it with --attachable",
+            "could not attach to network {}: it is for services only; create it with --attachable",
             network.spec.name
         ));
     }

@@ -22,9 +22,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     clock::Clock,
-    cluster::{self, Caller, NoQuorum, Port, Reach, TlsPeers},
+    cluster::{self, NoQuorum, Port, Reach, TlsPeers},
     control::{Claims, Control},
-    dispatch::{self, SessionEnd},
+    dispatch::{self, Caller, SessionEnd},
     hub::Hub,
     init::{self, InitError, InitOptions},
     liveness::LivenessConfig,

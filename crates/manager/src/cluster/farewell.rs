@@ -8,7 +8,7 @@ use shoal_types::{
     wire::{Farewell, MemberAnswer},
 };
 
-use super::{CallError, Port};
+use super::port::{CallError, Port};
 use crate::liveness;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

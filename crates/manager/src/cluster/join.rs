@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use shoal_raft_store::{Change, Command, Rejection, State};
 use shoal_transport::{
-    clock::Utc, cluster, identity::Identity, stream::Stream, token::same_secret,
+    ca::Authority, clock::Utc, cluster, identity::Identity, stream::Stream, token::same_secret,
 };
 use shoal_types::{
     NodeId, Timestamp,
@@ -13,7 +13,7 @@ use shoal_types::{
     wire::{Accepted, JoinAnswer, JoinRequest, RenewRequest},
 };
 
-use super::{CallError, Port, authority};
+use super::port::{CallError, Port};
 use crate::dispatch;
 
 /// The time that a node has to send its request.
@@ -211,4 +211,9 @@ fn elsewhere(port: &Port) -> JoinAnswer {
     JoinAnswer::Elsewhere {
         leader: port.leader(),
     }
+}
+
+fn authority(state: &State) -> Option<Result<Authority, shoal_transport::ca::AuthorityError>> {
+    let trust = &state.cluster()?.trust;
+    (!trust.root_key.is_empty()).then(|| Authority::open(&trust.root_certificate, &trust.root_key))
 }

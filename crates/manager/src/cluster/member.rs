@@ -9,10 +9,12 @@ use shoal_types::{
     object::ManagerStatus,
     wire::{MemberAnswer, MemberRequest, Purpose, RaftLane},
 };
-
 use tokio::time::{Instant, sleep};
 
-use super::{CallError, Port, Reach, is_manager, seen_from};
+use super::{
+    address::Reach,
+    port::{CallError, Port, is_manager},
+};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to retry after transient failures.
@@ -258,5 +260,15 @@ impl From<MembershipError> for Refusal {
             reason: crate::error_chain(&error),
             is_momentary,
         }
+    }
+}
+
+/// Returns `addr`, with an unspecified IP address replaced by the caller's.
+fn seen_from(addr: &str, remote: SocketAddr) -> String {
+    match addr.parse::<SocketAddr>() {
+        Ok(parsed) if parsed.ip().is_unspecified() => {
+            SocketAddr::new(remote.ip(), parsed.port()).to_string()
+        }
+        _ => addr.to_owned(),
     }
 }

@@ -4,7 +4,7 @@
 //! message follows. Messages on one connection are answered in order, and a [`Line`] pipelines them. A single request
 //! borrows a connection from a pool. If it times out, the connection is closed.
 
-use std::{fmt, io, time::Duration};
+use std::{io, time::Duration};
 
 use bytes::{Buf, BufMut, BytesMut};
 use futures_util::{
@@ -17,7 +17,7 @@ use shoal_transport::{
     stream::Stream,
 };
 use shoal_types::{
-    NodeId, RaftId,
+    RaftId,
     wire::{Purpose, RaftLane},
 };
 use tokio::{
@@ -25,7 +25,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{CallError, ended::has_ended, pool::Pool};
+use super::{address::Reach, ended::has_ended, pool::Pool, port::CallError};
 
 /// The size limit of a message; larger than any command with its metadata.
 const MAX_MESSAGE_BYTES: u32 = 256 << 20;
@@ -34,30 +34,6 @@ const CHUNK_BYTES: usize = 256 << 10;
 const AT_ONCE: usize = 16;
 /// The number of bytes to read from a connection at a time.
 const READ_BYTES: usize = 16 << 10;
-
-/// A member's address as stored in the Raft membership: `NODE@HOST:PORT`. The node id is checked
-/// against the peer's certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Reach {
-    pub(crate) node: NodeId,
-    pub(crate) addr: String,
-}
-
-impl Reach {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (node, addr) = text.split_once('@')?;
-        Some(Self {
-            node: node.parse().ok()?,
-            addr: addr.to_owned(),
-        })
-    }
-}
-
-impl fmt::Display for Reach {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.node, self.addr)
-    }
-}
 
 type Key = (RaftId, Lane, String);
 
@@ -453,12 +429,12 @@ fn lane(lane: Lane) -> RaftLane {
 
 #[cfg(test)]
 mod tests {
-    use parking_lot::Mutex;
     use std::{collections::HashMap, sync::Arc};
 
+    use parking_lot::Mutex;
     use shoal_raft_store::{Change, Command, DataKey, RaftTuning, StoreConfig};
     use shoal_transport::session::local_stream;
-    use shoal_types::Timestamp;
+    use shoal_types::{NodeId, Timestamp};
 
     use super::*;
     use crate::testing;

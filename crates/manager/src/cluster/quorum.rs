@@ -6,18 +6,21 @@
 //!
 //! Probes are infrequent and only check for an open port, because an election on a busy machine needs the CPU.
 
-use std::{fmt, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use shoal_raft_store::{Leadership, Member, State};
-use shoal_types::NodeId;
 use tokio::{
     net::TcpStream,
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Port, Reach};
+use super::{
+    address::Reach,
+    no_quorum::{Missing, NoQuorum},
+    port::Port,
+};
 
 /// A leader sends ten heartbeats a second. After this long without one, this manager counts as
 /// having no leader.
@@ -32,52 +35,6 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const ANSWER: Duration = Duration::from_secs(1);
 /// The delay before each round of probes while there is no leader.
 const PAUSE: Duration = Duration::from_millis(500);
-
-/// Too few managers are reachable to form a quorum.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoQuorum {
-    /// The number of voting managers.
-    pub managers: usize,
-    /// The unreachable managers.
-    pub missing: Vec<Missing>,
-}
-
-/// An unreachable manager.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Missing {
-    pub node: NodeId,
-    pub hostname: String,
-    /// `host:port` of its cluster listener.
-    pub addr: String,
-    pub why: String,
-}
-
-impl fmt::Display for NoQuorum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { managers, missing } = self;
-        let (count, answers) = (missing.len(), managers.saturating_sub(missing.len()));
-        let lacking = (managers / 2 + 1).saturating_sub(answers);
-        let do_not = if count == 1 { "does not" } else { "do not" };
-        let back = match (count, lacking) {
-            (1, _) => "it is back".to_owned(),
-            (_, 1) => "one of them is back".to_owned(),
-            _ => format!("{lacking} of them are back"),
-        };
-        write!(
-            f,
-            "The swarm does not have a leader: {count} of its {managers} managers {do_not} answer ("
-        )?;
-        for (n, it) in missing.iter().enumerate() {
-            let separator = if n == 0 { "" } else { "; " };
-            write!(f, "{separator}{} at {}: {}", it.hostname, it.addr, it.why)?;
-        }
-        write!(
-            f,
-            "). Tasks keep running, but nothing can be changed until {back}. For managers that are lost for good, see \
-             \"Come back from the loss of the quorum\" in docs/operations.md"
-        )
-    }
-}
 
 /// Keeps `port.quorum` up to date until `stop`.
 pub(crate) async fn watch(port: Arc<Port>, stop: CancellationToken) {

@@ -9,7 +9,7 @@ use shoal_raft_store::State;
 use shoal_types::{NodeId, spec::Role};
 use tokio_util::sync::CancellationToken;
 
-use super::{Port, Reach, member};
+use super::{address::Reach, member, port::Port};
 
 /// The delay before a failed removal is retried.
 const RETRY: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use shoal_raft_store::{ProposeError, ReadError, Rejection};
 use shoal_types::{RaftId, object::Kind};
 
-use crate::cluster::NoQuorum;
+use crate::cluster::no_quorum::NoQuorum;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {

@@ -7,7 +7,7 @@ use shoal_types::Version;
 use tokio::sync::watch;
 
 use super::{claims::Claims, error::ControlError};
-use crate::{clock::Clock, cluster::NoQuorum};
+use crate::{clock::Clock, cluster::no_quorum::NoQuorum};
 
 /// The control API of a manager. Clones share one store.
 #[derive(Clone)]

@@ -24,7 +24,7 @@ use tokio::{
 
 use super::{assignments::nothing, stops::Stops};
 use crate::{
-    cluster::{self, Caller},
+    cluster::address,
     hub::{Hub, Session},
 };
 
@@ -64,6 +64,14 @@ pub(crate) enum SessionEnd {
     Send(#[from] SendError),
     #[error(transparent)]
     Receive(#[from] ReceiveError),
+}
+
+/// The node at the other end of a connection, as its certificate says.
+#[derive(Debug, Clone)]
+pub(crate) struct Caller {
+    pub(crate) node: NodeId,
+    /// The node's address; `None` within this process.
+    pub(crate) addr: Option<String>,
 }
 
 type ToAgent<S> = Sender<ManagerMessage, S>;
@@ -176,7 +184,7 @@ async fn must_lead(store: &Store, hub: &Hub) -> Result<(), SessionEnd> {
                 return made.map(drop).map_err(|_| SessionEnd::Stopped);
             }
             leadership.mark_unchanged();
-            if let Some(leader) = cluster::leader(store) {
+            if let Some(leader) = address::leader(store) {
                 return Err(SessionEnd::Elsewhere {
                     leader: Some(leader),
                 });

@@ -2,7 +2,7 @@
 
 use shoal_types::{TaskState, object::Task, spec::TaskSpec};
 
-use super::ServiceView;
+use super::view::ServiceView;
 use crate::schedule::Constraint;
 
 /// Returns whether the task was created from another spec, and the difference affects it.

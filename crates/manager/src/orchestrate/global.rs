@@ -8,7 +8,10 @@ use shoal_types::{
     spec::Availability,
 };
 
-use super::{Choice, ServiceView, keeps_tasks, place::Place};
+use super::{
+    place::{Choice, Place},
+    view::{ServiceView, keeps_tasks},
+};
 use crate::schedule::Constraint;
 
 /// Keeps one task on each node that meets the constraints. A paused node keeps its task, but gets

@@ -9,9 +9,11 @@ use shoal_types::{
 };
 
 use super::{
-    Action, ServicePlan, ServiceView, global,
-    place::{Place, by_place},
+    global,
+    place::{Place, by_place, should_restart},
+    plan::{Action, ServicePlan},
     reap, restart,
+    view::ServiceView,
 };
 use crate::schedule;
 
@@ -93,7 +95,7 @@ fn tend(view: &ServiceView<'_>, place: &Place<'_>, plan: &mut ServicePlan) -> bo
     };
     let again = node_stays
         && newest.spec.restart.condition != RestartCondition::None
-        && restart::should_restart(view, newest, place);
+        && should_restart(view, newest, place);
     if again {
         plan.push(Action::Create {
             place: place.at.clone(),

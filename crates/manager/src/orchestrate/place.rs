@@ -5,9 +5,13 @@ use std::sync::Arc;
 use shoal_types::{
     Desired, TaskId, TaskState, Timestamp,
     object::{Task, TaskPlace},
+    spec::RestartCondition,
 };
 
-use super::{ServiceView, dirty::is_dirty, restart::should_restart};
+use super::{
+    dirty::is_dirty,
+    view::{ServiceView, ran},
+};
 
 /// A slot, or a global service's node, with its tasks from the oldest to the newest.
 #[derive(Debug, Clone, Copy)]
@@ -86,4 +90,45 @@ impl<'a> Place<'a> {
         }
         self.finished(view).is_some_and(|task| is_dirty(view, task))
     }
+}
+
+/// Which places a service fills.
+pub(super) struct Choice<'a> {
+    /// The places to keep.
+    pub(super) kept: Vec<Place<'a>>,
+    /// The places to remove, with the desired state for their tasks.
+    pub(super) surplus: Vec<(Place<'a>, Desired)>,
+    /// The places that need a new task, up to the limit of one plan.
+    pub(super) missing: Vec<TaskPlace>,
+}
+
+/// Returns whether the restart policy of the ended `task` calls for a successor.
+pub(super) fn should_restart(view: &ServiceView<'_>, task: &Task, place: &Place<'_>) -> bool {
+    let policy = &task.spec.restart;
+    let allowed = match policy.condition {
+        RestartCondition::None => false,
+        RestartCondition::OnFailure => task.status.state != TaskState::Complete,
+        RestartCondition::Any => true,
+    };
+    if !allowed || policy.max_attempts == 0 {
+        return allowed;
+    }
+    // A task that ran for the whole window counts as a success and resets the attempts. (SwarmKit
+    // counts the attempts within the window, so it never reaches the limit if the delay is as long
+    // as the window.)
+    let is_success = |t: &&Arc<Task>| {
+        let has_run = t.status.state.is_terminal() && ran(view, t) >= policy.window;
+        !policy.window.is_zero() && has_run
+    };
+    // A task that replaced an ended one has a `not_before` time. The reaper keeps enough records
+    // for this count.
+    let attempts = place
+        .tasks
+        .iter()
+        .rev()
+        .filter(|t| t.spec_version == task.spec_version)
+        .take_while(|t| !is_success(t))
+        .filter(|t| t.not_before != Timestamp::EPOCH)
+        .count();
+    u64::try_from(attempts).unwrap_or(u64::MAX) < policy.max_attempts
 }

@@ -2,7 +2,11 @@
 
 use shoal_types::{TaskState, object::UpdateState, spec::ServiceMode};
 
-use super::{Action, ServicePlan, ServiceView, place::Place};
+use super::{
+    place::Place,
+    plan::{Action, ServicePlan},
+    view::ServiceView,
+};
 
 /// Deletes the oldest ended tasks beyond the history limit, which includes the running task. Tasks
 /// that a restart policy or a running update still counts are kept.

@@ -7,7 +7,10 @@ use std::{
 
 use shoal_types::{Desired, NodeId, Slot, object::TaskPlace};
 
-use super::{Choice, ServiceView, place::Place};
+use super::{
+    place::{Choice, Place},
+    view::ServiceView,
+};
 
 /// Keeps `replicas` filled slots, and fills the lowest free numbers when there are fewer.
 pub(super) fn choose<'a>(

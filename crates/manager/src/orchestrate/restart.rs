@@ -5,10 +5,15 @@ use std::{sync::Arc, time::Duration};
 use shoal_types::{
     Desired, TaskState, Timestamp,
     object::{NodeState, Task},
-    spec::{Availability, RestartCondition, ServiceMode, UpdateOrder},
+    spec::{Availability, ServiceMode, UpdateOrder},
 };
 
-use super::{Action, ServicePlan, ServiceView, dirty::is_dirty, place::Place, update::ran};
+use super::{
+    dirty::is_dirty,
+    place::{Place, should_restart},
+    plan::{Action, ServicePlan},
+    view::ServiceView,
+};
 
 /// How long a successor waits for its predecessor to stop, in addition to the predecessor's grace
 /// period (SwarmKit `defaultOldTaskTimeout`).
@@ -174,35 +179,4 @@ pub(super) fn promote(
             });
         }
     }
-}
-
-/// Returns whether the restart policy of the ended `task` calls for a successor.
-pub(super) fn should_restart(view: &ServiceView<'_>, task: &Task, place: &Place<'_>) -> bool {
-    let policy = &task.spec.restart;
-    let allowed = match policy.condition {
-        RestartCondition::None => false,
-        RestartCondition::OnFailure => task.status.state != TaskState::Complete,
-        RestartCondition::Any => true,
-    };
-    if !allowed || policy.max_attempts == 0 {
-        return allowed;
-    }
-    // A task that ran for the whole window counts as a success and resets the attempts. (SwarmKit
-    // counts the attempts within the window, so it never reaches the limit if the delay is as long
-    // as the window.)
-    let is_success = |t: &&Arc<Task>| {
-        let has_run = t.status.state.is_terminal() && ran(view, t) >= policy.window;
-        !policy.window.is_zero() && has_run
-    };
-    // A task that replaced an ended one has a `not_before` time. The reaper keeps enough records
-    // for this count.
-    let attempts = place
-        .tasks
-        .iter()
-        .rev()
-        .filter(|t| t.spec_version == task.spec_version)
-        .take_while(|t| !is_success(t))
-        .filter(|t| t.not_before != Timestamp::EPOCH)
-        .count();
-    u64::try_from(attempts).unwrap_or(u64::MAX) < policy.max_attempts
 }

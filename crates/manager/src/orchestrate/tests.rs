@@ -3,14 +3,14 @@
 mod drain;
 mod restart;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use proptest::prelude::*;
-use shoal_raft_store::{Change, Command};
+use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
-    NodeId, ServiceId, Slot, Version,
-    object::UpdateState,
-    spec::{FailureAction, RestartCondition, UpdateOrder},
+    NodeId, ServiceId, Slot, TaskId, TaskState, Timestamp, Version,
+    object::{NodeState, UpdateState, UpdateStatus},
+    spec::{Availability, FailureAction, RestartCondition, UpdateOrder},
 };
 
 use super::*;

@@ -13,7 +13,10 @@ use shoal_types::{
 };
 
 use super::{
-    Action, Choice, ServicePlan, ServiceView, ended_by_itself, place::Place, restart::is_leaving,
+    place::{Choice, Place},
+    plan::{Action, ServicePlan},
+    restart::is_leaving,
+    view::{ServiceView, ran},
 };
 
 /// Decides the next step of the service's update. `tended` places are being restarted, which makes
@@ -133,17 +136,6 @@ impl<'a> Progress<'a> {
         }
         progress
     }
-}
-
-/// Returns an upper bound on the ended task's run time. If this leader did not see it end, that is
-/// its lifetime.
-pub(super) fn ran(view: &ServiceView<'_>, task: &Task) -> Duration {
-    if task.status.state == TaskState::Rejected {
-        return Duration::ZERO;
-    }
-    let began = task.meta.created_at.max(task.not_before);
-    let lived = task.meta.updated_at.since(began);
-    view.ran.get(&task.id).copied().unwrap_or(lived)
 }
 
 fn config<'a>(view: &ServiceView<'a>) -> &'a UpdateConfig {
@@ -292,4 +284,12 @@ fn completed(view: &ServiceView<'_>) -> UpdateStatus {
         completed_at: Some(view.now),
         message: message.to_owned(),
     }
+}
+
+/// The task ended without having been asked to.
+fn ended_by_itself(task: &Task) -> bool {
+    matches!(
+        task.status.state,
+        TaskState::Complete | TaskState::Failed | TaskState::Rejected | TaskState::Orphaned
+    )
 }

@@ -1,0 +1,47 @@
+//! The addresses of the Raft group's members.
+
+use std::fmt;
+
+use shoal_raft_store::{Leadership, Store};
+use shoal_types::{NodeId, wire::ManagerPeer};
+
+/// A member's address as stored in the Raft membership: `NODE@HOST:PORT`. The node id is checked
+/// against the peer's certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Reach {
+    pub(crate) node: NodeId,
+    pub(crate) addr: String,
+}
+
+impl Reach {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (node, addr) = text.split_once('@')?;
+        Some(Self {
+            node: node.parse().ok()?,
+            addr: addr.to_owned(),
+        })
+    }
+}
+
+impl fmt::Display for Reach {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}", self.node, self.addr)
+    }
+}
+
+/// Returns the leader, if it is known and is another manager.
+pub(crate) fn leader(store: &Store) -> Option<ManagerPeer> {
+    let Leadership::Follower { leader: Some(raft) } = *store.leadership().borrow() else {
+        return None;
+    };
+    if raft == store.id() {
+        return None;
+    }
+    let members = store.members();
+    let member = members.iter().find(|member| member.id == raft)?;
+    let reach = Reach::parse(&member.addr)?;
+    Some(ManagerPeer {
+        node: reach.node,
+        addr: reach.addr,
+    })
+}

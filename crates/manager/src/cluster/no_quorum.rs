@@ -1,0 +1,51 @@
+//! The description of a lost quorum, as users see it.
+
+use std::fmt;
+
+use shoal_types::NodeId;
+
+/// Too few managers are reachable to form a quorum.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NoQuorum {
+    /// The number of voting managers.
+    pub managers: usize,
+    /// The unreachable managers.
+    pub missing: Vec<Missing>,
+}
+
+/// An unreachable manager.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Missing {
+    pub node: NodeId,
+    pub hostname: String,
+    /// `host:port` of its cluster listener.
+    pub addr: String,
+    pub why: String,
+}
+
+impl fmt::Display for NoQuorum {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { managers, missing } = self;
+        let (count, answers) = (missing.len(), managers.saturating_sub(missing.len()));
+        let lacking = (managers / 2 + 1).saturating_sub(answers);
+        let do_not = if count == 1 { "does not" } else { "do not" };
+        let back = match (count, lacking) {
+            (1, _) => "it is back".to_owned(),
+            (_, 1) => "one of them is back".to_owned(),
+            _ => format!("{lacking} of them are back"),
+        };
+        write!(
+            f,
+            "The swarm does not have a leader: {count} of its {managers} managers {do_not} answer ("
+        )?;
+        for (n, it) in missing.iter().enumerate() {
+            let separator = if n == 0 { "" } else { "; " };
+            write!(f, "{separator}{} at {}: {}", it.hostname, it.addr, it.why)?;
+        }
+        write!(
+            f,
+            "). Tasks keep running, but nothing can be changed until {back}. For managers that are lost for good, see \
+             \"Come back from the loss of the quorum\" in docs/operations.md"
+        )
+    }
+}

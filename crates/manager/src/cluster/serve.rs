@@ -1,0 +1,194 @@
+//! Passes each connection on the cluster port to the handler for its purpose.
+
+use std::time::{Duration, Instant};
+
+use shoal_raft_store::State;
+use shoal_transport::cluster::Incoming;
+use shoal_types::{NodeId, Timestamp, wire::Purpose};
+
+use super::{
+    farewell, join, member, peers,
+    port::{CallError, Port},
+};
+use crate::dispatch::{self, Caller, SessionEnd};
+
+/// A demoted node that does not know it yet calls several times a second, so its refusals are logged only this often.
+const LOG_INTERVAL: Duration = Duration::from_mins(10);
+
+impl Port {
+    /// Returns whether a refusal of this node should be logged.
+    fn is_news(&self, node: Option<NodeId>) -> bool {
+        let Some(node) = node else { return true };
+        let mut refused = self.refused.lock();
+        refused.retain(|_, told| told.elapsed() < LOG_INTERVAL);
+        let is_news = !refused.contains_key(&node);
+        refused.entry(node).or_insert_with(Instant::now);
+        is_news
+    }
+
+    /// Serves one connection to its end.
+    pub(crate) async fn serve(&self, incoming: Incoming) {
+        if let Err(error) = check_revoked(&self.store.state(), &incoming) {
+            if self.is_news(incoming.identity.map(|caller| caller.node)) {
+                tracing::warn!(remote = %incoming.remote, purpose = ?incoming.purpose, %error, "refused");
+            }
+            return;
+        }
+        let Incoming {
+            identity,
+            issued: _,
+            remote,
+            purpose,
+            stream,
+        } = incoming;
+        let result = match (purpose, identity) {
+            (Purpose::Join, _) => join::join(self, remote, stream).await,
+            (Purpose::Renew, Some(caller)) => join::renew(self, &caller, stream).await,
+            (Purpose::Session, Some(caller)) => {
+                let from = Caller {
+                    node: caller.node,
+                    addr: Some(remote.ip().to_string()),
+                };
+                let end = dispatch::serve(&self.store, &self.hub, Some(from), stream).await;
+                log_session(caller.node, &end);
+                Ok(())
+            }
+            (Purpose::Reply { ticket }, Some(caller)) => {
+                self.hub.tickets.redeem(caller.node, ticket, stream);
+                Ok(())
+            }
+            (Purpose::Raft { to, lane }, Some(_)) => {
+                peers::answer(&self.store, to, lane, stream).await
+            }
+            (Purpose::Member, Some(caller)) => member::serve(self, &caller, remote, stream).await,
+            (Purpose::Farewell, Some(caller)) => {
+                farewell::serve(self, &caller, remote, stream).await
+            }
+            // The daemon serves API connections itself.
+            (Purpose::Api, _) | (_, None) => Err(CallError::Unauthorised),
+        };
+        if let Err(error) = result {
+            tracing::debug!(
+                %remote,
+                ?purpose,
+                error = crate::error_chain(&error),
+                "failed to serve a request on the cluster port"
+            );
+        }
+    }
+}
+
+pub(crate) fn log_session(node: NodeId, end: &SessionEnd) {
+    tracing::debug!(node.id = %node, reason = %end, "agent session ended");
+}
+
+/// Refuses a manager certificate that was revoked. The check cannot require the node to be a manager in the state,
+/// because this member may lag behind. A revocation, however, stays true for all earlier certificates.
+pub(crate) fn check_revoked(state: &State, incoming: &Incoming) -> Result<(), CallError> {
+    let for_managers = matches!(
+        incoming.purpose,
+        Purpose::Raft { .. } | Purpose::Api | Purpose::Member
+    );
+    let (Some(identity), Some(issued), true) = (&incoming.identity, incoming.issued, for_managers)
+    else {
+        return Ok(());
+    };
+    let revoked = state.cluster().is_some_and(|cluster| {
+        let revoked = cluster.trust.revoked.iter();
+        // Certificates have a resolution of one second.
+        let is_before = |at: Timestamp| issued.0 < at.0 - at.0.rem_euclid(1_000_000_000);
+        revoked
+            .filter(|revoked| revoked.node == identity.node)
+            .any(|revoked| is_before(revoked.at))
+    });
+    if revoked {
+        return Err(CallError::Revoked {
+            node: identity.node,
+        });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_raft_store::{Change, Command};
+    use shoal_transport::identity::Identity;
+    use shoal_types::{
+        ClusterId, RaftId, Version,
+        spec::{NodeSpec, Role},
+        wire::RaftLane,
+    };
+
+    use super::*;
+    use crate::testing;
+
+    fn incoming(node: NodeId, purpose: Purpose, issued: Timestamp) -> Incoming {
+        let (stream, _other) = shoal_transport::session::local_stream();
+        Incoming {
+            identity: Some(Identity {
+                node,
+                role: Role::Manager,
+                cluster: ClusterId::from_random([1; 17]),
+            }),
+            issued: Some(issued),
+            remote: ([127, 0, 0, 1], 1).into(),
+            purpose,
+            stream: Box::new(stream),
+        }
+    }
+
+    #[test]
+    fn who_is_no_manager_any_more_is_refused_until_it_has_a_new_certificate() {
+        let at = |seconds| Timestamp::from_unix(seconds, 0);
+        let mut state = State::default();
+        let mut version = 0;
+        let mut apply = |state: &mut State, seconds, change| {
+            version += 1;
+            let command = Command {
+                at: at(seconds),
+                changes: vec![change],
+            };
+            state.apply(Version(version), &command).unwrap();
+        };
+        for change in testing::cluster_changes() {
+            apply(&mut state, 10, change);
+        }
+        let mut node = testing::node(1);
+        node.spec.role = Role::Manager;
+        node.manager = Some(shoal_types::object::ManagerStatus {
+            raft: RaftId(1),
+            addr: "10.0.0.1:2377".to_owned(),
+        });
+        let id = node.id;
+        apply(&mut state, 10, Change::CreateNode(Box::new(node)));
+        let raft = Purpose::Raft {
+            to: RaftId(1),
+            lane: RaftLane::Log,
+        };
+        let judge = |state: &State, purpose, seconds| {
+            check_revoked(state, &incoming(id, purpose, at(seconds))).is_ok()
+        };
+        assert!(judge(&state, raft, 10));
+
+        let known = state.node(&id).unwrap().clone();
+        let spec = NodeSpec {
+            role: Role::Worker,
+            ..known.spec.clone()
+        };
+        let demote = Change::UpdateNodeSpec {
+            id,
+            version: known.meta.version,
+            spec,
+        };
+        apply(&mut state, 15, demote);
+        assert!(judge(&state, raft, 10), "it is still in the raft group");
+        apply(&mut state, 20, Change::SetNodeManager { id, manager: None });
+        assert!(!judge(&state, raft, 10));
+        assert!(!judge(&state, Purpose::Api, 10));
+        assert!(judge(&state, Purpose::Session, 10), "it still is a worker");
+        assert!(judge(&state, raft, 21), "promoted again");
+
+        apply(&mut state, 30, Change::RemoveNode { id });
+        assert!(!judge(&state, raft, 21));
+    }
+}

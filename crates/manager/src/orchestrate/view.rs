@@ -1,0 +1,71 @@
+//! The orchestrator's input: one service and its tasks.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use shoal_raft_store::State;
+use shoal_types::{
+    TaskId, TaskState, Timestamp,
+    object::{Node, NodeState, Service, Task},
+    spec::Availability,
+};
+
+/// A service and all of its tasks, at one moment.
+pub(crate) struct ServiceView<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) service: &'a Service,
+    pub(crate) tasks: Vec<Arc<Task>>,
+    pub(crate) now: Timestamp,
+    /// The time since which no clock jump has been seen. Earlier timestamps may be unreliable.
+    pub(crate) even_since: Timestamp,
+    /// The run time of each task that this leader saw end.
+    pub(crate) ran: &'a BTreeMap<TaskId, Duration>,
+    /// The maximum number of places to fill in one plan.
+    pub(crate) room: usize,
+}
+
+impl ServiceView<'_> {
+    pub(super) fn node_of(&self, task: &Task) -> Option<&Arc<Node>> {
+        self.state.node(task.node.as_ref()?)
+    }
+
+    /// Returns whether the task has ended, or its node must not or cannot run it.
+    pub(super) fn is_over(&self, task: &Task) -> bool {
+        task.status.state.is_terminal() || self.has_lost_its_node(task)
+    }
+
+    pub(super) fn has_lost_its_node(&self, task: &Task) -> bool {
+        task.node.is_some() && self.node_of(task).is_none_or(|node| !keeps_tasks(node))
+    }
+
+    /// Returns whether the task has stopped, as far as the manager can tell.
+    pub(super) fn has_stopped(&self, task: &Task) -> bool {
+        task.status.state.is_terminal()
+            || self
+                .node_of(task)
+                .is_none_or(|node| node.status.state == NodeState::Down)
+    }
+
+    pub(super) fn in_update(&self, task: &Task) -> bool {
+        self.service.update.as_ref().is_some_and(|update| {
+            task.spec_version == self.service.spec_version
+                && task.not_before == Timestamp::EPOCH
+                && task.meta.created_at >= update.started_at
+        })
+    }
+}
+
+/// Returns whether tasks may stay on the node. A paused, silent or reconnecting node keeps its tasks.
+pub(crate) fn keeps_tasks(node: &Node) -> bool {
+    node.status.state != NodeState::Down && node.spec.availability != Availability::Drain
+}
+
+/// Returns an upper bound on the ended task's run time. If this leader did not see it end, that is
+/// its lifetime.
+pub(super) fn ran(view: &ServiceView<'_>, task: &Task) -> Duration {
+    if task.status.state == TaskState::Rejected {
+        return Duration::ZERO;
+    }
+    let began = task.meta.created_at.max(task.not_before);
+    let lived = task.meta.updated_at.since(began);
+    view.ran.get(&task.id).copied().unwrap_or(lived)
+}

@@ -15,13 +15,9 @@ use sha2::{Digest, Sha256};
 use shoal_types::{ClusterId, Timestamp, spec::Role};
 
 use crate::{
-    identity::{Identity, Validity, certificate},
+    identity::certificate::{self, BACKDATE, Identity, Validity},
     token::JoinToken,
 };
-
-/// Certificates are backdated by this much, so that nodes whose clocks are slightly behind can use
-/// them. The value is SwarmKit's.
-pub(crate) const BACKDATE: Duration = Duration::from_hours(1);
 
 /// SwarmKit's name of the root, and a name that every manager's certificate carries.
 const ROOT_NAME: &str = "swarm-ca";

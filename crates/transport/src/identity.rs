@@ -3,7 +3,12 @@
 //! [`Credentials`] are always consistent: the key matches the certificate, the root signed it, and its subject is an
 //! [`Identity`]. The validity period is checked where they are used.
 
-use std::{path::Path, sync::Arc, sync::OnceLock, time::Duration};
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use rand::{Rng, RngExt};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
@@ -11,24 +16,44 @@ use rustls::{
     ClientConfig, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer},
 };
-use shoal_types::{ClusterId, NodeId, Timestamp, spec::Role};
+use shoal_types::Timestamp;
 
-use crate::{ca::BACKDATE, cluster::tls, lock::Seal};
+use self::certificate::BACKDATE;
+use crate::cluster::tls;
 
 pub(crate) mod certificate;
 mod store;
 
 pub(crate) use certificate::Certificate;
-pub use certificate::{CertificateError, Validity};
-pub use store::CredentialsError;
+pub use certificate::{CertificateError, Identity, Validity};
 
-/// The subject of a node certificate, laid out as in SwarmKit: the node in CN, the role in OU (`swarm-manager` or
-/// `swarm-worker`), and the cluster in O.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
-    pub node: NodeId,
-    pub role: Role,
-    pub cluster: ClusterId,
+#[derive(Debug, thiserror::Error)]
+pub enum CredentialsError {
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error("the private key does not match the certificate")]
+    OtherKey,
+    #[error("the certificate is not signed by the root certificate")]
+    OtherRoot,
+    #[error("{path} is locked; the swarm's unlock key is needed to read it")]
+    Locked { path: PathBuf },
+    #[error("failed to read {path}")]
+    Read {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error(
+        "{path} holds no usable {what}; leave the swarm and join again to replace the node's \
+         certificates"
+    )]
+    Damaged { path: PathBuf, what: &'static str },
+    #[error("invalid credentials in {dir}")]
+    Unfit {
+        dir: PathBuf,
+        #[source]
+        source: Box<Self>,
+    },
 }
 
 /// A private key that has no certificate yet: ECDSA P-256.
@@ -148,27 +173,6 @@ impl Credentials {
         issued.after(life.mul_f64(rng.random_range(0.5..=0.8)))
     }
 
-    /// Saves the credentials in `dir`, which is created if needed, as the PEM files `node.crt`, `node.key` (readable
-    /// only by the owner) and `ca.crt`. All three are replaced atomically.
-    pub fn save(&self, dir: &Path) -> std::io::Result<()> {
-        store::save(self, dir, None)
-    }
-
-    /// Saves the credentials with the key encrypted by `seal`.
-    pub fn save_sealed(&self, dir: &Path, seal: &Seal) -> std::io::Result<()> {
-        store::save(self, dir, Some(seal))
-    }
-
-    /// Loads the credentials that [`save`](Self::save) wrote to `dir`. Returns `None` if there are none.
-    pub fn load(dir: &Path) -> Result<Option<Self>, CredentialsError> {
-        store::load(dir, None)
-    }
-
-    /// Loads the credentials that [`save_sealed`](Self::save_sealed) or [`save`](Self::save) wrote.
-    pub fn load_sealed(dir: &Path, seal: &Seal) -> Result<Option<Self>, CredentialsError> {
-        store::load(dir, Some(seal))
-    }
-
     pub(crate) fn private_key(&self) -> PrivateKeyDer<'static> {
         PrivatePkcs8KeyDer::from(self.0.key.pkcs8().to_vec()).into()
     }
@@ -183,12 +187,24 @@ impl Credentials {
     }
 
     pub(crate) fn client_config(&self) -> Arc<ClientConfig> {
-        let make = || Arc::new(tls::client_config(self));
+        let make = || {
+            Arc::new(tls::client_config(
+                self.root(),
+                self.chain(),
+                self.private_key(),
+            ))
+        };
         Arc::clone(self.0.client.get_or_init(make))
     }
 
     pub(crate) fn server_config(&self) -> Arc<ServerConfig> {
-        let make = || Arc::new(tls::server_config(self));
+        let make = || {
+            Arc::new(tls::server_config(
+                self.root(),
+                self.chain(),
+                self.private_key(),
+            ))
+        };
         Arc::clone(self.0.server.get_or_init(make))
     }
 }
@@ -208,6 +224,7 @@ pub const DEFAULT_CERTIFICATE_LIFE: Duration = Duration::from_hours(2160);
 #[cfg(test)]
 mod tests {
     use rand::{SeedableRng, rngs::StdRng};
+    use shoal_types::spec::Role;
 
     use super::*;
     use crate::{

@@ -18,9 +18,8 @@ use super::{
     tcp, tls,
 };
 use crate::{
-    ca::BACKDATE,
     clock,
-    identity::{Certificate, CertificateError, Identity},
+    identity::{Certificate, CertificateError, Identity, certificate::BACKDATE},
     session::{ReceiveError, SendError},
     stream::{self, Stream},
 };

@@ -14,7 +14,7 @@ use tokio::{
     time,
 };
 
-use super::ConnectError;
+use super::error::ConnectError;
 
 /// The connect timeout per address. A private network answers in milliseconds, and a dead manager
 /// must not delay the attempt on the next one.

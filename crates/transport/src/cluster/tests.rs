@@ -191,7 +191,7 @@ async fn showing_the_right_root_without_its_key_does_not_help() {
     let swarm = Swarm::new(1);
     let forger = Swarm::new(1);
     let forged = forger.credentials(1, Role::Manager);
-    let mut config = tls::server_config(&forged);
+    let mut config = Arc::unwrap_or_clone(forged.server_config());
     let chain = vec![forged.chain().remove(0), swarm.root.clone().into()];
     config.cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(
         rustls::sign::CertifiedKey::from_der(
@@ -299,7 +299,7 @@ async fn a_client_certificate_of_another_ca_is_refused_and_the_client_is_told() 
     let (swarm, other) = (Swarm::new(1), Swarm::new(1));
     let manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     let foreign = other.credentials(2, Role::Manager);
-    let mut config = tls::client_config(&swarm.credentials(3, Role::Manager));
+    let mut config = Arc::unwrap_or_clone(swarm.credentials(3, Role::Manager).client_config());
     config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(
         rustls::sign::CertifiedKey::from_der(
             foreign.chain(),

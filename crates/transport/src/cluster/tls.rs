@@ -15,7 +15,7 @@ use rustls::{
         verify_server_cert_signed_by_trust_anchor,
     },
     crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime},
     server::{
         NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
@@ -23,10 +23,7 @@ use rustls::{
     version::TLS13,
 };
 
-use crate::{
-    ca,
-    identity::{Credentials, certificate},
-};
+use crate::{ca, identity::certificate};
 
 /// Protocol of the cluster port, for ALPN (RFC 7301).
 pub(super) const ALPN: &[u8] = b"shoal/1";
@@ -37,20 +34,22 @@ pub(super) fn server_name() -> ServerName<'static> {
 }
 
 /// Returns the TLS configuration of a manager's listener.
-pub(crate) fn server_config(credentials: &Credentials) -> ServerConfig {
+pub(crate) fn server_config(
+    root: &CertificateDer<'_>,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> ServerConfig {
     let provider = provider();
-    let chain = WebPkiClientVerifier::builder_with_provider(
-        Arc::new(roots(credentials.root())),
-        Arc::clone(&provider),
-    )
-    .allow_unauthenticated()
-    .build()
-    .expect("the root verified this node's own certificate");
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots(root)), Arc::clone(&provider))
+            .allow_unauthenticated()
+            .build()
+            .expect("the root verified this node's own certificate");
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")
-        .with_client_cert_verifier(Arc::new(SignedClient(chain)))
-        .with_single_cert(credentials.chain(), credentials.private_key())
+        .with_client_cert_verifier(Arc::new(SignedClient(verifier)))
+        .with_single_cert(chain, key)
         .expect("the key is the certificate's");
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -59,9 +58,13 @@ pub(crate) fn server_config(credentials: &Credentials) -> ServerConfig {
 }
 
 /// Returns the TLS configuration for a node's outgoing connections.
-pub(crate) fn client_config(credentials: &Credentials) -> ClientConfig {
+pub(crate) fn client_config(
+    root: &CertificateDer<'_>,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> ClientConfig {
     let verifier = SignedServer {
-        trust: Trust::Root(roots(credentials.root())),
+        trust: Trust::Root(roots(root)),
         provider: provider(),
     };
     let config = ClientConfig::builder_with_provider(provider())
@@ -69,7 +72,7 @@ pub(crate) fn client_config(credentials: &Credentials) -> ClientConfig {
         .expect("the provider has TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_auth_cert(credentials.chain(), credentials.private_key())
+        .with_client_auth_cert(chain, key)
         .expect("the key is the certificate's");
     finish(config)
 }

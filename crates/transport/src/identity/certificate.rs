@@ -1,15 +1,27 @@
 //! Parses node certificates.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
-use shoal_types::{Timestamp, spec::Role};
+use shoal_types::{ClusterId, NodeId, Timestamp, spec::Role};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
-use super::Identity;
 use crate::clock::Utc;
 
 const MANAGER: &str = "swarm-manager";
 const WORKER: &str = "swarm-worker";
+
+/// Certificates are backdated by this much, so that nodes whose clocks are slightly behind can use
+/// them. The value is SwarmKit's.
+pub(crate) const BACKDATE: Duration = Duration::from_hours(1);
+
+/// The subject of a node certificate, laid out as in SwarmKit: the node in CN, the role in OU (`swarm-manager` or
+/// `swarm-worker`), and the cluster in O.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Identity {
+    pub node: NodeId,
+    pub role: Role,
+    pub cluster: ClusterId,
+}
 
 /// The certificate is not a node certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

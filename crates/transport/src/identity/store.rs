@@ -13,7 +13,7 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -22,7 +22,7 @@ use rustls_pki_types::{
     pem::{self, PemObject},
 };
 
-use super::{CertificateError, Credentials, NodeKey};
+use super::{Credentials, CredentialsError, NodeKey};
 use crate::lock::Seal;
 
 const CURRENT: &str = "current";
@@ -33,36 +33,30 @@ const ROOT: &str = "ca.crt";
 /// The PEM label of an encrypted key, instead of `PRIVATE KEY`.
 const SEALED: &str = "SHOAL LOCKED KEY";
 
-#[derive(Debug, thiserror::Error)]
-pub enum CredentialsError {
-    #[error(transparent)]
-    Certificate(#[from] CertificateError),
-    #[error("the private key does not match the certificate")]
-    OtherKey,
-    #[error("the certificate is not signed by the root certificate")]
-    OtherRoot,
-    #[error("{path} is locked; the swarm's unlock key is needed to read it")]
-    Locked { path: PathBuf },
-    #[error("failed to read {path}")]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error(
-        "{path} holds no usable {what}; leave the swarm and join again to replace the node's \
-         certificates"
-    )]
-    Damaged { path: PathBuf, what: &'static str },
-    #[error("invalid credentials in {dir}")]
-    Unfit {
-        dir: PathBuf,
-        #[source]
-        source: Box<Self>,
-    },
+impl Credentials {
+    /// Saves the credentials in `dir`, which is created if needed, as the PEM files `node.crt`, `node.key` (readable
+    /// only by the owner) and `ca.crt`. All three are replaced atomically.
+    pub fn save(&self, dir: &Path) -> io::Result<()> {
+        save(self, dir, None)
+    }
+
+    /// Saves the credentials with the key encrypted by `seal`.
+    pub fn save_sealed(&self, dir: &Path, seal: &Seal) -> io::Result<()> {
+        save(self, dir, Some(seal))
+    }
+
+    /// Loads the credentials that [`save`](Self::save) wrote to `dir`. Returns `None` if there are none.
+    pub fn load(dir: &Path) -> Result<Option<Self>, CredentialsError> {
+        load(dir, None)
+    }
+
+    /// Loads the credentials that [`save_sealed`](Self::save_sealed) or [`save`](Self::save) wrote.
+    pub fn load_sealed(dir: &Path, seal: &Seal) -> Result<Option<Self>, CredentialsError> {
+        load(dir, Some(seal))
+    }
 }
 
-pub(super) fn save(credentials: &Credentials, dir: &Path, seal: Option<&Seal>) -> io::Result<()> {
+fn save(credentials: &Credentials, dir: &Path, seal: Option<&Seal>) -> io::Result<()> {
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -146,10 +140,7 @@ fn sweep(dir: &Path, keep: &str) {
     }
 }
 
-pub(super) fn load(
-    dir: &Path,
-    seal: Option<&Seal>,
-) -> Result<Option<Credentials>, CredentialsError> {
+fn load(dir: &Path, seal: Option<&Seal>) -> Result<Option<Credentials>, CredentialsError> {
     let current = dir.join(CURRENT);
     loop {
         let name = match fs::read_link(&current) {

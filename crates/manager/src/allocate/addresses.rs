@@ -1,0 +1,250 @@
+//! Allocates IP addresses to services, tasks and standalone containers.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    net::Ipv4Addr,
+};
+
+use shoal_raft_store::State;
+use shoal_types::{
+    NetworkId, Timestamp,
+    object::{ContainerWish, Endpoint, Network, NetworkAttachment, Node, Service, Task, VirtualIp},
+    spec::{EndpointMode, PortConfig, TaskSpec},
+};
+
+use super::{
+    error::AllocateError,
+    ports::{ports, publishes_ingress},
+};
+use crate::IdMap;
+
+/// Name of the network that tasks without networks and ingress ports are in.
+pub(crate) const BRIDGE: &str = "bridge";
+
+/// Allocates addresses. It stores only where to continue searching; the state records which
+/// addresses are in use.
+#[derive(Debug, Default)]
+pub(crate) struct Allocator {
+    /// The last address allocated in each network, with its timestamp.
+    cursors: IdMap<NetworkId, (Timestamp, Ipv4Addr)>,
+    /// Addresses allocated in this pass to tasks that are not in the state yet.
+    reserved: HashSet<(NetworkId, Ipv4Addr), foldhash::fast::RandomState>,
+    /// Networks found to be full in this pass, so that the search is not repeated for every waiting service.
+    used_up: BTreeSet<NetworkId>,
+}
+
+impl Allocator {
+    pub(crate) fn new(state: &State) -> Self {
+        let mut allocator = Self::default();
+        for task in state.tasks() {
+            allocator.note_task(task);
+        }
+        for service in state.services() {
+            allocator.note_service(service);
+        }
+        allocator
+    }
+
+    /// Clears the last pass's reservations, which have been committed or rejected by now.
+    pub(crate) fn start_pass(&mut self) {
+        self.reserved.clear();
+        self.used_up.clear();
+    }
+
+    pub(crate) fn note_task(&mut self, task: &Task) {
+        self.note_task_at(task, task.meta.created_at);
+    }
+
+    /// Records the addresses of a task created at time `at`.
+    pub(crate) fn note_task_at(&mut self, task: &Task, at: Timestamp) {
+        for attachment in &task.attachments {
+            self.note(attachment.network, attachment.addr, at);
+        }
+    }
+
+    pub(crate) fn note_service(&mut self, service: &Service) {
+        for vip in service.endpoint.iter().flat_map(|e| &e.virtual_ips) {
+            self.note(vip.network, vip.addr, service.meta.created_at);
+        }
+    }
+
+    fn note(&mut self, network: NetworkId, addr: Ipv4Addr, at: Timestamp) {
+        let cursor = self.cursors.entry(network).or_insert((at, addr));
+        if cursor.0 < at {
+            *cursor = (at, addr);
+        }
+    }
+
+    /// Returns the endpoint that `service` needs, keeping the allocations that still match its spec.
+    pub(crate) fn endpoint(
+        &mut self,
+        state: &State,
+        service: &Service,
+    ) -> Result<Endpoint, AllocateError> {
+        let spec = &service.spec.endpoint;
+        let old = service.endpoint.clone().unwrap_or_default();
+        let mut virtual_ips = Vec::new();
+        let mut networks = Vec::new();
+        if spec.mode == EndpointMode::Vip {
+            networks.extend(service.spec.task.networks.iter().map(|n| n.network));
+        }
+        if publishes_ingress(&spec.ports) {
+            networks.push(ingress(state)?.id);
+        }
+        for id in networks {
+            let network = state
+                .network(&id)
+                .ok_or_else(|| AllocateError::NetworkNotFound(id.to_string()))?;
+            if network.predefined && !network.spec.ingress {
+                continue;
+            }
+            let kept = old.virtual_ips.iter().find(|vip| vip.network == id);
+            let addr = match kept {
+                Some(vip) => vip.addr,
+                None => self.address(state, network)?,
+            };
+            virtual_ips.push(VirtualIp { network: id, addr });
+        }
+        Ok(Endpoint {
+            mode: spec.mode,
+            ports: ports(state, service, &old.ports)?,
+            virtual_ips,
+        })
+    }
+
+    /// Allocates an address in each network of a new task of `service`. A task in the host network gets none.
+    pub(crate) fn attachments(
+        &mut self,
+        state: &State,
+        task: &TaskSpec,
+        ports: &[PortConfig],
+    ) -> Result<Vec<NetworkAttachment>, AllocateError> {
+        let mut attachments = Vec::new();
+        if task.host_network {
+            return Ok(attachments);
+        }
+        for wanted in &task.networks {
+            let id = wanted.network;
+            let network = state
+                .network(&id)
+                .ok_or_else(|| AllocateError::NetworkNotFound(id.to_string()))?;
+            attachments.push(NetworkAttachment {
+                network: id,
+                addr: self.address(state, network)?,
+                aliases: wanted.aliases.clone(),
+            });
+        }
+        let implied = if publishes_ingress(ports) {
+            Some(ingress(state)?)
+        } else if attachments.is_empty() {
+            state.network_named(BRIDGE).map(AsRef::as_ref)
+        } else {
+            None
+        };
+        if let Some(network) = implied {
+            attachments.push(NetworkAttachment {
+                network: network.id,
+                addr: self.address(state, network)?,
+                aliases: Vec::new(),
+            });
+        }
+        Ok(attachments)
+    }
+
+    /// Returns the address of a standalone container on `node`: the requested one, else its
+    /// previous one, else a free one.
+    pub(crate) fn container(
+        &mut self,
+        state: &State,
+        node: &Node,
+        wish: &ContainerWish,
+    ) -> Result<(NetworkId, Ipv4Addr), AllocateError> {
+        let by_id = wish.network.parse().ok().and_then(|id| state.network(&id));
+        let network = by_id.or_else(|| state.network_named(&wish.network));
+        let network =
+            network.ok_or_else(|| AllocateError::NetworkNotFound(wish.network.clone()))?;
+        let name = &network.spec.name;
+        if !network.spec.attachable {
+            return Err(AllocateError::NotAttachable(name.clone()));
+        }
+        let mut places = node.containers.iter();
+        let before = places.find(|place| {
+            place.wish.container == wish.container && place.wish.network == wish.network
+        });
+        let before = before.and_then(|place| place.given.clone().ok());
+        let before = before.filter(|(id, _)| *id == network.id);
+        match (wish.addr, before) {
+            (None, Some(before)) => Ok(before),
+            (Some(addr), Some(before)) if before.1 == addr => Ok(before),
+            (None, None) => Ok((network.id, self.address(state, network)?)),
+            (Some(addr), _) => {
+                if !network.subnet.contains(addr) || addr == network.gateway {
+                    return Err(AllocateError::OutsideSubnet {
+                        addr,
+                        network: name.clone(),
+                        subnet: network.subnet,
+                    });
+                }
+                let is_taken = state.address_owner(network.id, addr).is_some()
+                    || network.spec.sets_aside(addr);
+                if is_taken || !self.reserved.insert((network.id, addr)) {
+                    return Err(AllocateError::AddressInUse {
+                        addr,
+                        network: name.clone(),
+                    });
+                }
+                Ok((network.id, addr))
+            }
+        }
+    }
+
+    /// Returns the next free address after the last one allocated, wrapping around at the end.
+    fn address(&mut self, state: &State, network: &Network) -> Result<Ipv4Addr, AllocateError> {
+        let range = network.spec.ipam.range.unwrap_or(network.subnet);
+        let size = range.len();
+        let after = self
+            .cursors
+            .get(&network.id)
+            .map_or_else(|| range.addr(), |(_, addr)| *addr);
+        let start = if range.contains(after) {
+            u64::from(u32::from(after) - u32::from(range.addr()))
+        } else {
+            0
+        };
+        let first = network.subnet.addr();
+        let last = network.subnet.nth(network.subnet.len() - 1);
+        let mut free = (1..=size)
+            .filter_map(|step| range.nth((start + step) % size))
+            .filter(|addr| {
+                *addr != first
+                    && Some(*addr) != last
+                    && *addr != network.gateway
+                    && !network.spec.sets_aside(*addr)
+                    && !self.reserved.contains(&(network.id, *addr))
+                    && state.address_owner(network.id, *addr).is_none()
+            });
+        let is_used_up = self.used_up.contains(&network.id);
+        let Some(addr) = (!is_used_up).then(|| free.next()).flatten() else {
+            self.used_up.insert(network.id);
+            return Err(AllocateError::NoAddress {
+                network: network.spec.name.clone(),
+                range,
+            });
+        };
+        self.reserved.insert((network.id, addr));
+        let at = self
+            .cursors
+            .get(&network.id)
+            .map_or(Timestamp::EPOCH, |c| c.0);
+        self.cursors.insert(network.id, (at, addr));
+        Ok(addr)
+    }
+}
+
+pub(crate) fn ingress(state: &State) -> Result<&Network, AllocateError> {
+    state
+        .networks()
+        .find(|network| network.spec.ingress)
+        .map(AsRef::as_ref)
+        .ok_or(AllocateError::NoIngress)
+}

@@ -1,0 +1,70 @@
+//! Allocates the subnet and VXLAN id of a new network.
+
+use std::collections::BTreeSet;
+
+use shoal_raft_store::State;
+use shoal_types::{NetworkId, object::Cluster, spec::Ipv4Net};
+
+use super::error::AllocateError;
+
+/// Lower VXLAN ids are left to operators, and to a Docker swarm on the same machines, which starts at 4096.
+pub(super) const FIRST_VNI: u32 = 1 << 20;
+
+pub(crate) const LAST_VNI: u32 = (1 << 24) - 1;
+
+/// The subnet and VXLAN id reserved for a network that is being created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) network: NetworkId,
+    pub(crate) subnet: Ipv4Net,
+    pub(crate) vni: u32,
+}
+
+/// The first free subnet of the cluster's pools.
+pub(crate) fn free_subnet(
+    state: &State,
+    cluster: &Cluster,
+    claims: &[Claim],
+) -> Result<Ipv4Net, AllocateError> {
+    let prefix = cluster.subnet_prefix;
+    let used = state.networks().map(|network| network.subnet);
+    let mut used: Vec<Ipv4Net> = used
+        .chain(claims.iter().map(|claim| claim.subnet))
+        .collect();
+    used.sort();
+    for pool in &cluster.address_pools {
+        if prefix < pool.prefix() {
+            continue;
+        }
+        let size = 1u64 << (32 - u32::from(prefix));
+        let count = pool.len() / size;
+        let mut index = 0;
+        while index < count {
+            let candidate = pool
+                .nth(index * size)
+                .and_then(|addr| Ipv4Net::containing(addr, prefix));
+            let Some(candidate) = candidate else { break };
+            match used.iter().find(|net| net.overlaps(candidate)) {
+                None => return Ok(candidate),
+                // Skip a larger network in one step.
+                Some(net) => index += (net.len() / size).max(1),
+            }
+        }
+    }
+    let pools: Vec<String> = cluster
+        .address_pools
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    Err(AllocateError::NoSubnet {
+        pools: pools.join(", "),
+        prefix,
+    })
+}
+
+/// Returns the lowest free VXLAN id.
+pub(crate) fn free_vni(state: &State, claims: &[Claim]) -> Option<u32> {
+    let used = state.networks().map(|network| network.vni);
+    let used: BTreeSet<u32> = used.chain(claims.iter().map(|claim| claim.vni)).collect();
+    (FIRST_VNI..=LAST_VNI).find(|vni| !used.contains(vni))
+}

@@ -14,10 +14,7 @@ use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkc
 use sha2::{Digest, Sha256};
 use shoal_types::{ClusterId, Timestamp, spec::Role};
 
-use crate::{
-    identity::certificate::{self, BACKDATE, Identity, Validity},
-    token::JoinToken,
-};
+use crate::identity::certificate::{self, BACKDATE, Identity, Validity};
 
 /// SwarmKit's name of the root, and a name that every manager's certificate carries.
 const ROOT_NAME: &str = "swarm-ca";
@@ -50,7 +47,6 @@ pub enum AuthorityError {
 
 /// Signs the certificates of a cluster's nodes.
 pub struct Authority {
-    digest: [u8; 32],
     validity: Validity,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -89,7 +85,6 @@ impl Authority {
         let issuer = Issuer::from_ca_cert_der(&CertificateDer::from(root_certificate), key)
             .map_err(|_| AuthorityError::RootCertificate)?;
         Ok(Self {
-            digest: digest(root_certificate),
             validity: certificate::validity(&x509),
             issuer,
         })
@@ -149,20 +144,12 @@ impl Authority {
         })?;
         Ok(signed.der().to_vec())
     }
-
-    /// The join token with this secret.
-    pub fn token(&self, secret: [u8; 16]) -> JoinToken {
-        JoinToken {
-            digest: self.digest,
-            secret,
-        }
-    }
 }
 
 impl std::fmt::Debug for Authority {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Authority")
-            .field("digest", &hex::encode(self.digest))
+            .field("validity", &self.validity)
             .finish_non_exhaustive()
     }
 }
@@ -346,12 +333,9 @@ mod tests {
     }
 
     #[test]
-    fn the_token_names_the_root_and_serials_are_never_the_same() {
+    fn root_digests_and_serials_are_never_the_same() {
         let swarm = Swarm::at(1, now());
-        let token = swarm.authority.token([7; 16]);
-        assert_eq!(token.digest, digest(&swarm.root));
-        assert_eq!(token.secret, [7; 16]);
-        assert_ne!(token.digest, digest(&Swarm::at(1, now()).root));
+        assert_ne!(digest(&swarm.root), digest(&Swarm::at(1, now()).root));
         let serials: std::collections::BTreeSet<Vec<u8>> = (0..64)
             .map(|_| {
                 let bytes = serial().to_bytes();

@@ -141,14 +141,6 @@ impl Credentials {
         &self.0.identity
     }
 
-    pub fn not_before(&self) -> Timestamp {
-        self.0.validity.not_before
-    }
-
-    pub fn expires(&self) -> Timestamp {
-        self.0.validity.not_after
-    }
-
     pub fn validity(&self) -> Validity {
         self.0.validity
     }
@@ -168,8 +160,12 @@ impl Credentials {
     /// together.
     pub fn renew_at(&self, rng: &mut impl Rng) -> Timestamp {
         // Do not measure from `not_before`: the backdating can exceed a short certificate's lifetime.
-        let issued = self.not_before().after(BACKDATE).min(self.expires());
-        let life = self.expires().since(issued);
+        let Validity {
+            not_before,
+            not_after,
+        } = self.validity();
+        let issued = not_before.after(BACKDATE).min(not_after);
+        let life = not_after.since(issued);
         issued.after(life.mul_f64(rng.random_range(0.5..=0.8)))
     }
 

@@ -11,7 +11,6 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{meta::Meta, named::*};
 use crate::{
     ClusterId, ContainerId, Desired, NetworkId, NodeId, RaftId, ServiceId, Shared, Slot, TaskId,
     TaskStatus, Timestamp, Version,
@@ -22,9 +21,11 @@ use crate::{
     format,
     spec::{
         Availability, EndpointMode, GenericResource, Ipv4Net, NetworkSpec, NodeSpec, Platform,
-        PortConfig, Resources, Role, ServiceSpec, TaskSpec,
+        PortConfig, Role, ServiceSpec, TaskSpec,
     },
 };
+
+pub use self::{meta::Meta, named::*};
 
 /// The settings of the swarm. There is exactly one such object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -450,15 +451,5 @@ impl Node {
 
     pub fn is_manager(&self) -> bool {
         self.spec.role == Role::Manager
-    }
-}
-
-impl From<&Resources> for NodeResources {
-    fn from(r: &Resources) -> Self {
-        Self {
-            nano_cpus: r.nano_cpus,
-            memory_bytes: r.memory_bytes,
-            generic: r.generic.clone(),
-        }
     }
 }

@@ -166,8 +166,8 @@ async fn a_session_over_tls_ends_in_order_when_closed_and_with_an_error_when_cut
 async fn a_token_leads_to_its_swarm_and_to_no_other() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
-    let token = swarm.authority.token([1; 16]);
-    let (stream, root) = connect_to_join(&manager.addr, token.digest)
+    let digest = crate::ca::digest(&swarm.root);
+    let (stream, root) = connect_to_join(&manager.addr, digest)
         .await
         .expect("let in");
     assert_eq!(root, swarm.root);
@@ -175,14 +175,14 @@ async fn a_token_leads_to_its_swarm_and_to_no_other() {
     let (seen, _, purpose) = manager.incoming.recv().await.expect("handed over");
     assert_eq!((seen, purpose), (None, Purpose::Join));
 
-    let other = Swarm::new(1).authority.token([1; 16]);
-    let error = connect_to_join(&manager.addr, other.digest).await;
+    let other = crate::ca::digest(&Swarm::new(1).root);
+    let error = connect_to_join(&manager.addr, other).await;
     let error = error.err().expect("must be refused");
     assert!(matches!(error, ConnectError::Fingerprint { .. }), "{error}");
     let text = error.to_string();
     let dockers = "remote CA does not match fingerprint. Expected: ";
     assert!(text.contains(dockers), "{text}");
-    assert!(text.ends_with(&hex::encode(other.digest)), "{text}");
+    assert!(text.ends_with(&hex::encode(other)), "{text}");
 }
 
 /// The root certificate is no secret: whoever has it can show it.
@@ -211,7 +211,7 @@ async fn showing_the_right_root_without_its_key_does_not_help() {
                 .await,
         );
     });
-    let digest = swarm.authority.token([1; 16]).digest;
+    let digest = crate::ca::digest(&swarm.root);
     let error = connect_to_join(&addr, digest).await;
     let error = error.err().expect("must be refused");
     assert!(matches!(error, ConnectError::ForeignCa { .. }), "{error}");
@@ -221,7 +221,7 @@ async fn showing_the_right_root_without_its_key_does_not_help() {
 async fn without_a_certificate_nothing_but_joining_is_let_in() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
-    let digest = swarm.authority.token([1; 16]).digest;
+    let digest = crate::ca::digest(&swarm.root);
     for purpose in [
         Purpose::Renew,
         Purpose::Session,
@@ -345,7 +345,7 @@ async fn clocks_hours_apart_are_named_with_both_clocks() {
         assert!(matches!(error, ConnectError::Clock { .. }), "{error}");
         let text = names_both(&error, &credentials);
         assert!(text.contains(node(1).as_str()), "{text}");
-        let digest = swarm.authority.token([0; 16]).digest;
+        let digest = crate::ca::digest(&swarm.root);
         let error = connect_to_join(&manager.addr, digest).await;
         let error = error.err().expect("must be refused");
         assert!(matches!(error, ConnectError::Clock { .. }), "{error}");
@@ -381,7 +381,7 @@ async fn another_node_than_the_one_meant_and_a_worker_that_listens_are_refused()
     let worker = Manager::start(swarm.credentials(4, Role::Worker)).await;
     let error = refused(&worker, &tls, Purpose::Session).await;
     assert!(matches!(error, ConnectError::Worker { .. }), "{error}");
-    let digest = swarm.authority.token([0; 16]).digest;
+    let digest = crate::ca::digest(&swarm.root);
     let error = connect_to_join(&worker.addr, digest).await;
     assert!(matches!(error.err(), Some(ConnectError::Worker { .. })));
 }

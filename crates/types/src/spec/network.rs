@@ -95,10 +95,6 @@ impl Ipv4Net {
         self.prefix
     }
 
-    pub fn netmask(self) -> Ipv4Addr {
-        Ipv4Addr::from(mask(self.prefix).expect("the prefix was checked when this was made"))
-    }
-
     /// Returns the number of addresses, including the network and broadcast addresses.
     pub fn len(self) -> u64 {
         1 << (32 - u32::from(self.prefix))

@@ -243,12 +243,8 @@ impl ContainerId {
 
     /// Encodes 32 random bytes in Docker's id format.
     pub fn from_random(bytes: [u8; 32]) -> Self {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let mut text = [0; 64];
-        for (pair, byte) in text.chunks_exact_mut(2).zip(bytes) {
-            pair[0] = DIGITS[usize::from(byte >> 4)];
-            pair[1] = DIGITS[usize::from(byte & 15)];
-        }
+        hex::encode_to_slice(bytes, &mut text).expect("32 bytes are 64 digits");
         Self(Text(text))
     }
 

@@ -26,11 +26,19 @@ pub fn expanded(text: &str, task: &Task, node: &NodeDescription) -> String {
 
 /// Replaces every `{{…}}` in `text` with its value for `task`.
 pub fn expand(text: &str, task: &Task, node: &NodeDescription) -> Result<String, TemplateError> {
+    expand_with(text, |expression| value(expression, task, node))
+}
+
+/// Like [`fill`], where `lookup` returns `None` for an unknown expression.
+fn expand_with(
+    text: &str,
+    lookup: impl Fn(&str) -> Option<String>,
+) -> Result<String, TemplateError> {
     let unclosed = || TemplateError::Unclosed {
         text: text.to_owned(),
     };
     fill(text, unclosed, |expression| {
-        value(expression, task, node).ok_or_else(|| TemplateError::Unknown {
+        lookup(expression).ok_or_else(|| TemplateError::Unknown {
             text: text.to_owned(),
             expression: expression.to_owned(),
         })
@@ -77,19 +85,8 @@ pub fn fill<E>(
 
 /// Checks that `text` is a valid template for a task.
 pub fn check(text: &str) -> Result<(), TemplateError> {
-    let unclosed = || TemplateError::Unclosed {
-        text: text.to_owned(),
-    };
-    let filled = fill(text, unclosed, |expression| {
-        match Placeholder::parse(expression) {
-            Some(_) => Ok(String::new()),
-            None => Err(TemplateError::Unknown {
-                text: text.to_owned(),
-                expression: expression.to_owned(),
-            }),
-        }
-    });
-    filled.map(drop)
+    let lookup = |expression: &str| Placeholder::parse(expression).map(|_| String::new());
+    expand_with(text, lookup).map(drop)
 }
 
 /// Returns the value of `expression`; `None` if it is not a supported placeholder.

@@ -14,7 +14,7 @@ pub struct ParseTunnelKeyError;
 
 impl fmt::Display for TunnelKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -28,15 +28,8 @@ impl FromStr for TunnelKey {
     type Err = ParseTunnelKeyError;
 
     fn from_str(text: &str) -> Result<Self, ParseTunnelKeyError> {
-        let digits = text.as_bytes();
-        if digits.len() != 64 {
-            return Err(ParseTunnelKeyError);
-        }
         let mut key = [0; 32];
-        for (byte, pair) in key.iter_mut().zip(digits.chunks_exact(2)) {
-            let digit = |at: usize| char::from(pair[at]).to_digit(16).ok_or(ParseTunnelKeyError);
-            *byte = u8::try_from(16 * digit(0)? + digit(1)?).expect("two digits");
-        }
+        hex::decode_to_slice(text, &mut key).map_err(|_| ParseTunnelKeyError)?;
         Ok(Self(key))
     }
 }

@@ -39,9 +39,7 @@ fn equal_but_placement(old: &TaskSpec, new: &TaskSpec, ignore_auth: bool) -> boo
 
 /// Returns whether the task's node meets the service's current constraints.
 fn satisfies_placement(view: &ServiceView<'_>, task: &Task) -> bool {
-    let constraints = Constraint::parse_all(&view.service.spec.task.placement.constraints);
-    match (view.node_of(task), constraints) {
-        (Some(node), Ok(constraints)) => constraints.iter().all(|c| c.matches(node)),
-        _nowhere_or_unparsable => false,
-    }
+    let constraints = &view.service.spec.task.placement.constraints;
+    view.node_of(task)
+        .is_some_and(|node| Constraint::all_match(constraints, node))
 }

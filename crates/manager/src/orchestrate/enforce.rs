@@ -4,7 +4,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     TaskId,
     object::{Node, Task},
-    spec::Availability,
+    spec::{Availability, TaskSpec},
 };
 
 use crate::schedule::Constraint;
@@ -43,12 +43,7 @@ pub(crate) fn enforce(state: &State, node: &Node) -> Vec<TaskId> {
 }
 
 fn may_stay(state: &State, node: &Node, task: &Task) -> bool {
-    let meets = |constraints: &[String]| {
-        Constraint::parse_all(constraints)
-            .is_ok_and(|constraints| constraints.iter().all(|c| c.matches(node)))
-    };
-    meets(&task.spec.placement.constraints)
-        || state
-            .service(&task.service)
-            .is_some_and(|service| meets(&service.spec.task.placement.constraints))
+    let meets = |spec: &TaskSpec| Constraint::all_match(&spec.placement.constraints, node);
+    let service = state.service(&task.service);
+    meets(&task.spec) || service.is_some_and(|service| meets(&service.spec.task))
 }

@@ -18,11 +18,7 @@ use crate::schedule::Constraint;
 /// none if it has none yet.
 pub(super) fn choose<'a>(view: &ServiceView<'_>, places: &[Place<'a>]) -> Choice<'a> {
     let eligible = eligible(view);
-    let mut choice = Choice {
-        kept: Vec::new(),
-        surplus: Vec::new(),
-        missing: Vec::new(),
-    };
+    let mut choice = Choice::default();
     let mut filled = BTreeSet::new();
     for place in places {
         let TaskPlace::Node(id) = place.at else {

@@ -37,12 +37,9 @@ pub(crate) use self::{
 /// Decides what `view`'s service needs.
 pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
     let mut plan = ServicePlan::default();
-    match view.service.spec.mode {
-        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => {
-            job::decide(view, &mut plan);
-            return plan;
-        }
-        ServiceMode::Replicated { .. } | ServiceMode::Global => {}
+    if view.service.spec.mode.is_job() {
+        job::decide(view, &mut plan);
+        return plan;
     }
     let tasks = by_place(&view.tasks);
     let places = Place::all(&tasks);

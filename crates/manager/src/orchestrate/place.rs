@@ -93,6 +93,7 @@ impl<'a> Place<'a> {
 }
 
 /// Which places a service fills.
+#[derive(Default)]
 pub(super) struct Choice<'a> {
     /// The places to keep.
     pub(super) kept: Vec<Place<'a>>,

@@ -1,6 +1,6 @@
 //! Removes ended tasks beyond the history limit.
 
-use shoal_types::{TaskState, object::UpdateState, spec::ServiceMode};
+use shoal_types::TaskState;
 
 use super::{
     place::Place,
@@ -18,16 +18,7 @@ pub(super) fn decide(view: &ServiceView<'_>, kept: &[Place<'_>], plan: &mut Serv
     let Ok(limit) = usize::try_from(limit) else {
         return;
     };
-    let updating = view.service.update.as_ref().is_some_and(|update| {
-        matches!(
-            update.state,
-            UpdateState::Updating | UpdateState::RollbackStarted
-        )
-    });
-    let is_job = matches!(
-        view.service.spec.mode,
-        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob
-    );
+    let is_job = view.service.spec.mode.is_job();
     for place in kept {
         let attempts = place
             .tasks
@@ -41,7 +32,7 @@ pub(super) fn decide(view: &ServiceView<'_>, kept: &[Place<'_>], plan: &mut Serv
         // Always keep the newest record, because it may show that the place is finished.
         let older = &place.tasks[..place.tasks.len().saturating_sub(1)];
         let ended = older.iter().filter(|task| {
-            let counted = updating && view.in_update(task);
+            let counted = view.is_updating() && view.in_update(task);
             // A job counts its completed tasks.
             let counted = counted || (is_job && task.status.state == TaskState::Complete);
             task.status.state.is_terminal() && !task.desired.wants_run() && !counted

@@ -165,18 +165,14 @@ pub(super) fn promote(
     match deadline {
         Some(deadline) if view.now < deadline => plan.wake(deadline),
         _nobody_in_the_way => {
-            let runs_to_its_end = matches!(
-                view.service.spec.mode,
-                ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob
-            );
-            plan.push(Action::SetDesired {
-                task: task.id,
-                desired: if runs_to_its_end {
-                    Desired::Complete
-                } else {
-                    Desired::Running
-                },
-            });
+            let is_job = view.service.spec.mode.is_job();
+            let desired = if is_job {
+                Desired::Complete
+            } else {
+                Desired::Running
+            };
+            let task = task.id;
+            plan.push(Action::SetDesired { task, desired });
         }
     }
 }

@@ -27,11 +27,7 @@ pub(super) fn decide(
     tended: &BTreeSet<TaskPlace>,
 ) -> ServicePlan {
     let mut plan = ServicePlan::default();
-    let state = view.service.update.as_ref().map(|update| update.state);
-    if matches!(
-        state,
-        Some(UpdateState::Paused | UpdateState::RollbackPaused)
-    ) {
+    if let Some(UpdateState::Paused | UpdateState::RollbackPaused) = view.update_state() {
         return plan;
     }
     let dirty: Vec<&Place<'_>> = choice
@@ -39,11 +35,7 @@ pub(super) fn decide(
         .iter()
         .filter(|place| place.is_dirty(view) && takes_updates(view, place))
         .collect();
-    let active = matches!(
-        state,
-        Some(UpdateState::Updating | UpdateState::RollbackStarted)
-    );
-    if !active {
+    if !view.is_updating() {
         if !dirty.is_empty() {
             plan.push(Action::SetUpdate(UpdateStatus {
                 state: UpdateState::Updating,
@@ -55,13 +47,17 @@ pub(super) fn decide(
         }
         return plan;
     }
-    let config = config(view);
+    let spec = &view.service.spec;
+    let config = if view.is_rolling_back() {
+        &spec.rollback
+    } else {
+        &spec.update
+    };
     let progress = Progress::of(view, choice, config, &mut plan);
     if let Some(action) = react_to_failures(view, config, &progress, &dirty) {
         return ServicePlan {
             actions: vec![action],
-            wake_at: None,
-            unfinished: false,
+            ..ServicePlan::default()
         };
     }
     if dirty.is_empty() {
@@ -75,6 +71,7 @@ pub(super) fn decide(
 }
 
 /// The progress of the current update.
+#[derive(Default)]
 struct Progress<'a> {
     /// Places that are being replaced, or are in the delay that follows.
     in_flight: u64,
@@ -94,10 +91,8 @@ impl<'a> Progress<'a> {
         plan: &mut ServicePlan,
     ) -> Self {
         let mut progress = Self {
-            in_flight: 0,
-            failed: Vec::new(),
-            places: 0,
             settled: true,
+            ..Self::default()
         };
         let monitor = monitor(config);
         for place in &choice.kept {
@@ -135,19 +130,6 @@ impl<'a> Progress<'a> {
             }
         }
         progress
-    }
-}
-
-fn config<'a>(view: &ServiceView<'a>) -> &'a UpdateConfig {
-    let rolling_back = view
-        .service
-        .update
-        .as_ref()
-        .is_some_and(|update| update.state == UpdateState::RollbackStarted);
-    if rolling_back {
-        &view.service.spec.rollback
-    } else {
-        &view.service.spec.update
     }
 }
 
@@ -227,7 +209,7 @@ fn react_to_failures(
         return None;
     }
     let update = view.service.update.as_ref()?;
-    let rolling_back = update.state == UpdateState::RollbackStarted;
+    let rolling_back = view.is_rolling_back();
     let failed = format!("due to failure or early termination of task {}", newest.id);
     let paused = |state, word| {
         Action::SetUpdate(UpdateStatus {
@@ -272,8 +254,7 @@ fn takes_updates(view: &ServiceView<'_>, place: &Place<'_>) -> bool {
 
 fn completed(view: &ServiceView<'_>) -> UpdateStatus {
     let update = view.service.update.as_ref();
-    let rolling_back = update.is_some_and(|u| u.state == UpdateState::RollbackStarted);
-    let (state, message) = if rolling_back {
+    let (state, message) = if view.is_rolling_back() {
         (UpdateState::RollbackCompleted, "rollback completed")
     } else {
         (UpdateState::Completed, "update completed")

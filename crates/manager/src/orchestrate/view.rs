@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use shoal_raft_store::State;
 use shoal_types::{
     TaskId, TaskState, Timestamp,
-    object::{Node, NodeState, Service, Task},
+    object::{Node, NodeState, Service, Task, UpdateState},
     spec::Availability,
 };
 
@@ -45,6 +45,20 @@ impl ServiceView<'_> {
                 .is_none_or(|node| node.status.state == NodeState::Down)
     }
 
+    pub(super) fn update_state(&self) -> Option<UpdateState> {
+        self.service.update.as_ref().map(|update| update.state)
+    }
+
+    /// Returns whether an update or a rollback is in progress.
+    pub(super) fn is_updating(&self) -> bool {
+        self.update_state() == Some(UpdateState::Updating) || self.is_rolling_back()
+    }
+
+    pub(super) fn is_rolling_back(&self) -> bool {
+        self.update_state() == Some(UpdateState::RollbackStarted)
+    }
+
+    /// Returns whether the current update created the task.
     pub(super) fn in_update(&self, task: &Task) -> bool {
         self.service.update.as_ref().is_some_and(|update| {
             task.spec_version == self.service.spec_version

@@ -53,6 +53,13 @@ impl Constraint {
         texts.iter().map(|text| Self::parse(text)).collect()
     }
 
+    /// Returns whether `node` meets all constraints in `texts`. A malformed one matches no node.
+    pub fn all_match(texts: &[String], node: &Node) -> bool {
+        texts
+            .iter()
+            .all(|text| Self::parse(text).is_ok_and(|constraint| constraint.matches(node)))
+    }
+
     /// Rejects a malformed constraint, and one that no node can ever satisfy.
     pub fn check(text: &str) -> Result<(), ConstraintError> {
         let Self { key, equal, value } = Self::parse(text)?;

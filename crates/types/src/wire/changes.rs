@@ -113,11 +113,21 @@ impl AssignmentChanges {
         for change in &self.networks {
             let network = match change {
                 NetworkChange::Whole(network) => network.clone(),
-                NetworkChange::Parts { id, .. } => {
+                NetworkChange::Parts {
+                    id,
+                    services,
+                    services_gone,
+                    endpoints,
+                    endpoints_gone,
+                } => {
                     let known = networks
                         .get(id)
                         .ok_or(ChangesError::NoNetwork { id: *id })?;
-                    Arc::new(change.apply(known))
+                    Arc::new(NetworkAssignment {
+                        services: merged(&known.services, services, services_gone, |s| s.id),
+                        endpoints: merged(&known.endpoints, endpoints, endpoints_gone, |e| e.addr),
+                        ..known.settings()
+                    })
                 }
             };
             networks.insert(network.id, network);
@@ -153,41 +163,16 @@ impl NetworkChange {
             endpoints_gone,
         }
     }
-
-    fn apply(&self, old: &NetworkAssignment) -> NetworkAssignment {
-        let Self::Parts {
-            id: _,
-            services,
-            services_gone,
-            endpoints,
-            endpoints_gone,
-        } = self
-        else {
-            unreachable!("a whole network replaces the one before");
-        };
-        NetworkAssignment {
-            services: merged(&old.services, services, services_gone, |service| service.id),
-            endpoints: merged(&old.endpoints, endpoints, endpoints_gone, |e| e.addr),
-            ..old.settings()
-        }
-    }
 }
 
 impl NetworkAssignment {
     /// Returns a copy without services and endpoints.
     fn settings(&self) -> Self {
         Self {
-            id: self.id,
             name: self.name.clone(),
-            subnet: self.subnet,
-            gateway: self.gateway,
-            vni: self.vni,
-            internal: self.internal,
-            ingress: self.ingress,
-            mtu: self.mtu,
-            encrypted: self.encrypted,
             services: Vec::new(),
             endpoints: Vec::new(),
+            ..*self
         }
     }
 }

@@ -187,9 +187,8 @@ fn serial() -> SerialNumber {
 }
 
 fn validity(now: Timestamp, life: Duration) -> Validity {
-    let back = i64::try_from(BACKDATE.as_nanos()).expect("an hour of nanoseconds fits");
     Validity {
-        not_before: Timestamp(now.0.saturating_sub(back)),
+        not_before: now.before(BACKDATE),
         not_after: now.after(life),
     }
 }

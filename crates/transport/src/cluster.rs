@@ -61,9 +61,8 @@ impl ClusterTls {
         let ours = credentials.identity().cluster;
         let check = |chain: &[CertificateDer<'_>]| check_manager(addr, chain, Some(ours), expect);
         let config = credentials.client_config();
-        let opened = open(addr, config, None, purpose, check).await?;
-        let (stream, admission, ()) = opened;
-        judge(addr, admission, Some(&credentials))?;
+        let (stream, admission, ()) = open(addr, config, None, purpose, check).await?;
+        check_admission(addr, admission, Some(&credentials))?;
         Ok(stream)
     }
 
@@ -90,9 +89,8 @@ pub async fn connect_to_join(
         Ok(root.to_vec())
     };
     let config = Arc::new(tls::joining_config(digest));
-    let opened = open(addr, config, Some(digest), Purpose::Join, check).await?;
-    let (stream, admission, root) = opened;
-    judge(addr, admission, None)?;
+    let (stream, admission, root) = open(addr, config, Some(digest), Purpose::Join, check).await?;
+    check_admission(addr, admission, None)?;
     Ok((stream, root))
 }
 
@@ -195,7 +193,11 @@ fn check_manager(
     Ok(())
 }
 
-fn judge(addr: &str, admission: Admission, own: Option<&Credentials>) -> Result<(), ConnectError> {
+fn check_admission(
+    addr: &str,
+    admission: Admission,
+    own: Option<&Credentials>,
+) -> Result<(), ConnectError> {
     let addr = addr.to_owned();
     match (admission, own) {
         (Admission::Welcome, _) => Ok(()),

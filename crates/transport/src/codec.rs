@@ -59,23 +59,16 @@ pub fn encode_into<T: Serialize>(
     let mut format = Format::One;
     loop {
         bytes.push(format as u8);
-        let (written, required) = format::scoped(format, || encode_body(value, bytes));
-        written?;
+        let write = || bincode::serde::encode_into_std_write(value, bytes, CONFIG);
+        let (written, required) = format::scoped(format, write);
+        let kind = std::any::type_name::<T>();
+        written.map_err(|source| EncodeError { kind, source })?;
         if required.format <= format {
             return Ok(required.level);
         }
         format = required.format;
         bytes.truncate(start);
     }
-}
-
-fn encode_body<T: Serialize>(value: &T, bytes: &mut Vec<u8>) -> Result<(), EncodeError> {
-    bincode::serde::encode_into_std_write(value, bytes, CONFIG)
-        .map(|_written| ())
-        .map_err(|source| EncodeError {
-            kind: std::any::type_name::<T>(),
-            source,
-        })
 }
 
 /// Decodes a value that takes up all of `bytes`.

@@ -3,18 +3,22 @@
 //! An agent reaches the manager in its own process through an in-process pipe, and other managers through the cluster
 //! port. The protocol is the same.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
-use shoal_types::wire::{ManagerPeer, Purpose};
+use shoal_types::{
+    text::error_chain,
+    wire::{ManagerPeer, Purpose},
+};
 use tokio::sync::mpsc;
 
-pub use crate::managers::Managers;
 use crate::{
     cluster::{ClusterTls, ConnectError},
     session,
     stream::Stream,
 };
+
+pub use crate::managers::Managers;
 
 /// The number of connections that may wait to be accepted. An agent has one session at a time, plus
 /// reply streams.
@@ -28,24 +32,9 @@ pub enum DialError {
     NoneKnown,
     #[error("the session that requested this stream has ended")]
     NoSession,
-    #[error("no manager can be reached: {0}")]
-    Unreachable(Failures),
-}
-
-/// The error of each manager that was tried.
-#[derive(Debug)]
-pub struct Failures(pub Vec<ConnectError>);
-
-impl fmt::Display for Failures {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (n, failure) in self.0.iter().enumerate() {
-            if n > 0 {
-                f.write_str("; ")?;
-            }
-            f.write_str(&shoal_types::text::error_chain(failure))?;
-        }
-        Ok(())
-    }
+    /// Holds the error of each manager that was tried.
+    #[error("no manager can be reached: {}", .0.iter().map(error_chain).collect::<Vec<_>>().join("; "))]
+    Unreachable(Vec<ConnectError>),
 }
 
 /// Opens connections to a manager. Clones share their state.
@@ -54,7 +43,7 @@ pub struct Dialer {
     local: Option<Local>,
     remote: Option<Remote>,
     /// The route of the latest session. Replies must go to the same manager.
-    session: Arc<Mutex<Option<Way>>>,
+    session: Arc<Mutex<Option<Route>>>,
 }
 
 type Local = mpsc::Sender<(Purpose, Stream)>;
@@ -66,7 +55,7 @@ struct Remote {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Way {
+enum Route {
     Local,
     Remote(ManagerPeer),
 }
@@ -116,22 +105,22 @@ impl Dialer {
     /// Opens a connection for `purpose`, trying the managers in turn. A reply goes only to the
     /// manager that holds the session.
     pub async fn dial_for(&self, purpose: Purpose) -> Result<Stream, DialError> {
-        let ways = match purpose {
+        let routes = match purpose {
             Purpose::Reply { .. } => {
-                let session = self.session().clone();
+                let session = self.session.lock().clone();
                 vec![session.ok_or(DialError::NoSession)?]
             }
-            _ => self.ways(),
+            _ => self.routes(),
         };
-        if ways.is_empty() {
+        if routes.is_empty() {
             return Err(DialError::NoneKnown);
         }
         let mut failures = Vec::new();
-        for way in ways {
-            match self.take(&way, purpose).await {
+        for route in routes {
+            match self.connect(&route, purpose).await {
                 Ok(stream) => {
                     if purpose == Purpose::Session {
-                        *self.session() = Some(way);
+                        *self.session.lock() = Some(route);
                     }
                     return Ok(stream);
                 }
@@ -142,13 +131,13 @@ impl Dialer {
         Err(if failures.is_empty() {
             DialError::NoneHere
         } else {
-            DialError::Unreachable(Failures(failures))
+            DialError::Unreachable(failures)
         })
     }
 
     /// Records that the session's manager has stopped answering, so that the next session uses another.
     pub fn session_is_silent(&self) {
-        if let (Some(Way::Remote(peer)), Some(remote)) = (&*self.session(), &self.remote) {
+        if let (Some(Route::Remote(peer)), Some(remote)) = (&*self.session.lock(), &self.remote) {
             remote.managers.silent(peer.node);
         }
     }
@@ -168,13 +157,13 @@ impl Dialer {
     }
 
     /// Returns the routes to managers, in the order in which to try them.
-    fn ways(&self) -> Vec<Way> {
+    fn routes(&self) -> Vec<Route> {
         let Some(remote) = &self.remote else {
-            return vec![Way::Local];
+            return vec![Route::Local];
         };
         let order = remote.managers.order(&mut rand::rng());
         if self.local.is_none() {
-            return order.into_iter().map(Way::Remote).collect();
+            return order.into_iter().map(Route::Remote).collect();
         }
         let here = remote.tls.credentials().identity().node;
         let leader = remote
@@ -182,21 +171,25 @@ impl Dialer {
             .preferred()
             .filter(|leader| leader.node != here);
         let others = order.into_iter().filter(|peer| peer.node != here);
-        let mut ways: Vec<Way> = others.map(Way::Remote).collect();
-        ways.insert(usize::from(leader.is_some()), Way::Local);
-        ways
+        let mut routes: Vec<Route> = others.map(Route::Remote).collect();
+        routes.insert(usize::from(leader.is_some()), Route::Local);
+        routes
     }
 
-    /// `Err(None)` when there is no manager on this node.
-    async fn take(&self, way: &Way, purpose: Purpose) -> Result<Stream, Option<ConnectError>> {
-        match (way, &self.local, &self.remote) {
-            (Way::Local, Some(local), _) => {
+    /// Returns `Err(None)` if the route is local and no manager runs on this node.
+    async fn connect(
+        &self,
+        route: &Route,
+        purpose: Purpose,
+    ) -> Result<Stream, Option<ConnectError>> {
+        match (route, &self.local, &self.remote) {
+            (Route::Local, Some(local), _) => {
                 let (near, far) = session::local_stream();
                 let sent = local.send((purpose, Box::new(far))).await;
                 sent.map_err(|_closed| None)?;
                 Ok(Box::new(near))
             }
-            (Way::Remote(peer), _, Some(remote)) => {
+            (Route::Remote(peer), _, Some(remote)) => {
                 let connected = remote.tls.connect(&peer.addr, Some(peer.node), purpose);
                 match connected.await {
                     Ok(stream) => {
@@ -211,10 +204,6 @@ impl Dialer {
             }
             _ => Err(None),
         }
-    }
-
-    fn session(&self) -> parking_lot::MutexGuard<'_, Option<Way>> {
-        self.session.lock()
     }
 }
 

@@ -16,8 +16,19 @@ pub struct Managers(Arc<Mutex<Table>>);
 impl Managers {
     /// Replaces the list of managers, and keeps the history of those that remain. An empty list is ignored, because a
     /// cluster always has a manager.
-    pub fn set(&self, peers: Vec<ManagerPeer>) {
-        self.table().set(peers);
+    pub fn set(&self, mut peers: Vec<ManagerPeer>) {
+        if peers.is_empty() {
+            return;
+        }
+        peers.sort();
+        peers.dedup_by(|a, b| a.node == b.node);
+        let mut table = self.table();
+        let known = |peer: ManagerPeer| {
+            let old = table.known.iter().find(|old| old.peer == peer);
+            let weight = old.map_or(0, |old| old.weight);
+            Known { peer, weight }
+        };
+        table.known = peers.into_iter().map(known).collect();
     }
 
     /// Sets the manager to try first: the last reported leader. It need not be in the list, which
@@ -44,20 +55,41 @@ impl Managers {
 
     /// Records that the manager accepts connections but does not answer. It is tried last from now on.
     pub fn silent(&self, node: NodeId) {
-        self.table().give_up(node);
+        let mut table = self.table();
+        table.observe(node, -WEIGHT);
+        if let Some(known) = table.known.iter_mut().find(|known| known.peer.node == node) {
+            known.weight = -WEIGHT;
+        }
     }
 
     pub fn succeeded(&self, node: NodeId) {
         self.table().observe(node, WEIGHT);
     }
 
-    /// Returns all managers, in the order in which to try them.
+    /// Returns the preferred manager, then the others in weighted random order. No manager has a
+    /// probability of zero.
     pub(crate) fn order(&self, rng: &mut impl Rng) -> Vec<ManagerPeer> {
-        self.table().order(rng)
+        let table = self.table();
+        let mut order: Vec<ManagerPeer> = table.preferred.iter().cloned().collect();
+        let mut rest: Vec<&Known> = table
+            .known
+            .iter()
+            .filter(|known| order.iter().all(|first| first.node != known.peer.node))
+            .collect();
+        let share = |known: &Known| known.weight + WEIGHT + 1;
+        while !rest.is_empty() {
+            let mut point = rng.random_range(0..rest.iter().map(|known| share(known)).sum());
+            let drawn = rest.iter().position(|known| {
+                point -= share(known);
+                point < 0
+            });
+            let drawn = rest.swap_remove(drawn.expect("the point is below the sum of the shares"));
+            order.push(drawn.peer.clone());
+        }
+        order
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        // Nothing that holds the lock can panic half way through a change.
         self.0.lock()
     }
 }
@@ -75,23 +107,6 @@ struct Known {
 }
 
 impl Table {
-    fn set(&mut self, mut peers: Vec<ManagerPeer>) {
-        if peers.is_empty() {
-            return;
-        }
-        peers.sort();
-        peers.dedup_by(|a, b| a.node == b.node);
-        let old = std::mem::take(&mut self.known);
-        let weight_of = |peer: &ManagerPeer| old.iter().find(|old| old.peer == *peer);
-        self.known = peers
-            .into_iter()
-            .map(|peer| Known {
-                weight: weight_of(&peer).map_or(0, |old| old.weight),
-                peer,
-            })
-            .collect();
-    }
-
     /// Averages the weight with the latest observation, as in SwarmKit's `remotes`.
     fn observe(&mut self, node: NodeId, observed: i32) {
         if let Some(known) = self.known.iter_mut().find(|known| known.peer.node == node) {
@@ -100,35 +115,6 @@ impl Table {
         if observed < 0 {
             self.preferred.take_if(|preferred| preferred.node == node);
         }
-    }
-
-    fn give_up(&mut self, node: NodeId) {
-        self.observe(node, -WEIGHT);
-        if let Some(known) = self.known.iter_mut().find(|known| known.peer.node == node) {
-            known.weight = -WEIGHT;
-        }
-    }
-
-    /// Returns the preferred manager, then the others in weighted random order. No manager has a
-    /// probability of zero.
-    fn order(&self, rng: &mut impl Rng) -> Vec<ManagerPeer> {
-        let mut order: Vec<ManagerPeer> = self.preferred.iter().cloned().collect();
-        let mut rest: Vec<&Known> = self
-            .known
-            .iter()
-            .filter(|known| order.iter().all(|first| first.node != known.peer.node))
-            .collect();
-        let share = |known: &Known| known.weight + WEIGHT + 1;
-        while !rest.is_empty() {
-            let mut point = rng.random_range(0..rest.iter().map(|known| share(known)).sum());
-            let drawn = rest.iter().position(|known| {
-                point -= share(known);
-                point < 0
-            });
-            let drawn = rest.swap_remove(drawn.expect("the point is below the sum of the shares"));
-            order.push(drawn.peer.clone());
-        }
-        order
     }
 }
 

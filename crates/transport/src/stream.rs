@@ -5,7 +5,6 @@
 
 use std::io;
 
-use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -32,11 +31,8 @@ pub(crate) async fn write_frame<T: Serialize>(
 ) -> Result<(), SendError> {
     let body = codec::encode(message)?;
     let length = u32::try_from(body.len()).map_err(|_| io::ErrorKind::FileTooLarge);
-    let mut frame = Vec::with_capacity(4 + body.len());
-    frame.extend(length.map_err(io::Error::from)?.to_be_bytes());
-    frame.extend(body);
-    let mut frame = Bytes::from(frame);
-    stream.write_all_buf(&mut frame).await?;
+    let length = length.map_err(io::Error::from)?.to_be_bytes();
+    stream.write_all(&[&length[..], &body].concat()).await?;
     stream.flush().await?;
     Ok(())
 }

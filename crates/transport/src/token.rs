@@ -86,9 +86,7 @@ impl fmt::Debug for JoinToken {
 
 /// Compares two secrets in constant time.
 pub fn same_secret(a: &[u8; 16], b: &[u8; 16]) -> bool {
-    let differences = a.iter().zip(b).fold(0, |seen, (a, b)| seen | (a ^ b));
-    // Hides the value from the optimiser, which could otherwise stop at the first difference.
-    std::hint::black_box(differences) == 0
+    aws_lc_rs::constant_time::verify_slices_are_equal(a, b).is_ok()
 }
 
 /// Encodes `bytes`, a big-endian number, as `digits` base-36 digits.

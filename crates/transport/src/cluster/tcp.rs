@@ -44,11 +44,8 @@ setsockopt_impl!(
 
 /// Sets the shorter timeout for a connection that carries a session.
 pub(super) fn for_session(stream: &TcpStream) -> io::Result<()> {
-    Ok(setsockopt(
-        stream,
-        sockopt::TcpUserTimeout,
-        &SESSION_DEAD_AFTER_MS,
-    )?)
+    setsockopt(stream, sockopt::TcpUserTimeout, &SESSION_DEAD_AFTER_MS)?;
+    Ok(())
 }
 
 /// Connects to the first address of `addr` that accepts the connection.

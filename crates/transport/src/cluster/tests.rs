@@ -234,7 +234,7 @@ async fn without_a_certificate_nothing_but_joining_is_let_in() {
         let config = Arc::new(tls::joining_config(digest));
         let opened = open(&manager.addr, config, Some(digest), purpose, |_| Ok(())).await;
         let (mut stream, admission, ()) = opened.expect("answered");
-        let error = judge(&manager.addr, admission, None).expect_err("must be refused");
+        let error = check_admission(&manager.addr, admission, None).expect_err("must be refused");
         assert!(error.to_string().contains("no certificate"), "{error}");
         // And the connection is of no use.
         let mut rest = Vec::new();
@@ -289,7 +289,7 @@ async fn nodes_of_another_ca_and_of_another_swarm_under_the_same_ca_are_told_apa
     let config = neighbour.client_config();
     let opened = open(&manager.addr, config, None, Purpose::Session, |_| Ok(())).await;
     let (_, admission, ()) = opened.expect("answered");
-    let error = judge(&manager.addr, admission, Some(&neighbour)).expect_err("refused");
+    let error = check_admission(&manager.addr, admission, Some(&neighbour)).expect_err("refused");
     assert!(error.to_string().contains("belongs to swarm"), "{error}");
 }
 
@@ -640,7 +640,7 @@ async fn a_purpose_that_is_not_known_is_refused_with_a_reason() {
         stream.flush().await.expect("flushed");
         let admission = stream::read_frame(&mut stream, FRAME_BYTES).await;
         let admission = admission.expect("read").expect("an answer");
-        let error = judge(&manager.addr, admission, None).expect_err("refused");
+        let error = check_admission(&manager.addr, admission, None).expect_err("refused");
         assert!(error.to_string().contains("upgrade"), "{error}");
     }
     assert!(manager.incoming.try_recv().is_err());

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
-    RootCertStore, ServerConfig, SignatureScheme,
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error,
+    OtherError, RootCertStore, ServerConfig, SignatureScheme,
     client::{
-        Resumption,
+        Resumption, WantsClientCert,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
@@ -63,15 +63,7 @@ pub(crate) fn client_config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> ClientConfig {
-    let verifier = SignedServer {
-        trust: Trust::Root(roots(root)),
-        provider: provider(),
-    };
-    let config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])
-        .expect("the provider has TLS 1.3")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
+    let config = client_builder(Trust::Root(roots(root)))
         .with_client_auth_cert(chain, key)
         .expect("the key is the certificate's");
     finish(config)
@@ -80,17 +72,19 @@ pub(crate) fn client_config(
 /// Returns the TLS configuration for a joining node, which has no certificate and knows only the
 /// root's SHA-256.
 pub(super) fn joining_config(digest: [u8; 32]) -> ClientConfig {
+    finish(client_builder(Trust::Digest(digest)).with_no_client_auth())
+}
+
+fn client_builder(trust: Trust) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let verifier = SignedServer {
-        trust: Trust::Digest(digest),
+        trust,
         provider: provider(),
     };
-    let config = ClientConfig::builder_with_provider(provider())
+    ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth();
-    finish(config)
 }
 
 fn finish(mut config: ClientConfig) -> ClientConfig {

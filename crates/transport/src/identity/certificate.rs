@@ -67,23 +67,22 @@ impl Certificate {
         let x509 = parse(der)?;
         let subject = x509.subject();
         let unit = only("OU", subject.iter_organizational_unit(), subject)?;
-        let role = role_of(unit).ok_or_else(|| CertificateError::Foreign {
-            part: "role",
-            found: unit.to_owned(),
-        })?;
+        let invalid = |part, found: &str| CertificateError::Foreign {
+            part,
+            found: found.to_owned(),
+        };
+        let role = match unit {
+            MANAGER => Role::Manager,
+            WORKER => Role::Worker,
+            _ => return Err(invalid("role", unit)),
+        };
         let node = only("CN", subject.iter_common_name(), subject)?;
         let cluster = only("O", subject.iter_organization(), subject)?;
         Ok(Self {
             identity: Identity {
-                node: node.parse().map_err(|_| CertificateError::Foreign {
-                    part: "node",
-                    found: node.to_owned(),
-                })?,
+                node: node.parse().map_err(|_| invalid("node", node))?,
                 role,
-                cluster: cluster.parse().map_err(|_| CertificateError::Foreign {
-                    part: "cluster",
-                    found: cluster.to_owned(),
-                })?,
+                cluster: cluster.parse().map_err(|_| invalid("cluster", cluster))?,
             },
             validity: validity(&x509),
             public_key: x509.public_key().raw.to_vec(),
@@ -97,12 +96,6 @@ pub(crate) fn unit_of(role: Role) -> &'static str {
         Role::Manager => MANAGER,
         Role::Worker => WORKER,
     }
-}
-
-fn role_of(unit: &str) -> Option<Role> {
-    [Role::Manager, Role::Worker]
-        .into_iter()
-        .find(|role| unit_of(*role) == unit)
 }
 
 pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {

@@ -4,6 +4,7 @@ use rand::{RngExt, rng};
 use shoal_raft_store::{BootstrapError, Change, Command, MembershipError, ProposeError, State};
 use shoal_transport::{
     ca::{Authority, AuthorityError},
+    clock,
     identity::{DEFAULT_CERTIFICATE_LIFE, Identity},
 };
 use shoal_types::{
@@ -14,7 +15,6 @@ use shoal_types::{
 
 use crate::{
     allocate::BRIDGE,
-    clock::Clock,
     control::{
         ControlError,
         network::{first_host, new_network},
@@ -39,7 +39,7 @@ pub struct Founding {
 impl Founding {
     /// Creates a certificate authority, and issues a manager certificate to `node` for the key in `signing_request`.
     pub fn new(node: NodeId, signing_request: &[u8]) -> Result<Self, AuthorityError> {
-        let now = Clock::start().wall();
+        let now = clock::now();
         let cluster = ClusterId::from_random(rng().random());
         let (root_certificate, root_key) = Authority::create(cluster, now);
         let authority = Authority::open(&root_certificate, &root_key)?;

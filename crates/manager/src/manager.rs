@@ -9,6 +9,7 @@ use shoal_raft_store::{
     StoreConfig,
 };
 use shoal_transport::{
+    clock,
     cluster::{ClusterTls, Incoming},
     stream::Stream,
 };
@@ -28,7 +29,7 @@ use crate::{
     hub::Hub,
     init::{self, InitError, InitOptions},
     liveness::LivenessConfig,
-    reconcile,
+    propose, reconcile,
 };
 
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -147,7 +148,7 @@ impl Manager {
                 let told = store.set_address(self.0.raft, reach.to_string()).await;
                 told.map_err(InitError::Address)?;
             }
-            let at = self.0.port.hub.clock.wall();
+            let at = clock::now();
             let changes = init::first_changes(options, self.0.node, self.0.raft, at)?;
             match store.propose(Command { at, changes }).await {
                 Ok(_applied) => Ok(id),
@@ -201,8 +202,7 @@ impl Manager {
                     ..(**cluster).clone()
                 }),
             });
-            let at = self.0.port.hub.clock.wall();
-            let proposed = store.propose(Command { at, changes }).await;
+            let proposed = store.propose(propose::command(changes)).await;
             proposed.map(drop).map_err(TakeOverError::Propose)
         })
     }
@@ -211,7 +211,7 @@ impl Manager {
         let port = &self.0.port;
         Control {
             store: port.store.clone(),
-            clock: port.hub.clock,
+
             quorum: port.quorum.subscribe(),
             claims: port.claims.clone(),
         }

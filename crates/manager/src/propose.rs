@@ -1,6 +1,13 @@
 //! Proposes commands that may exceed the size limit of a log entry.
 
-use shoal_raft_store::{Command, ProposeError, Store};
+use shoal_raft_store::{Change, Command, ProposeError, Store};
+use shoal_transport::clock;
+
+/// Returns a command that applies `changes` at the current time.
+pub(crate) fn command(changes: Vec<Change>) -> Command {
+    let at = clock::now();
+    Command { at, changes }
+}
 
 /// Proposes `command`, and splits it if it is too large. A single change that is too large is dropped, because it would
 /// block all others forever.

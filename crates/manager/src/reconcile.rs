@@ -6,6 +6,7 @@ use rand::rng;
 use shoal_raft_store::{
     Commit, Commits, Leadership, ObjectChange, ProposeError, RecvError, State, Store,
 };
+use shoal_transport::clock;
 use shoal_types::{TaskState, Timestamp};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -59,7 +60,7 @@ async fn lead(store: &Store, hub: &Hub) {
     let mut brain = Brain::new(&state);
     let mut resync_at = hub.clock.steady().after(RESYNC);
     let mut gathered = Instant::now();
-    let mut pace = Pace::new(hub.clock.wall(), hub.clock.steady());
+    let mut pace = Pace::new(clock::now(), hub.clock.steady());
     let mut hurry = true;
     loop {
         if !drain(&mut feed, &mut brain, store, &mut hurry) {
@@ -146,7 +147,7 @@ impl Pace {
     }
 
     fn now(&mut self, hub: &Hub, state: &State) -> Timestamp {
-        self.advance(hub.clock.steady(), hub.clock.wall().max(state.clock()))
+        self.advance(hub.clock.steady(), clock::now().max(state.clock()))
     }
 
     /// Returns the time for decisions at the monotonic time `steady`. The result is no earlier than `at_least`.

@@ -7,7 +7,8 @@ use std::{
 
 use shoal_types::Timestamp;
 
-pub(crate) fn now() -> Timestamp {
+/// Returns the wall-clock time, which may jump.
+pub fn now() -> Timestamp {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();

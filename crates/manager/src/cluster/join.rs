@@ -4,7 +4,12 @@ use std::{net::SocketAddr, time::Duration};
 
 use shoal_raft_store::{Change, Command, Rejection, State};
 use shoal_transport::{
-    ca::Authority, clock::Utc, cluster, identity::Identity, stream::Stream, token::same_secret,
+    ca::Authority,
+    clock::{self, Utc},
+    cluster,
+    identity::Identity,
+    stream::Stream,
+    token::same_secret,
 };
 use shoal_types::{
     NodeId, Timestamp,
@@ -39,7 +44,7 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
         return elsewhere(port);
     }
     let state = port.store.state();
-    let now = port.hub.clock.wall();
+    let now = clock::now();
     let role = match check_join(&state, &request, now) {
         Ok(role) => role,
         Err(error) => return refused(error.to_string()),
@@ -188,7 +193,7 @@ fn issue(
         role,
         cluster: cluster.id,
     };
-    let now = port.hub.clock.wall();
+    let now = clock::now();
     let life = cluster.trust.certificate_life;
     let issued = authority.and_then(|a| a.issue(signing_request, &identity, now, life));
     match issued {

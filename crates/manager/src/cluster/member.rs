@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use shoal_raft_store::{Change, Command, MembershipError, State};
+use shoal_raft_store::{Change, MembershipError, ProposeError, State};
 use shoal_transport::{cluster, identity::Identity, stream::Stream};
 use shoal_types::{
     NodeId, RaftId,
@@ -15,6 +15,7 @@ use super::{
     address::Reach,
     port::{CallError, Port, is_manager},
 };
+use crate::propose;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to retry after transient failures.
@@ -155,10 +156,7 @@ async fn leave(port: &Port, node: NodeId) -> Result<(), Refusal> {
     remove(port, node).await?;
     let state = port.store.state();
     if never_came && has_no_place(&state) && state.tasks_on(node).next().is_none() {
-        let command = Command {
-            at: port.hub.clock.wall(),
-            changes: vec![Change::RemoveNode { id: node }],
-        };
+        let command = propose::command(vec![Change::RemoveNode { id: node }]);
         let removed = port.store.propose(command).await;
         removed.map_err(|error| Refusal::from(error.to_string()))?;
     }
@@ -172,14 +170,7 @@ pub(super) async fn remove(port: &Port, node: NodeId) -> Result<(), MembershipEr
             port.store.remove_member(member.id).await?;
         }
     }
-    let command = Command {
-        at: port.hub.clock.wall(),
-        changes: vec![Change::SetNodeManager {
-            id: node,
-            manager: None,
-        }],
-    };
-    if let Err(error) = port.store.propose(command).await {
+    if let Err(error) = set_manager(port, node, None).await {
         // The roles are compared with the group repeatedly, so this is retried.
         tracing::warn!(node.id = %node, %error, "failed to record that the node is no longer a manager");
     }
@@ -220,15 +211,17 @@ async fn remember(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result
     if state.node(&node).and_then(|node| node.manager.as_ref()) == Some(&status) {
         return Ok(());
     }
-    let command = Command {
-        at: port.hub.clock.wall(),
-        changes: vec![Change::SetNodeManager {
-            id: node,
-            manager: Some(status),
-        }],
-    };
-    let proposed = port.store.propose(command).await;
-    proposed.map(drop).map_err(|error| error.to_string().into())
+    let stored = set_manager(port, node, Some(status)).await;
+    stored.map_err(|error| error.to_string().into())
+}
+
+async fn set_manager(
+    port: &Port,
+    id: NodeId,
+    manager: Option<ManagerStatus>,
+) -> Result<(), ProposeError> {
+    let command = propose::command(vec![Change::SetNodeManager { id, manager }]);
+    port.store.propose(command).await.map(drop)
 }
 
 /// Why a membership change failed.

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use shoal_raft_store::{Applied, Change, Command, Commits, Leadership, ProposeError, State, Store};
+use shoal_raft_store::{Applied, Change, Commits, Leadership, ProposeError, State, Store};
 use shoal_types::Version;
 use tokio::sync::watch;
 
 use super::{claims::Claims, error::ControlError};
-use crate::{clock::Clock, cluster::no_quorum::NoQuorum};
+use crate::{cluster::no_quorum::NoQuorum, propose};
 
 /// The control API of a manager. Clones share one store.
 #[derive(Clone)]
 pub struct Control {
     pub(crate) store: Store,
-    pub(crate) clock: Clock,
+
     /// Set while too few managers are reachable to elect a leader.
     pub(crate) quorum: watch::Receiver<Option<Arc<NoQuorum>>>,
     pub(crate) claims: Claims,
@@ -77,11 +77,10 @@ impl Control {
     }
 
     pub(super) async fn send(&self, changes: Vec<Change>) -> Result<Applied, ProposeError> {
-        let at = self.clock.wall();
         // Fail at once if the quorum is known to be lost.
         tokio::select! {
             biased;
-            result = self.store.propose(Command { at, changes }) => result,
+            result = self.store.propose(propose::command(changes)) => result,
             _lost = self.quorum_lost() => Err(ProposeError::Timeout),
         }
     }

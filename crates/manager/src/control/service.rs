@@ -2,6 +2,7 @@
 
 use rand::{RngExt, rng};
 use shoal_raft_store::{Applied, Change, State};
+use shoal_transport::clock;
 use shoal_types::{
     ServiceId, Version,
     object::{UpdateState, UpdateStatus},
@@ -50,7 +51,7 @@ impl Control {
         self.basis().await?;
         let update = UpdateStatus {
             state: UpdateState::RollbackStarted,
-            started_at: self.clock.wall(),
+            started_at: clock::now(),
             completed_at: None,
             message: "manually requested rollback".to_owned(),
         };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use shoal_raft_store::{Change, Command, ProposeError, Store};
+use shoal_raft_store::{Change, ProposeError, Store};
 use shoal_types::{TaskId, object::NodeDescription};
 use tokio_util::sync::CancellationToken;
 
@@ -68,7 +68,7 @@ async fn commit_descriptions(store: &Store, hub: &Hub) -> Result<bool, ProposeEr
         description: Box::new(description.clone()),
     };
     let changes = descriptions.iter().map(change).collect();
-    match propose::in_parts(store, command(hub, changes)).await {
+    match propose::in_parts(store, propose::command(changes)).await {
         Ok(()) => Ok(true),
         Err(ProposeError::NotLeader { .. } | ProposeError::Stopped) => Ok(false),
         Err(ProposeError::Rejected(_)) => {
@@ -97,7 +97,7 @@ async fn commit_statuses(
             status: report.status.clone(),
         };
         let changes = reports.iter().map(change).collect();
-        match store.propose(command(hub, changes)).await {
+        match store.propose(propose::command(changes)).await {
             Ok(_applied) => {
                 for (task, report) in reports {
                     report.session.acknowledge(task, report.status.state);
@@ -126,9 +126,4 @@ async fn commit_statuses(
         }
     }
     Ok(())
-}
-
-fn command(hub: &Hub, changes: Vec<Change>) -> Command {
-    let at = hub.clock.wall();
-    Command { at, changes }
 }

@@ -11,6 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use shoal_raft_store::{Change, State};
+use shoal_transport::clock;
 use shoal_types::{
     Generation, NodeId, Timestamp,
     object::{Node, NodeState},
@@ -218,7 +219,7 @@ impl Sessions {
 
     /// Returns the changes of node statuses that are due, and the time at which to decide again.
     pub(crate) fn decide_liveness(&self, state: &State) -> (Vec<Change>, Option<Timestamp>) {
-        let (now, wall) = (self.clock.steady(), self.clock.wall());
+        let (now, wall) = (self.clock.steady(), clock::now());
         let mut liveness = self.liveness.lock();
         liveness.pulse(now);
         liveness.configure(self.config.in_cluster(state), now);

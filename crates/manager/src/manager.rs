@@ -141,10 +141,7 @@ impl Manager {
             }
             let id = options.cluster.id;
             if !options.manager_addr.is_empty() {
-                let reach = Reach {
-                    node: self.0.node,
-                    addr: options.manager_addr.clone(),
-                };
+                let reach = Reach::new(self.0.node, &options.manager_addr);
                 let told = store.set_address(self.0.raft, reach.to_string()).await;
                 told.map_err(InitError::Address)?;
             }
@@ -173,10 +170,7 @@ impl Manager {
                 return Err(TakeOverError::NoLeader);
             }
             drop(leads);
-            let reach = Reach {
-                node: self.0.node,
-                addr: addr.to_owned(),
-            };
+            let reach = Reach::new(self.0.node, addr);
             let told = store.set_address(self.0.raft, reach.to_string()).await;
             told.map_err(TakeOverError::Address)?;
             let state = store.state();
@@ -235,7 +229,7 @@ impl Manager {
                     };
                     // A session may be dropped at any await, like one whose connection is lost.
                     let end = tokio::select! {
-                        end = dispatch::serve(&port.store, &port.hub, Some(caller), stream) => end,
+                        end = dispatch::serve(&port.store, &port.hub, caller, stream) => end,
                         () = self.0.stop.cancelled() => SessionEnd::Stopped,
                     };
                     cluster::log_session(self.0.node, &end);

@@ -14,12 +14,14 @@ pub(crate) struct Reach {
 }
 
 impl Reach {
+    pub(crate) fn new(node: NodeId, addr: &str) -> Self {
+        let addr = addr.to_owned();
+        Self { node, addr }
+    }
+
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (node, addr) = text.split_once('@')?;
-        Some(Self {
-            node: node.parse().ok()?,
-            addr: addr.to_owned(),
-        })
+        Some(Self::new(node.parse().ok()?, addr))
     }
 }
 
@@ -39,9 +41,6 @@ pub(crate) fn leader(store: &Store) -> Option<ManagerPeer> {
     }
     let members = store.members();
     let member = members.iter().find(|member| member.id == raft)?;
-    let reach = Reach::parse(&member.addr)?;
-    Some(ManagerPeer {
-        node: reach.node,
-        addr: reach.addr,
-    })
+    let Reach { node, addr } = Reach::parse(&member.addr)?;
+    Some(ManagerPeer { node, addr })
 }

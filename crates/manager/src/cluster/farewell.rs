@@ -40,9 +40,7 @@ pub(super) async fn serve(
 pub(crate) async fn answer(port: &Port, node: NodeId, farewell: Farewell) -> MemberAnswer {
     let mut states = port.store.watch();
     if !port.leads() {
-        return MemberAnswer::Elsewhere {
-            leader: port.leader(),
-        };
+        return port.redirect();
     }
     tracing::info!(node.id = %node, ?farewell, "node is disconnecting");
     port.hub.sessions.farewell(node, farewell);

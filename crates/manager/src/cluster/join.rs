@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use shoal_raft_store::{Change, Command, Rejection, State};
+use shoal_raft_store::{Change, Command, ProposeError, Rejection, State};
 use shoal_transport::{
     ca::Authority,
     clock::{self, Utc},
@@ -18,7 +18,10 @@ use shoal_types::{
     wire::{Accepted, JoinAnswer, JoinRequest, RenewRequest},
 };
 
-use super::port::{CallError, Port};
+use super::{
+    address,
+    port::{CallError, Port},
+};
 use crate::dispatch;
 
 /// The time that a node has to send its request.
@@ -59,16 +62,14 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
     if let Err(error) = created.await {
         return match error {
             // The node retries with a new id.
-            shoal_raft_store::ProposeError::NotLeader { .. }
-            | shoal_raft_store::ProposeError::Timeout => elsewhere(port),
-            shoal_raft_store::ProposeError::Rejected(Rejection::Exists { .. }) => {
+            ProposeError::NotLeader { .. } | ProposeError::Timeout => elsewhere(port),
+            ProposeError::Rejected(Rejection::Exists { .. }) => {
                 refused(JoinError::IdInUse(request.node).to_string())
             }
             other => refused(format!("failed to add the node: {other}")),
         };
     }
     let answer = issue(
-        port,
         &port.store.state(),
         request.node,
         role,
@@ -163,29 +164,19 @@ pub(super) async fn renew(port: &Port, caller: &Identity, stream: Stream) -> Res
         let state = port.store.state();
         match state.node(&caller.node) {
             Some(node) => issue(
-                port,
                 &state,
                 caller.node,
                 node.spec.role,
                 &request.signing_request,
             ),
-            None => refused(format!(
-                "node {} is not a member of this swarm; leave the swarm and join it again",
-                caller.node
-            )),
+            None => refused(dispatch::not_a_member(caller.node)),
         }
     };
     Ok(cluster::answer(stream, REQUEST_TIMEOUT, respond).await?)
 }
 
-fn issue(
-    port: &Port,
-    state: &State,
-    node: NodeId,
-    role: Role,
-    signing_request: &[u8],
-) -> JoinAnswer {
-    let (Some(cluster), Some(authority)) = (state.cluster(), authority(state)) else {
+fn issue(state: &State, node: NodeId, role: Role, signing_request: &[u8]) -> JoinAnswer {
+    let Some(cluster) = state.cluster().filter(|c| !c.trust.root_key.is_empty()) else {
         return refused("this swarm has no certificate authority".to_owned());
     };
     let identity = Identity {
@@ -195,6 +186,7 @@ fn issue(
     };
     let now = clock::now();
     let life = cluster.trust.certificate_life;
+    let authority = Authority::open(&cluster.trust.root_certificate, &cluster.trust.root_key);
     let issued = authority.and_then(|a| a.issue(signing_request, &identity, now, life));
     match issued {
         Ok(certificate) => JoinAnswer::Accepted(Box::new(Accepted {
@@ -213,12 +205,6 @@ fn refused(reason: String) -> JoinAnswer {
 }
 
 fn elsewhere(port: &Port) -> JoinAnswer {
-    JoinAnswer::Elsewhere {
-        leader: port.leader(),
-    }
-}
-
-fn authority(state: &State) -> Option<Result<Authority, shoal_transport::ca::AuthorityError>> {
-    let trust = &state.cluster()?.trust;
-    (!trust.root_key.is_empty()).then(|| Authority::open(&trust.root_certificate, &trust.root_key))
+    let leader = address::leader(&port.store);
+    JoinAnswer::Elsewhere { leader }
 }

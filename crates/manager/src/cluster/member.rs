@@ -43,9 +43,7 @@ pub(crate) async fn answer(
     request: MemberRequest,
 ) -> MemberAnswer {
     if !port.leads() {
-        return MemberAnswer::Elsewhere {
-            leader: port.leader(),
-        };
+        return port.redirect();
     }
     if !is_manager(&port.store.state(), &caller) {
         return MemberAnswer::Refused {
@@ -79,18 +77,14 @@ pub(crate) async fn answer(
     match done {
         Ok(()) => MemberAnswer::Done,
         // The request can be repeated: the next leader continues where this one stopped.
-        Err(_) if !port.leads() || !port.store.leads() => MemberAnswer::Elsewhere {
-            leader: port.leader(),
-        },
+        Err(_) if !port.leads() || !port.store.leads() => port.redirect(),
         // A refusal ends a join permanently, so tell the new manager to retry.
         Err(Refusal {
             reason,
             is_momentary: true,
         }) if matches!(request, MemberRequest::Add { .. }) => {
             tracing::warn!(node.id = %caller, reason, "failed to add the manager; it will retry");
-            MemberAnswer::Elsewhere {
-                leader: port.leader(),
-            }
+            port.redirect()
         }
         Err(Refusal { reason, .. }) => {
             tracing::warn!(node.id = %caller, reason, "failed to change the raft group");
@@ -100,10 +94,7 @@ pub(crate) async fn answer(
 }
 
 async fn add(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), Refusal> {
-    let reach = Reach {
-        node,
-        addr: addr.to_owned(),
-    };
+    let reach = Reach::new(node, addr);
     let members = port.store.members();
     let of_node = |member: &&shoal_raft_store::Member| {
         Reach::parse(&member.addr).is_some_and(|reach| reach.node == node)
@@ -130,10 +121,7 @@ async fn add(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), 
 }
 
 async fn relocate(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), Refusal> {
-    let reach = Reach {
-        node,
-        addr: addr.to_owned(),
-    };
+    let reach = Reach::new(node, addr);
     let members = port.store.members();
     let Some(member) = members.iter().find(|member| member.id == raft) else {
         return Err(format!("raft member {raft} is not in the raft group").into());

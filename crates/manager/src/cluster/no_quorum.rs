@@ -34,17 +34,12 @@ impl fmt::Display for NoQuorum {
             (_, 1) => "one of them is back".to_owned(),
             _ => format!("{lacking} of them are back"),
         };
+        let describe = |it: &Missing| format!("{} at {}: {}", it.hostname, it.addr, it.why);
+        let list = missing.iter().map(describe).collect::<Vec<_>>().join("; ");
         write!(
             f,
-            "The swarm does not have a leader: {count} of its {managers} managers {do_not} answer ("
-        )?;
-        for (n, it) in missing.iter().enumerate() {
-            let separator = if n == 0 { "" } else { "; " };
-            write!(f, "{separator}{} at {}: {}", it.hostname, it.addr, it.why)?;
-        }
-        write!(
-            f,
-            "). Tasks keep running, but nothing can be changed until {back}. For managers that are lost for good, see \
+            "The swarm does not have a leader: {count} of its {managers} managers {do_not} answer ({list}). \
+             Tasks keep running, but nothing can be changed until {back}. For managers that are lost for good, see \
              \"Come back from the loss of the quorum\" in docs/operations.md"
         )
     }

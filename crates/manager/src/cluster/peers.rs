@@ -51,6 +51,11 @@ impl TlsPeers {
         }
     }
 
+    async fn connect_within(&self, to: &Peer, limit: Duration) -> Result<Stream, PeerError> {
+        let connected = timeout(limit, connect(self.tls.clone(), to.clone())).await;
+        connected.unwrap_or(Err(PeerError::Timeout { id: to.id }))
+    }
+
     async fn converse(&self, to: &Peer, request: &[u8]) -> Result<Vec<u8>, PeerError> {
         let key = (to.id, to.lane, to.addr.clone());
         // A pooled connection may be stale, so retry on a new one if it fails.
@@ -63,14 +68,13 @@ impl TlsPeers {
         let connect = connect(self.tls.clone(), to.clone());
         let connected = self.pool.make(key.clone(), connect).await;
         let mut stream = connected.unwrap_or(Err(PeerError::Timeout { id: to.id }))?;
-        match exchange(&mut stream, request).await {
-            Ok(answer) => self.finish(to, key, stream, answer),
-            Err(source) => Err(PeerError::Unreachable {
-                id: to.id,
-                addr: to.addr.clone(),
-                source,
-            }),
-        }
+        let answer = exchange(&mut stream, request).await;
+        self.finish(
+            to,
+            key,
+            stream,
+            answer.map_err(|error| unreachable(to, error))?,
+        )
     }
 
     fn finish(
@@ -80,13 +84,9 @@ impl TlsPeers {
         stream: Stream,
         answer: Answer,
     ) -> Result<Vec<u8>, PeerError> {
-        match answer {
-            Answer::Done(bytes) => {
-                self.pool.give_back(key, stream);
-                Ok(bytes)
-            }
-            Answer::Refused(reason) => Err(PeerError::Refused { id: to.id, reason }),
-        }
+        let bytes = answer.into_result(to)?;
+        self.pool.give_back(key, stream);
+        Ok(bytes)
     }
 }
 
@@ -110,8 +110,7 @@ impl Peers for TlsPeers {
         limit: Duration,
     ) -> BoxFuture<'a, Result<Box<dyn Line>, PeerError>> {
         async move {
-            let connected = timeout(limit, connect(self.tls.clone(), to.clone())).await;
-            let stream = connected.unwrap_or(Err(PeerError::Timeout { id: to.id }))?;
+            let stream = self.connect_within(to, limit).await?;
             let line = TlsLine {
                 to: to.clone(),
                 stream,
@@ -140,20 +139,13 @@ impl Peers for TlsPeers {
         idle: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, PeerError>> {
         async move {
-            let connected = timeout(idle, connect(self.tls.clone(), to.clone())).await;
-            let mut stream = connected.unwrap_or(Err(PeerError::Timeout { id: to.id }))?;
-            let sent = send_body(&mut stream, &request, body, idle).await;
-            match sent {
-                Ok(Answer::Done(bytes)) => Ok(bytes),
-                Ok(Answer::Refused(reason)) => Err(PeerError::Refused { id: to.id, reason }),
+            let mut stream = self.connect_within(to, idle).await?;
+            match send_body(&mut stream, &request, body, idle).await {
+                Ok(answer) => answer.into_result(to),
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => {
                     Err(PeerError::Timeout { id: to.id })
                 }
-                Err(source) => Err(PeerError::Unreachable {
-                    id: to.id,
-                    addr: to.addr.clone(),
-                    source,
-                }),
+                Err(error) => Err(unreachable(to, error)),
             }
         }
         .boxed()
@@ -161,24 +153,34 @@ impl Peers for TlsPeers {
 }
 
 async fn connect(tls: ClusterTls, to: Peer) -> Result<Stream, PeerError> {
-    let unreachable = |source| PeerError::Unreachable {
-        id: to.id,
-        addr: to.addr.clone(),
-        source,
-    };
     let reach = Reach::parse(&to.addr)
-        .ok_or_else(|| unreachable(io::Error::other("the manager's address is unknown")))?;
+        .ok_or_else(|| unreachable(&to, io::Error::other("the manager's address is unknown")))?;
     let purpose = Purpose::Raft {
         to: to.id,
         lane: lane(to.lane),
     };
     let connected = tls.connect(&reach.addr, Some(reach.node), purpose).await;
-    connected.map_err(|error: ConnectError| unreachable(io::Error::other(error)))
+    connected.map_err(|error: ConnectError| unreachable(&to, io::Error::other(error)))
 }
 
 enum Answer {
     Done(Vec<u8>),
     Refused(String),
+}
+
+impl Answer {
+    fn into_result(self, from: &Peer) -> Result<Vec<u8>, PeerError> {
+        let id = from.id;
+        match self {
+            Self::Done(bytes) => Ok(bytes),
+            Self::Refused(reason) => Err(PeerError::Refused { id, reason }),
+        }
+    }
+}
+
+fn unreachable(peer: &Peer, source: io::Error) -> PeerError {
+    let (id, addr) = (peer.id, peer.addr.clone());
+    PeerError::Unreachable { id, addr, source }
 }
 
 /// A dedicated connection, outside the pool.
@@ -189,35 +191,21 @@ struct TlsLine {
     read: BytesMut,
 }
 
-impl TlsLine {
-    fn lost(&self, source: io::Error) -> PeerError {
-        PeerError::Unreachable {
-            id: self.to.id,
-            addr: self.to.addr.clone(),
-            source,
-        }
-    }
-}
-
 impl Line for TlsLine {
     fn say(&mut self, request: Vec<u8>) -> BoxFuture<'_, Result<(), PeerError>> {
         async move {
             let said = send(&mut self.stream, &request).await;
-            said.map_err(|error| self.lost(error))
+            said.map_err(|error| unreachable(&self.to, error))
         }
         .boxed()
     }
 
     fn hear(&mut self) -> BoxFuture<'_, Result<Vec<u8>, PeerError>> {
         async move {
-            match next_answer(&mut self.stream, &mut self.read).await {
-                Ok(Answer::Done(bytes)) => Ok(bytes),
-                Ok(Answer::Refused(reason)) => Err(PeerError::Refused {
-                    id: self.to.id,
-                    reason,
-                }),
-                Err(error) => Err(self.lost(error)),
-            }
+            let answer = next_answer(&mut self.stream, &mut self.read).await;
+            answer
+                .map_err(|error| unreachable(&self.to, error))?
+                .into_result(&self.to)
         }
         .boxed()
     }
@@ -294,40 +282,39 @@ async fn next_message(stream: &mut Stream, read: &mut BytesMut) -> io::Result<Op
     if !fill(stream, read, 4).await? {
         return Ok(None);
     }
-    let length = (&read[..4]).get_u32();
-    if length > MAX_MESSAGE_BYTES {
-        return Err(too_long(length.into()));
-    }
-    let end = 4 + length as usize;
-    if !fill(stream, read, end).await? {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    let message = read[4..end].to_vec();
-    read.advance(end);
-    Ok(Some(message))
+    take_message(stream, read, 0).await.map(Some)
 }
 
 async fn next_answer(stream: &mut Stream, read: &mut BytesMut) -> io::Result<Answer> {
-    let cut = || io::Error::from(io::ErrorKind::UnexpectedEof);
     if !fill(stream, read, 5).await? {
-        return Err(cut());
+        return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let length = (&read[1..5]).get_u32();
-    if length > MAX_MESSAGE_BYTES {
-        return Err(too_long(length.into()));
-    }
-    let end = 5 + length as usize;
-    if !fill(stream, read, end).await? {
-        return Err(cut());
-    }
-    let message = read[5..end].to_vec();
     let refused = read[0] != 0;
-    read.advance(end);
+    let message = take_message(stream, read, 1).await?;
     Ok(if refused {
         Answer::Refused(String::from_utf8_lossy(&message).into_owned())
     } else {
         Answer::Done(message)
     })
+}
+
+/// Reads the message whose length is already in `read` at `offset`, and consumes everything up to its end.
+async fn take_message(
+    stream: &mut Stream,
+    read: &mut BytesMut,
+    offset: usize,
+) -> io::Result<Vec<u8>> {
+    let length = (&read[offset..]).get_u32();
+    if length > MAX_MESSAGE_BYTES {
+        return Err(too_long(length.into()));
+    }
+    let start = offset + 4;
+    let end = start + length as usize;
+    // `read` is not empty, so the end of the stream is an error here.
+    fill(stream, read, end).await?;
+    let message = read[start..end].to_vec();
+    read.advance(end);
+    Ok(message)
 }
 
 /// Reads until `read` holds `length` bytes, growing it as data arrives. Returns false if the stream

@@ -48,7 +48,11 @@ where
     }
 
     pub(super) fn give_back(&self, key: K, stream: S) {
-        keep(&self.0, key, stream);
+        let mut entries = self.0.lock();
+        let idle = &mut entries.entry(key).or_default().idle;
+        if idle.len() < KEPT {
+            idle.push(stream);
+        }
     }
 
     /// Drops the key's idle connections. If one is broken, the others of the same age are too.
@@ -75,25 +79,17 @@ where
             entry.making += 1;
         }
         let (wanted, made) = oneshot::channel();
-        let pool = self.0.clone();
+        let pool = Self(self.0.clone());
         tokio::spawn(async move {
             let connected = timeout(ATTEMPT, connect).await.ok();
-            if let Some(entry) = pool.lock().get_mut(&key) {
+            if let Some(entry) = pool.0.lock().get_mut(&key) {
                 entry.making -= 1;
             }
             if let Err(Some(Ok(stream))) = wanted.send(connected) {
-                keep(&pool, key, stream);
+                pool.give_back(key, stream);
             }
         });
         made.await.ok().flatten()
-    }
-}
-
-fn keep<K: Hash + Eq, S>(pool: &Mutex<HashMap<K, Entry<S>>>, key: K, stream: S) {
-    let mut entries = pool.lock();
-    let idle = &mut entries.entry(key).or_default().idle;
-    if idle.len() < KEPT {
-        idle.push(stream);
     }
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 use parking_lot::Mutex;
 use shoal_raft_store::{State, Store};
 use shoal_transport::cluster::ClusterTls;
-use shoal_types::{NodeId, RaftId, spec::Role, wire::ManagerPeer};
+use shoal_types::{NodeId, RaftId, spec::Role, wire::MemberAnswer};
 use tokio::sync::watch;
 
 use super::{address::leader, no_quorum::NoQuorum};
@@ -25,8 +25,10 @@ pub(crate) struct Port {
 }
 
 impl Port {
-    pub(super) fn leader(&self) -> Option<ManagerPeer> {
-        leader(&self.store)
+    /// Returns the answer that sends the caller to the leader.
+    pub(super) fn redirect(&self) -> MemberAnswer {
+        let leader = leader(&self.store);
+        MemberAnswer::Elsewhere { leader }
     }
 
     pub(super) fn leads(&self) -> bool {

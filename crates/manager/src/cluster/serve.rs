@@ -49,7 +49,7 @@ impl Port {
                     node: caller.node,
                     addr: Some(remote.ip().to_string()),
                 };
-                let end = dispatch::serve(&self.store, &self.hub, Some(from), stream).await;
+                let end = dispatch::serve(&self.store, &self.hub, from, stream).await;
                 log_session(caller.node, &end);
                 Ok(())
             }

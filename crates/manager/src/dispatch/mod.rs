@@ -8,4 +8,4 @@ mod stops;
 pub use assignments::assignments;
 pub(crate) use assignments::managers;
 pub use session::news;
-pub(crate) use session::{Caller, SessionEnd, serve};
+pub(crate) use session::{Caller, SessionEnd, not_a_member, serve};

@@ -50,7 +50,7 @@ pub(crate) enum SessionEnd {
     NoHello,
     #[error("refused: {reason}")]
     Refused { reason: String },
-    #[error("refused: {}", unknown(*node))]
+    #[error("refused: {}", not_a_member(*node))]
     Unknown { node: NodeId },
     #[error("another manager is the leader")]
     Elsewhere { leader: Option<ManagerPeer> },
@@ -78,49 +78,44 @@ type ToAgent<S> = Sender<ManagerMessage, S>;
 type FromAgent<S> = Receiver<AgentMessage, S>;
 
 /// Serves one agent until either side ends the session. `caller` is the identity in its certificate.
-pub(crate) async fn serve<S>(
-    store: &Store,
-    hub: &Hub,
-    caller: Option<Caller>,
-    stream: S,
-) -> SessionEnd
+pub(crate) async fn serve<S>(store: &Store, hub: &Hub, caller: Caller, stream: S) -> SessionEnd
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let (mut to_agent, mut from_agent) = session::open(stream);
     match welcome(store, hub, caller, &mut to_agent, &mut from_agent).await {
         Ok((session, period)) => {
-            let end = converse(store, hub, &session, period, to_agent, from_agent).await;
+            // The first half to finish ends the session. The other is dropped with its stream, so no partial message is
+            // ever processed.
+            let end = tokio::select! {
+                end = receive_messages(hub, &session, from_agent) => end,
+                end = send_messages(store, hub, &session, period, to_agent) => end,
+                () = session.ended.cancelled() => SessionEnd::Superseded,
+            };
             hub.sessions.close(&session);
             end
         }
-        Err(SessionEnd::Refused { reason }) => {
-            let message = ManagerMessage::Refused {
-                reason: reason.clone(),
-            };
-            match to_agent.send(&message).await {
-                Ok(()) => SessionEnd::Refused { reason },
-                Err(error) => error.into(),
-            }
-        }
         Err(SessionEnd::Unknown { node }) => dismiss(store, node, &mut to_agent).await,
-        Err(SessionEnd::Elsewhere { leader }) => {
-            let message = ManagerMessage::Elsewhere {
-                leader: leader.clone(),
+        Err(end) => {
+            let message = match &end {
+                SessionEnd::Refused { reason } => ManagerMessage::Refused {
+                    reason: reason.clone(),
+                },
+                SessionEnd::Elsewhere { leader } => ManagerMessage::Elsewhere {
+                    leader: leader.clone(),
+                },
+                _ => return end,
             };
-            match to_agent.send(&message).await {
-                Ok(()) => SessionEnd::Elsewhere { leader },
-                Err(error) => error.into(),
-            }
+            let sent = to_agent.send(&message).await;
+            sent.map_or_else(SessionEnd::from, |()| end)
         }
-        Err(end) => end,
     }
 }
 
 async fn welcome<S: AsyncRead + AsyncWrite>(
     store: &Store,
     hub: &Hub,
-    caller: Option<Caller>,
+    caller: Caller,
     to_agent: &mut ToAgent<S>,
     from_agent: &mut FromAgent<S>,
 ) -> Result<(Arc<Session>, Duration), SessionEnd> {
@@ -130,7 +125,7 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let Some(AgentMessage::Hello { node, description }) = hello else {
         return Err(SessionEnd::NoHello);
     };
-    if let Some(caller) = caller.as_ref().filter(|caller| caller.node != node) {
+    if caller.node != node {
         return Err(SessionEnd::Refused {
             reason: format!("node {} may not open a session as node {node}", caller.node),
         });
@@ -155,10 +150,10 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     if known.is_some_and(|known| known.description != description) {
         hub.reports.add_description(node, description);
     }
-    let addr = caller.and_then(|caller| caller.addr);
+
     let session = hub
         .sessions
-        .open(node, addr, was_down)
+        .open(node, caller.addr, was_down)
         .ok_or(SessionEnd::Superseded)?;
     let period = hub.sessions.heartbeat_period(&store.state());
     to_agent.send(&welcome_for(period)).await?;
@@ -224,7 +219,7 @@ async fn dismiss<S: AsyncWrite>(
     let messages = [
         ManagerMessage::Assignments(nothing(&store.state())),
         ManagerMessage::Refused {
-            reason: unknown(node),
+            reason: not_a_member(node),
         },
     ];
     for message in messages {
@@ -235,7 +230,8 @@ async fn dismiss<S: AsyncWrite>(
     SessionEnd::Unknown { node }
 }
 
-fn unknown(node: NodeId) -> String {
+/// Returns the reason for refusing a node that the state does not list.
+pub(crate) fn not_a_member(node: NodeId) -> String {
     format!("node {node} is not a member of this swarm; leave the swarm and join it again")
 }
 
@@ -244,26 +240,6 @@ fn in_use(node: NodeId, addr: &str) -> String {
         "another machine, at {addr}, is already connected as node {node}; if this data root was copied \
          from that machine, leave the swarm here with --force and join it again"
     )
-}
-
-async fn converse<S>(
-    store: &Store,
-    hub: &Hub,
-    session: &Arc<Session>,
-    period: Duration,
-    to_agent: ToAgent<S>,
-    from_agent: FromAgent<S>,
-) -> SessionEnd
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    // The first half to finish ends the session. The other is dropped with its stream, so no partial message is ever
-    // processed.
-    tokio::select! {
-        end = receive_messages(hub, session, from_agent) => end,
-        end = send_messages(store, hub, session, period, to_agent) => end,
-        () = session.ended.cancelled() => SessionEnd::Superseded,
-    }
 }
 
 async fn receive_messages<S: AsyncRead>(

@@ -141,18 +141,15 @@ impl Brain {
                 (Some(node), None) => self.index.remove_node(node.id),
                 (None, None) => {}
             },
-            ObjectChange::Service {
-                after: Some(service),
-                ..
-            } => self.allocator.note_service(service),
-            ObjectChange::Service {
-                before: Some(service),
-                after: None,
-            } => {
-                self.index.forget_service(service.id);
-                self.unserved.remove(&service.id);
-                self.retry = true;
-            }
+            ObjectChange::Service { before, after } => match (before, after) {
+                (_, Some(service)) => self.allocator.note_service(service),
+                (Some(service), None) => {
+                    self.index.forget_service(service.id);
+                    self.unserved.remove(&service.id);
+                    self.retry = true;
+                }
+                (None, None) => {}
+            },
             ObjectChange::Network { before, after } => match (before, after) {
                 (_, Some(network)) => self.index.set_network(network),
                 (Some(network), None) => self.index.remove_network(network.id),
@@ -173,7 +170,7 @@ impl Brain {
             return;
         };
         self.index.set_task(task);
-        self.allocator.note_task(task);
+        self.allocator.note_task(task, task.meta.created_at);
         if waits(task) {
             self.waiting.insert(task.id);
         } else {

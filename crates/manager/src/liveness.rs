@@ -134,7 +134,7 @@ fn message(state: NodeState, farewell: Option<Farewell>) -> &'static str {
 /// Returns the remaining time to wait for a restarting daemon, from the status that the previous
 /// leader recorded.
 fn restarts_for(status: &NodeStatus, wall: Timestamp) -> Duration {
-    let is_restarting = status.state == NodeState::Disconnected && status.message == RESTARTING;
+    let is_restarting = is_noted(status, Farewell::Restart);
     let left = RESTART.saturating_sub(wall.since(status.since));
     if is_restarting { left } else { Duration::ZERO }
 }
@@ -274,10 +274,10 @@ impl Liveness {
                 }
                 Some(contact) => (contact.state(), contact.deadline(&self.config)),
             };
-            let wanted = if now >= deadline {
-                NodeState::Down
-            } else if node.status.state == NodeState::Down && alive == NodeState::Disconnected {
-                // The node was marked down before it disconnected; only a new session makes it ready again.
+            // A node that was marked down before it disconnected is ready again only with a new session.
+            let stays_down =
+                node.status.state == NodeState::Down && alive == NodeState::Disconnected;
+            let wanted = if now >= deadline || stays_down {
                 NodeState::Down
             } else {
                 alive
@@ -285,14 +285,10 @@ impl Liveness {
             if wanted != NodeState::Down {
                 wake_at = Some(wake_at.map_or(deadline, |earlier| earlier.min(deadline)));
             }
-            let addr = match contact {
-                Some(Contact {
-                    addr: Some(addr), ..
-                }) => addr.clone(),
+            let addr = match contact.map(|contact| (&contact.addr, contact.session)) {
+                Some((Some(addr), _)) => addr.clone(),
                 // The leader's own agent has no remote address.
-                Some(Contact {
-                    session: Some(_), ..
-                }) => own_addr(node),
+                Some((None, Some(_))) => own_addr(node),
                 _ => node.status.addr.clone(),
             };
             let farewell = contact.and_then(|contact| contact.farewell);

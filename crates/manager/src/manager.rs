@@ -25,7 +25,7 @@ use crate::{
     clock::Clock,
     cluster::{self, NoQuorum, Port, Reach, TlsPeers},
     control::{Claims, Control},
-    dispatch::{self, Caller, SessionEnd},
+    dispatch::{self, Caller, SessionEnd, reports},
     hub::Hub,
     init::{self, InitError, InitOptions},
     liveness::LivenessConfig,
@@ -110,15 +110,17 @@ impl Manager {
             });
             let stop = CancellationToken::new();
             let tasks = TaskTracker::new();
-            let (reconciler, reporter, roles) = (port.clone(), port.clone(), port.clone());
-            let (stop_a, stop_b, stop_c) = (stop.clone(), stop.clone(), stop.clone());
-            tasks.spawn(async move {
-                reconcile::run(reconciler.store.clone(), &reconciler.hub, stop_a).await;
-            });
-            tasks.spawn(async move {
-                dispatch::reports::run(reporter.store.clone(), &reporter.hub, stop_b).await;
-            });
-            tasks.spawn(cluster::keep_roles(roles, stop_c));
+            tasks.spawn(reconcile::run(
+                port.store.clone(),
+                port.hub.clone(),
+                stop.clone(),
+            ));
+            tasks.spawn(reports::run(
+                port.store.clone(),
+                port.hub.clone(),
+                stop.clone(),
+            ));
+            tasks.spawn(cluster::keep_roles(port.clone(), stop.clone()));
             tasks.spawn(cluster::watch_quorum(port.clone(), stop.clone()));
             Ok(Self(Arc::new(Inner {
                 node: config.node,
@@ -254,14 +256,17 @@ impl Manager {
     /// Handles this node's own membership request without a connection. A leader whose address has changed could not
     /// reach itself at the stored one.
     pub fn answer_member(&self, request: MemberRequest) -> BoxFuture<'_, MemberAnswer> {
-        Box::pin(
-            async move { cluster::answer_member(&self.0.port, self.0.node, None, request).await },
-        )
+        let Inner { port, node, .. } = &*self.0;
+        Box::pin(cluster::answer_member(port, *node, None, request))
     }
 
     /// Records that this node is about to disconnect, if this manager is the leader.
     pub fn answer_farewell(&self, farewell: Farewell) -> BoxFuture<'_, MemberAnswer> {
-        Box::pin(async move { cluster::answer_farewell(&self.0.port, self.0.node, farewell).await })
+        Box::pin(cluster::answer_farewell(
+            &self.0.port,
+            self.0.node,
+            farewell,
+        ))
     }
 
     /// Returns whether the Raft group has other members.
@@ -315,17 +320,7 @@ impl Manager {
     /// Waits until there is a leader, or for `limit`.
     pub fn wait_leader(&self, limit: Duration) -> BoxFuture<'_, Leader> {
         Box::pin(async move {
-            let mut leadership = self.0.port.store.leadership();
-            let known = async {
-                loop {
-                    leadership.mark_unchanged();
-                    let leader = self.leader();
-                    if leader != Leader::Unknown || leadership.changed().await.is_err() {
-                        return leader;
-                    }
-                }
-            };
-            let known = tokio::time::timeout(limit, known).await;
+            let known = tokio::time::timeout(limit, self.next_leader(&Leader::Unknown)).await;
             known.unwrap_or(Leader::Unknown)
         })
     }
@@ -333,14 +328,20 @@ impl Manager {
     /// Waits until the leader is no longer `leader`.
     pub fn no_longer<'a>(&'a self, leader: &'a Leader) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let mut leadership = self.0.port.store.leadership();
-            loop {
-                leadership.mark_unchanged();
-                if self.leader() != *leader || leadership.changed().await.is_err() {
-                    return;
-                }
-            }
+            self.next_leader(leader).await;
         })
+    }
+
+    /// Returns the leader once it differs from `old`, or when the store stops.
+    async fn next_leader(&self, old: &Leader) -> Leader {
+        let mut leadership = self.0.port.store.leadership();
+        loop {
+            leadership.mark_unchanged();
+            let leader = self.leader();
+            if leader != *old || leadership.changed().await.is_err() {
+                return leader;
+            }
+        }
     }
 
     /// Opens a stream of [`shoal_types::wire::LogFrame`]s from the task's node. Works only on the leader.
@@ -356,21 +357,17 @@ impl Manager {
             let Some(node) = known.node else {
                 return Err(LogsError::NotPlaced { task: *task });
             };
-            let open = Open::Logs {
-                task: *task,
-                options,
-            };
+            let task = *task;
+            let open = Open::Logs { task, options };
             let silent = || {
                 let hostname = state.node(&node).map(|n| n.description.hostname.clone());
                 LogsError::Silent {
-                    task: *task,
+                    task,
                     node,
                     hostname: hostname.unwrap_or_default(),
                 }
             };
-            let session = port.hub.sessions.get(node).ok_or_else(silent)?;
-            let stream = port.hub.tickets.request(&session, open).await;
-            stream.ok_or_else(silent)
+            port.hub.open_stream(node, open).await.ok_or_else(silent)
         })
     }
 
@@ -385,12 +382,8 @@ impl Manager {
                 let version = old.engine_version.clone();
                 return Err(ContainersError::Old { hostname, version });
             }
-            let silent = || ContainersError::Silent {
-                hostname: hostname.clone(),
-            };
-            let session = port.hub.sessions.get(node).ok_or_else(silent)?;
-            let stream = port.hub.tickets.request(&session, Open::Containers).await;
-            stream.ok_or_else(silent)
+            let stream = port.hub.open_stream(node, Open::Containers).await;
+            stream.ok_or(ContainersError::Silent { hostname })
         })
     }
 

@@ -22,7 +22,7 @@ pub const RETRY: Duration = Duration::from_millis(200);
 pub const GATHER: Duration = Duration::from_millis(4);
 
 /// Decides whenever this manager leads, until `stop`.
-pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
+pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
     let mut leadership = store.leadership();
     loop {
         let now = *leadership.borrow_and_update();
@@ -31,7 +31,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
             tracing::info!(raft.term = term, "this manager is now the leader");
             // The term ends when another arm completes. Those arms are cancel-safe.
             tokio::select! {
-                () = lead(&store, hub) => {}
+                () = lead(&store, &hub) => {}
                 () = hub.sessions.pulse() => {}
                 _ = leadership.changed() => {}
                 () = stop.cancelled() => return,
@@ -191,10 +191,7 @@ fn drain(feed: &mut Commits, brain: &mut Brain, store: &Store, hurry: &mut bool)
         match feed.try_recv() {
             Ok(Some(commit)) => observe(brain, &commit, hurry),
             Ok(None) => return true,
-            Err(RecvError::Lagged { .. }) => {
-                let state: Arc<State> = store.state();
-                *brain = Brain::new(&state);
-            }
+            Err(RecvError::Lagged { .. }) => *brain = Brain::new(&store.state()),
             Err(RecvError::Closed) => return false,
         }
     }

@@ -37,7 +37,7 @@ impl Allocator {
     pub(crate) fn new(state: &State) -> Self {
         let mut allocator = Self::default();
         for task in state.tasks() {
-            allocator.note_task(task);
+            allocator.note_task(task, task.meta.created_at);
         }
         for service in state.services() {
             allocator.note_service(service);
@@ -51,12 +51,8 @@ impl Allocator {
         self.used_up.clear();
     }
 
-    pub(crate) fn note_task(&mut self, task: &Task) {
-        self.note_task_at(task, task.meta.created_at);
-    }
-
     /// Records the addresses of a task created at time `at`.
-    pub(crate) fn note_task_at(&mut self, task: &Task, at: Timestamp) {
+    pub(crate) fn note_task(&mut self, task: &Task, at: Timestamp) {
         for attachment in &task.attachments {
             self.note(attachment.network, attachment.addr, at);
         }
@@ -92,9 +88,7 @@ impl Allocator {
             networks.push(ingress(state)?.id);
         }
         for id in networks {
-            let network = state
-                .network(&id)
-                .ok_or_else(|| AllocateError::NetworkNotFound(id.to_string()))?;
+            let network = existing_network(state, id)?;
             if network.predefined && !network.spec.ingress {
                 continue;
             }
@@ -125,9 +119,7 @@ impl Allocator {
         }
         for wanted in &task.networks {
             let id = wanted.network;
-            let network = state
-                .network(&id)
-                .ok_or_else(|| AllocateError::NetworkNotFound(id.to_string()))?;
+            let network = existing_network(state, id)?;
             attachments.push(NetworkAttachment {
                 network: id,
                 addr: self.address(state, network)?,
@@ -241,10 +233,15 @@ impl Allocator {
     }
 }
 
-pub(crate) fn ingress(state: &State) -> Result<&Network, AllocateError> {
+fn ingress(state: &State) -> Result<&Network, AllocateError> {
     state
         .networks()
         .find(|network| network.spec.ingress)
         .map(AsRef::as_ref)
         .ok_or(AllocateError::NoIngress)
+}
+
+fn existing_network(state: &State, id: NetworkId) -> Result<&Network, AllocateError> {
+    let network = state.network(&id).map(AsRef::as_ref);
+    network.ok_or_else(|| AllocateError::NetworkNotFound(id.to_string()))
 }

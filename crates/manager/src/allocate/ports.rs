@@ -3,7 +3,7 @@
 use shoal_raft_store::State;
 use shoal_types::{
     object::Service,
-    spec::{PortConfig, PublishMode, ServiceSpec},
+    spec::{PortConfig, PublishMode},
 };
 
 use super::error::{AllocateError, DYNAMIC_PORTS};
@@ -18,50 +18,36 @@ pub(super) fn ports(
     service: &Service,
     old: &[PortConfig],
 ) -> Result<Vec<PortConfig>, AllocateError> {
-    let spec: &ServiceSpec = &service.spec;
-    let named = |port: &PortConfig| {
-        let mut all = spec.endpoint.ports.iter();
-        all.any(|p| {
-            p.mode == PublishMode::Ingress
-                && p.protocol == port.protocol
-                && p.published == port.published
-        })
-    };
+    let requested = &service.spec.endpoint.ports;
     let mut ports: Vec<PortConfig> = Vec::new();
-    for wanted in &spec.endpoint.ports {
+    for wanted in requested {
         let mut port = wanted.clone();
         if port.mode == PublishMode::Ingress && port.published == 0 {
-            let taken = |candidate: &PortConfig, ports: &[PortConfig]| {
-                named(candidate)
-                    || ports.iter().any(|p| {
-                        p.mode == PublishMode::Ingress
-                            && p.protocol == candidate.protocol
-                            && p.published == candidate.published
-                    })
+            let PortConfig {
+                protocol, target, ..
+            } = *wanted;
+            let is_unused = |number: u16| {
+                let mut own = requested.iter().chain(&ports);
+                !own.any(|p| {
+                    p.mode == PublishMode::Ingress
+                        && p.protocol == protocol
+                        && p.published == number
+                })
             };
-            let same = |o: &&PortConfig| {
-                let bare = PortConfig {
+            let is_free = |number: &u16| {
+                let owner = state.port_owner(protocol, *number);
+                owner.is_none_or(|owner| owner == service.id) && is_unused(*number)
+            };
+            let kept = old.iter().find(|old| {
+                let unnumbered = PortConfig {
                     published: 0,
-                    ..(*o).clone()
+                    ..(*old).clone()
                 };
-                bare == *wanted && !taken(o, &ports)
-            };
-            if let Some(kept) = old.iter().find(same) {
-                port.published = kept.published;
-            } else {
-                let free = DYNAMIC_PORTS.into_iter().find(|number| {
-                    let candidate = PortConfig {
-                        published: *number,
-                        ..port.clone()
-                    };
-                    let owner = state.port_owner(port.protocol, *number);
-                    owner.is_none_or(|owner| owner == service.id) && !taken(&candidate, &ports)
-                });
-                port.published = free.ok_or(AllocateError::NoPort {
-                    protocol: port.protocol,
-                    target: port.target,
-                })?;
-            }
+                unnumbered == *wanted && is_unused(old.published)
+            });
+            let kept = kept.map(|old| old.published);
+            let number = kept.or_else(|| DYNAMIC_PORTS.into_iter().find(is_free));
+            port.published = number.ok_or(AllocateError::NoPort { protocol, target })?;
         }
         ports.push(port);
     }

@@ -37,7 +37,7 @@ impl Brain {
     /// new tasks last.
     fn create(&mut self, draft: &mut Draft, task: Box<Task>) {
         let (id, service, waits) = (task.id, task.service, waits(&task));
-        self.allocator.note_task_at(&task, draft.now);
+        self.allocator.note_task(&task, draft.now);
         match draft.create(task) {
             Ok(()) => {
                 self.tentative.push((id, service));

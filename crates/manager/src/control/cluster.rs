@@ -64,11 +64,9 @@ impl Control {
             },
             ..(**cluster).clone()
         };
-        self.propose(Change::UpdateCluster {
-            version,
-            cluster: Box::new(cluster),
-        })
-        .await
+        let cluster = Box::new(cluster);
+        self.propose(Change::UpdateCluster { version, cluster })
+            .await
     }
 
     /// Rotates the selected secrets, if the cluster is still at `version`.
@@ -85,10 +83,8 @@ impl Control {
         if which.unlock_key {
             cluster.unlock_key = cluster.unlock_key.map(|_| new_unlock_key());
         }
-        self.propose(Change::UpdateCluster {
-            version,
-            cluster: Box::new(cluster),
-        })
-        .await
+        let cluster = Box::new(cluster);
+        self.propose(Change::UpdateCluster { version, cluster })
+            .await
     }
 }

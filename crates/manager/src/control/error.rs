@@ -42,10 +42,7 @@ pub enum ControlError {
     )]
     NoCluster,
     #[error("the cluster is unavailable")]
-    Unavailable {
-        #[source]
-        source: Unavailable,
-    },
+    Unavailable(#[from] Unavailable),
 }
 
 /// Why the store cannot serve a request.
@@ -80,6 +77,11 @@ impl ControlError {
         }
     }
 
+    pub(crate) fn precondition(message: impl ToString) -> Self {
+        let message = message.to_string();
+        Self::Precondition { message }
+    }
+
     pub(crate) fn not_found(kind: Kind, reference: impl fmt::Display) -> Self {
         Self::NotFound {
             kind,
@@ -92,10 +94,7 @@ impl From<Rejection> for ControlError {
     fn from(rejection: Rejection) -> Self {
         let message = rejection.to_string();
         match rejection {
-            Rejection::NotFound { kind, id } => Self::NotFound {
-                kind,
-                reference: id,
-            },
+            Rejection::NotFound { kind, id } => Self::not_found(kind, id),
             Rejection::Exists { kind, id } => Self::NameConflict { kind, name: id },
             Rejection::NameTaken { kind, name } => Self::NameConflict { kind, name },
             Rejection::OutOfSequence { kind, id, .. } => Self::OutOfSequence { kind, id },
@@ -124,9 +123,7 @@ impl From<ProposeError> for ControlError {
                 "",
                 format!("the request is {bytes} bytes long, at most {limit} are allowed"),
             ),
-            source => Self::Unavailable {
-                source: Unavailable::Write(source),
-            },
+            source => Unavailable::Write(source).into(),
         }
     }
 }
@@ -135,9 +132,7 @@ impl From<ReadError> for ControlError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::NotLeader { leader } => Self::NoLeader { leader },
-            source => Self::Unavailable {
-                source: Unavailable::Read(source),
-            },
+            source => Unavailable::Read(source).into(),
         }
     }
 }

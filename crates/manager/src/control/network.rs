@@ -44,9 +44,7 @@ impl Control {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(ControlError::Unavailable {
-            source: Unavailable::Contention,
-        })
+        Err(Unavailable::Contention.into())
     }
 
     pub async fn remove_network(&self, id: NetworkId) -> Result<Applied, ControlError> {
@@ -119,11 +117,9 @@ fn check_upgraded(
         return Ok(());
     };
     let host = &node.description.hostname;
-    Err(ControlError::Precondition {
-        message: format!(
-            "node {host} runs release {FIRST_RELEASE}, which cannot {action}: upgrade it first"
-        ),
-    })
+    Err(ControlError::precondition(format!(
+        "node {host} runs release {FIRST_RELEASE}, which cannot {action}: upgrade it first"
+    )))
 }
 
 /// Returns the network for `spec`, with its subnet, gateway and VXLAN id allocated.
@@ -137,16 +133,12 @@ pub(crate) fn new_network(
         subnet
     } else {
         let cluster = state.cluster().ok_or(ControlError::NoCluster)?;
-        allocate::free_subnet(state, cluster, claims).map_err(|error| {
-            ControlError::Precondition {
-                message: error.to_string(),
-            }
-        })?
+        allocate::free_subnet(state, cluster, claims).map_err(ControlError::precondition)?
     };
     let vni = match spec.driver_options.get(NetworkSpec::VXLAN_IDS) {
         Some(text) => requested_vni(state, claims, text)?,
-        None => allocate::free_vni(state, claims).ok_or_else(|| ControlError::Precondition {
-            message: "all network identifiers are in use: remove unused networks".to_owned(),
+        None => allocate::free_vni(state, claims).ok_or_else(|| {
+            ControlError::precondition("all network identifiers are in use: remove unused networks")
         })?,
     };
     if spec.driver.is_empty() {
@@ -180,9 +172,9 @@ fn requested_vni(state: &State, claims: &[Claim], text: &str) -> Result<u32, Con
         return Ok(vni);
     }
     let name = user.map_or("another network", |network| network.spec.name.as_str());
-    Err(ControlError::Precondition {
-        message: format!("vxlan id {vni} is already used by {name}: choose another one"),
-    })
+    Err(ControlError::precondition(format!(
+        "vxlan id {vni} is already used by {name}: choose another one"
+    )))
 }
 
 /// Returns the first host address of `subnet`.

@@ -27,9 +27,9 @@ impl Control {
         if node.is_manager() && spec.role == Role::Worker {
             let managers = state.nodes().filter(|node| node.is_manager()).count();
             if managers == 1 {
-                return Err(ControlError::Precondition {
-                    message: "attempting to demote the last manager of the swarm".to_owned(),
-                });
+                return Err(ControlError::precondition(
+                    "attempting to demote the last manager of the swarm",
+                ));
             }
             if let Some(manager) = &node.manager {
                 self.check_demotion(manager.raft).await?;
@@ -44,9 +44,7 @@ impl Control {
         match self.store.check_removal(raft).await {
             Ok(()) => Ok(()),
             Err(MembershipError::NotLeader { leader }) => Err(ControlError::NoLeader { leader }),
-            Err(error) => Err(ControlError::Precondition {
-                message: error.to_string(),
-            }),
+            Err(error) => Err(ControlError::precondition(error)),
         }
     }
 
@@ -56,22 +54,18 @@ impl Control {
         let node = state.existing_node(id)?;
         match &node.manager {
             Some(_) if node.spec.role == Role::Manager => {
-                return Err(ControlError::Precondition {
-                    message: format!(
-                        "node {id} is a cluster manager and is a member of the raft cluster. It must be \
+                return Err(ControlError::precondition(format!(
+                    "node {id} is a cluster manager and is a member of the raft cluster. It must be \
                          demoted to worker before removal: `docker node demote {id}`"
-                    ),
-                });
+                )));
             }
             Some(manager) => self.wait_demoted(id, manager.raft).await?,
             None => {}
         }
         if node.status.state == NodeState::Ready && !force {
-            return Err(ControlError::Precondition {
-                message: format!(
-                    "node {id} is not down and can't be removed: run `docker swarm leave` on it first, or use --force"
-                ),
-            });
+            return Err(ControlError::precondition(format!(
+                "node {id} is not down and can't be removed: run `docker swarm leave` on it first, or use --force"
+            )));
         }
         self.propose(Change::RemoveNode { id }).await
     }
@@ -93,11 +87,9 @@ impl Control {
             () = lost => Err(ControlError::NoLeader { leader: None }),
             () = sleep(DEMOTION_TIMEOUT) => {
                 self.check_demotion(raft).await?;
-                Err(ControlError::Precondition {
-                    message: format!(
+                Err(ControlError::precondition(format!(
                         "node {id} is still being removed from the raft group after its demotion; try again in a moment"
-                    ),
-                })
+                    )))
             }
         }
     }

@@ -34,12 +34,9 @@ impl Control {
             });
         }
         validate::service(&state, Some(id), &spec)?;
-        self.propose(Change::UpdateServiceSpec {
-            id,
-            version,
-            spec: Box::new(spec),
-        })
-        .await
+        let spec = Box::new(spec);
+        self.propose(Change::UpdateServiceSpec { id, version, spec })
+            .await
     }
 
     /// Rolls the service back to its previous spec.

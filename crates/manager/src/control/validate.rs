@@ -52,10 +52,8 @@ fn constraints(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Chec
 }
 
 fn size(spec: &ServiceSpec) -> Checked {
-    let bytes = match codec::encode(spec) {
-        Ok(encoded) => encoded.len(),
-        Err(error) => return Err(ControlError::invalid("", error.to_string())),
-    };
+    let encoded = codec::encode(spec).map_err(|e| ControlError::invalid("", e.to_string()))?;
+    let bytes = encoded.len();
     if bytes <= MAX_SPEC_BYTES {
         return Ok(());
     }
@@ -246,9 +244,10 @@ pub(super) fn network(state: &State, spec: &NetworkSpec) -> Checked {
             ));
         }
         if let Some(existing) = state.networks().find(|network| network.spec.ingress) {
-            return Err(ControlError::Precondition {
-                message: format!("ingress network ({}) is already present", existing.id),
-            });
+            return Err(ControlError::precondition(format!(
+                "ingress network ({}) is already present",
+                existing.id
+            )));
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Commits the agents' reports. All reports that arrive during one commit share the next command.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use shoal_raft_store::{Change, ProposeError, Store};
 use shoal_types::{TaskId, object::NodeDescription};
@@ -17,7 +17,7 @@ const BATCH: usize = 1000;
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Commits reports until `stop`.
-pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
+pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
     loop {
         // Cancel-safe: a notification that is not taken is kept, and reports stay where they are.
         tokio::select! {
@@ -25,7 +25,7 @@ pub(crate) async fn run(store: Store, hub: &Hub, stop: CancellationToken) {
             () = stop.cancelled() => return,
         }
         loop {
-            match commit(&store, hub).await {
+            match commit(&store, &hub).await {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {

@@ -9,15 +9,20 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use shoal_raft_store::State;
-use shoal_types::{NodeId, wire::Assignments};
+use shoal_transport::stream::Stream;
+use shoal_types::{
+    NodeId,
+    wire::{Assignments, Open},
+};
 
-pub(crate) use self::{reports::Report, session::Session};
 use self::{reports::Reports, sessions::Sessions, tickets::Tickets};
 use crate::{
     clock::Clock,
     dispatch::assignments::{Networks, assignments_with},
     liveness::LivenessConfig,
 };
+
+pub(crate) use self::{reports::Report, session::Session};
 
 pub(crate) struct Hub {
     pub(crate) clock: Clock,
@@ -48,6 +53,12 @@ impl Hub {
         self.sessions.stop();
         self.reports.clear();
         *self.networks.lock() = Networks::default();
+    }
+
+    /// Asks the agent of `node` to open a stream. Returns `None` if it is not connected, or does not answer in time.
+    pub(crate) async fn open_stream(&self, node: NodeId, open: Open) -> Option<Stream> {
+        let session = self.sessions.get(node)?;
+        self.tickets.request(&session, open).await
     }
 
     /// Returns the assignments of `node` in `state` or a newer state. All nodes' sets share their networks.

@@ -16,7 +16,7 @@ use super::{
 pub(crate) struct Request {
     pub(crate) service: ServiceId,
     pub(crate) spec_version: Version,
-    reservations: Resources,
+    pub(crate) reservations: Resources,
     /// `None` when they cannot be parsed: then no node matches.
     constraints: Option<Vec<Constraint>>,
     /// The constraints in their original text.
@@ -80,19 +80,9 @@ impl Request {
         match filter {
             Filter::Ready => takes_new_tasks(node),
             Filter::Resources => {
-                let has = &node.description.resources;
-                let fits = |want: u64, total: u64, used: u64| {
-                    want == 0 || want <= total.saturating_sub(used)
-                };
-                fits(
-                    self.reservations.nano_cpus,
-                    has.nano_cpus,
-                    info.nano_cpus_used,
-                ) && fits(
-                    self.reservations.memory_bytes,
-                    has.memory_bytes,
-                    info.memory_used,
-                ) && info.claim_generic(&self.reservations.generic).is_some()
+                self.reservations.nano_cpus <= info.free_nano_cpus()
+                    && self.reservations.memory_bytes <= info.free_memory()
+                    && info.claim_generic(&self.reservations.generic).is_some()
             }
             Filter::Constraints => self
                 .constraints
@@ -108,10 +98,6 @@ impl Request {
             }
             Filter::Encryption => !self.networks.iter().any(|id| index.is_cut_off(*id, info)),
         }
-    }
-
-    pub(crate) fn generic(&self) -> &[shoal_types::spec::GenericResource] {
-        &self.reservations.generic
     }
 }
 
@@ -183,19 +169,13 @@ pub(crate) fn unmet<'a>(
     let is_left = |want: u64, left: fn(&NodeInfo) -> u64| {
         want == 0 || nodes.clone().any(|info| want <= left(info))
     };
-    let left_memory = |info: &NodeInfo| {
-        let has = info.node.description.resources.memory_bytes;
-        has.saturating_sub(info.memory_used)
-    };
-    if memory <= largest && !is_left(memory, left_memory) {
+
+    if memory <= largest && !is_left(memory, NodeInfo::free_memory) {
         unmet.push("enough memory left".to_owned());
     }
     let (cpus, largest) = (asked.nano_cpus, most(|has| has.nano_cpus));
-    let left_cpus = |info: &NodeInfo| {
-        let has = info.node.description.resources.nano_cpus;
-        has.saturating_sub(info.nano_cpus_used)
-    };
-    if cpus <= largest && !is_left(cpus, left_cpus) {
+
+    if cpus <= largest && !is_left(cpus, NodeInfo::free_nano_cpus) {
         unmet.push("enough CPUs left".to_owned());
     }
     for resource in &asked.generic {

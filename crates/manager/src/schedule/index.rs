@@ -372,6 +372,16 @@ impl NodeInfo {
         }
     }
 
+    pub(crate) fn free_nano_cpus(&self) -> u64 {
+        let total = self.node.description.resources.nano_cpus;
+        total.saturating_sub(self.nano_cpus_used)
+    }
+
+    pub(crate) fn free_memory(&self) -> u64 {
+        let total = self.node.description.resources.memory_bytes;
+        total.saturating_sub(self.memory_used)
+    }
+
     pub(crate) fn uses_port(&self, port: (Protocol, u16)) -> bool {
         self.ports.contains_key(&port)
     }

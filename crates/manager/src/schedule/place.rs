@@ -101,10 +101,9 @@ impl Placer {
     fn put_back(&mut self, index: &NodeIndex, node: NodeId) {
         let failures = self.failing.get(&node).copied().unwrap_or(0);
         let rank = index.rank(self.request.service, node, failures);
-        let path = index
-            .get(node)
-            .map(|info| spread_values(&info.node, &self.request.spread))
-            .unwrap_or_default();
+        let labels = self.request.spread.iter();
+        let value = |label: &String| Some(spread_value(&index.get(node)?.node, label));
+        let path: Vec<String> = labels.filter_map(value).collect();
         self.root.put_back(rank, &path);
     }
 
@@ -129,7 +128,7 @@ impl Placer {
 fn assign(index: &mut NodeIndex, request: &Request, task: &mut Task, node: NodeId) {
     task.generic = index
         .get(node)
-        .and_then(|info| info.claim_generic(request.generic()))
+        .and_then(|info| info.claim_generic(&request.reservations.generic))
         .unwrap_or_default();
     task.node = Some(node);
     index.set_task(task);
@@ -254,13 +253,6 @@ fn split(
         branch: split(index, request, failing, nodes, deeper),
     };
     Branch::Split(parts.into_iter().map(limb).collect())
-}
-
-fn spread_values(node: &Node, spread: &[String]) -> Vec<String> {
-    spread
-        .iter()
-        .map(|label| spread_value(node, label))
-        .collect()
 }
 
 /// Returns the node's value for a spread descriptor. Only label descriptors distinguish nodes.

@@ -16,25 +16,26 @@ use std::{
     },
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_engine::{
     Ending, Engine, Registration,
     container::stop_signal,
     datapath::{HostPort, PortUser},
 };
-use shoal_transport::{dial::Dialer, stream::Stream};
+use shoal_transport::dial::Dialer;
 use shoal_types::{
     Generation, NodeId, TaskId, TaskState,
-    object::{ContainerWish, NodeDescription},
+    object::NodeDescription,
     text::error_chain,
     wire::{Assignments, Open},
 };
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, debug, info_span, warn};
+use tracing::{Instrument, info_span, warn};
 
 use crate::{
-    logs, network,
+    network,
+    reply::{self, Serve},
     saved::Saved,
     session::{Outbox, Session},
     task::{
@@ -42,9 +43,6 @@ use crate::{
         worker::{Assignment, Shown, Tools},
     },
 };
-
-/// Serves API requests on a stream, in the background.
-pub type Serve = Arc<dyn Fn(Stream) + Send + Sync>;
 
 pub struct AgentConfig {
     /// The directory for the agent's saved state.
@@ -90,16 +88,11 @@ struct Inner {
     has_saved_boot_id: AtomicBool,
     /// The generation of the set that the last pass applied.
     applied: watch::Sender<Generation>,
-    running: Mutex<Running>,
+    session: Mutex<Option<JoinHandle<()>>>,
+    /// The reconciliation and probe loops.
+    loops: Mutex<Vec<JoinHandle<()>>>,
     /// Cancelled when the agent shuts down.
     stopping: CancellationToken,
-}
-
-#[derive(Default)]
-struct Running {
-    reconcile: Option<JoinHandle<()>>,
-    probe_nodes: Option<JoinHandle<()>>,
-    session: Option<JoinHandle<()>>,
 }
 
 struct Entry {
@@ -144,22 +137,27 @@ impl Agent {
             is_suspended: AtomicBool::new(false),
             has_saved_boot_id: AtomicBool::new(false),
             applied: watch::Sender::new(Generation(0)),
-            running: Mutex::default(),
+            session: Mutex::default(),
+            loops: Mutex::default(),
             stopping: CancellationToken::new(),
         });
         // This must precede the session, because managers release the addresses of containers that the description omits.
         let mut wishes = inner.engine.networks().wishes();
-        inner.describe_containers(&wishes.borrow_and_update());
+        inner.describe(
+            |node| &mut node.containers,
+            wishes.borrow_and_update().to_vec(),
+        );
         let describing = inner.clone();
         tokio::spawn(async move {
             while wishes.changed().await.is_ok() {
-                describing.describe_containers(&wishes.borrow_and_update());
+                let requests = wishes.borrow_and_update().to_vec();
+                describing.describe(|node| &mut node.containers, requests);
             }
         });
-        let reconcile = tokio::spawn(inner.clone().reconcile());
-        inner.running().reconcile = Some(reconcile);
-        let probe_nodes = tokio::spawn(inner.clone().probe_nodes());
-        inner.running().probe_nodes = Some(probe_nodes);
+        *inner.loops.lock() = vec![
+            tokio::spawn(inner.clone().reconcile()),
+            tokio::spawn(inner.clone().probe_nodes()),
+        ];
         Self { inner }
     }
 
@@ -175,23 +173,7 @@ impl Agent {
         self.inner.is_suspended.store(false, Ordering::Relaxed);
         let (engine, back) = (self.inner.engine.clone(), dialer.clone());
         let on_request = move |ticket, open: Open| {
-            let (engine, back, serve) = (engine.clone(), back.clone(), serve.clone());
-            let reply = async move {
-                match open {
-                    Open::Logs { task, options } => {
-                        logs::send(engine, back, ticket, task, options).await;
-                    }
-                    Open::Containers => match logs::dial_back(&back, ticket).await {
-                        Ok(stream) => serve(stream),
-                        Err(error) => {
-                            debug!(
-                                error = error_chain(&error),
-                                "failed to connect to the manager for a forwarded request"
-                            );
-                        }
-                    },
-                }
-            };
+            let reply = reply::answer(engine.clone(), back.clone(), serve.clone(), ticket, open);
             tokio::spawn(reply.in_current_span());
         };
         let session = Session {
@@ -209,14 +191,14 @@ impl Agent {
                 .run()
                 .instrument(info_span!("session", node.id = %node)),
         );
-        if let Some(old) = self.inner.running().session.replace(session) {
+        if let Some(old) = self.inner.session.lock().replace(session) {
             old.abort();
         }
     }
 
     /// Ends the session and removes all tasks. Returns when they are gone, or when the agent shuts down.
     pub async fn leave(&self) {
-        let session = self.inner.running().session.take();
+        let session = self.inner.session.lock().take();
         if let Some(session) = session {
             session.abort();
             // Awaited, so that the session cannot publish another set. The only error is the abort.
@@ -231,7 +213,7 @@ impl Agent {
             // Both watches live as long as the agent.
             while applied.changed().await.is_ok() && *applied.borrow_and_update() != Generation(0) {
             }
-            while !self.inner.tasks().is_empty() && changed.changed().await.is_ok() {}
+            while !self.inner.tasks.lock().is_empty() && changed.changed().await.is_ok() {}
         };
         tokio::select! {
             () = gone => {}
@@ -248,19 +230,19 @@ impl Agent {
     /// Stops the agent. Containers and networks keep running.
     pub async fn shutdown(&self) {
         self.inner.stopping.cancel();
-        let running = std::mem::take(&mut *self.inner.running());
-        let parts = [running.session, running.reconcile, running.probe_nodes];
-        for part in parts.into_iter().flatten() {
+        let session = self.inner.session.lock().take();
+        let loops = std::mem::take(&mut *self.inner.loops.lock());
+        for part in session.into_iter().chain(loops) {
             part.abort();
             // The only error is the abort.
             let _ = part.await;
         }
-        self.inner.tasks().clear();
+        self.inner.tasks.lock().clear();
     }
 
     /// Returns the stop signal and grace period of every running container.
     pub fn endings(&self) -> Vec<Ending> {
-        let tasks = self.inner.tasks();
+        let tasks = self.inner.tasks.lock();
         let shown = tasks.values().map(|entry| entry.shown.lock().clone());
         let running = shown.filter(|shown| shown.status.state == TaskState::Running);
         let of_tasks = running.map(|local| {
@@ -299,20 +281,12 @@ impl Agent {
 
     /// Sets the address at which other nodes send overlay traffic to this node.
     pub fn set_data_addr(&self, addr: Option<IpAddr>) {
-        self.inner.description.send_if_modified(|description| {
-            let changed = description.data_addr != addr;
-            description.data_addr = addr;
-            changed
-        });
+        self.inner.describe(|node| &mut node.data_addr, addr);
     }
 
     /// Replaces the engine labels that managers see.
     pub fn set_labels(&self, labels: BTreeMap<String, String>) {
-        self.inner.description.send_if_modified(|description| {
-            let changed = description.engine_labels != labels;
-            description.engine_labels = labels;
-            changed
-        });
+        self.inner.describe(|node| &mut node.engine_labels, labels);
     }
 
     /// Notifies the receiver whenever a task changes.
@@ -360,22 +334,11 @@ pub struct Diagnosis {
 }
 
 impl Inner {
-    /// Publishes which standalone containers need addresses in overlay networks.
-    fn describe_containers(&self, wishes: &[ContainerWish]) {
+    /// Sets one field of the node's description, and notifies the session if its value changed.
+    fn describe<T: PartialEq>(&self, field: fn(&mut NodeDescription) -> &mut T, value: T) {
         self.description.send_if_modified(|description| {
-            let is_news = description.containers != wishes;
-            if is_news {
-                description.containers = wishes.to_vec();
-            }
-            is_news
+            let field = field(description);
+            std::mem::replace(field, value) != *field
         });
-    }
-
-    fn tasks(&self) -> MutexGuard<'_, BTreeMap<TaskId, Entry>> {
-        self.tasks.lock()
-    }
-
-    fn running(&self) -> MutexGuard<'_, Running> {
-        self.running.lock()
     }
 }

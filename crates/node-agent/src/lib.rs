@@ -9,9 +9,10 @@ mod agent;
 mod description;
 #[doc(hidden)]
 pub mod for_simulation;
-mod logs;
+
 mod network;
 mod pass;
+mod reply;
 mod restart;
 mod saved;
 mod session;
@@ -20,6 +21,7 @@ mod task;
 /// The types of the desired networks.
 pub use shoal_engine::datapath;
 
-pub use agent::{Agent, AgentConfig, Diagnosis, Serve};
+pub use agent::{Agent, AgentConfig, Diagnosis};
 pub use description::describe;
+pub use reply::Serve;
 pub use task::container_id;

@@ -18,12 +18,8 @@ use tracing::warn;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SaveError {
-    #[error("failed to write {path}")]
-    Write {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    #[error("failed to write {0}")]
+    Write(PathBuf, #[source] io::Error),
     #[error(transparent)]
     Encode(#[from] codec::EncodeError),
 }
@@ -63,17 +59,10 @@ impl Saved {
 
     pub(crate) fn store_boot(&self) -> Result<(), SaveError> {
         let mut options = fs::File::options();
-        let file = options
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&self.boot);
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let file = options.open(&self.boot);
         file.and_then(|mut file| file.write_all(boot_id().as_bytes()))
-            .map_err(|source| SaveError::Write {
-                path: self.boot.clone(),
-                source,
-            })
+            .map_err(|source| SaveError::Write(self.boot.clone(), source))
     }
 
     /// Loads the saved set. Returns `None` if it is missing or unreadable; a manager sends it again.
@@ -105,10 +94,7 @@ impl Saved {
         let temporary = self.path.with_extension("new");
         fs::write(&temporary, bytes)
             .and_then(|()| fs::rename(&temporary, &self.path))
-            .map_err(|source| SaveError::Write {
-                path: self.path.clone(),
-                source,
-            })
+            .map_err(|source| SaveError::Write(self.path.clone(), source))
     }
 
     pub(crate) fn is_healthy(&self, task: &TaskId) -> bool {
@@ -179,10 +165,9 @@ impl Saved {
 
     pub(crate) fn forget(&self) -> Result<(), SaveError> {
         match fs::remove_file(&self.path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(SaveError::Write {
-                path: self.path.clone(),
-                source,
-            }),
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                Err(SaveError::Write(self.path.clone(), source))
+            }
             _ => Ok(()),
         }
     }
@@ -193,7 +178,7 @@ fn write_below(directory: &Path, task: &TaskId, bytes: &[u8]) -> Result<(), Save
     let path = directory.join(task.as_str());
     fs::create_dir_all(directory)
         .and_then(|()| fs::write(&path, bytes))
-        .map_err(|source| SaveError::Write { path, source })
+        .map_err(|source| SaveError::Write(path, source))
 }
 
 /// The kernel's boot id (random(4)).

@@ -77,24 +77,20 @@ struct Pending {
 
 impl Outbox {
     pub fn put(&self, task: TaskId, status: TaskStatus) {
-        self.waiting().insert(
-            task,
-            Pending {
-                status,
-                sent: false,
-            },
-        );
+        let sent = false;
+        self.waiting.lock().insert(task, Pending { status, sent });
         self.changed.notify_one();
     }
 
     /// Drops the status of a task that was removed.
     pub fn forget(&self, task: &TaskId) {
-        self.waiting().remove(task);
+        self.waiting.lock().remove(task);
     }
 
     /// Returns the statuses that this session has not sent, and marks them as sent.
     pub fn take_unsent(&self) -> Vec<(TaskId, TaskStatus)> {
-        self.waiting()
+        self.waiting
+            .lock()
             .iter_mut()
             .filter(|(_, pending)| !pending.sent)
             .map(|(task, pending)| {
@@ -106,7 +102,7 @@ impl Outbox {
 
     /// Drops the committed statuses, unless a newer one is queued for the same task.
     pub fn accepted(&self, tasks: &[(TaskId, TaskState)]) {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         for (task, state) in tasks {
             let is_this = |pending: &Pending| pending.sent && pending.status.state == *state;
             if waiting.get(task).is_some_and(is_this) {
@@ -117,13 +113,9 @@ impl Outbox {
 
     /// Marks all statuses as unsent, because they may not have arrived.
     pub fn session_lost(&self) {
-        for pending in self.waiting().values_mut() {
+        for pending in self.waiting.lock().values_mut() {
             pending.sent = false;
         }
-    }
-
-    fn waiting(&self) -> parking_lot::MutexGuard<'_, BTreeMap<TaskId, Pending>> {
-        self.waiting.lock()
     }
 }
 
@@ -149,10 +141,7 @@ impl Session {
         let (mut moved, mut leaderless) = (false, 0);
         let mut logged = None;
         loop {
-            let error = match self.run_once(&mut backoff).await {
-                Ok(never) => match never {},
-                Err(error) => error,
-            };
+            let Err(error) = self.run_once(&mut backoff).await;
             self.outbox.session_lost();
             if let SessionError::Silent | SessionError::Hung = error {
                 self.dialer.session_is_silent();
@@ -174,7 +163,7 @@ impl Session {
             // Logged once for each kind of error, because the text varies with the order in which managers are tried.
             let kind = std::mem::discriminant(&error);
             let error = error_chain(&error);
-            let was_open = self.set_last_error(Some(error.clone())).is_none();
+            let was_open = self.last_error.lock().replace(error.clone()).is_none();
             if logged.replace(kind) != Some(kind) || was_open {
                 warn!(error, "session with the manager ended");
             }
@@ -192,12 +181,9 @@ impl Session {
         let (mut to_manager, mut from_manager) =
             session::open::<AgentMessage, ManagerMessage, _>(stream);
         let description = self.description.borrow_and_update().clone();
-        to_manager
-            .send(&AgentMessage::Hello {
-                node: self.node,
-                description,
-            })
-            .await?;
+        let node = self.node;
+        let hello = AgentMessage::Hello { node, description };
+        to_manager.send(&hello).await?;
         let period = loop {
             let answer = time::timeout(WELCOME_TIMEOUT, from_manager.receive()).await;
             match answer.map_err(|_elapsed| SessionError::Silent)?? {
@@ -218,7 +204,7 @@ impl Session {
             "session with the manager opened"
         );
         backoff.reset();
-        self.set_last_error(None);
+        *self.last_error.lock() = None;
 
         let mut heartbeat = beats(period);
         let mut unanswered = 0;
@@ -242,45 +228,31 @@ impl Session {
                 message = from_manager.receive() => {
                     unanswered = 0;
                     match message?.ok_or(SessionError::Closed)? {
-                        ManagerMessage::StatusAccepted(none) if none.is_empty() => {
-                            answers = true;
-                            None
-                        }
+                        ManagerMessage::StatusAccepted(none) if none.is_empty() => answers = true,
                         ManagerMessage::Welcome { heartbeat: period } => {
-                            info!(
-                                heartbeat_ms = period.as_millis(),
-                                "the manager asks for other heartbeats"
-                            );
+                            let heartbeat_ms = period.as_millis();
+                            info!(heartbeat_ms, "the manager set the heartbeat period");
                             heartbeat = beats(period);
-                            None
                         }
                         message => self.receive(message)?,
                     }
+                    continue;
                 }
-                () = self.outbox.changed.notified() => None,
+                () = self.outbox.changed.notified() => continue,
                 _ = heartbeat.tick() => {
                     if answers && unanswered >= UNANSWERED {
                         return Err(SessionError::Hung);
                     }
                     unanswered += 1;
-                    Some(AgentMessage::Heartbeat)
+                    AgentMessage::Heartbeat
                 }
-                Ok(()) = self.applied.changed() => None,
+                Ok(()) = self.applied.changed() => continue,
                 Ok(()) = self.description.changed() => {
-                    let description = self.description.borrow_and_update().clone();
-                    Some(AgentMessage::Description(description))
+                    AgentMessage::Description(self.description.borrow_and_update().clone())
                 }
             };
-            if let Some(message) = outgoing {
-                to_manager.send(&message).await?;
-            }
+            to_manager.send(&outgoing).await?;
         }
-    }
-
-    /// Returns the previous value.
-    fn set_last_error(&self, why: Option<String>) -> Option<String> {
-        let mut last_error = self.last_error.lock();
-        std::mem::replace(&mut *last_error, why)
     }
 
     /// Publishes a set, unless it is older than the current one.
@@ -308,34 +280,27 @@ impl Session {
         SessionError::Elsewhere { known }
     }
 
-    /// Handles a message, and returns the reply if there is one.
-    fn receive(&self, message: ManagerMessage) -> Result<Option<AgentMessage>, SessionError> {
+    /// Handles a message that needs no reply.
+    fn receive(&self, message: ManagerMessage) -> Result<(), SessionError> {
         match message {
             ManagerMessage::Assignments(set) => {
                 let generation = set.generation;
                 let taken = self.take(set);
-                debug!(%generation, taken, "assignments received");
-                Ok(None)
+                debug!(%generation, taken, "received the complete assignments");
             }
             ManagerMessage::Changes(changes) => {
                 let current = self.assignments.borrow().clone().unwrap_or_default();
                 let set = changes.apply(&current)?;
-                debug!(generation = %set.generation, "changes received");
+                debug!(generation = %set.generation, "received assignment changes");
                 self.take(set);
-                Ok(None)
             }
-            ManagerMessage::StatusAccepted(tasks) => {
-                self.outbox.accepted(&tasks);
-                Ok(None)
-            }
-            ManagerMessage::Refused { reason } => Err(SessionError::Refused(reason)),
-            ManagerMessage::Elsewhere { leader } => Err(self.elsewhere(leader)),
-            ManagerMessage::Open { ticket, open } => {
-                (self.serve)(ticket, open);
-                Ok(None)
-            }
-            ManagerMessage::Welcome { .. } => Ok(None),
+            ManagerMessage::StatusAccepted(tasks) => self.outbox.accepted(&tasks),
+            ManagerMessage::Refused { reason } => return Err(SessionError::Refused(reason)),
+            ManagerMessage::Elsewhere { leader } => return Err(self.elsewhere(leader)),
+            ManagerMessage::Open { ticket, open } => (self.serve)(ticket, open),
+            ManagerMessage::Welcome { .. } => {}
         }
+        Ok(())
     }
 }
 

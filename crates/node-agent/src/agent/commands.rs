@@ -99,24 +99,22 @@ impl Owner for TaskContainer {
 }
 
 impl TaskContainer {
-    pub(super) fn new(
-        agent: Arc<Inner>,
-        task: Arc<Task>,
+    /// Adds the container of `task` to the engine's table.
+    pub(super) fn register(
+        agent: &Arc<Inner>,
+        task: &Arc<Task>,
         shown: Arc<Mutex<Shown>>,
         requests: Arc<Requests>,
-    ) -> Self {
-        Self {
-            agent,
-            id: container_id(&task.id),
-            task,
+    ) -> Registration {
+        let id = container_id(&task.id);
+        let container = Self {
+            agent: agent.clone(),
+            id,
+            task: task.clone(),
             shown,
             requests,
-        }
-    }
-
-    pub(super) fn register(self) -> Registration {
-        let engine = self.agent.engine.clone();
-        engine.register(self.id, self.task.name(), Arc::new(self))
+        };
+        agent.engine.register(id, task.name(), Arc::new(container))
     }
 
     /// A task runs only once, so this never starts anything.
@@ -289,7 +287,7 @@ impl TaskContainer {
         let mut changed = self.agent.changed.subscribe();
         loop {
             let holds = condition(&self.shown.lock());
-            let is_done = holds || !self.agent.tasks().contains_key(&self.task.id);
+            let is_done = holds || !self.agent.tasks.lock().contains_key(&self.task.id);
             if is_done || changed.changed().await.is_err() {
                 return;
             }

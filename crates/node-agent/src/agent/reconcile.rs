@@ -104,7 +104,7 @@ impl Inner {
 
     fn plan(&self, set: &Arc<Assignments>, progress: &Progress) -> Vec<Effect> {
         let (mut ended, mut host_ports) = (BTreeMap::new(), BTreeMap::new());
-        let tasks = self.tasks();
+        let tasks = self.tasks.lock();
         for task in &set.tasks {
             let entry = tasks.get(&task.id);
             if entry.is_none() && !task.status.state.is_terminal() {
@@ -123,13 +123,8 @@ impl Inner {
             .map(|(id, entry)| (*id, entry.view()))
             .collect();
         drop(tasks);
-        let (data_addr, can_encrypt) = {
-            let description = self.description.borrow();
-            (
-                description.data_addr,
-                description.extensions.tunnel_key.is_some(),
-            )
-        };
+        let data_addr = self.description.borrow().data_addr;
+        let can_encrypt = self.description.borrow().extensions.tunnel_key.is_some();
         pass(&View {
             set,
             progress,
@@ -167,7 +162,7 @@ impl Inner {
     fn save(&self, set: &Assignments) -> bool {
         // With local statuses, a running task stays reachable after a restart, before its new worker has inspected it.
         let set = {
-            let tasks = self.tasks();
+            let tasks = self.tasks.lock();
             restart::with_own_statuses(set, |id| Some(tasks.get(id)?.shown.lock().status.clone()))
         };
         let Err(error) = self.saved.store(&set) else {
@@ -261,7 +256,7 @@ impl Inner {
     }
 
     fn report(&self, ids: &[TaskId]) {
-        let tasks = self.tasks();
+        let tasks = self.tasks.lock();
         for (id, entry) in ids.iter().filter_map(|id| tasks.get_key_value(id)) {
             // The lock is held until the status is queued, so that it cannot overwrite a newer one.
             let shown = entry.shown.lock();

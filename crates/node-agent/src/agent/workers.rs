@@ -36,7 +36,7 @@ impl Entry {
 impl Inner {
     /// Sends a worker its task, or `None` to retire it. If the worker has just exited, the next pass starts another.
     pub(super) fn assign(&self, id: &TaskId, task: Option<&Arc<Task>>) {
-        if let Some(entry) = self.tasks().get(id) {
+        if let Some(entry) = self.tasks.lock().get(id) {
             let assignment = task.cloned().map_or(Assignment::Nothing, Assignment::Task);
             entry.wanted.send_replace(assignment);
         }
@@ -49,7 +49,7 @@ impl Inner {
         workers: &mut JoinSet<()>,
     ) {
         // Locked before the spawn, so that a worker that exits at once finds its entry to remove.
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         let shown = Shown {
             task: task.clone(),
             image: None,
@@ -77,15 +77,12 @@ impl Inner {
             }
             .instrument(span),
         );
-        let container = TaskContainer::new(self.clone(), task.clone(), shown.clone(), requests);
-        tasks.insert(
-            task.id,
-            Entry {
-                wanted: sender,
-                shown,
-                _registration: container.register(),
-            },
-        );
+        let entry = Entry {
+            wanted: sender,
+            shown: shown.clone(),
+            _registration: TaskContainer::register(self, task, shown, requests),
+        };
+        tasks.insert(task.id, entry);
     }
 }
 
@@ -97,7 +94,7 @@ struct EntryGuard {
 
 impl Drop for EntryGuard {
     fn drop(&mut self) {
-        self.inner.tasks().remove(&self.id);
+        self.inner.tasks.lock().remove(&self.id);
         self.inner.changed.send_modify(|count| *count += 1);
     }
 }

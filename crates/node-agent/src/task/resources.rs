@@ -7,22 +7,17 @@ use shoal_types::spec::GenericResource;
 /// Returns one variable per kind, such as `DOCKER_RESOURCE_GPU=a,b` or `DOCKER_RESOURCE_SSD=3` (SwarmKit
 /// `genericresource.EnvFormat`).
 pub(crate) fn resource_variables(assigned: &[GenericResource]) -> BTreeMap<String, String> {
-    let mut variables: BTreeMap<String, String> = BTreeMap::new();
+    let mut variables: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for resource in assigned {
         let (kind, value) = match resource {
             GenericResource::Named { kind, value } => (kind, value.clone()),
             GenericResource::Discrete { kind, count } => (kind, count.to_string()),
         };
         let name = format!("DOCKER_RESOURCE_{}", kind.to_uppercase());
-        variables
-            .entry(name)
-            .and_modify(|values| {
-                values.push(',');
-                values.push_str(&value);
-            })
-            .or_insert(value);
+        variables.entry(name).or_default().push(value);
     }
-    variables
+    let join = |(name, values): (String, Vec<String>)| (name, values.join(","));
+    variables.into_iter().map(join).collect()
 }
 
 #[cfg(test)]

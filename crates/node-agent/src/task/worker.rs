@@ -398,10 +398,8 @@ impl Worker {
         // After a reboot the task gets a new container, with the service's limits.
         let was_updated = !std::mem::take(&mut self.shown().updated).is_empty();
         if was_updated {
-            let cleared = self
-                .tools
-                .saved
-                .store_updated(&self.id, &serde_json::Map::new());
+            let saved = &self.tools.saved;
+            let cleared = saved.store_updated(&self.id, &serde_json::Map::new());
             cleared.map_err(StepError::transient)?;
         }
         match self.container.start().await {

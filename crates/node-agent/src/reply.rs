@@ -1,6 +1,6 @@
-//! Streams a task's logs to the manager that requested them.
+//! Answers a manager's request for a task's logs or for the container API, on a new connection.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
 use shoal_engine::{Engine, runtime::Stream as Output};
@@ -12,7 +12,7 @@ use shoal_transport::{
 use shoal_types::{
     TaskId,
     text::error_chain,
-    wire::{self, LogFrame, Purpose},
+    wire::{self, LogFrame, Open, Purpose},
 };
 use tokio::time;
 use tracing::debug;
@@ -23,7 +23,7 @@ use crate::task::container_id;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReplyError {
+enum ReplyError {
     #[error(transparent)]
     Dial(#[from] DialError),
     #[error("timed out connecting to a manager")]
@@ -32,28 +32,40 @@ pub(crate) enum ReplyError {
     Send(#[from] SendError),
 }
 
-/// Sends the logs of `task` to the manager that issued `ticket`.
-pub(crate) async fn send(
-    engine: Engine,
-    dialer: Dialer,
-    ticket: u64,
-    task: TaskId,
-    options: wire::LogOptions,
-) {
-    // No retry: a manager that still needs the logs requests them again.
-    if let Err(error) = try_send(&engine, &dialer, ticket, task, options).await {
-        debug!(task.id = %task, error = error_chain(&error), "failed to send task logs to the manager");
+/// Serves API requests on a stream, in the background.
+pub type Serve = Arc<dyn Fn(Stream) + Send + Sync>;
+
+/// Connects to the manager that issued `ticket`, and serves `open`. There is no retry: a manager that still needs the
+/// stream requests it again.
+pub(crate) async fn answer(engine: Engine, dialer: Dialer, serve: Serve, ticket: u64, open: Open) {
+    match open {
+        Open::Logs { task, options } => {
+            if let Err(error) = send_logs(&engine, &dialer, ticket, task, options).await {
+                let error = error_chain(&error);
+                debug!(task.id = %task, error, "failed to send task logs to the manager");
+            }
+        }
+        Open::Containers => match dial_back(&dialer, ticket).await {
+            Ok(stream) => serve(stream),
+            Err(error) => {
+                let error = error_chain(&error);
+                debug!(
+                    error,
+                    "failed to connect to the manager for a forwarded request"
+                );
+            }
+        },
     }
 }
 
 /// Connects to the manager that issued `ticket`.
-pub(crate) async fn dial_back(dialer: &Dialer, ticket: u64) -> Result<Stream, ReplyError> {
+async fn dial_back(dialer: &Dialer, ticket: u64) -> Result<Stream, ReplyError> {
     let dial = dialer.dial_for(Purpose::Reply { ticket });
     let stream = time::timeout(DIAL_TIMEOUT, dial).await;
     Ok(stream.map_err(|_elapsed| ReplyError::Timeout)??)
 }
 
-async fn try_send(
+async fn send_logs(
     engine: &Engine,
     dialer: &Dialer,
     ticket: u64,
@@ -84,7 +96,7 @@ async fn try_send(
             _gone = from_manager.receive() => return Ok(()),
         };
         match line {
-            None => return Ok(to_manager.close().await?),
+            None => break,
             Some(Ok(line)) => {
                 let record = LogFrame::Record {
                     at: line.at,
@@ -95,8 +107,9 @@ async fn try_send(
             }
             Some(Err(error)) => {
                 to_manager.send(&failed(&error)).await?;
-                return Ok(to_manager.close().await?);
+                break;
             }
         }
     }
+    Ok(to_manager.close().await?)
 }

@@ -4,8 +4,8 @@
 //! placed. Between passes the brain keeps indexes, which a new leader rebuilds from the state. Time and randomness are
 //! parameters.
 
+mod assign;
 mod nodes;
-mod place;
 #[cfg(test)]
 mod tests;
 
@@ -47,7 +47,7 @@ pub struct Brain {
     /// Tasks that should run and have no node.
     waiting: BTreeSet<TaskId>,
     /// Services whose addresses or ports could not be allocated.
-    unserved: BTreeSet<ServiceId>,
+    unallocated: BTreeSet<ServiceId>,
     /// A resource was released or a node changed, so waiting tasks and services should be retried.
     retry: bool,
     /// The times at which services must be processed again.
@@ -56,7 +56,7 @@ pub struct Brain {
     down: BTreeMap<NodeId, Timestamp>,
     /// The time since which this leader has seen no clock jump. The age of earlier timestamps is
     /// unreliable.
-    even_since: Option<Timestamp>,
+    clock_stable_since: Option<Timestamp>,
     /// The run time of each task that this leader saw end.
     ran: BTreeMap<TaskId, Duration>,
     /// Services that need more changes than fit in the current pass.
@@ -64,7 +64,7 @@ pub struct Brain {
     /// The tasks of the last plan and their services, kept until the plan is committed or rejected.
     tentative: Vec<(TaskId, ServiceId)>,
     /// The services and nodes that the last plan processed.
-    looked_at: (BTreeSet<ServiceId>, BTreeSet<NodeId>),
+    processed: (BTreeSet<ServiceId>, BTreeSet<NodeId>),
 }
 
 /// The result of a pass: the commands to propose, in order, and the deadline for the next pass.
@@ -86,7 +86,7 @@ impl Brain {
         brain.resync(state);
         brain.waiting = state
             .tasks()
-            .filter(|task| waits(task))
+            .filter(|task| is_waiting(task))
             .map(|task| task.id)
             .collect();
         brain
@@ -102,7 +102,7 @@ impl Brain {
 
     /// Restarts the measurement of waiting times after a clock was set forward.
     pub fn forget_time(&mut self) {
-        self.even_since = None;
+        self.clock_stable_since = None;
     }
 
     /// Records a committed change. This is idempotent.
@@ -111,7 +111,7 @@ impl Brain {
         match change {
             ObjectChange::Task { before, after } => {
                 if let Some(task) = after.as_ref().or(before.as_ref())
-                    && matters(before.as_deref(), after.as_deref())
+                    && affects_service(before.as_deref(), after.as_deref())
                 {
                     self.services.insert(task.service);
                 }
@@ -145,7 +145,7 @@ impl Brain {
                 (_, Some(service)) => self.allocator.note_service(service),
                 (Some(service), None) => {
                     self.index.forget_service(service.id);
-                    self.unserved.remove(&service.id);
+                    self.unallocated.remove(&service.id);
                     self.retry = true;
                 }
                 (None, None) => {}
@@ -171,7 +171,7 @@ impl Brain {
         };
         self.index.set_task(task);
         self.allocator.note_task(task, task.meta.created_at);
-        if waits(task) {
+        if is_waiting(task) {
             self.waiting.insert(task.id);
         } else {
             self.waiting.remove(&task.id);
@@ -201,7 +201,7 @@ impl Brain {
                 self.waiting.remove(&id);
             }
         }
-        let (services, nodes) = std::mem::take(&mut self.looked_at);
+        let (services, nodes) = std::mem::take(&mut self.processed);
         self.services.extend(services);
         for id in &nodes {
             if let Some(node) = state.node(id) {
@@ -225,10 +225,10 @@ impl Brain {
     ) -> Plan {
         // Command timestamps never go backwards.
         let now = now.max(state.clock());
-        self.even_since.get_or_insert(now);
+        self.clock_stable_since.get_or_insert(now);
         let mut draft = Draft::new(state.clone(), now);
         self.tentative.clear();
-        self.looked_at = Default::default();
+        self.processed = Default::default();
         self.allocator.start_pass();
         for change in first {
             if let Ok(changed) = draft.push(change) {
@@ -237,19 +237,19 @@ impl Brain {
                 }
             }
         }
-        self.look_at_nodes(&mut draft);
+        self.plan_nodes(&mut draft);
         self.take_due_alarms(now);
         if self.retry {
-            self.services.append(&mut self.unserved);
+            self.services.append(&mut self.unallocated);
         }
-        let mut fresh = Vec::new();
-        while draft.len() + fresh.len() < CHANGES_PER_PASS
+        let mut new_tasks = Vec::new();
+        while draft.len() + new_tasks.len() < CHANGES_PER_PASS
             && let Some(id) = self.services.pop_first()
         {
-            self.looked_at.0.insert(id);
-            self.look_at_service(&mut draft, id, &mut fresh, rng);
+            self.processed.0.insert(id);
+            self.plan_service(&mut draft, id, &mut new_tasks, rng);
         }
-        self.place(&mut draft, fresh);
+        self.assign_tasks(&mut draft, new_tasks);
         self.services.append(&mut self.unfinished);
         let more = !self.services.is_empty();
         let wake_at = if more {
@@ -307,11 +307,11 @@ impl Brain {
     }
 
     #[expect(clippy::vec_box, reason = "commands hold boxed tasks")]
-    fn look_at_service(
+    fn plan_service(
         &mut self,
         draft: &mut Draft,
         id: ServiceId,
-        fresh: &mut Vec<Box<Task>>,
+        new_tasks: &mut Vec<Box<Task>>,
         rng: &mut impl Rng,
     ) {
         let tasks: Vec<Arc<Task>> = draft.state.tasks_of(id).cloned().collect();
@@ -319,31 +319,31 @@ impl Brain {
             self.set_alarm(id, None);
             let plan = orchestrate::decide_removed(&tasks);
             for action in plan.actions {
-                self.carry_out(draft, None, action, fresh, rng);
+                self.apply_action(draft, None, action, new_tasks, rng);
             }
             return;
         };
-        let service = self.serve(draft, service);
+        let service = self.allocate_endpoint(draft, service);
         let plan = orchestrate::decide(&ServiceView {
             state: &draft.state,
             service: &service,
             tasks,
             now: draft.now,
-            even_since: self.even_since.unwrap_or(draft.now),
+            clock_stable_since: self.clock_stable_since.unwrap_or(draft.now),
             ran: &self.ran,
-            room: CHANGES_PER_PASS,
+            max_new_tasks: CHANGES_PER_PASS,
         });
         self.set_alarm(id, plan.wake_at);
         if plan.unfinished {
             self.unfinished.insert(id);
         }
         for action in plan.actions {
-            self.carry_out(draft, Some(&service), action, fresh, rng);
+            self.apply_action(draft, Some(&service), action, new_tasks, rng);
         }
     }
 
     /// Allocates the service's missing addresses and ports.
-    fn serve(&mut self, draft: &mut Draft, service: Arc<Service>) -> Arc<Service> {
+    fn allocate_endpoint(&mut self, draft: &mut Draft, service: Arc<Service>) -> Arc<Service> {
         let (endpoint, err) = match self.allocator.endpoint(&draft.state, &service) {
             Ok(endpoint) => (Some(endpoint), String::new()),
             Err(error) => (service.endpoint.clone(), error.to_string()),
@@ -365,34 +365,34 @@ impl Brain {
         let service = draft.state.service(&service.id).cloned().unwrap_or(service);
         if service.err.is_empty() {
             // Tasks may have been waiting for this endpoint.
-            self.retry |= service.endpoint.is_some() && self.unserved.remove(&service.id);
+            self.retry |= service.endpoint.is_some() && self.unallocated.remove(&service.id);
         } else {
-            self.unserved.insert(service.id);
+            self.unallocated.insert(service.id);
         }
         service
     }
 
     #[expect(clippy::vec_box, reason = "commands hold boxed tasks")]
-    fn carry_out(
+    fn apply_action(
         &mut self,
         draft: &mut Draft,
         service: Option<&Service>,
         action: Action,
-        fresh: &mut Vec<Box<Task>>,
+        new_tasks: &mut Vec<Box<Task>>,
         rng: &mut impl Rng,
     ) {
         let change = match (action, service) {
             (
                 Action::Create {
-                    place,
+                    slot,
                     desired,
                     not_before,
                 },
                 Some(service),
             ) => {
-                fresh.push(Box::new(Task {
+                new_tasks.push(Box::new(Task {
                     service_name: service.spec.name.clone(),
-                    place,
+                    place: slot,
                     service_labels: service.spec.labels.clone(),
                     spec_version: service.spec_version,
                     desired,
@@ -440,7 +440,7 @@ impl Brain {
                 }
             }
             (Action::Forget { task }, _) => Change::RemoveTask { id: task },
-            // A service that is gone gets neither tasks nor updates.
+            // A removed service gets no new tasks or updates.
             (Action::Create { .. } | Action::SetUpdate(_) | Action::Rollback(_), None) => return,
         };
         self.push(draft, change);
@@ -486,13 +486,13 @@ fn into_commands(draft: Draft, now: Timestamp) -> Vec<Command> {
 }
 
 /// Returns whether the task is waiting for a node.
-fn waits(task: &Task) -> bool {
+fn is_waiting(task: &Task) -> bool {
     task.node.is_none() && task.desired.wants_run() && task.status.state <= TaskState::Pending
 }
 
 /// Returns whether a task's change requires its service to be processed. The states of a starting
 /// task before `Running` do not.
-fn matters(before: Option<&Task>, after: Option<&Task>) -> bool {
+fn affects_service(before: Option<&Task>, after: Option<&Task>) -> bool {
     let (Some(before), Some(after)) = (before, after) else {
         return true;
     };

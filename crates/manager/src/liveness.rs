@@ -265,12 +265,12 @@ impl Liveness {
             let contact = self.nodes.get(&node.id);
             let (alive, deadline) = match contact {
                 None => {
-                    let given_up = self.leader_since.after(self.config.grace());
+                    let grace_end = self.leader_since.after(self.config.grace());
                     // The previous leader recorded the time, and its clock may be ahead of ours.
                     let restarted = now
                         .after(restarts_for(&node.status, wall))
                         .min(self.leader_since.after(RESTART));
-                    (node.status.state, given_up.max(restarted))
+                    (node.status.state, grace_end.max(restarted))
                 }
                 Some(contact) => (contact.state(), contact.deadline(&self.config)),
             };
@@ -292,11 +292,11 @@ impl Liveness {
                 _ => node.status.addr.clone(),
             };
             let farewell = contact.and_then(|contact| contact.farewell);
-            let is_news = farewell.is_some_and(|farewell| !is_noted(&node.status, farewell))
+            let has_new_notice = farewell.is_some_and(|farewell| !is_noted(&node.status, farewell))
                 && wanted != NodeState::Down;
-            if is_news || wanted != node.status.state || addr != node.status.addr {
+            if has_new_notice || wanted != node.status.state || addr != node.status.addr {
                 let message = message(wanted, farewell);
-                let since = if wanted == node.status.state && !is_news {
+                let since = if wanted == node.status.state && !has_new_notice {
                     node.status.since
                 } else {
                     wall

@@ -23,7 +23,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     clock::Clock,
-    cluster::{self, NoQuorum, Port, Reach, TlsPeers},
+    cluster::{self, MemberAddress, NoQuorum, Port, TlsPeers},
     control::{Claims, Control},
     dispatch::{self, Caller, SessionEnd, reports},
     hub::Hub,
@@ -143,9 +143,9 @@ impl Manager {
             }
             let id = options.cluster.id;
             if !options.manager_addr.is_empty() {
-                let reach = Reach::new(self.0.node, &options.manager_addr);
-                let told = store.set_address(self.0.raft, reach.to_string()).await;
-                told.map_err(InitError::Address)?;
+                let address = MemberAddress::new(self.0.node, &options.manager_addr);
+                let stored = store.set_address(self.0.raft, address.to_string()).await;
+                stored.map_err(InitError::Address)?;
             }
             let at = clock::now();
             let changes = init::first_changes(options, self.0.node, self.0.raft, at)?;
@@ -172,9 +172,9 @@ impl Manager {
                 return Err(TakeOverError::NoLeader);
             }
             drop(leads);
-            let reach = Reach::new(self.0.node, addr);
-            let told = store.set_address(self.0.raft, reach.to_string()).await;
-            told.map_err(TakeOverError::Address)?;
+            let address = MemberAddress::new(self.0.node, addr);
+            let stored = store.set_address(self.0.raft, address.to_string()).await;
+            stored.map_err(TakeOverError::Address)?;
             let state = store.state();
             let cluster = state.cluster().ok_or(TakeOverError::NoCluster)?;
             let managers = state.nodes().filter(|node| node.manager.is_some());

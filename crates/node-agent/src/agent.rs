@@ -40,7 +40,7 @@ use crate::{
     session::{Outbox, Session},
     task::{
         container_id,
-        worker::{Assignment, Shown, Tools},
+        worker::{Assignment, LocalStatus, WorkerContext},
     },
 };
 
@@ -64,7 +64,7 @@ pub struct Agent {
 
 struct Inner {
     engine: Engine,
-    tools: Arc<Tools>,
+    context: Arc<WorkerContext>,
     name_servers: fn() -> io::Result<Vec<SocketAddr>>,
     saved: Saved,
     description: watch::Sender<NodeDescription>,
@@ -97,7 +97,7 @@ struct Inner {
 
 struct Entry {
     wanted: watch::Sender<Assignment>,
-    shown: Arc<Mutex<Shown>>,
+    local: Arc<Mutex<LocalStatus>>,
     /// Keeps the task's container in the engine's table.
     _registration: Registration,
 }
@@ -111,7 +111,7 @@ impl Agent {
         let loaded = saved.load();
         let assignments = watch::Sender::new(loaded.clone());
         let taken = watch::Sender::default();
-        let tools = Tools {
+        let context = WorkerContext {
             engine: config.engine.clone(),
             taken: taken.subscribe(),
             assignments: assignments.subscribe(),
@@ -122,7 +122,7 @@ impl Agent {
         };
         let inner = Arc::new(Inner {
             engine: config.engine,
-            tools: Arc::new(tools),
+            context: Arc::new(context),
             name_servers: config.name_servers,
             description,
             assignments,
@@ -180,7 +180,7 @@ impl Agent {
             node,
             dialer,
             description: self.inner.description.subscribe(),
-            outbox: self.inner.tools.outbox.clone(),
+            outbox: self.inner.context.outbox.clone(),
             assignments: self.inner.assignments.clone(),
             applied: self.inner.applied.subscribe(),
             serve: Box::new(on_request),
@@ -243,8 +243,8 @@ impl Agent {
     /// Returns the stop signal and grace period of every running container.
     pub fn endings(&self) -> Vec<Ending> {
         let tasks = self.inner.tasks.lock();
-        let shown = tasks.values().map(|entry| entry.shown.lock().clone());
-        let running = shown.filter(|shown| shown.status.state == TaskState::Running);
+        let local = tasks.values().map(|entry| entry.local.lock().clone());
+        let running = local.filter(|local| local.status.state == TaskState::Running);
         let of_tasks = running.map(|local| {
             let spec = &local.task.spec.container;
             Ending {

@@ -72,11 +72,11 @@ pub fn desired(
     assignments.networks.iter().map(state).collect()
 }
 
-/// Returns the addresses of local tasks that must not get new connections. `shown` are the local tasks with their states. An
+/// Returns the addresses of local tasks that must not get new connections. `local` are the local tasks with their states. An
 /// address that `set` has since given to another task is not included.
 pub fn gone<'a>(
     set: &'a Assignments,
-    shown: impl Iterator<Item = (&'a Task, TaskState)>,
+    local: impl Iterator<Item = (&'a Task, TaskState)>,
 ) -> BTreeSet<(NetworkId, Ipv4Addr)> {
     let mut owners = BTreeMap::new();
     for network in &set.networks {
@@ -97,7 +97,7 @@ pub fn gone<'a>(
                     && task.attachments.iter().any(is_backend)
             })
     };
-    let idle = shown.filter(|(task, state)| !serves(task, *state) && !lingers(task, *state));
+    let idle = local.filter(|(task, state)| !serves(task, *state) && !lingers(task, *state));
     let stopping = set.tasks.iter();
     let stopping =
         stopping.filter(|task| !task.desired.wants_run() && !lingers(task, TaskState::Running));

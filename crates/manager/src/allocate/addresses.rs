@@ -159,11 +159,11 @@ impl Allocator {
         if !network.spec.attachable {
             return Err(AllocateError::NotAttachable(name.clone()));
         }
-        let mut places = node.containers.iter();
-        let before = places.find(|place| {
-            place.wish.container == wish.container && place.wish.network == wish.network
+        let mut attachments = node.containers.iter();
+        let before = attachments.find(|attachment| {
+            attachment.wish.container == wish.container && attachment.wish.network == wish.network
         });
-        let before = before.and_then(|place| place.given.clone().ok());
+        let before = before.and_then(|attachment| attachment.given.clone().ok());
         let before = before.filter(|(id, _)| *id == network.id);
         match (wish.addr, before) {
             (None, Some(before)) => Ok(before),

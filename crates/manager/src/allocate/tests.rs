@@ -123,7 +123,7 @@ fn an_address_rests_before_it_is_given_again_and_a_full_network_says_so() {
         task.spec = spec.clone();
         task.spec_version = owner.spec_version;
         task.attachments = attachments;
-        task.place = TaskPlace::Slot(shoal_types::Slot(u64::from(n) + 1));
+        task.attachment = TaskPlace::Slot(shoal_types::Slot(u64::from(n) + 1));
         apply(&mut state, vec![Change::CreateTask(Box::new(task))]);
         // A new leader goes on where the old one was.
         allocator = Allocator::new(&state);
@@ -196,12 +196,12 @@ fn a_users_container_keeps_its_address_and_gets_no_other_ones() {
     let first = wish(1, &open.spec.name, None);
     let given = allocator.container(&state, &node, &first).unwrap();
     assert_eq!(given.0, open.id);
-    let place = shoal_types::object::ContainerPlace {
+    let attachment = shoal_types::object::ContainerPlace {
         wish: first.clone(),
         given: Ok(given),
     };
     let id = node.id;
-    let containers = vec![place];
+    let containers = vec![attachment];
     apply(
         &mut state,
         vec![Change::SetNodeContainers { id, containers }],

@@ -17,7 +17,7 @@ const ORPHAN_AFTER: Duration = Duration::from_hours(24);
 
 impl Brain {
     /// Rejects the tasks that changed nodes may not keep, and queues the affected services.
-    pub(super) fn look_at_nodes(&mut self, draft: &mut Draft) {
+    pub(super) fn plan_nodes(&mut self, draft: &mut Draft) {
         let due: Vec<NodeId> = self
             .down
             .iter()
@@ -26,7 +26,7 @@ impl Brain {
             .collect();
         for id in due {
             self.down.remove(&id);
-            self.looked_at.1.insert(id);
+            self.processed.1.insert(id);
             self.orphan_tasks(draft, id);
         }
         let touched = std::mem::take(&mut self.nodes);
@@ -34,14 +34,14 @@ impl Brain {
             return;
         }
         for id in touched {
-            self.looked_at.1.insert(id);
+            self.processed.1.insert(id);
             let tasks = draft.state.tasks_on(id);
             self.services.extend(tasks.map(|task| task.service));
             let Some(node) = draft.state.node(&id).cloned() else {
                 self.down.remove(&id);
                 continue;
             };
-            self.place_containers(draft, &node);
+            self.attach_containers(draft, &node);
             if node.status.state == NodeState::Down {
                 if self.down.insert(id, node.status.since) == Some(node.status.since) {
                     continue;
@@ -51,26 +51,26 @@ impl Brain {
             }
             self.reject_tasks(draft, &node);
         }
-        let everywhere = draft.state.services().filter(|service| {
+        let global = draft.state.services().filter(|service| {
             matches!(
                 service.spec.mode,
                 ServiceMode::Global | ServiceMode::GlobalJob
             )
         });
-        self.services.extend(everywhere.map(|service| service.id));
+        self.services.extend(global.map(|service| service.id));
     }
 
     /// Allocates cluster network addresses to the standalone containers that the node reports.
-    fn place_containers(&mut self, draft: &mut Draft, node: &Node) {
+    fn attach_containers(&mut self, draft: &mut Draft, node: &Node) {
         let wishes = node.description.containers.iter();
-        let place = |wish: &ContainerWish| ContainerPlace {
+        let attach = |wish: &ContainerWish| ContainerPlace {
             wish: wish.clone(),
             given: self
                 .allocator
                 .container(&draft.state, node, wish)
                 .map_err(|error| error.to_string()),
         };
-        let containers: Vec<ContainerPlace> = wishes.map(place).collect();
+        let containers: Vec<ContainerPlace> = wishes.map(attach).collect();
         if containers != node.containers {
             let id = node.id;
             self.push(draft, Change::SetNodeContainers { id, containers });
@@ -80,7 +80,7 @@ impl Brain {
     /// Returns when the tasks of a node that has been down since `down` are orphaned. Clock jumps
     /// and clock differences between leaders do not shorten the delay.
     pub(super) fn orphans_at(&self, down: Timestamp) -> Timestamp {
-        let seen = self.even_since.map_or(down, |even| even.max(down));
+        let seen = self.clock_stable_since.map_or(down, |even| even.max(down));
         seen.after(ORPHAN_AFTER)
     }
 

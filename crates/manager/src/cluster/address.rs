@@ -8,12 +8,12 @@ use shoal_types::{NodeId, wire::ManagerPeer};
 /// A member's address as stored in the Raft membership: `NODE@HOST:PORT`. The node id is checked
 /// against the peer's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Reach {
+pub(crate) struct MemberAddress {
     pub(crate) node: NodeId,
     pub(crate) addr: String,
 }
 
-impl Reach {
+impl MemberAddress {
     pub(crate) fn new(node: NodeId, addr: &str) -> Self {
         let addr = addr.to_owned();
         Self { node, addr }
@@ -25,7 +25,7 @@ impl Reach {
     }
 }
 
-impl fmt::Display for Reach {
+impl fmt::Display for MemberAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.node, self.addr)
     }
@@ -41,6 +41,6 @@ pub(crate) fn leader(store: &Store) -> Option<ManagerPeer> {
     }
     let members = store.members();
     let member = members.iter().find(|member| member.id == raft)?;
-    let Reach { node, addr } = Reach::parse(&member.addr)?;
+    let MemberAddress { node, addr } = MemberAddress::parse(&member.addr)?;
     Some(ManagerPeer { node, addr })
 }

@@ -12,17 +12,17 @@ use shoal_types::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    address::Reach,
+    address::MemberAddress,
     port::{CallError, Port, is_manager},
 };
 use crate::propose;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to retry after transient failures.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The timeout for connecting to a new manager's port.
-const REACH_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn serve(
     port: &Port,
@@ -55,11 +55,11 @@ pub(crate) async fn answer(
         None => addr,
     };
     // A leaving manager does not wait for unreachable managers to return.
-    let patience = match request {
-        MemberRequest::Leave => PATIENCE / 5,
-        _ => PATIENCE,
+    let retry_timeout = match request {
+        MemberRequest::Leave => RETRY_TIMEOUT / 5,
+        _ => RETRY_TIMEOUT,
     };
-    let end = Instant::now() + patience;
+    let end = Instant::now() + retry_timeout;
     let done = loop {
         let done = match request.clone() {
             MemberRequest::Add { raft, addr } => add(port, caller, raft, &seen(addr)).await,
@@ -68,11 +68,11 @@ pub(crate) async fn answer(
         };
         match done {
             // Every request resumes the work of an earlier attempt.
-            Err(Refusal { is_momentary, .. })
-                if is_momentary && port.leads() && Instant::now() < end => {}
+            Err(Refusal { is_transient, .. })
+                if is_transient && port.leads() && Instant::now() < end => {}
             done => break done,
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     };
     match done {
         Ok(()) => MemberAnswer::Done,
@@ -81,7 +81,7 @@ pub(crate) async fn answer(
         // A refusal ends a join permanently, so tell the new manager to retry.
         Err(Refusal {
             reason,
-            is_momentary: true,
+            is_transient: true,
         }) if matches!(request, MemberRequest::Add { .. }) => {
             tracing::warn!(node.id = %caller, reason, "failed to add the manager; it will retry");
             port.redirect()
@@ -94,16 +94,16 @@ pub(crate) async fn answer(
 }
 
 async fn add(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), Refusal> {
-    let reach = Reach::new(node, addr);
+    let address = MemberAddress::new(node, addr);
     let members = port.store.members();
     let of_node = |member: &&shoal_raft_store::Member| {
-        Reach::parse(&member.addr).is_some_and(|reach| reach.node == node)
+        MemberAddress::parse(&member.addr).is_some_and(|address| address.node == node)
     };
     if let Some(other) = members.iter().find(|m| m.id == raft && !of_node(m)) {
         let reason = format!("raft id {raft} belongs to the manager at {}", other.addr);
         return Err(reason.into());
     }
-    check_reachable(port, &reach, raft).await?;
+    check_reachable(port, &address, raft).await?;
     // A manager that returns with an empty disk is a new member; its old member id will never answer.
     let before: Vec<RaftId> = members
         .iter()
@@ -114,36 +114,36 @@ async fn add(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), 
     for old in before {
         port.store.remove_member(old).await?;
     }
-    port.store.add_member(raft, reach.to_string()).await?;
-    remember(port, node, raft, addr).await?;
+    port.store.add_member(raft, address.to_string()).await?;
+    store_status(port, node, raft, addr).await?;
     tracing::info!(node.id = %node, %raft, addr, "added a manager to the raft group");
     Ok(())
 }
 
 async fn relocate(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), Refusal> {
-    let reach = Reach::new(node, addr);
+    let address = MemberAddress::new(node, addr);
     let members = port.store.members();
     let Some(member) = members.iter().find(|member| member.id == raft) else {
         return Err(format!("raft member {raft} is not in the raft group").into());
     };
-    if Reach::parse(&member.addr).is_some_and(|known| known.node != node) {
+    if MemberAddress::parse(&member.addr).is_some_and(|known| known.node != node) {
         return Err(format!("raft id {raft} belongs to another manager").into());
     }
-    if member.addr != reach.to_string() {
-        check_reachable(port, &reach, raft).await?;
-        port.store.set_address(raft, reach.to_string()).await?;
+    if member.addr != address.to_string() {
+        check_reachable(port, &address, raft).await?;
+        port.store.set_address(raft, address.to_string()).await?;
     }
-    remember(port, node, raft, addr).await
+    store_status(port, node, raft, addr).await
 }
 
 /// Removes a leaving manager. If it never joined the Raft group, its node is removed too, even if
 /// its agent has already connected.
 async fn leave(port: &Port, node: NodeId) -> Result<(), Refusal> {
-    let has_no_place = |state: &State| state.node(&node).is_some_and(|n| n.manager.is_none());
-    let never_came = has_no_place(&port.store.state());
+    let is_outside_group = |state: &State| state.node(&node).is_some_and(|n| n.manager.is_none());
+    let never_joined = is_outside_group(&port.store.state());
     remove(port, node).await?;
     let state = port.store.state();
-    if never_came && has_no_place(&state) && state.tasks_on(node).next().is_none() {
+    if never_joined && is_outside_group(&state) && state.tasks_on(node).next().is_none() {
         let command = propose::command(vec![Change::RemoveNode { id: node }]);
         let removed = port.store.propose(command).await;
         removed.map_err(|error| Refusal::from(error.to_string()))?;
@@ -154,7 +154,7 @@ async fn leave(port: &Port, node: NodeId) -> Result<(), Refusal> {
 /// Removes the node's members from the Raft group, and records that it is no longer a manager.
 pub(super) async fn remove(port: &Port, node: NodeId) -> Result<(), MembershipError> {
     for member in port.store.members() {
-        if Reach::parse(&member.addr).is_some_and(|reach| reach.node == node) {
+        if MemberAddress::parse(&member.addr).is_some_and(|address| address.node == node) {
             port.store.remove_member(member.id).await?;
         }
     }
@@ -166,7 +166,11 @@ pub(super) async fn remove(port: &Port, node: NodeId) -> Result<(), MembershipEr
 }
 
 /// Checks that the leader can connect to the new member. An unreachable member would weaken the quorum.
-async fn check_reachable(port: &Port, reach: &Reach, raft: RaftId) -> Result<(), Refusal> {
+async fn check_reachable(
+    port: &Port,
+    address: &MemberAddress,
+    raft: RaftId,
+) -> Result<(), Refusal> {
     let purpose = Purpose::Raft {
         to: raft,
         lane: RaftLane::Heartbeat,
@@ -176,21 +180,21 @@ async fn check_reachable(port: &Port, reach: &Reach, raft: RaftId) -> Result<(),
             .to_owned()
             .into());
     };
-    let call = tls.connect(&reach.addr, Some(reach.node), purpose);
-    let reached = tokio::time::timeout(REACH_TIMEOUT, call).await;
+    let call = tls.connect(&address.addr, Some(address.node), purpose);
+    let reached = tokio::time::timeout(CONNECT_TIMEOUT, call).await;
     let why = match reached {
         Ok(Ok(_stream)) => return Ok(()),
         Ok(Err(error)) => crate::error_chain(&error),
-        Err(_elapsed) => format!("no answer within {} s", REACH_TIMEOUT.as_secs()),
+        Err(_elapsed) => format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
     };
     Err(format!(
         "the leader cannot reach this manager at {}: {why}. Choose an address that the other managers can \
          reach with --advertise-addr, and allow TCP port 2377 in firewalls",
-        reach.addr
+        address.addr
     ).into())
 }
 
-async fn remember(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), Refusal> {
+async fn store_status(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), Refusal> {
     let status = ManagerStatus {
         raft,
         addr: addr.to_owned(),
@@ -217,21 +221,21 @@ struct Refusal {
     reason: String,
     /// A retry may succeed: on a busy machine, the leader's lease can expire between two
     /// heartbeats, and members answer late.
-    is_momentary: bool,
+    is_transient: bool,
 }
 
 impl From<String> for Refusal {
     fn from(reason: String) -> Self {
         Self {
             reason,
-            is_momentary: false,
+            is_transient: false,
         }
     }
 }
 
 impl From<MembershipError> for Refusal {
     fn from(error: MembershipError) -> Self {
-        let is_momentary = matches!(
+        let is_transient = matches!(
             error,
             MembershipError::NotLeader { .. }
                 | MembershipError::InProgress
@@ -239,7 +243,7 @@ impl From<MembershipError> for Refusal {
         );
         Self {
             reason: crate::error_chain(&error),
-            is_momentary,
+            is_transient,
         }
     }
 }

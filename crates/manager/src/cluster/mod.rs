@@ -4,7 +4,7 @@
 //! still has that role.
 
 pub(crate) mod address;
-mod ended;
+mod exit_probe;
 mod farewell;
 mod join;
 mod member;
@@ -18,7 +18,7 @@ mod serve;
 
 pub use self::no_quorum::{Missing, NoQuorum};
 pub(crate) use self::{
-    address::{Reach, leader},
+    address::{MemberAddress, leader},
     farewell::answer as answer_farewell,
     member::answer as answer_member,
     peers::TlsPeers,

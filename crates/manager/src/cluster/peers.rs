@@ -25,13 +25,13 @@ use tokio::{
     time::timeout,
 };
 
-use super::{address::Reach, ended::has_ended, pool::Pool, port::CallError};
+use super::{address::MemberAddress, exit_probe::has_exited, pool::Pool, port::CallError};
 
 /// The size limit of a message; larger than any command with its metadata.
 const MAX_MESSAGE_BYTES: u32 = 256 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
 /// The maximum number of concurrent requests per connection. Further requests wait.
-const AT_ONCE: usize = 16;
+const MAX_IN_FLIGHT: usize = 16;
 /// The number of bytes to read from a connection at a time.
 const READ_BYTES: usize = 16 << 10;
 
@@ -66,7 +66,7 @@ impl TlsPeers {
             }
         }
         let connect = connect(self.tls.clone(), to.clone());
-        let connected = self.pool.make(key.clone(), connect).await;
+        let connected = self.pool.open(key.clone(), connect).await;
         let mut stream = connected.unwrap_or(Err(PeerError::Timeout { id: to.id }))?;
         let answer = exchange(&mut stream, request).await;
         self.finish(
@@ -123,8 +123,8 @@ impl Peers for TlsPeers {
 
     fn is_gone<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, bool> {
         async move {
-            match Reach::parse(&peer.addr) {
-                Some(reach) => has_ended(&reach.addr).await,
+            match MemberAddress::parse(&peer.addr) {
+                Some(address) => has_exited(&address.addr).await,
                 None => false,
             }
         }
@@ -153,13 +153,15 @@ impl Peers for TlsPeers {
 }
 
 async fn connect(tls: ClusterTls, to: Peer) -> Result<Stream, PeerError> {
-    let reach = Reach::parse(&to.addr)
+    let address = MemberAddress::parse(&to.addr)
         .ok_or_else(|| unreachable(&to, io::Error::other("the manager's address is unknown")))?;
     let purpose = Purpose::Raft {
         to: to.id,
         lane: lane(to.lane),
     };
-    let connected = tls.connect(&reach.addr, Some(reach.node), purpose).await;
+    let connected = tls
+        .connect(&address.addr, Some(address.node), purpose)
+        .await;
     connected.map_err(|error: ConnectError| unreachable(&to, io::Error::other(error)))
 }
 
@@ -369,7 +371,7 @@ async fn converse(store: &Store, stream: &mut Stream) -> Result<(), CallError> {
                 }
                 write_whole(stream, &mut framed).await?;
             }
-            message = next_message(stream, &mut read), if answers.len() < AT_ONCE => {
+            message = next_message(stream, &mut read), if answers.len() < MAX_IN_FLIGHT => {
                 let message = match message {
                     Ok(Some(message)) => message,
                     Ok(None) => return Ok(()),
@@ -571,12 +573,12 @@ mod tests {
 
     #[test]
     fn a_members_address_names_its_node() {
-        let reach = Reach {
+        let address = MemberAddress {
             node: NodeId::from_random([3; 17]),
             addr: "[2001:db8::1]:2377".to_owned(),
         };
-        assert_eq!(Reach::parse(&reach.to_string()), Some(reach));
-        assert_eq!(Reach::parse(""), None);
-        assert_eq!(Reach::parse("10.0.0.1:2377"), None);
+        assert_eq!(MemberAddress::parse(&address.to_string()), Some(address));
+        assert_eq!(MemberAddress::parse(""), None);
+        assert_eq!(MemberAddress::parse("10.0.0.1:2377"), None);
     }
 }

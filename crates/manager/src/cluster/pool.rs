@@ -6,28 +6,28 @@ use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::timeout};
 
 /// The maximum number of idle connections per key.
-const KEPT: usize = 4;
+const MAX_IDLE: usize = 4;
 /// The maximum number of concurrent connection attempts per key. Further callers wait for a
 /// connection to be returned.
-const MAKING: usize = 4;
+const MAX_CONNECTING: usize = 4;
 /// The connect timeout. It is longer than the caller's timeout, within which a busy machine might
 /// never connect. It is short enough that attempts started while a host was down do not delay the
 /// first one after it returns.
-const ATTEMPT: Duration = Duration::from_millis(800);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Connections of type `S`, keyed by destination.
 pub(super) struct Pool<K, S>(Arc<Mutex<HashMap<K, Entry<S>>>>);
 
 struct Entry<S> {
     idle: Vec<S>,
-    making: usize,
+    connecting: usize,
 }
 
 impl<S> Default for Entry<S> {
     fn default() -> Self {
         Self {
             idle: Vec::new(),
-            making: 0,
+            connecting: 0,
         }
     }
 }
@@ -50,7 +50,7 @@ where
     pub(super) fn give_back(&self, key: K, stream: S) {
         let mut entries = self.0.lock();
         let idle = &mut entries.entry(key).or_default().idle;
-        if idle.len() < KEPT {
+        if idle.len() < MAX_IDLE {
             idle.push(stream);
         }
     }
@@ -65,7 +65,7 @@ where
     /// Opens a connection with `connect`. If the caller stops waiting, the attempt continues and
     /// the connection is added to the pool. Returns `None` on timeout, or if too many attempts are
     /// in progress.
-    pub(super) async fn make<E: Send + 'static>(
+    pub(super) async fn open<E: Send + 'static>(
         &self,
         key: K,
         connect: impl Future<Output = Result<S, E>> + Send + 'static,
@@ -73,23 +73,23 @@ where
         {
             let mut entries = self.0.lock();
             let entry = entries.entry(key.clone()).or_default();
-            if entry.making == MAKING {
+            if entry.connecting == MAX_CONNECTING {
                 return None;
             }
-            entry.making += 1;
+            entry.connecting += 1;
         }
-        let (wanted, made) = oneshot::channel();
+        let (sender, opened) = oneshot::channel();
         let pool = Self(self.0.clone());
         tokio::spawn(async move {
-            let connected = timeout(ATTEMPT, connect).await.ok();
+            let connected = timeout(CONNECT_TIMEOUT, connect).await.ok();
             if let Some(entry) = pool.0.lock().get_mut(&key) {
-                entry.making -= 1;
+                entry.connecting -= 1;
             }
-            if let Err(Some(Ok(stream))) = wanted.send(connected) {
+            if let Err(Some(Ok(stream))) = sender.send(connected) {
                 pool.give_back(key, stream);
             }
         });
-        made.await.ok().flatten()
+        opened.await.ok().flatten()
     }
 }
 
@@ -105,28 +105,28 @@ mod tests {
         let (answers, answered) = oneshot::channel();
         let connect = async move { Ok::<u8, Infallible>(answered.await.unwrap()) };
         {
-            let making = pool.make("peer", connect);
-            tokio::pin!(making);
-            assert!(futures_util::poll!(making.as_mut()).is_pending());
+            let connecting = pool.open("peer", connect);
+            tokio::pin!(connecting);
+            assert!(futures_util::poll!(connecting.as_mut()).is_pending());
         }
         assert_eq!(pool.take(&"peer"), None);
         answers.send(7).unwrap();
         while pool.take(&"peer") != Some(7) {
             tokio::task::yield_now().await;
         }
-        assert_eq!(pool.0.lock()["peer"].making, 0);
+        assert_eq!(pool.0.lock()["peer"].connecting, 0);
     }
 
     #[tokio::test(start_paused = true)]
     async fn attempts_to_one_peer_are_few_and_end() {
         let pool = Pool::<&str, u8>::default();
         let never = || future::pending::<Result<u8, Infallible>>();
-        let attempts = (0..MAKING).map(|_| pool.make("peer", never()));
+        let attempts = (0..MAX_CONNECTING).map(|_| pool.open("peer", never()));
         let mut attempts = futures_util::future::join_all(attempts);
         assert!(futures_util::poll!(&mut attempts).is_pending());
-        assert_eq!(pool.make("peer", never()).await, None, "one too many");
-        assert_eq!(attempts.await, vec![None; MAKING]);
-        let made = pool.make("peer", future::ready(Ok::<_, Infallible>(1)));
-        assert_eq!(made.await, Some(Ok(1)));
+        assert_eq!(pool.open("peer", never()).await, None, "one too many");
+        assert_eq!(attempts.await, vec![None; MAX_CONNECTING]);
+        let opened = pool.open("peer", future::ready(Ok::<_, Infallible>(1)));
+        assert_eq!(opened.await, Some(Ok(1)));
     }
 }

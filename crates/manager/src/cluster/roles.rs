@@ -9,7 +9,7 @@ use shoal_raft_store::State;
 use shoal_types::{NodeId, spec::Role};
 use tokio_util::sync::CancellationToken;
 
-use super::{address::Reach, member, port::Port};
+use super::{address::MemberAddress, member, port::Port};
 
 /// The delay before a failed removal is retried.
 const RETRY: Duration = Duration::from_secs(1);
@@ -52,8 +52,8 @@ pub(crate) async fn run(port: Arc<Port>, stop: CancellationToken) {
 
 fn members(port: &Port) -> BTreeSet<NodeId> {
     let members = port.store.members();
-    let reach = members.iter().filter_map(|m| Reach::parse(&m.addr));
-    reach.map(|reach| reach.node).collect()
+    let address = members.iter().filter_map(|m| MemberAddress::parse(&m.addr));
+    address.map(|address| address.node).collect()
 }
 
 /// Returns the nodes that are members of the group, or recorded as managers, but should not be.

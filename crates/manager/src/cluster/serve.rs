@@ -17,19 +17,19 @@ const LOG_INTERVAL: Duration = Duration::from_mins(10);
 
 impl Port {
     /// Returns whether a refusal of this node should be logged.
-    fn is_news(&self, node: Option<NodeId>) -> bool {
+    fn should_log(&self, node: Option<NodeId>) -> bool {
         let Some(node) = node else { return true };
         let mut refused = self.refused.lock();
-        refused.retain(|_, told| told.elapsed() < LOG_INTERVAL);
-        let is_news = !refused.contains_key(&node);
+        refused.retain(|_, logged| logged.elapsed() < LOG_INTERVAL);
+        let should_log = !refused.contains_key(&node);
         refused.entry(node).or_insert_with(Instant::now);
-        is_news
+        should_log
     }
 
     /// Serves one connection to its end.
     pub(crate) async fn serve(&self, incoming: Incoming) {
         if let Err(error) = check_revoked(&self.store.state(), &incoming) {
-            if self.is_news(incoming.identity.map(|caller| caller.node)) {
+            if self.should_log(incoming.identity.map(|caller| caller.node)) {
                 tracing::warn!(remote = %incoming.remote, purpose = ?incoming.purpose, %error, "refused");
             }
             return;

@@ -29,7 +29,7 @@ fn generation(state: &State) -> Generation {
 pub(crate) struct Networks {
     /// The newest state that was requested.
     newest: Option<Arc<State>>,
-    made: BTreeMap<NetworkId, Arc<NetworkAssignment>>,
+    cached: BTreeMap<NetworkId, Arc<NetworkAssignment>>,
 }
 
 impl Networks {
@@ -41,14 +41,14 @@ impl Networks {
         {
             return known.clone();
         }
-        self.made.retain(|id, made| {
+        self.cached.retain(|id, cached| {
             let Some(network) = state.network(id) else {
                 return false;
             };
             // An unchanged network keeps its allocation, so that sets can be compared by pointer.
             let now = network_assignment(state, network);
-            if **made != now {
-                *made = Arc::new(now);
+            if **cached != now {
+                *cached = Arc::new(now);
             }
             true
         });
@@ -57,8 +57,9 @@ impl Networks {
 
     /// Returns the assignment of `network`. `state` must be the newest state.
     fn get(&mut self, state: &State, network: &Network) -> Arc<NetworkAssignment> {
-        let made = self.made.entry(network.id);
-        made.or_insert_with(|| Arc::new(network_assignment(state, network)))
+        let cached = self.cached.entry(network.id);
+        cached
+            .or_insert_with(|| Arc::new(network_assignment(state, network)))
             .clone()
     }
 }
@@ -70,7 +71,7 @@ pub fn assignments(state: &State, node: NodeId) -> Assignments {
 
 /// Returns the empty set for a removed node. It lists the managers, so that the node can reconnect and learn why it is
 /// refused.
-pub(super) fn nothing(state: &State) -> Assignments {
+pub(super) fn empty_assignments(state: &State) -> Assignments {
     Assignments {
         generation: generation(state),
         managers: managers(state),
@@ -106,7 +107,7 @@ pub(crate) fn assignments_with(shared: &mut Networks, state: &State, node: NodeI
     }
     let own = state.node(&node);
     let containers = own.map_or_else(Vec::new, |node| node.containers.clone());
-    for (id, _) in containers.iter().flat_map(|place| &place.given) {
+    for (id, _) in containers.iter().flat_map(|attachment| &attachment.given) {
         networks.extend(state.network(id).map(|network| (*id, network)));
     }
     let are_any_encrypted = networks.values().any(|network| network.spec.is_encrypted());
@@ -204,9 +205,10 @@ fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
             }
             AddressOwner::Node(id) => {
                 let node = state.node(&id).into_iter();
-                let mut places = node.flat_map(|node| &node.containers);
-                let place = places.find(|place| place.is_at(network.id, addr));
-                endpoints.extend(place.map(|place| container(id, addr, &place.wish)));
+                let mut attachments = node.flat_map(|node| &node.containers);
+                let attachment = attachments.find(|attachment| attachment.is_at(network.id, addr));
+                endpoints
+                    .extend(attachment.map(|attachment| container(id, addr, &attachment.wish)));
             }
             AddressOwner::Task(id) => {
                 let Some(task) = state.task(&id) else {
@@ -443,7 +445,7 @@ mod tests {
         let before = assignments(&state, node);
         assert_eq!(before.tasks.len(), 1);
         apply(&mut state, Change::RemoveNode { id: node });
-        let after = nothing(&state);
+        let after = empty_assignments(&state);
         assert!(after.generation > before.generation);
         assert!(after.tasks.is_empty() && after.networks.is_empty() && after.secrets.is_empty());
     }

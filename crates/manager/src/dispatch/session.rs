@@ -22,7 +22,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::{assignments::nothing, stops::Stops};
+use super::{assignments::empty_assignments, stops::Stops};
 use crate::{
     cluster::address,
     hub::{Hub, Session},
@@ -134,11 +134,11 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     check_node(&store.state(), node, &description)?;
     hub.sessions.heard(node);
     let period = hub.sessions.heartbeat_period(&store.state());
-    if let Some(rival) = hub.sessions.rival(node, period).await {
+    if let Some(duplicate) = hub.sessions.duplicate(node, period).await {
         let state = store.state();
         // The agent in this process has no address, so use the node's.
         let known = || state.node(&node).map(|node| node.status.addr.clone());
-        let addr = rival.addr.clone().or_else(known).unwrap_or_default();
+        let addr = duplicate.addr.clone().or_else(known).unwrap_or_default();
         return Err(SessionEnd::Refused {
             reason: in_use(node, &addr),
         });
@@ -217,7 +217,7 @@ async fn dismiss<S: AsyncWrite>(
     to_agent: &mut ToAgent<S>,
 ) -> SessionEnd {
     let messages = [
-        ManagerMessage::Assignments(nothing(&store.state())),
+        ManagerMessage::Assignments(empty_assignments(&store.state())),
         ManagerMessage::Refused {
             reason: not_a_member(node),
         },
@@ -285,10 +285,10 @@ async fn send_messages<S: AsyncWrite>(
     let mut caught_up = hub.sessions.progressed.subscribe();
     let mut sent: Option<Assignments> = None;
     let mut stops = Stops::default();
-    let mut looked = Instant::now();
+    let mut computed_at = Instant::now();
     let mut took = Duration::ZERO;
     // When to compute the assignments next, if the state has changed.
-    let mut look_at = Some(looked);
+    let mut compute_at = Some(computed_at);
     loop {
         let mut messages = Vec::new();
         let outbox = session.take_outbox();
@@ -300,8 +300,8 @@ async fn send_messages<S: AsyncWrite>(
         if outbox.probe {
             messages.push(welcome_for(period));
         }
-        if look_at.is_some_and(|at| at <= Instant::now()) {
-            (looked, look_at) = (Instant::now(), None);
+        if compute_at.is_some_and(|at| at <= Instant::now()) {
+            (computed_at, compute_at) = (Instant::now(), None);
             let state = states.borrow_and_update().clone();
             if state.node(&session.node).is_none() {
                 return dismiss(store, session.node, &mut to_agent).await;
@@ -316,7 +316,7 @@ async fn send_messages<S: AsyncWrite>(
             caught_up.mark_unchanged();
             if sent.is_some() || !session.was_down {
                 let known = || hub.sessions.applied_by_others(session.node, &state);
-                stops.hold_back(sent.as_ref(), &mut next, looked, known);
+                stops.hold_back(sent.as_ref(), &mut next, computed_at, known);
             }
             let message = news(sent.as_ref(), &next);
             hub.sessions
@@ -325,30 +325,30 @@ async fn send_messages<S: AsyncWrite>(
                 messages.push(message);
                 sent = Some(next);
             }
-            took = looked.elapsed();
+            took = computed_at.elapsed();
         }
         for message in messages {
             if let Err(error) = to_agent.send(&message).await {
                 return error.into();
             }
         }
-        let last_call = stops.end().filter(|_| look_at.is_none());
-        let next_look = || {
+        let stop_deadline = stops.end().filter(|_| compute_at.is_none());
+        let next_computation = || {
             let share = (PAUSE_PER_NODE * hub.sessions.count()).max(took + took * PAUSE_FACTOR);
-            Some((looked + share).max(Instant::now() + COALESCE))
+            Some((computed_at + share).max(Instant::now() + COALESCE))
         };
         // All arms are cancel-safe: notifications and unseen states are kept for the next iteration.
         tokio::select! {
-            changed = states.changed(), if look_at.is_none() => {
+            changed = states.changed(), if compute_at.is_none() => {
                 if changed.is_err() {
                     return SessionEnd::Stopped;
                 }
-                look_at = next_look();
+                compute_at = next_computation();
             }
-            () = sleep_until(look_at.unwrap_or(looked)), if look_at.is_some() => {}
+            () = sleep_until(compute_at.unwrap_or(computed_at)), if compute_at.is_some() => {}
             // The sender lives as long as the hub, so this cannot fail.
-            _ = caught_up.changed(), if last_call.is_some() => look_at = next_look(),
-            () = sleep_until(last_call.unwrap_or(looked)), if last_call.is_some() => look_at = last_call,
+            _ = caught_up.changed(), if stop_deadline.is_some() => compute_at = next_computation(),
+            () = sleep_until(stop_deadline.unwrap_or(computed_at)), if stop_deadline.is_some() => compute_at = stop_deadline,
             () = session.outbox_filled.notified() => {}
             () = session.heartbeat.notified() => {
                 // The kernel of a stalled process still accepts data, so only an answer shows the agent that the
@@ -368,7 +368,7 @@ pub fn news(last: Option<&Assignments>, next: &Assignments) -> Option<ManagerMes
         None => Some(ManagerMessage::Assignments(next.clone())),
         Some(last) if same_content(last, next) => None,
         Some(last) => {
-            let changes = AssignmentChanges::between(last, next, same_orders);
+            let changes = AssignmentChanges::between(last, next, same_for_node);
             Some(ManagerMessage::Changes(Box::new(changes)))
         }
     }
@@ -390,7 +390,7 @@ fn same_content(a: &Assignments, b: &Assignments) -> bool {
         containers,
         extensions,
     } = a;
-    all_alike(tasks, &b.tasks, same_orders)
+    all_alike(tasks, &b.tasks, same_for_node)
         && all_alike(secrets, &b.secrets, Secret::eq)
         && all_alike(configs, &b.configs, Config::eq)
         && all_alike(networks, &b.networks, NetworkAssignment::eq)
@@ -410,7 +410,7 @@ fn all_alike<T>(a: &[Arc<T>], b: &[Arc<T>], alike: fn(&T, &T) -> bool) -> bool {
 
 /// Returns whether two versions of a task are the same to its node. The spec never changes, and host ports are released
 /// when the task ends.
-fn same_orders(a: &Task, b: &Task) -> bool {
+fn same_for_node(a: &Task, b: &Task) -> bool {
     let has_ended = |task: &Task| task.status.state.is_terminal();
     let on_host = |port: &PortConfig| port.mode == PublishMode::Host;
     a.id == b.id
@@ -462,6 +462,6 @@ mod tests {
             task
         };
         let (running, failed) = (with_port(TaskState::Running), with_port(TaskState::Failed));
-        assert!(!same_orders(&running, &failed), "its port is free now");
+        assert!(!same_for_node(&running, &failed), "its port is free now");
     }
 }

@@ -42,11 +42,11 @@ impl Stops {
             return;
         }
         let known = known();
-        let told = sent.into_iter().flat_map(|sent| &sent.tasks);
-        let told = told.filter(|task| task.desired.wants_run());
-        let told: BTreeMap<TaskId, &Arc<Task>> = told.map(|task| (task.id, task)).collect();
+        let running = sent.into_iter().flat_map(|sent| &sent.tasks);
+        let running = running.filter(|task| task.desired.wants_run());
+        let running: BTreeMap<TaskId, &Arc<Task>> = running.map(|task| (task.id, task)).collect();
         for task in leaving {
-            let last = match told.get(&task.id) {
+            let last = match running.get(&task.id) {
                 Some(last) => Arc::clone(last),
                 None if sent.is_none() => Arc::new(Task {
                     desired: Desired::Running,

@@ -98,7 +98,7 @@ impl Sessions {
     ///
     /// An agent reconnects only after it has given up its previous session. So a session that still answers belongs to
     /// another machine. One that has missed two heartbeats of `period` is dead, and is not probed.
-    pub(crate) async fn rival(&self, node: NodeId, period: Duration) -> Option<Arc<Session>> {
+    pub(crate) async fn duplicate(&self, node: NodeId, period: Duration) -> Option<Arc<Session>> {
         let session = self.get(node)?;
         // The agent in this process sends no heartbeats.
         if session.addr.is_some() && session.heard_at.lock().elapsed() > 2 * period {
@@ -283,7 +283,7 @@ mod tests {
             }
         };
         tokio::select! {
-            rival = sessions.rival(session.node, PERIOD) => rival.is_some(),
+            duplicate = sessions.duplicate(session.node, PERIOD) => duplicate.is_some(),
             () = answers => unreachable!("it answers for ever"),
         }
     }
@@ -292,7 +292,7 @@ mod tests {
     async fn an_agent_is_accepted_at_once_after_a_partition() {
         let (sessions, _) = silent(Some("192.0.2.1"), 3 * PERIOD).await;
         let start = Instant::now();
-        assert!(sessions.rival(node_id(1), PERIOD).await.is_none());
+        assert!(sessions.duplicate(node_id(1), PERIOD).await.is_none());
         assert_eq!(start.elapsed(), Duration::ZERO);
     }
 
@@ -300,7 +300,7 @@ mod tests {
     async fn a_quick_reconnect_waits_until_the_old_session_times_out() {
         let (sessions, _) = silent(Some("192.0.2.1"), PERIOD).await;
         let start = Instant::now();
-        assert!(sessions.rival(node_id(1), PERIOD).await.is_none());
+        assert!(sessions.duplicate(node_id(1), PERIOD).await.is_none());
         assert_eq!(start.elapsed(), CLOSE_TIMEOUT + PROBE_TIMEOUT);
     }
 

@@ -18,13 +18,13 @@ pub(super) fn is_dirty(view: &ServiceView<'_>, task: &Task) -> bool {
     }
     // Credentials are needed only until the image is pulled.
     let pulled = (TaskState::Ready..=TaskState::Running).contains(&task.status.state);
-    if !equal_but_placement(&task.spec, wanted, pulled) {
+    if !equal_except_placement(&task.spec, wanted, pulled) {
         return true;
     }
     task.spec.placement != wanted.placement && !satisfies_placement(view, task)
 }
 
-fn equal_but_placement(old: &TaskSpec, new: &TaskSpec, ignore_auth: bool) -> bool {
+fn equal_except_placement(old: &TaskSpec, new: &TaskSpec, ignore_auth: bool) -> bool {
     if old == new {
         return true;
     }

@@ -9,38 +9,38 @@ use shoal_types::{
 };
 
 use super::{
-    place::{Choice, Place},
+    slot::{SlotSelection, SlotTasks},
     view::{ServiceView, keeps_tasks},
 };
 use crate::schedule::Constraint;
 
 /// Keeps one task on each node that meets the constraints. A paused node keeps its task, but gets
 /// none if it has none yet.
-pub(super) fn choose<'a>(view: &ServiceView<'_>, places: &[Place<'a>]) -> Choice<'a> {
+pub(super) fn choose<'a>(view: &ServiceView<'_>, slots: &[SlotTasks<'a>]) -> SlotSelection<'a> {
     let eligible = eligible(view);
-    let mut choice = Choice::default();
+    let mut selection = SlotSelection::default();
     let mut filled = BTreeSet::new();
-    for place in places {
-        let TaskPlace::Node(id) = place.at else {
-            choice.surplus.push((*place, Desired::Remove));
+    for slot in slots {
+        let TaskPlace::Node(id) = slot.at else {
+            selection.surplus.push((*slot, Desired::Remove));
             continue;
         };
         if view.state.node(id).is_none() {
-            choice.surplus.push((*place, Desired::Remove));
+            selection.surplus.push((*slot, Desired::Remove));
         } else if eligible.binary_search_by_key(id, |node| node.id).is_err() {
-            choice.surplus.push((*place, Desired::Shutdown));
-        } else if place.wanted().next().is_some() || place.finished(view).is_some() {
+            selection.surplus.push((*slot, Desired::Shutdown));
+        } else if slot.wanted().next().is_some() || slot.finished(view).is_some() {
             filled.insert(*id);
-            choice.kept.push(*place);
+            selection.kept.push(*slot);
         }
     }
-    choice.missing = eligible
+    selection.missing = eligible
         .iter()
         .filter(|node| !filled.contains(&node.id))
         .filter(|node| node.spec.availability == Availability::Active)
         .map(|node| TaskPlace::Node(node.id))
         .collect();
-    choice
+    selection
 }
 
 /// Returns the nodes that may run the service, ordered by id, whether or not they accept new tasks.

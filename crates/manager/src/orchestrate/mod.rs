@@ -7,11 +7,11 @@ mod dirty;
 mod enforce;
 mod global;
 mod job;
-mod place;
 mod plan;
 mod reap;
 mod replicated;
 mod restart;
+mod slot;
 mod update;
 mod view;
 
@@ -26,7 +26,7 @@ use shoal_types::{
     spec::ServiceMode,
 };
 
-use self::place::{Place, by_place};
+use self::slot::{SlotTasks, sort_by_slot};
 
 pub(crate) use self::{
     enforce::{REASON, REJECTED, enforce},
@@ -34,39 +34,39 @@ pub(crate) use self::{
     view::ServiceView,
 };
 
-/// Decides what `view`'s service needs.
+/// Returns the actions that the service in `view` needs.
 pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
     let mut plan = ServicePlan::default();
     if view.service.spec.mode.is_job() {
         job::decide(view, &mut plan);
         return plan;
     }
-    let tasks = by_place(&view.tasks);
-    let places = Place::all(&tasks);
-    let choice = match view.service.spec.mode {
-        ServiceMode::Replicated { replicas } => replicated::choose(view, &places, replicas),
-        _global => global::choose(view, &places),
+    let tasks = sort_by_slot(&view.tasks);
+    let slots = SlotTasks::all(&tasks);
+    let selection = match view.service.spec.mode {
+        ServiceMode::Replicated { replicas } => replicated::choose(view, &slots, replicas),
+        _global => global::choose(view, &slots),
     };
-    for (place, desired) in &choice.surplus {
-        for task in place.tasks {
+    for (slot, desired) in &selection.surplus {
+        for task in slot.tasks {
             plan.retire(task, *desired);
         }
     }
     // Clean up tasks that should stop and have no node, or that only await deletion.
-    let going: BTreeSet<&TaskPlace> = choice.surplus.iter().map(|(place, _)| place.at).collect();
-    let staying = places.iter().filter(|place| !going.contains(place.at));
-    for task in staying.flat_map(|place| place.tasks) {
+    let removed: BTreeSet<&TaskPlace> = selection.surplus.iter().map(|(slot, _)| slot.at).collect();
+    let staying = slots.iter().filter(|slot| !removed.contains(slot.at));
+    for task in staying.flat_map(|slot| slot.tasks) {
         if !task.desired.wants_run() {
             plan.retire(task, task.desired);
         }
     }
-    let mut tended = BTreeSet::new();
-    for place in &choice.kept {
-        if restart::tend(view, place, &mut plan) {
-            tended.insert(place.at.clone());
+    let mut restarted = BTreeSet::new();
+    for slot in &selection.kept {
+        if restart::restart_ended(view, slot, &mut plan) {
+            restarted.insert(slot.at.clone());
         }
     }
-    let steps = update::decide(view, &choice, &tended);
+    let steps = update::decide(view, &selection, &restarted);
     let rolls_back = steps
         .actions
         .iter()
@@ -78,23 +78,23 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
         plan.wake(at);
     }
     plan.actions.extend(steps.actions);
-    // `Place::all` returned `places` in sorted order.
+    // `SlotTasks::all` returned `slots` in sorted order.
     let known = |at: &TaskPlace| {
-        let found = places.binary_search_by(|place| place.at.cmp(at));
-        found.ok().map(|index| &places[index])
+        let found = slots.binary_search_by(|slot| slot.at.cmp(at));
+        found.ok().map(|index| &slots[index])
     };
-    plan.unfinished = choice.missing.len() == view.room;
-    for place in choice.missing {
-        let stopping = known(&place).is_some_and(|p| p.stopping(view).next().is_some());
+    plan.unfinished = selection.missing.len() == view.max_new_tasks;
+    for slot in selection.missing {
+        let stopping = known(&slot).is_some_and(|p| p.stopping(view).next().is_some());
         // Wait for a predecessor that is still stopping.
         let desired = if stopping {
             Desired::Ready
         } else {
             Desired::Running
         };
-        plan.create(place, desired);
+        plan.create(slot, desired);
     }
-    reap::decide(view, &choice.kept, &mut plan);
+    reap::decide(view, &selection.kept, &mut plan);
     plan
 }
 

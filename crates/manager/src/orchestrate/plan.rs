@@ -9,16 +9,16 @@ use shoal_types::{
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     Create {
-        place: TaskPlace,
+        slot: TaskPlace,
         desired: Desired,
-        /// The epoch marks a task that does not replace an ended one.
+        /// The earliest start time. It is [`Timestamp::EPOCH`] unless the task replaces one that ended.
         not_before: Timestamp,
     },
     SetDesired {
         task: TaskId,
         desired: Desired,
     },
-    /// Marks a task as shut down that was never assigned to a node.
+    /// Marks an unassigned task as shut down.
     Settle {
         task: TaskId,
     },
@@ -36,7 +36,7 @@ pub(crate) enum Action {
 pub(crate) struct ServicePlan {
     pub(crate) actions: Vec<Action>,
     pub(crate) wake_at: Option<Timestamp>,
-    /// Not all places fit in this plan, so plan again after applying it.
+    /// Not all slots fit in this plan, so plan again after applying it.
     pub(crate) unfinished: bool,
 }
 
@@ -50,9 +50,9 @@ impl ServicePlan {
         self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    pub(super) fn create(&mut self, place: TaskPlace, desired: Desired) {
+    pub(super) fn create(&mut self, slot: TaskPlace, desired: Desired) {
         self.push(Action::Create {
-            place,
+            slot,
             desired,
             not_before: Timestamp::EPOCH,
         });
@@ -60,8 +60,8 @@ impl ServicePlan {
 
     /// Requests that `task` stop. A task without a node ends immediately.
     pub(super) fn retire(&mut self, task: &Task, desired: Desired) {
-        let unheard_of = task.node.is_none();
-        if desired == Desired::Remove && (unheard_of || task.status.state.is_terminal()) {
+        let is_unassigned = task.node.is_none();
+        if desired == Desired::Remove && (is_unassigned || task.status.state.is_terminal()) {
             self.push(Action::Forget { task: task.id });
             return;
         }
@@ -71,7 +71,7 @@ impl ServicePlan {
                 desired,
             });
         }
-        if unheard_of && !task.status.state.is_terminal() {
+        if is_unassigned && !task.status.state.is_terminal() {
             self.push(Action::Settle { task: task.id });
         }
     }

@@ -3,14 +3,14 @@
 use shoal_types::TaskState;
 
 use super::{
-    place::Place,
     plan::{Action, ServicePlan},
+    slot::SlotTasks,
     view::ServiceView,
 };
 
 /// Deletes the oldest ended tasks beyond the history limit, which includes the running task. Tasks
 /// that a restart policy or a running update still counts are kept.
-pub(super) fn decide(view: &ServiceView<'_>, kept: &[Place<'_>], plan: &mut ServicePlan) {
+pub(super) fn decide(view: &ServiceView<'_>, kept: &[SlotTasks<'_>], plan: &mut ServicePlan) {
     let limit = view
         .state
         .cluster()
@@ -19,18 +19,15 @@ pub(super) fn decide(view: &ServiceView<'_>, kept: &[Place<'_>], plan: &mut Serv
         return;
     };
     let is_job = view.service.spec.mode.is_job();
-    for place in kept {
-        let attempts = place
-            .tasks
-            .last()
-            .map_or(0, |t| t.spec.restart.max_attempts);
+    for slot in kept {
+        let attempts = slot.tasks.last().map_or(0, |t| t.spec.restart.max_attempts);
         let limit = match attempts {
             0 => limit,
             n => limit.max(usize::try_from(n).unwrap_or(usize::MAX).saturating_add(1)),
         };
-        let excess = place.tasks.len().saturating_sub(limit);
-        // Always keep the newest record, because it may show that the place is finished.
-        let older = &place.tasks[..place.tasks.len().saturating_sub(1)];
+        let excess = slot.tasks.len().saturating_sub(limit);
+        // Always keep the newest record, because it may show that the slot is finished.
+        let older = &slot.tasks[..slot.tasks.len().saturating_sub(1)];
         let ended = older.iter().filter(|task| {
             let counted = view.is_updating() && view.in_update(task);
             // A job counts its completed tasks.

@@ -8,20 +8,20 @@ use std::{
 use shoal_types::{Desired, NodeId, Slot, object::TaskPlace};
 
 use super::{
-    place::{Choice, Place},
+    slot::{SlotSelection, SlotTasks},
     view::ServiceView,
 };
 
 /// Keeps `replicas` filled slots, and fills the lowest free numbers when there are fewer.
 pub(super) fn choose<'a>(
     view: &ServiceView<'_>,
-    places: &[Place<'a>],
+    slots: &[SlotTasks<'a>],
     replicas: u64,
-) -> Choice<'a> {
-    let (mut filled, empty): (Vec<_>, Vec<_>) = places
+) -> SlotSelection<'a> {
+    let (mut filled, empty): (Vec<_>, Vec<_>) = slots
         .iter()
         .copied()
-        .partition(|place| place.wanted().next().is_some() || place.finished(view).is_some());
+        .partition(|slot| slot.wanted().next().is_some() || slot.finished(view).is_some());
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
     let removed = if filled.len() > wanted {
         sort_for_removal(view, &mut filled);
@@ -29,25 +29,25 @@ pub(super) fn choose<'a>(
     } else {
         Vec::new()
     };
-    filled.sort_by_key(|place| place.at);
+    filled.sort_by_key(|slot| slot.at);
 
-    let taken: BTreeSet<&TaskPlace> = filled.iter().map(|place| place.at).collect();
+    let taken: BTreeSet<&TaskPlace> = filled.iter().map(|slot| slot.at).collect();
     let missing: Vec<TaskPlace> = (1..)
         .map(|slot| TaskPlace::Slot(Slot(slot)))
-        .filter(|place| !taken.contains(place))
-        .take((wanted - filled.len()).min(view.room))
+        .filter(|slot| !taken.contains(slot))
+        .take((wanted - filled.len()).min(view.max_new_tasks))
         .collect();
     // Keep the history of slots that are refilled, and delete that of other empty slots.
     let refilled: BTreeSet<&TaskPlace> = missing.iter().collect();
-    let forgotten: Vec<Place<'_>> = empty
+    let forgotten: Vec<SlotTasks<'_>> = empty
         .into_iter()
-        .filter(|place| !refilled.contains(place.at))
+        .filter(|slot| !refilled.contains(slot.at))
         .collect();
-    Choice {
+    SlotSelection {
         surplus: removed
             .into_iter()
             .chain(forgotten)
-            .map(|place| (place, Desired::Remove))
+            .map(|slot| (slot, Desired::Remove))
             .collect(),
         missing,
         kept: filled,
@@ -57,13 +57,13 @@ pub(super) fn choose<'a>(
 /// Sorts the slots so that the last is removed first: slots without a node or with several tasks,
 /// then slots on the nodes with the most replicas. Ties go to a slot that is not running, then to
 /// the highest number. The remaining slots are balanced.
-fn sort_for_removal(view: &ServiceView<'_>, places: &mut Vec<Place<'_>>) {
-    places.sort_by_key(|place| (Reverse(place.is_running(view)), place.at));
+fn sort_for_removal(view: &ServiceView<'_>, slots: &mut Vec<SlotTasks<'_>>) {
+    slots.sort_by_key(|slot| (Reverse(slot.is_running(view)), slot.at));
     let mut copies: BTreeMap<NodeId, u32> = BTreeMap::new();
-    let mut ordered: Vec<(u32, Place<'_>)> = std::mem::take(places)
+    let mut ordered: Vec<(u32, SlotTasks<'_>)> = std::mem::take(slots)
         .into_iter()
-        .map(|place| {
-            let wanted: Vec<_> = place.wanted().collect();
+        .map(|slot| {
+            let wanted: Vec<_> = slot.wanted().collect();
             let node = match wanted.as_slice() {
                 [only] => only.node,
                 _several => None,
@@ -76,9 +76,9 @@ fn sort_for_removal(view: &ServiceView<'_>, places: &mut Vec<Place<'_>>) {
                 }
                 None => u32::MAX,
             };
-            (copy, place)
+            (copy, slot)
         })
         .collect();
     ordered.sort_by_key(|(copy, _)| *copy);
-    places.extend(ordered.into_iter().map(|(_, place)| place));
+    slots.extend(ordered.into_iter().map(|(_, slot)| slot));
 }

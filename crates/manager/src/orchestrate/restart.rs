@@ -10,8 +10,8 @@ use shoal_types::{
 
 use super::{
     dirty::is_dirty,
-    place::{Place, should_restart},
     plan::{Action, ServicePlan},
+    slot::{SlotTasks, should_restart},
     view::ServiceView,
 };
 
@@ -20,9 +20,13 @@ use super::{
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Replaces ended tasks, starts waiting tasks and stops superseded ones. Returns whether a
-/// replacement was created, in which case nothing else may be planned for the place.
-pub(super) fn tend(view: &ServiceView<'_>, place: &Place<'_>, plan: &mut ServicePlan) -> bool {
-    let (over, live): (Vec<_>, Vec<_>) = place.wanted().partition(|task| view.is_over(task));
+/// replacement was created, in which case nothing else may be planned for the slot.
+pub(super) fn restart_ended(
+    view: &ServiceView<'_>,
+    slot: &SlotTasks<'_>,
+    plan: &mut ServicePlan,
+) -> bool {
+    let (over, live): (Vec<_>, Vec<_>) = slot.wanted().partition(|task| view.is_over(task));
     // The delay also applies if an old task still runs beside a failed start-first successor.
     if let Some(newest) = over.last()
         && live.iter().all(|task| is_dirty(view, task))
@@ -30,7 +34,7 @@ pub(super) fn tend(view: &ServiceView<'_>, place: &Place<'_>, plan: &mut Service
     {
         return true;
     }
-    let replacement = replacement(view, place, &over, &live);
+    let replacement = replacement(view, slot, &over, &live);
     let replaced = replacement.is_some();
     // A task that is leaving its node keeps running until its successor runs, if it gets one. If
     // there are several, only the newest does.
@@ -46,12 +50,12 @@ pub(super) fn tend(view: &ServiceView<'_>, place: &Place<'_>, plan: &mut Service
         hand_over(view, &live, plan);
     }
     for task in live {
-        promote(view, place, task, plan);
+        promote(view, slot, task, plan);
     }
     replaced
 }
 
-/// Returns whether a task that ended before its start time keeps its place until then. This way, a
+/// Returns whether a task that ended before its start time keeps its slot until then. This way, a
 /// task that cannot be prepared is retried once per restart delay, not as fast as it fails.
 pub(super) fn is_waiting(view: &ServiceView<'_>, task: &Task, plan: &mut ServicePlan) -> bool {
     let is_waiting =
@@ -62,25 +66,25 @@ pub(super) fn is_waiting(view: &ServiceView<'_>, task: &Task, plan: &mut Service
     is_waiting
 }
 
-/// Returns the successor of the newest ended task, if the place needs one.
+/// Returns the successor of the newest ended task, if the slot needs one.
 fn replacement(
     view: &ServiceView<'_>,
-    place: &Place<'_>,
+    slot: &SlotTasks<'_>,
     over: &[&Arc<Task>],
     live: &[&Arc<Task>],
 ) -> Option<Action> {
     let newest = over.last()?;
-    // An old task that still runs beside a failed start-first successor does not fill the place.
+    // An old task that still runs beside a failed start-first successor does not fill the slot.
     let superseded = live.iter().any(|task| !is_dirty(view, task));
     // A task that is leaving its node already has a successor. If that is outdated, the updater replaces it.
     let outdated = !live.is_empty() && (is_dirty(view, newest) || is_leaving(view, newest));
-    if superseded || outdated || !should_restart(view, newest, place) {
+    if superseded || outdated || !should_restart(view, newest, slot) {
         return None;
     }
-    let alone = over.len() == 1 && place.stopping(view).next().is_none();
+    let alone = over.len() == 1 && slot.stopping(view).next().is_none();
     let starts_beside = alone && is_leaving(view, newest);
     Some(Action::Create {
-        place: place.at.clone(),
+        slot: slot.at.clone(),
         desired: if starts_beside {
             Desired::Running
         } else {
@@ -123,7 +127,7 @@ pub(super) fn is_leaving(view: &ServiceView<'_>, task: &Task) -> bool {
         })
 }
 
-/// Once an up-to-date task runs, the others of its place stop.
+/// Stops the slot's other tasks once an up-to-date task is running.
 fn hand_over(view: &ServiceView<'_>, live: &[&Arc<Task>], plan: &mut ServicePlan) {
     let current = live
         .iter()
@@ -141,7 +145,7 @@ fn hand_over(view: &ServiceView<'_>, live: &[&Arc<Task>], plan: &mut ServicePlan
 /// Starts a prepared task once its delay is over and its predecessors have ended.
 pub(super) fn promote(
     view: &ServiceView<'_>,
-    place: &Place<'_>,
+    slot: &SlotTasks<'_>,
     task: &Task,
     plan: &mut ServicePlan,
 ) {
@@ -154,8 +158,8 @@ pub(super) fn promote(
     }
     let asked = task.not_before.max(task.meta.created_at);
     // A clock that was set forward must not shorten the wait.
-    let waiting_since = asked.max(view.even_since);
-    let deadline = place
+    let waiting_since = asked.max(view.clock_stable_since);
+    let deadline = slot
         .stopping(view)
         .filter(|other| other.id != task.id)
         .map(|other| {
@@ -164,7 +168,7 @@ pub(super) fn promote(
         .max();
     match deadline {
         Some(deadline) if view.now < deadline => plan.wake(deadline),
-        _nobody_in_the_way => {
+        _ => {
             let is_job = view.service.spec.mode.is_job();
             let desired = if is_job {
                 Desired::Complete

@@ -117,9 +117,9 @@ impl Scene {
             service: self.service(),
             tasks: self.state.tasks_of(service_id()).cloned().collect(),
             now: self.now,
-            even_since: Timestamp::EPOCH,
+            clock_stable_since: Timestamp::EPOCH,
             ran: &self.ran,
-            room: 1000,
+            max_new_tasks: 1000,
         })
     }
 
@@ -131,14 +131,14 @@ impl Scene {
         for (id, action) in (next_id..).zip(plan.actions.clone()) {
             changes.push(match action {
                 Action::Create {
-                    place,
+                    slot,
                     desired,
                     not_before,
                 } => {
                     let mut task = testing::task(WEB, id);
                     task.spec = service.spec.task.clone();
                     task.spec_version = service.spec_version;
-                    task.place = place;
+                    task.place = slot;
                     task.desired = desired;
                     task.not_before = not_before;
                     task.node = Some(testing::node_id(1 + id % 3));
@@ -196,7 +196,7 @@ fn service_id() -> ServiceId {
 
 fn create(slot: u64, desired: Desired) -> Action {
     Action::Create {
-        place: TaskPlace::Slot(Slot(slot)),
+        slot: TaskPlace::Slot(Slot(slot)),
         desired,
         not_before: Timestamp::EPOCH,
     }
@@ -416,7 +416,7 @@ fn a_new_leader_takes_no_long_run_that_it_did_not_see_for_an_early_failure() {
         let mut states = actions.iter().filter_map(updating);
         states.any(|(state, _)| state == UpdateState::Paused)
     };
-    let made = |scene: &Scene| {
+    let created = |scene: &Scene| {
         let current = scene.service().spec_version;
         let mut tasks = scene.state.tasks_of(service_id());
         tasks
@@ -424,7 +424,7 @@ fn a_new_leader_takes_no_long_run_that_it_did_not_see_for_an_early_failure() {
             .expect("a step")
             .id
     };
-    let new = made(&scene);
+    let new = created(&scene);
     let mut early = Scene {
         state: scene.state.clone(),
         now: scene.now,
@@ -490,17 +490,17 @@ fn a_removed_service_stops_its_tasks_and_forgets_the_ended_ones() {
 fn a_global_service_has_one_task_on_each_matching_node() {
     let mut scene = Scene::new(ServiceMode::Global);
     scene.edit(|s| s.task.placement.constraints = vec!["node.hostname!=node-2".to_owned()]);
-    let places = |actions: &[Action]| -> Vec<NodeId> {
-        let place = |action: &Action| match action {
+    let slots = |actions: &[Action]| -> Vec<NodeId> {
+        let slot = |action: &Action| match action {
             Action::Create {
-                place: TaskPlace::Node(node),
+                slot: TaskPlace::Node(node),
                 ..
             } => Some(*node),
             _other => None,
         };
-        actions.iter().filter_map(place).collect()
+        actions.iter().filter_map(slot).collect()
     };
-    let created = places(&scene.decide().actions);
+    let created = slots(&scene.decide().actions);
     assert_eq!(created, [testing::node_id(1), testing::node_id(3)]);
     let id = testing::node_id(3);
     let version = scene.state.node(&id).unwrap().meta.version;
@@ -508,7 +508,7 @@ fn a_global_service_has_one_task_on_each_matching_node() {
     spec.availability = Availability::Pause;
     scene.apply(vec![Change::UpdateNodeSpec { id, version, spec }]);
     assert_eq!(
-        places(&scene.decide().actions),
+        slots(&scene.decide().actions),
         [testing::node_id(1)],
         "none on a paused node"
     );

@@ -13,27 +13,27 @@ use shoal_types::{
 };
 
 use super::{
-    place::{Choice, Place},
     plan::{Action, ServicePlan},
     restart::is_leaving,
+    slot::{SlotSelection, SlotTasks},
     view::{ServiceView, ran},
 };
 
-/// Decides the next step of the service's update. `tended` places are being restarted, which makes
+/// Decides the next step of the service's update. `restarted` slots are being restarted, which makes
 /// them up to date too.
 pub(super) fn decide(
     view: &ServiceView<'_>,
-    choice: &Choice<'_>,
-    tended: &BTreeSet<TaskPlace>,
+    selection: &SlotSelection<'_>,
+    restarted: &BTreeSet<TaskPlace>,
 ) -> ServicePlan {
     let mut plan = ServicePlan::default();
     if let Some(UpdateState::Paused | UpdateState::RollbackPaused) = view.update_state() {
         return plan;
     }
-    let dirty: Vec<&Place<'_>> = choice
+    let dirty: Vec<&SlotTasks<'_>> = selection
         .kept
         .iter()
-        .filter(|place| place.is_dirty(view) && takes_updates(view, place))
+        .filter(|slot| slot.is_dirty(view) && takes_updates(view, slot))
         .collect();
     if !view.is_updating() {
         if !dirty.is_empty() {
@@ -43,7 +43,14 @@ pub(super) fn decide(
                 completed_at: None,
                 message: "update in progress".to_owned(),
             }));
-            step(view, &view.service.spec.update, dirty, 0, tended, &mut plan);
+            step(
+                view,
+                &view.service.spec.update,
+                dirty,
+                0,
+                restarted,
+                &mut plan,
+            );
         }
         return plan;
     }
@@ -53,7 +60,7 @@ pub(super) fn decide(
     } else {
         &spec.update
     };
-    let progress = Progress::of(view, choice, config, &mut plan);
+    let progress = Progress::of(view, selection, config, &mut plan);
     if let Some(action) = react_to_failures(view, config, &progress, &dirty) {
         return ServicePlan {
             actions: vec![action],
@@ -61,24 +68,31 @@ pub(super) fn decide(
         };
     }
     if dirty.is_empty() {
-        if progress.settled && tended.is_empty() {
+        if progress.settled && restarted.is_empty() {
             plan.push(Action::SetUpdate(completed(view)));
         }
         return plan;
     }
-    step(view, config, dirty, progress.in_flight, tended, &mut plan);
+    step(
+        view,
+        config,
+        dirty,
+        progress.in_flight,
+        restarted,
+        &mut plan,
+    );
     plan
 }
 
 /// The progress of the current update.
 #[derive(Default)]
 struct Progress<'a> {
-    /// Places that are being replaced, or are in the delay that follows.
+    /// Slots that are being replaced, or are in the delay that follows.
     in_flight: u64,
-    /// The newest task of each place that failed the update.
+    /// The newest task of each slot that failed the update.
     failed: Vec<&'a Task>,
-    /// Places that the update has processed.
-    places: u64,
+    /// Slots that the update has processed.
+    slots: u64,
     /// All tasks that the update created have run long enough.
     settled: bool,
 }
@@ -86,7 +100,7 @@ struct Progress<'a> {
 impl<'a> Progress<'a> {
     fn of(
         view: &ServiceView<'_>,
-        choice: &Choice<'a>,
+        selection: &SlotSelection<'a>,
         config: &UpdateConfig,
         plan: &mut ServicePlan,
     ) -> Self {
@@ -95,18 +109,20 @@ impl<'a> Progress<'a> {
             ..Self::default()
         };
         let monitor = monitor(config);
-        for place in &choice.kept {
-            let made: Vec<&'a Task> = place
+        for slot in &selection.kept {
+            let created: Vec<&'a Task> = slot
                 .tasks
                 .iter()
                 .copied()
                 .map(AsRef::as_ref)
                 .filter(|task| view.in_update(task))
                 .collect();
-            let Some(newest) = made.last() else { continue };
-            progress.places += 1;
+            let Some(newest) = created.last() else {
+                continue;
+            };
+            progress.slots += 1;
             let early = |task: &&Task| ended_by_itself(task) && ran(view, task) <= monitor;
-            progress.failed.extend(made.iter().copied().rfind(early));
+            progress.failed.extend(created.iter().copied().rfind(early));
             let since = newest.meta.updated_at;
             let running = newest.status.state == TaskState::Running;
             let ended = newest.status.state.is_terminal();
@@ -143,30 +159,30 @@ fn monitor(config: &UpdateConfig) -> Duration {
     }
 }
 
-/// Replaces as many `dirty` places as the parallelism allows, starting with those that are not running.
+/// Replaces as many `dirty` slots as the parallelism allows, starting with those that are not running.
 fn step(
     view: &ServiceView<'_>,
     config: &UpdateConfig,
-    mut dirty: Vec<&Place<'_>>,
+    mut dirty: Vec<&SlotTasks<'_>>,
     in_flight: u64,
-    tended: &BTreeSet<TaskPlace>,
+    restarted: &BTreeSet<TaskPlace>,
     plan: &mut ServicePlan,
 ) {
-    let lanes = match config.parallelism {
+    let capacity = match config.parallelism {
         0 => u64::MAX,
         limit => limit.saturating_sub(in_flight),
     };
-    dirty.retain(|place| !tended.contains(place.at));
-    dirty.sort_by_key(|place| (place.is_running(view), place.at));
-    for place in dirty
+    dirty.retain(|slot| !restarted.contains(slot.at));
+    dirty.sort_by_key(|slot| (slot.is_running(view), slot.at));
+    for slot in dirty
         .into_iter()
-        .take(usize::try_from(lanes).unwrap_or(usize::MAX))
+        .take(usize::try_from(capacity).unwrap_or(usize::MAX))
     {
-        let old: Vec<_> = place.live(view).collect();
+        let old: Vec<_> = slot.live(view).collect();
         let start_first = config.order == UpdateOrder::StartFirst;
         // If an update interrupted another, there are several outdated tasks. The most advanced one
         // keeps serving, unless a task that is leaving its node does.
-        let served = place.wanted().any(|task| is_leaving(view, task));
+        let served = slot.wanted().any(|task| is_leaving(view, task));
         let keeper = old
             .iter()
             .max_by_key(|task| task.status.state)
@@ -178,9 +194,9 @@ fn step(
         }
         // A task that this step stops may also keep running for a while.
         let superseded = old.len() > usize::from(keeper.is_some());
-        let stopping = superseded || served || place.stopping(view).next().is_some();
+        let stopping = superseded || served || slot.stopping(view).next().is_some();
         plan.create(
-            place.at.clone(),
+            slot.at.clone(),
             if stopping {
                 Desired::Ready
             } else {
@@ -195,14 +211,15 @@ fn react_to_failures(
     view: &ServiceView<'_>,
     config: &UpdateConfig,
     progress: &Progress<'_>,
-    dirty: &[&Place<'_>],
+    dirty: &[&SlotTasks<'_>],
 ) -> Option<Action> {
     let newest = progress.failed.iter().max_by_key(|t| t.meta.updated_at)?;
-    let fresh = u64::try_from(dirty.iter().filter(|p| !has_made(view, p)).count()).unwrap_or(0);
-    let total = progress.places + fresh;
+    let fresh =
+        u64::try_from(dirty.iter().filter(|p| !has_updated_task(view, p)).count()).unwrap_or(0);
+    let total = progress.slots + fresh;
     #[expect(
         clippy::cast_precision_loss,
-        reason = "counts of places are far below 2^24 or the error is far below the ratio's meaning"
+        reason = "a rounding error is too small to affect the ratio"
     )]
     let ratio = progress.failed.len() as f32 / total.max(1) as f32;
     if ratio <= config.max_failure_ratio {
@@ -238,13 +255,13 @@ fn react_to_failures(
     }
 }
 
-fn has_made(view: &ServiceView<'_>, place: &Place<'_>) -> bool {
-    place.tasks.iter().any(|task| view.in_update(task))
+fn has_updated_task(view: &ServiceView<'_>, slot: &SlotTasks<'_>) -> bool {
+    slot.tasks.iter().any(|task| view.in_update(task))
 }
 
 /// Tasks on a paused node are not updated.
-fn takes_updates(view: &ServiceView<'_>, place: &Place<'_>) -> bool {
-    let TaskPlace::Node(node) = place.at else {
+fn takes_updates(view: &ServiceView<'_>, slot: &SlotTasks<'_>) -> bool {
+    let TaskPlace::Node(node) = slot.at else {
         return true;
     };
     view.state
@@ -267,7 +284,7 @@ fn completed(view: &ServiceView<'_>) -> UpdateStatus {
     }
 }
 
-/// The task ended without having been asked to.
+/// Returns whether the task ended without a request to stop.
 fn ended_by_itself(task: &Task) -> bool {
     matches!(
         task.status.state,

@@ -16,11 +16,11 @@ pub(crate) struct ServiceView<'a> {
     pub(crate) tasks: Vec<Arc<Task>>,
     pub(crate) now: Timestamp,
     /// The time since which no clock jump has been seen. Earlier timestamps may be unreliable.
-    pub(crate) even_since: Timestamp,
+    pub(crate) clock_stable_since: Timestamp,
     /// The run time of each task that this leader saw end.
     pub(crate) ran: &'a BTreeMap<TaskId, Duration>,
-    /// The maximum number of places to fill in one plan.
-    pub(crate) room: usize,
+    /// The maximum number of slots to fill in one plan.
+    pub(crate) max_new_tasks: usize,
 }
 
 impl ServiceView<'_> {

@@ -5,9 +5,9 @@
 
 mod filter;
 mod index;
-mod place;
+mod placer;
 
 pub(crate) use filter::Request;
 pub(crate) use index::{NodeIndex, takes_new_tasks};
-pub(crate) use place::Placer;
+pub(crate) use placer::Placer;
 pub(crate) use shoal_types::spec::Constraint;

@@ -24,7 +24,7 @@ use super::{Inner, describe};
 use crate::task::{
     blueprint, container_id, mounts,
     requests::{Removal, Requests},
-    worker::Shown,
+    worker::LocalStatus,
 };
 
 type Result<T = ()> = std::result::Result<T, EngineError>;
@@ -34,23 +34,23 @@ pub(super) struct TaskContainer {
     agent: Arc<Inner>,
     id: ContainerId,
     task: Arc<Task>,
-    shown: Arc<Mutex<Shown>>,
+    local: Arc<Mutex<LocalStatus>>,
     requests: Arc<Requests>,
 }
 
 impl Owner for TaskContainer {
     fn describe(&self) -> Option<Desired> {
         let (image, node) = (self.image(), self.agent.description.borrow().clone());
-        let shown = self.shown.lock().clone();
-        describe::record(&shown, image.as_deref(), &node)
+        let local = self.local.lock().clone();
+        describe::record(&local, image.as_deref(), &node)
     }
 
     fn observe(&self, state: Option<&ContainerState>) -> Option<Observed> {
-        Some(describe::observed(&self.shown.lock(), state?))
+        Some(describe::observed(&self.local.lock(), state?))
     }
 
     fn image(&self) -> Option<Arc<Image>> {
-        let known = self.shown.lock().image.clone();
+        let known = self.local.lock().image.clone();
         let images = self.agent.engine.images();
         known.or_else(|| images.get(&self.task.spec.container.image).ok())
     }
@@ -62,9 +62,9 @@ impl Owner for TaskContainer {
     }
 
     fn stage(&self) -> Stage {
-        match &*self.shown.lock() {
-            shown if shown.is_removed => Stage::Removed,
-            shown if has_ended(shown) => Stage::Ended,
+        match &*self.local.lock() {
+            local if local.is_removed => Stage::Removed,
+            local if has_ended(local) => Stage::Ended,
             _ => Stage::Active,
         }
     }
@@ -89,9 +89,9 @@ impl Owner for TaskContainer {
     /// An ended task never exits again, so its next exit is its removal.
     fn wait(self: Arc<Self>, condition: WaitFor) -> BoxFuture<'static, i32> {
         let until_removed = condition == WaitFor::Removed
-            || (condition == WaitFor::NextExit && has_ended(&self.shown.lock()));
+            || (condition == WaitFor::NextExit && has_ended(&self.local.lock()));
         Box::pin(async move {
-            self.until(|shown| shown.is_removed || (!until_removed && has_ended(shown)))
+            self.until(|local| local.is_removed || (!until_removed && has_ended(local)))
                 .await;
             self.exit_code()
         })
@@ -103,7 +103,7 @@ impl TaskContainer {
     pub(super) fn register(
         agent: &Arc<Inner>,
         task: &Arc<Task>,
-        shown: Arc<Mutex<Shown>>,
+        local: Arc<Mutex<LocalStatus>>,
         requests: Arc<Requests>,
     ) -> Registration {
         let id = container_id(&task.id);
@@ -111,7 +111,7 @@ impl TaskContainer {
             agent: agent.clone(),
             id,
             task: task.clone(),
-            shown,
+            local,
             requests,
         };
         agent.engine.register(id, task.name(), Arc::new(container))
@@ -224,7 +224,7 @@ impl TaskContainer {
             self.until(has_ended).await;
         }
         self.requests.remove(Removal { volumes });
-        self.until(|shown| shown.is_removed).await;
+        self.until(|local| local.is_removed).await;
         Ok(())
     }
 
@@ -245,10 +245,10 @@ impl TaskContainer {
         let applied = self.runtime().update(self.id.as_str(), &resources).await;
         applied.map_err(|error| self.error(error))?;
         let saved = {
-            let mut shown = self.shown.lock();
-            shown.updated.extend(update.request);
+            let mut local = self.local.lock();
+            local.updated.extend(update.request);
             let saved = &self.agent.saved;
-            saved.store_updated(&self.task.id, &shown.updated)
+            saved.store_updated(&self.task.id, &local.updated)
         };
         saved.map_err(|error| EngineError::Failed(error_chain(&error)))?;
         self.emit(EventKind::Updated);
@@ -283,10 +283,10 @@ impl TaskContainer {
     }
 
     /// Waits until the worker reports `condition`, or has ended.
-    async fn until(&self, condition: impl Fn(&Shown) -> bool) {
+    async fn until(&self, condition: impl Fn(&LocalStatus) -> bool) {
         let mut changed = self.agent.changed.subscribe();
         loop {
-            let holds = condition(&self.shown.lock());
+            let holds = condition(&self.local.lock());
             let is_done = holds || !self.agent.tasks.lock().contains_key(&self.task.id);
             if is_done || changed.changed().await.is_err() {
                 return;
@@ -306,7 +306,7 @@ impl TaskContainer {
     }
 
     fn exit_code(&self) -> i32 {
-        self.shown.lock().exit_code()
+        self.local.lock().exit_code()
     }
 
     fn runtime(&self) -> &Runtime {
@@ -348,8 +348,8 @@ fn runs(state: &ContainerState) -> bool {
     matches!(state.phase, Phase::Running(_))
 }
 
-fn has_ended(shown: &Shown) -> bool {
-    shown.status.state.is_terminal()
+fn has_ended(local: &LocalStatus) -> bool {
+    local.status.state.is_terminal()
 }
 
 fn parse(text: &str) -> Result<Signal> {

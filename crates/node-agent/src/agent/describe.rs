@@ -18,15 +18,15 @@ use shoal_types::{
     template::expanded,
 };
 
-use crate::task::{blueprint, ports, worker::Shown};
+use crate::task::{blueprint, ports, worker::LocalStatus};
 
 /// Returns the record that the container would have if it were standalone. It is never stored.
 pub(super) fn record(
-    shown: &Shown,
+    local: &LocalStatus,
     image: Option<&Image>,
     node: &NodeDescription,
 ) -> Option<Desired> {
-    let task = &shown.task;
+    let task = &local.task;
     let mut blueprint = blueprint::blueprint(task, image, node).ok()?;
     blueprint.spec.labels = blueprint::labels(task, None);
     if !blueprint.spec.mounts.is_empty() {
@@ -41,7 +41,7 @@ pub(super) fn record(
         ("NanoCpus", &mut limits.nano_cpus),
         ("PidsLimit", &mut limits.pids),
     ] {
-        *limit = shown
+        *limit = local
             .updated
             .get(field)
             .and_then(Value::as_u64)
@@ -63,7 +63,7 @@ pub(super) fn record(
     // ports never are.
     let unbound = task.endpoint.ports.iter();
     let unbound =
-        unbound.filter(|port| port.mode != PublishMode::Host || shown.status.ports.is_empty());
+        unbound.filter(|port| port.mode != PublishMode::Host || local.status.ports.is_empty());
     Some(Desired {
         blueprint,
         created: task.meta.created_at,
@@ -73,14 +73,14 @@ pub(super) fn record(
         links: Vec::new(),
         restart: RestartPolicy::No,
         auto_remove: false,
-        request: request(task, &shown.updated),
+        request: request(task, &local.updated),
         goal: Goal::new(GoalState::Running, 0, String::new()),
     })
 }
 
 /// Combines the runtime's state with the task's addresses, ports and health.
-pub(super) fn observed(shown: &Shown, state: &ContainerState) -> Observed {
-    let place = |(number, attachment): (u32, &NetworkAttachment)| Attachment {
+pub(super) fn observed(local: &LocalStatus, state: &ContainerState) -> Observed {
+    let attach = |(number, attachment): (u32, &NetworkAttachment)| Attachment {
         network: attachment.network.to_string(),
         wish: String::new(),
         number,
@@ -89,8 +89,8 @@ pub(super) fn observed(shown: &Shown, state: &ContainerState) -> Observed {
         internal: false,
     };
     let mut run = Run {
-        places: (0..).zip(&shown.task.attachments).map(place).collect(),
-        ports: shown.status.ports.iter().map(ports::binding).collect(),
+        places: (0..).zip(&local.task.attachments).map(attach).collect(),
+        ports: local.status.ports.iter().map(ports::binding).collect(),
         ..Run::default()
     };
     let (status, pid) = match &state.phase {
@@ -120,7 +120,7 @@ pub(super) fn observed(shown: &Shown, state: &ContainerState) -> Observed {
         status,
         run,
         pid,
-        health: shown.health.clone(),
+        health: local.health.clone(),
         ..Observed::default()
     }
 }

@@ -86,7 +86,7 @@ impl Inner {
 
     /// Takes over the saved set. After a reboot, first waits for a manager's set or a timeout.
     async fn recover(&self) -> Progress {
-        let loaded = self.tools.loaded.as_ref();
+        let loaded = self.context.loaded.as_ref();
         let stale = loaded.filter(|_| !self.saved.is_of_this_boot());
         let mut progress = Progress::new(loaded.cloned(), stale.is_some());
         let Some(stale) = stale else {
@@ -111,7 +111,7 @@ impl Inner {
                 ended.extend(self.saved.end_of(&task.id).map(|status| (task.id, status)));
             }
             if ports::wanted(task).next().is_some() {
-                let bound = entry.map(|entry| entry.shown.lock().status.ports.clone());
+                let bound = entry.map(|entry| entry.local.lock().status.ports.clone());
                 host_ports.insert(
                     task.id,
                     bound.unwrap_or_else(|| self.saved.ports_of(&task.id)),
@@ -163,7 +163,7 @@ impl Inner {
         // With local statuses, a running task stays reachable after a restart, before its new worker has inspected it.
         let set = {
             let tasks = self.tasks.lock();
-            restart::with_own_statuses(set, |id| Some(tasks.get(id)?.shown.lock().status.clone()))
+            restart::with_own_statuses(set, |id| Some(tasks.get(id)?.local.lock().status.clone()))
         };
         let Err(error) = self.saved.store(&set) else {
             *self.save_error.lock() = None;
@@ -259,8 +259,8 @@ impl Inner {
         let tasks = self.tasks.lock();
         for (id, entry) in ids.iter().filter_map(|id| tasks.get_key_value(id)) {
             // The lock is held until the status is queued, so that it cannot overwrite a newer one.
-            let shown = entry.shown.lock();
-            self.tools.outbox.put(*id, shown.status.clone());
+            let local = entry.local.lock();
+            self.context.outbox.put(*id, local.status.clone());
         }
     }
 
@@ -272,7 +272,7 @@ impl Inner {
         let is_forgotten = |owner: &ContainerId| {
             !assigned.contains(owner) && self.engine.find_standalone(owner.as_str()).is_err()
         };
-        if let Err(error) = mounts::keep_borrowed(&self.engine, is_forgotten) {
+        if let Err(error) = mounts::keep_shared_volumes(&self.engine, is_forgotten) {
             warn!(
                 error = error_chain(&error),
                 "failed to keep a borrowed volume"

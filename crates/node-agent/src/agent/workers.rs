@@ -13,7 +13,7 @@ use crate::{
     pass::WorkerView,
     task::{
         requests::Requests,
-        worker::{Assignment, Shown, Worker},
+        worker::{Assignment, LocalStatus, Worker},
     },
 };
 
@@ -23,12 +23,12 @@ impl Entry {
             Assignment::Task(task) => Some(task.desired),
             Assignment::Nothing => None,
         };
-        let shown = self.shown.lock();
+        let local = self.local.lock();
         WorkerView {
-            task: shown.task.clone(),
+            task: local.task.clone(),
             desired,
-            state: shown.status.state,
-            reachable: shown.reachable(),
+            state: local.status.state,
+            reachable: local.reachable(),
         }
     }
 }
@@ -50,7 +50,7 @@ impl Inner {
     ) {
         // Locked before the spawn, so that a worker that exits at once finds its entry to remove.
         let mut tasks = self.tasks.lock();
-        let shown = Shown {
+        let local = LocalStatus {
             task: task.clone(),
             image: None,
             health: None,
@@ -59,11 +59,11 @@ impl Inner {
             is_removed: false,
             updated: self.saved.updated_of(&task.id),
         };
-        let shown = Arc::new(Mutex::new(shown));
+        let local = Arc::new(Mutex::new(local));
         let (sender, receiver) = watch::channel(Assignment::Task(task.clone()));
         let requests = Arc::new(Requests::default());
-        let (tools, changed) = (self.tools.clone(), self.changed.clone());
-        let mut worker = Worker::new(tools, receiver, shown.clone(), changed, requests.clone());
+        let (context, changed) = (self.context.clone(), self.changed.clone());
+        let mut worker = Worker::new(context, receiver, local.clone(), changed, requests.clone());
         let span = info_span!("task", task.id = %task.id, service.id = %task.service);
         let guard = EntryGuard {
             inner: self.clone(),
@@ -79,8 +79,8 @@ impl Inner {
         );
         let entry = Entry {
             wanted: sender,
-            shown: shown.clone(),
-            _registration: TaskContainer::register(self, task, shown, requests),
+            local: local.clone(),
+            _registration: TaskContainer::register(self, task, local, requests),
         };
         tasks.insert(task.id, entry);
     }

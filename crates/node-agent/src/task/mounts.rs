@@ -88,7 +88,7 @@ pub(crate) fn mounts(
 
 /// Keeps the anonymous volumes of the containers that `is_removed` selects, if a standalone container mounts them too
 /// (`--volumes-from`).
-pub(crate) fn keep_borrowed(
+pub(crate) fn keep_shared_volumes(
     engine: &Engine,
     is_removed: impl Fn(&ContainerId) -> bool,
 ) -> Result<(), VolumeError> {

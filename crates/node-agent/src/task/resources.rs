@@ -35,7 +35,7 @@ mod tests {
             count: 3,
         };
         let variables = resource_variables(&[named("a"), counted, named("b")]);
-        let shown: Vec<String> = variables.iter().map(|(k, v)| format!("{k}={v}")).collect();
-        assert_eq!(shown, ["DOCKER_RESOURCE_GPU=a,b", "DOCKER_RESOURCE_SSD=3"]);
+        let local: Vec<String> = variables.iter().map(|(k, v)| format!("{k}={v}")).collect();
+        assert_eq!(local, ["DOCKER_RESOURCE_GPU=a,b", "DOCKER_RESOURCE_SSD=3"]);
     }
 }

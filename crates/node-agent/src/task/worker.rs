@@ -32,7 +32,7 @@ use super::{blueprint, machine, ports, requests::Requests};
 use crate::{network, saved::Saved, session::Outbox};
 
 /// The parts of the node that all workers share.
-pub(crate) struct Tools {
+pub(crate) struct WorkerContext {
     pub(crate) engine: shoal_engine::Engine,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) description: watch::Receiver<NodeDescription>,
@@ -44,7 +44,7 @@ pub(crate) struct Tools {
     pub(crate) loaded: Option<Arc<Assignments>>,
 }
 
-impl Tools {
+impl WorkerContext {
     /// Returns the newest assignments, and whether a manager sent them to this agent.
     fn newest(&self) -> (Arc<Assignments>, bool) {
         let newest = self.assignments.borrow().clone().unwrap_or_default();
@@ -70,7 +70,7 @@ impl Assignment {
 
 /// The state that a worker publishes for its task.
 #[derive(Debug, Clone)]
-pub(crate) struct Shown {
+pub(crate) struct LocalStatus {
     pub(crate) task: Arc<Task>,
     pub(crate) status: TaskStatus,
     pub(crate) image: Option<Arc<Image>>,
@@ -83,7 +83,7 @@ pub(crate) struct Shown {
     pub(crate) updated: serde_json::Map<String, serde_json::Value>,
 }
 
-impl Shown {
+impl LocalStatus {
     pub(crate) fn exit_code(&self) -> i32 {
         let container = self.status.container.as_ref();
         container.map_or(0, |container| container.exit_code)
@@ -128,7 +128,7 @@ impl Shown {
 }
 
 pub(crate) struct Worker {
-    tools: Arc<Tools>,
+    context: Arc<WorkerContext>,
     id: TaskId,
     container: Container,
     updates: watch::Receiver<Assignment>,
@@ -137,8 +137,8 @@ pub(crate) struct Worker {
     /// The desired and observed states of the previous pass. Each transition gets its own attempts.
     transition: Option<(Desired, TaskState)>,
     taken: watch::Receiver<BTreeMap<HostPort, PortUser>>,
-    shown: Arc<Mutex<Shown>>,
-    /// Incremented whenever `shown` changes.
+    local: Arc<Mutex<LocalStatus>>,
+    /// Incremented whenever `local` changes.
     changed: watch::Sender<u64>,
     requests: Arc<Requests>,
 }
@@ -168,7 +168,7 @@ impl Workload for Worker {
         let mut transition = None;
         if let Assignment::Task(task) = &self.assignment {
             if !Arc::ptr_eq(&self.task(), task) {
-                self.show(|shown| shown.task = task.clone());
+                self.update_local(|local| local.task = task.clone());
             }
             transition = Some((task.desired, self.state()));
         }
@@ -190,7 +190,7 @@ impl Workload for Worker {
             return if is_running { self.stop() } else { forget }.into();
         };
         let state = self.state();
-        let action = if self.requests.removal().is_some() && !self.shown().is_removed {
+        let action = if self.requests.removal().is_some() && !self.local().is_removed {
             machine::remove(task.desired, state, container)
         } else {
             let health = observed.health.as_ref().map(|health| health.status);
@@ -257,19 +257,19 @@ impl Workload for Worker {
     fn health_check(&self) -> Option<(Check, Health)> {
         let (task, image) = (self.task(), self.known_image());
         let check = Check::of(task.spec.container.health.as_ref(), image.as_deref())?;
-        Some((check, Health::new(self.shown().was_healthy)))
+        Some((check, Health::new(self.local().was_healthy)))
     }
 
     fn set_health(&mut self, health: &Health) {
-        if self.shown().health_status() == Some(health.status) {
+        if self.local().health_status() == Some(health.status) {
             // Only a change of status needs to wake the agent.
-            self.shown().health = Some(health.clone());
+            self.local().health = Some(health.clone());
         } else {
-            self.show(|shown| shown.health = Some(health.clone()));
+            self.update_local(|local| local.health = Some(health.clone()));
         }
-        if health.status == HealthStatus::Healthy && !self.shown().was_healthy {
-            self.shown().was_healthy = true;
-            if let Err(error) = self.tools.saved.store_healthy(&self.id) {
+        if health.status == HealthStatus::Healthy && !self.local().was_healthy {
+            self.local().was_healthy = true;
+            if let Err(error) = self.context.saved.store_healthy(&self.id) {
                 let error = error_chain(&error);
                 warn!(error, "failed to save that the task is healthy");
             }
@@ -278,9 +278,9 @@ impl Workload for Worker {
 
     fn settled(&mut self, observed: &Observation) {
         if observed.running().is_some() {
-            let (set, _) = self.tools.newest();
+            let (set, _) = self.context.newest();
             let unpublished = network::unpublished(&self.task(), &set, &self.taken.borrow());
-            let unhealthy = self.shown().health_error();
+            let unhealthy = self.local().health_error();
             let unhealthy = unhealthy.filter(|_| unpublished.is_empty());
             self.set_error(unhealthy.unwrap_or(unpublished));
         } else {
@@ -303,20 +303,20 @@ impl Workload for Worker {
 
 impl Worker {
     pub(crate) fn new(
-        tools: Arc<Tools>,
+        context: Arc<WorkerContext>,
         updates: watch::Receiver<Assignment>,
-        shown: Arc<Mutex<Shown>>,
+        local: Arc<Mutex<LocalStatus>>,
         changed: watch::Sender<u64>,
         requests: Arc<Requests>,
     ) -> Self {
         let (task, ended) = {
-            let shown = shown.lock();
-            (shown.task.clone(), shown.status.state.is_terminal())
+            let local = local.lock();
+            (local.task.clone(), local.status.state.is_terminal())
         };
-        let engine = &tools.engine;
+        let engine = &context.engine;
         let image = engine.images().get(&task.spec.container.image).ok();
-        let (set, _) = tools.newest();
-        let node = tools.description.borrow().clone();
+        let (set, _) = context.newest();
+        let node = context.description.borrow().clone();
         let subject = blueprint::subject(&task, image.as_deref(), &set, &node);
         Self {
             id: task.id,
@@ -325,9 +325,9 @@ impl Worker {
             updates,
             assignment: Assignment::Task(task),
             transition: None,
-            taken: tools.taken.clone(),
-            tools,
-            shown,
+            taken: context.taken.clone(),
+            context,
+            local,
             changed,
             requests,
         }
@@ -343,9 +343,9 @@ impl Worker {
     }
 
     fn known_image(&self) -> Option<Arc<Image>> {
-        let (shown, images) = (self.shown(), self.tools.engine.images());
-        let known = shown.image.clone();
-        known.or_else(|| images.get(&shown.task.spec.container.image).ok())
+        let (local, images) = (self.local(), self.context.engine.images());
+        let known = local.image.clone();
+        known.or_else(|| images.get(&local.task.spec.container.image).ok())
     }
 
     async fn attach(&mut self, task: &Task) -> Result<(), StepError> {
@@ -356,7 +356,7 @@ impl Worker {
     }
 
     fn endpoints(&self, task: &Task) -> ContainerEndpoints {
-        let (set, _) = self.tools.newest();
+        let (set, _) = self.context.newest();
         ContainerEndpoints {
             group: network::stack(task).into(),
             search: network::search(task, &set),
@@ -371,7 +371,7 @@ impl Worker {
         if self.container.holds_ports() {
             return Ok(());
         }
-        let known = self.shown().status.ports.clone();
+        let known = self.local().status.ports.clone();
         let wanted = if known.is_empty() {
             ports::wanted(task).cloned().collect()
         } else {
@@ -381,11 +381,11 @@ impl Worker {
         let taken = self.container.publish(&bindings)?;
         let ports = ports::numbered(wanted, &taken);
         if ports != known {
-            if let Err(error) = self.tools.saved.store_ports(&self.id, &ports) {
+            if let Err(error) = self.context.saved.store_ports(&self.id, &ports) {
                 let error = error_chain(&error);
                 warn!(error, "failed to save the task's host ports");
             }
-            self.show(|shown| shown.status.ports = ports);
+            self.update_local(|local| local.status.ports = ports);
         }
         Ok(())
     }
@@ -396,9 +396,9 @@ impl Worker {
             return self.enter_now(TaskState::Failed, "starting", error).await;
         }
         // After a reboot the task gets a new container, with the service's limits.
-        let was_updated = !std::mem::take(&mut self.shown().updated).is_empty();
+        let was_updated = !std::mem::take(&mut self.local().updated).is_empty();
         if was_updated {
-            let saved = &self.tools.saved;
+            let saved = &self.context.saved;
             let cleared = saved.store_updated(&self.id, &serde_json::Map::new());
             cleared.map_err(StepError::transient)?;
         }
@@ -415,25 +415,25 @@ impl Worker {
 
     /// Releases the task's addresses. Must precede the report that the task has ended.
     async fn detach(&mut self) {
-        let endpoints = endpoints(&self.shown().task);
+        let endpoints = endpoints(&self.local().task);
         self.container.detach(&endpoints).await;
     }
 
-    fn show(&self, edit: impl FnOnce(&mut Shown)) {
-        edit(&mut self.shown());
+    fn update_local(&self, edit: impl FnOnce(&mut LocalStatus)) {
+        edit(&mut self.local());
         self.changed.send_modify(|count| *count += 1);
     }
 
-    fn shown(&self) -> MutexGuard<'_, Shown> {
-        self.shown.lock()
+    fn local(&self) -> MutexGuard<'_, LocalStatus> {
+        self.local.lock()
     }
 
     fn task(&self) -> Arc<Task> {
-        self.shown().task.clone()
+        self.local().task.clone()
     }
 
     fn state(&self) -> TaskState {
-        self.shown().status.state
+        self.local().status.state
     }
 }
 

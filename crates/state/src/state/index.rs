@@ -14,7 +14,7 @@ impl State {
                 replace(&mut self.nodes, before, after, |n| n.id);
                 reindex(&mut self.addresses, before, after, |n| {
                     let owner = AddressOwner::Node(n.id);
-                    let given = n.containers.iter().flat_map(|place| &place.given);
+                    let given = n.containers.iter().flat_map(|attachment| &attachment.given);
                     given.map(move |at| (*at, owner))
                 });
             }

@@ -69,7 +69,7 @@ fn save(credentials: &Credentials, dir: &Path, seal: Option<&Seal>) -> io::Resul
     let written = write_set(credentials, &set, seal)
         // The set must be durable before a link points to it.
         .and_then(|()| sync(dir))
-        .and_then(|()| point(dir, CURRENT, &name));
+        .and_then(|()| replace_link(dir, CURRENT, &name));
     if let Err(error) = written {
         // No link points to the set, and it contains a private key.
         drop(fs::remove_dir_all(&set));
@@ -80,7 +80,7 @@ fn save(credentials: &Credentials, dir: &Path, seal: Option<&Seal>) -> io::Resul
         if fs::read_link(dir.join(file)).is_ok_and(|to| to == Path::new(&target)) {
             continue;
         }
-        point(dir, file, &target)?;
+        replace_link(dir, file, &target)?;
     }
     sync(dir)?;
     sweep(dir, &name);
@@ -95,7 +95,7 @@ fn write_set(credentials: &Credentials, set: &Path, seal: Option<&Seal>) -> io::
             .create_new(true)
             .mode(mode)
             .open(set.join(name))?;
-        file.write_all(armour(label, der).as_bytes())?;
+        file.write_all(encode_pem(label, der).as_bytes())?;
         file.sync_all()
     };
     let key = credentials.0.key.pkcs8();
@@ -109,7 +109,7 @@ fn write_set(credentials: &Credentials, set: &Path, seal: Option<&Seal>) -> io::
 }
 
 /// Atomically creates or replaces `dir/name` with a link to `target`.
-fn point(dir: &Path, name: &str, target: &str) -> io::Result<()> {
+fn replace_link(dir: &Path, name: &str, target: &str) -> io::Result<()> {
     let new = dir.join(format!("{SET}{:016x}.link", rand::random::<u64>()));
     symlink(target, &new)?;
     fs::rename(&new, dir.join(name)).inspect_err(|_| drop(fs::remove_file(&new)))
@@ -165,12 +165,12 @@ fn load(dir: &Path, seal: Option<&Seal>) -> Result<Option<Credentials>, Credenti
 
 fn load_set(set: &Path, seal: Option<&Seal>) -> Result<Credentials, CredentialsError> {
     let mut key = read(set, KEY)?;
-    if let Some(sealed) = disarm(SEALED, &key) {
+    if let Some(sealed) = decode_pem(SEALED, &key) {
         let opened = seal.and_then(|seal| seal.open(&sealed));
         let opened = opened.ok_or_else(|| CredentialsError::Locked {
             path: set.join(KEY),
         })?;
-        key = armour("PRIVATE KEY", &opened).into_bytes();
+        key = encode_pem("PRIVATE KEY", &opened).into_bytes();
     }
     let key = PrivatePkcs8KeyDer::from_pem_slice(&key)
         .ok()
@@ -203,7 +203,7 @@ fn damaged(set: &Path, name: &str, what: &'static str) -> CredentialsError {
 }
 
 /// Decodes the PEM block with this label.
-fn disarm(label: &str, text: &[u8]) -> Option<Vec<u8>> {
+fn decode_pem(label: &str, text: &[u8]) -> Option<Vec<u8>> {
     let text = std::str::from_utf8(text).ok()?;
     let body = text.strip_prefix(&format!("-----BEGIN {label}-----\n"))?;
     let (body, _end) = body.split_once("-----")?;
@@ -211,7 +211,7 @@ fn disarm(label: &str, text: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Encodes `der` as PEM (RFC 7468).
-fn armour(label: &str, der: &[u8]) -> String {
+fn encode_pem(label: &str, der: &[u8]) -> String {
     let body = BASE64_STANDARD.encode(der);
     let mut text = format!("-----BEGIN {label}-----\n");
     for line in body.as_bytes().chunks(64) {
@@ -356,8 +356,8 @@ mod tests {
             fs::write(dir.path().join(file), text).expect("written");
             Credentials::load(dir.path()).expect_err("must not load")
         };
-        let pem = |der| armour("CERTIFICATE", der);
-        let key = armour("PRIVATE KEY", stranger.0.key.pkcs8());
+        let pem = |der| encode_pem("CERTIFICATE", der);
+        let key = encode_pem("PRIVATE KEY", stranger.0.key.pkcs8());
         for (file, text, part) in [
             (KEY, "", "node.key holds no usable P-256 private key"),
             (CERTIFICATE, "x", "node.crt holds no usable certificate"),

@@ -48,15 +48,16 @@ impl NetworkSpec {
     /// Returns whether traffic between nodes is encrypted. As in Docker, the option needs no value; an explicit false
     /// disables it.
     pub fn is_encrypted(&self) -> bool {
-        let told = self.driver_options.get(Self::ENCRYPTED);
+        let value = self.driver_options.get(Self::ENCRYPTED);
         let is_no = |text: &String| matches!(&*text.to_lowercase(), "false" | "f" | "0");
-        told.is_some_and(|text| !is_no(text))
+        value.is_some_and(|text| !is_no(text))
     }
 
     /// Returns the MTU between nodes, if the option is set.
     pub fn mtu(&self) -> Option<u16> {
-        let told = self.driver_options.get(Self::MTU);
-        told.and_then(|text| text.parse().ok())
+        let value = self.driver_options.get(Self::MTU);
+        value
+            .and_then(|text| text.parse().ok())
             .filter(|mtu| *mtu > 0)
     }
 }

@@ -7,10 +7,10 @@ fn the_successor_of_a_task_on_a_drained_node_waits_for_its_end_but_for_no_delay(
     let mut scene = Scene::replicas(1);
     scene.task(1, 1, 1, TaskState::Running);
     scene.drain(1);
-    let made = scene.step(3);
+    let created = scene.step(3);
     assert!(
-        matches!(made[1], Action::Create { not_before, .. } if not_before == scene.now),
-        "{made:?}"
+        matches!(created[1], Action::Create { not_before, .. } if not_before == scene.now),
+        "{created:?}"
     );
     let stop = Duration::from_secs(70);
     assert_eq!(
@@ -32,16 +32,16 @@ fn a_task_on_a_drained_node_serves_until_its_successor_runs_if_the_service_start
     scene.edit(|s| s.update.order = UpdateOrder::StartFirst);
     scene.task(1, 1, 1, TaskState::Running);
     scene.drain(1);
-    let made = scene.step(4);
+    let created = scene.step(4);
     assert!(
         matches!(
-            made[..],
+            created[..],
             [Action::Create {
                 desired: Desired::Running,
                 ..
             }]
         ),
-        "{made:?}"
+        "{created:?}"
     );
     for state in [TaskState::Preparing, TaskState::Starting] {
         scene.status(4, state);
@@ -49,11 +49,11 @@ fn a_task_on_a_drained_node_serves_until_its_successor_runs_if_the_service_start
     }
     // A successor that fails is followed by another, and the old one serves on.
     scene.status(4, TaskState::Failed);
-    let made = scene.step(6);
+    let created = scene.step(6);
     assert!(
-        matches!(made[..], [Action::SetDesired { task, .. }, Action::Create { .. }]
+        matches!(created[..], [Action::SetDesired { task, .. }, Action::Create { .. }]
             if task == testing::task_id(4)),
-        "{made:?}"
+        "{created:?}"
     );
     scene.pass_time(Duration::from_secs(5));
     assert_eq!(scene.step(9), [set(7, Desired::Running)]);
@@ -81,16 +81,16 @@ fn an_update_in_the_middle_of_a_drain_never_makes_a_third_running_task() {
     scene.drain(1);
     scene.step(4);
     scene.edit(|s| s.task.force_update += 1);
-    let made = scene.step(6);
-    let retired = made.contains(&set(4, Desired::Shutdown));
+    let created = scene.step(6);
+    let retired = created.contains(&set(4, Desired::Shutdown));
     assert!(
-        retired && made.contains(&create(1, Desired::Ready)),
-        "{made:?}"
+        retired && created.contains(&create(1, Desired::Ready)),
+        "{created:?}"
     );
-    assert!(!made.contains(&set(1, Desired::Shutdown)), "{made:?}");
+    assert!(!created.contains(&set(1, Desired::Shutdown)), "{created:?}");
     // Back to the spec of the one that leaves: what the update made is replaced, not joined.
     scene.edit(|s| s.task.force_update -= 1);
-    let made = scene.step(20);
+    let created = scene.step(20);
     let created = |a: &&Action| matches!(a, Action::Create { .. });
     let stopped = |a: &&Action| {
         matches!(
@@ -102,8 +102,8 @@ fn an_update_in_the_middle_of_a_drain_never_makes_a_third_running_task() {
         )
     };
     let counts = (
-        made.iter().filter(created).count(),
-        made.iter().filter(stopped).count(),
+        created.iter().filter(created).count(),
+        created.iter().filter(stopped).count(),
     );
-    assert_eq!(counts, (1, 1), "{made:?}");
+    assert_eq!(counts, (1, 1), "{created:?}");
 }

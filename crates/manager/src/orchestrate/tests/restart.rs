@@ -8,7 +8,7 @@ fn a_failed_task_is_replaced_in_its_own_slot_after_the_delay() {
     scene.task(1, 1, 1, TaskState::Failed);
     let due = scene.now.after(Duration::from_secs(5));
     let replacement = Action::Create {
-        place: TaskPlace::Slot(Slot(1)),
+        slot: TaskPlace::Slot(Slot(1)),
         desired: Desired::Ready,
         not_before: due,
     };
@@ -40,7 +40,7 @@ fn what_cannot_be_prepared_is_tried_again_once_for_each_delay() {
     assert_eq!(scene.decide(), waits);
     scene.pass_time(Duration::from_secs(5));
     let replacement = Action::Create {
-        place: TaskPlace::Slot(Slot(1)),
+        slot: TaskPlace::Slot(Slot(1)),
         desired: Desired::Ready,
         not_before: due.after(Duration::from_secs(5)),
     };
@@ -63,16 +63,16 @@ fn a_new_version_that_cannot_be_prepared_beside_the_old_one_waits_for_its_delay_
         scene.task(1, 1, 1, TaskState::Running);
         scene.edit(|s| s.task.container.image = "busybox:2".to_owned());
         // Whatever is made is rejected at once, while no time passes.
-        let mut made = 0;
+        let mut created = 0;
         for first in (10..100).step_by(10) {
             let actions = scene.step(first);
             let is_new = |action: &Action| matches!(action, Action::Create { .. });
             if let Some(at) = actions.iter().position(is_new) {
-                made += 1;
+                created += 1;
                 scene.status(first + u32::try_from(at).unwrap(), TaskState::Rejected);
             }
         }
-        assert_eq!(made, 2, "{action:?}");
+        assert_eq!(created, 2, "{action:?}");
         scene.pass_time(Duration::from_secs(5));
         let actions = scene.decide().actions;
         assert!(
@@ -151,8 +151,8 @@ fn attempts_are_counted_until_one_has_run_for_the_window() {
             scene.step(100 + round * 10);
             scene.pass_time(second);
         }
-        let made = scene.state.tasks_of(service_id()).count();
-        (made, !live(&scene).is_empty())
+        let created = scene.state.tasks_of(service_id()).count();
+        (created, !live(&scene).is_empty())
     };
     let first_and_two_attempts = (3, false);
     assert_eq!(failing(Duration::ZERO, 9 * second), first_and_two_attempts);

@@ -48,7 +48,7 @@ impl Worker {
     }
 
     async fn create(&mut self, task: &Task) -> Result<(), StepError> {
-        if let Some(fake) = self.tools.engine.runtime().as_fake() {
+        if let Some(fake) = self.context.engine.runtime().as_fake() {
             // A fake container needs no image, mounts or secrets.
             fake.create(self.container.id().as_str());
             return Ok(());
@@ -58,7 +58,7 @@ impl Worker {
             Box::pin(self.create_from(task, &image, files)).await?;
         }
         // The state change that follows wakes the watchers.
-        self.shown().image = Some(Arc::clone(&image));
+        self.local().image = Some(Arc::clone(&image));
         Ok(())
     }
 
@@ -68,8 +68,8 @@ impl Worker {
         image: &Image,
         files: Vec<ContainerFile>,
     ) -> Result<(), StepError> {
-        let node = self.tools.description.borrow().clone();
-        let (set, _) = self.tools.newest();
+        let node = self.context.description.borrow().clone();
+        let (set, _) = self.context.newest();
         self.container.events.subject =
             Arc::new(blueprint::subject(task, Some(image), &set, &node));
         let blueprint =
@@ -120,7 +120,7 @@ impl Worker {
         }
         for attachment in &task.attachments {
             let network = attachment.network.to_string();
-            let found = self.tools.engine.datapath().host_address(&network);
+            let found = self.context.engine.datapath().host_address(&network);
             if let Some(address) = found.await {
                 return Some(address);
             }
@@ -131,19 +131,19 @@ impl Worker {
     /// Returns the task's secrets and configs as files, or `None` if the container already exists. Secrets are not saved, so after
     /// a restart of the agent this waits until a manager sends them.
     async fn files(&self, task: &Task) -> Result<Option<Vec<ContainerFile>>, StepError> {
-        let mut assignments = self.tools.assignments.clone();
-        let message = self.shown().status.message.clone();
+        let mut assignments = self.context.assignments.clone();
+        let message = self.local().status.message.clone();
         loop {
             assignments.mark_unchanged();
-            let (set, from_manager) = self.tools.newest();
+            let (set, from_manager) = self.context.newest();
             // Assignments omit the secrets of a task that should no longer run, which is no reason to reject it.
             let wants = |other: &Arc<Task>| other.id == task.id && other.desired.wants_run();
             let is_complete = from_manager && set.tasks.iter().any(wants);
-            let node = self.tools.description.borrow().clone();
+            let node = self.context.description.borrow().clone();
             match files::files(task, &set, &node) {
                 Ok(files) => {
-                    if self.shown().status.message != message {
-                        self.show(|shown| shown.status.message = message);
+                    if self.local().status.message != message {
+                        self.update_local(|local| local.status.message = message);
                     }
                     return Ok(Some(files));
                 }
@@ -151,13 +151,13 @@ impl Worker {
                     if let (Some(Phase::Created { .. }), _) = self.container.inspect().await? {
                         return Ok(None);
                     }
-                    if self.shown().status.message == message {
+                    if self.local().status.message == message {
                         let reason = format!(
                             "waiting for a manager to send {kind} {name}: it is kept in memory \
                              only, and this node's daemon was restarted"
                         );
                         warn!(reason, "delaying the start of the task");
-                        self.show(|shown| shown.status.message = reason.into());
+                        self.update_local(|local| local.status.message = reason.into());
                     }
                 }
                 Err(error) => return Err(StepError::Permanent(error_chain(&error))),

@@ -23,17 +23,17 @@ impl Worker {
     pub(super) async fn forget(&mut self, phase: Option<&Phase>) -> Result<(), StepError> {
         if let Some(phase) = phase {
             // Clients may be waiting for the exit code.
-            self.shown().status.container = Some(self.container_status(phase));
+            self.local().status.container = Some(self.container_status(phase));
         }
         self.delete().await?;
-        self.tools.saved.forget_task(&self.id);
-        self.tools.outbox.forget(&self.id);
+        self.context.saved.forget_task(&self.id);
+        self.context.outbox.forget(&self.id);
         Ok(())
     }
 
     /// Deletes the container with its anonymous volumes, except those that a user still needs.
     pub(super) async fn delete(&mut self) -> Result<(), StepError> {
-        let (id, volumes) = (self.container.id(), self.tools.engine.volumes());
+        let (id, volumes) = (self.container.id(), self.context.engine.volumes());
         if self.requests.removal().is_some_and(|rm| !rm.volumes) {
             for mounted in &self.container.events.subject.volumes {
                 let found = volumes.get(&mounted.name);
@@ -46,7 +46,7 @@ impl Worker {
         }
         self.detach().await;
         self.container.delete(Keep::default()).await?;
-        let kept = mounts::keep_borrowed(&self.tools.engine, |owner| *owner == id);
+        let kept = mounts::keep_shared_volumes(&self.context.engine, |owner| *owner == id);
         kept.map_err(StepError::transient)?;
         self.container.remove_volumes().await?;
         self.mark_removed();
@@ -55,8 +55,8 @@ impl Worker {
 
     /// Publishes that the container is gone, if the task has ended.
     pub(super) fn mark_removed(&self) {
-        if self.state().is_terminal() && !self.shown().is_removed {
-            self.show(|shown| shown.is_removed = true);
+        if self.state().is_terminal() && !self.local().is_removed {
+            self.update_local(|local| local.is_removed = true);
         }
     }
 }

@@ -11,7 +11,7 @@ impl Worker {
     /// Advances the task's state. `phase` is the current phase of its container.
     pub(super) async fn enter(&mut self, mut transition: Transition, phase: Option<&Phase>) {
         if transition.unhealthy {
-            transition.err += &self.shown().check_output();
+            transition.err += &self.local().check_output();
         }
         if transition.state.is_terminal() {
             self.detach().await;
@@ -50,7 +50,7 @@ impl Worker {
     }
 
     pub(super) fn set_error(&self, error: String) {
-        let mut status = self.shown().status.clone();
+        let mut status = self.local().status.clone();
         if !status.state.is_terminal() && status.err != error {
             status.err = error;
             self.set_status(status);
@@ -79,8 +79,8 @@ impl Worker {
             ports: Vec::new(),
         };
         if !state.is_terminal() {
-            status.ports.clone_from(&self.shown().status.ports);
-        } else if let Err(error) = self.tools.saved.store_end(&self.id, &status) {
+            status.ports.clone_from(&self.local().status.ports);
+        } else if let Err(error) = self.context.saved.store_end(&self.id, &status) {
             // Saved before it is reported, so that a restarted agent does not run a task that was already replaced.
             let error = error_chain(&error);
             warn!(error, "failed to save that the task has ended");
@@ -89,7 +89,7 @@ impl Worker {
     }
 
     fn set_status(&self, status: TaskStatus) {
-        self.show(|shown| shown.status = status.clone());
-        self.tools.outbox.put(self.id, status);
+        self.update_local(|local| local.status = status.clone());
+        self.context.outbox.put(self.id, status);
     }
 }

@@ -22,7 +22,7 @@ async fn a_task_runs_until_it_is_shut_down_and_leaves_nothing_once_unassigned() 
     task.status.state = TaskState::Assigned;
     let id = container_id(&task.id);
     let outbox = Arc::new(Outbox::default());
-    let tools = Tools {
+    let context = WorkerContext {
         engine: engine.clone(),
         outbox: outbox.clone(),
         description: watch::channel(tests::node()).1,
@@ -31,7 +31,7 @@ async fn a_task_runs_until_it_is_shut_down_and_leaves_nothing_once_unassigned() 
         taken: watch::channel(BTreeMap::new()).1,
         loaded: None,
     };
-    let shown = Shown {
+    let local = LocalStatus {
         task: Arc::new(task.clone()),
         status: task.status.clone(),
         image: None,
@@ -40,9 +40,9 @@ async fn a_task_runs_until_it_is_shut_down_and_leaves_nothing_once_unassigned() 
         is_removed: false,
         updated: serde_json::Map::new(),
     };
-    let (assignment, updates) = watch::channel(Assignment::Task(shown.task.clone()));
-    let (shown, changed) = (Arc::new(Mutex::new(shown)), watch::Sender::new(0));
-    let mut worker = Worker::new(Arc::new(tools), updates, shown, changed, Arc::default());
+    let (assignment, updates) = watch::channel(Assignment::Task(local.task.clone()));
+    let (local, changed) = (Arc::new(Mutex::new(local)), watch::Sender::new(0));
+    let mut worker = Worker::new(Arc::new(context), updates, local, changed, Arc::default());
     let running = tokio::spawn(async move { driver::drive(&mut worker).await });
 
     let status = until(&outbox, TaskState::Running).await;

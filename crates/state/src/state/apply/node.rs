@@ -50,7 +50,7 @@ pub(super) fn set_containers(
     id: NodeId,
     containers: &[ContainerPlace],
 ) -> Result<(), Rejection> {
-    for (network, addr) in containers.iter().flat_map(|place| &place.given) {
+    for (network, addr) in containers.iter().flat_map(|attachment| &attachment.given) {
         tx.check_address(*network, *addr, AddressOwner::Node(id))?;
     }
     update(tx, id, |node| node.containers = containers.to_vec())

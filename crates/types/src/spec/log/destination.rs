@@ -219,8 +219,8 @@ fn gelf(driver: &LogDriver) -> Result<Destination> {
         }
     };
     for option in ["gelf-tcp-max-reconnect", "gelf-tcp-reconnect-delay"] {
-        let told = driver.option(option);
-        if !told.is_empty() && told.parse::<u32>().is_err() {
+        let value = driver.option(option);
+        if !value.is_empty() && value.parse::<u32>().is_err() {
             return Err(driver.bad(option, "must be a non-negative integer"));
         }
     }

@@ -100,16 +100,16 @@ impl LogDriver {
         }
         let max_size = match self.options.get(size) {
             None => defaults.0,
-            Some(told) => {
-                let told = human_size(told).filter(|size| *size > 0);
-                Some(told.ok_or_else(|| self.bad(size, no_size))?)
+            Some(value) => {
+                let value = human_size(value).filter(|size| *size > 0);
+                Some(value.ok_or_else(|| self.bad(size, no_size))?)
             }
         };
         let max_files = match self.options.get(files) {
             None => defaults.1,
-            Some(told) => {
-                let told = told.parse().ok().filter(|files| *files > 0);
-                Some(told.ok_or_else(|| self.bad(files, no_files))?)
+            Some(value) => {
+                let value = value.parse().ok().filter(|files| *files > 0);
+                Some(value.ok_or_else(|| self.bad(files, no_files))?)
             }
         };
         Ok(LogKeeping::Files {

@@ -13,15 +13,17 @@ use super::{
     view::{ServiceView, ran},
 };
 
-/// A slot, or a global service's node, with its tasks from the oldest to the newest.
+/// A slot and its tasks, oldest first. A global service has one slot per node.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place<'a> {
+pub(super) struct SlotTasks<'a> {
     pub(super) at: &'a TaskPlace,
     pub(super) tasks: &'a [&'a Arc<Task>],
 }
 
-/// Sorts tasks into the order that [`Place::all`] requires.
-pub(super) fn by_place<'a>(tasks: impl IntoIterator<Item = &'a Arc<Task>>) -> Vec<&'a Arc<Task>> {
+/// Sorts tasks into the order that [`SlotTasks::all`] requires.
+pub(super) fn sort_by_slot<'a>(
+    tasks: impl IntoIterator<Item = &'a Arc<Task>>,
+) -> Vec<&'a Arc<Task>> {
     fn order(task: &Task) -> (&TaskPlace, Timestamp, TaskId) {
         (&task.place, task.meta.created_at, task.id)
     }
@@ -30,15 +32,15 @@ pub(super) fn by_place<'a>(tasks: impl IntoIterator<Item = &'a Arc<Task>>) -> Ve
     tasks
 }
 
-impl<'a> Place<'a> {
-    /// The places of tasks that [`by_place`] has sorted, in order.
+impl<'a> SlotTasks<'a> {
+    /// Groups `tasks` by slot. They must be sorted by [`sort_by_slot`].
     pub(super) fn all(tasks: &'a [&'a Arc<Task>]) -> Vec<Self> {
-        let places = tasks.chunk_by(|a, b| a.place == b.place);
-        let place = |tasks: &'a [&'a Arc<Task>]| Self {
+        let slots = tasks.chunk_by(|a, b| a.place == b.place);
+        let slot = |tasks: &'a [&'a Arc<Task>]| Self {
             at: &tasks[0].place,
             tasks,
         };
-        places.map(place).collect()
+        slots.map(slot).collect()
     }
 
     pub(super) fn wanted(&self) -> impl Iterator<Item = &'a Arc<Task>> {
@@ -61,8 +63,8 @@ impl<'a> Place<'a> {
             .filter(|task| !task.desired.wants_run() && !view.has_stopped(task))
     }
 
-    /// Returns the place's last task if it has ended and the restart policy allows no replacement.
-    /// The place counts as filled, and updates still apply to it.
+    /// Returns the slot's last task if it has ended and the restart policy allows no replacement.
+    /// The slot counts as filled, and updates still apply to it.
     pub(super) fn finished(&self, view: &ServiceView<'_>) -> Option<&'a Arc<Task>> {
         if self.wanted().next().is_some() {
             return None;
@@ -77,7 +79,7 @@ impl<'a> Place<'a> {
             .any(|task| task.status.state == TaskState::Running)
     }
 
-    /// Returns whether the place's task was created from a spec that differs from the service's.
+    /// Returns whether the slot's task was created from a spec that differs from the service's.
     pub(super) fn is_dirty(&self, view: &ServiceView<'_>) -> bool {
         // The common case, which needs no node lookups.
         let current = view.service.spec_version;
@@ -92,19 +94,19 @@ impl<'a> Place<'a> {
     }
 }
 
-/// Which places a service fills.
+/// The slots that a service keeps, removes and adds.
 #[derive(Default)]
-pub(super) struct Choice<'a> {
-    /// The places to keep.
-    pub(super) kept: Vec<Place<'a>>,
-    /// The places to remove, with the desired state for their tasks.
-    pub(super) surplus: Vec<(Place<'a>, Desired)>,
-    /// The places that need a new task, up to the limit of one plan.
+pub(super) struct SlotSelection<'a> {
+    /// The slots to keep.
+    pub(super) kept: Vec<SlotTasks<'a>>,
+    /// The slots to remove, with the desired state for their tasks.
+    pub(super) surplus: Vec<(SlotTasks<'a>, Desired)>,
+    /// The slots that need a new task, up to the limit of one plan.
     pub(super) missing: Vec<TaskPlace>,
 }
 
 /// Returns whether the restart policy of the ended `task` calls for a successor.
-pub(super) fn should_restart(view: &ServiceView<'_>, task: &Task, place: &Place<'_>) -> bool {
+pub(super) fn should_restart(view: &ServiceView<'_>, task: &Task, slot: &SlotTasks<'_>) -> bool {
     let policy = &task.spec.restart;
     let allowed = match policy.condition {
         RestartCondition::None => false,
@@ -123,7 +125,7 @@ pub(super) fn should_restart(view: &ServiceView<'_>, task: &Task, place: &Place<
     };
     // A task that replaced an ended one has a `not_before` time. The reaper keeps enough records
     // for this count.
-    let attempts = place
+    let attempts = slot
         .tasks
         .iter()
         .rev()

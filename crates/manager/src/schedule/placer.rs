@@ -37,10 +37,10 @@ enum Branch {
         rest: Option<BinaryHeap<Reverse<Rank>>>,
     },
     Leaf(BinaryHeap<Reverse<Rank>>),
-    Split(Vec<Limb>),
+    Split(Vec<Subtree>),
 }
 
-struct Limb {
+struct Subtree {
     /// The label value that this branch's nodes share; empty if they lack the label.
     value: String,
     /// The number of the service's tasks in this branch.
@@ -167,13 +167,13 @@ impl Branch {
                 pop_fitting(index, request, rest)
             }
             Self::Leaf(heap) => pop_fitting(index, request, heap),
-            Self::Split(limbs) => {
+            Self::Split(subtrees) => {
                 // Try the branch with the fewest tasks first, and move on to the next if it is full.
-                let mut order: Vec<usize> = (0..limbs.len()).collect();
-                order.sort_by_key(|at| limbs[*at].tasks);
+                let mut order: Vec<usize> = (0..subtrees.len()).collect();
+                order.sort_by_key(|at| subtrees[*at].tasks);
                 order.into_iter().find_map(|at| {
-                    let node = limbs[at].branch.take(index, request, failing)?;
-                    limbs[at].tasks += 1;
+                    let node = subtrees[at].branch.take(index, request, failing)?;
+                    subtrees[at].tasks += 1;
                     Some(node)
                 })
             }
@@ -188,11 +188,12 @@ impl Branch {
                 rest: Some(heap), ..
             }
             | Self::Leaf(heap) => heap.push(Reverse(rank)),
-            Self::Split(limbs) => {
+            Self::Split(subtrees) => {
                 if let Some((value, deeper)) = path.split_first()
-                    && let Some(limb) = limbs.iter_mut().find(|limb| limb.value == *value)
+                    && let Some(subtree) =
+                        subtrees.iter_mut().find(|subtree| subtree.value == *value)
                 {
-                    limb.branch.put_back(rank, deeper);
+                    subtree.branch.put_back(rank, deeper);
                 }
             }
         }
@@ -244,7 +245,7 @@ fn split(
             parts.entry(value).or_default().push(id);
         }
     }
-    let limb = |(value, nodes): (String, Vec<NodeId>)| Limb {
+    let subtree = |(value, nodes): (String, Vec<NodeId>)| Subtree {
         value,
         tasks: nodes
             .iter()
@@ -252,7 +253,7 @@ fn split(
             .sum(),
         branch: split(index, request, failing, nodes, deeper),
     };
-    Branch::Split(parts.into_iter().map(limb).collect())
+    Branch::Split(parts.into_iter().map(subtree).collect())
 }
 
 /// Returns the node's value for a spread descriptor. Only label descriptors distinguish nodes.

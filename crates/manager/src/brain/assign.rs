@@ -6,7 +6,7 @@ use shoal_types::{
     object::{Task, TaskPlace},
 };
 
-use super::{Brain, waits};
+use super::{Brain, is_waiting};
 use crate::{
     IdMap,
     draft::Draft,
@@ -16,7 +16,7 @@ use crate::{
 impl Brain {
     /// Assigns addresses and nodes to new tasks, and to waiting tasks if a retry is due.
     #[expect(clippy::vec_box, reason = "commands hold boxed tasks")]
-    pub(super) fn place(&mut self, draft: &mut Draft, fresh: Vec<Box<Task>>) {
+    pub(super) fn assign_tasks(&mut self, draft: &mut Draft, new_tasks: Vec<Box<Task>>) {
         let mut placers = IdMap::default();
         if std::mem::take(&mut self.retry) {
             let waiting: Vec<TaskId> = self.waiting.iter().copied().collect();
@@ -24,10 +24,10 @@ impl Brain {
                 self.advance(draft, id, &mut placers);
             }
         }
-        for mut task in fresh {
+        for mut task in new_tasks {
             self.try_to_allocate(draft, &mut task);
             if task.status.state == TaskState::Pending {
-                self.try_to_place(draft.now, &mut task, &mut placers);
+                self.try_to_assign(draft.now, &mut task, &mut placers);
             }
             self.create(draft, task);
         }
@@ -36,12 +36,12 @@ impl Brain {
     /// Adds a new task. The allocator never returns an address twice in a pass, and a pass handles
     /// new tasks last.
     fn create(&mut self, draft: &mut Draft, task: Box<Task>) {
-        let (id, service, waits) = (task.id, task.service, waits(&task));
+        let (id, service, is_waiting) = (task.id, task.service, is_waiting(&task));
         self.allocator.note_task(&task, draft.now);
         match draft.create(task) {
             Ok(()) => {
                 self.tentative.push((id, service));
-                if waits {
+                if is_waiting {
                     self.waiting.insert(id);
                 }
             }
@@ -58,7 +58,12 @@ impl Brain {
         id: TaskId,
         placers: &mut IdMap<(ServiceId, Version), Placer>,
     ) {
-        let Some(task) = draft.state.task(&id).cloned().filter(|task| waits(task)) else {
+        let Some(task) = draft
+            .state
+            .task(&id)
+            .cloned()
+            .filter(|task| is_waiting(task))
+        else {
             self.waiting.remove(&id);
             return;
         };
@@ -73,7 +78,7 @@ impl Brain {
             }
         }
         if next.status.state == TaskState::Pending {
-            self.try_to_place(draft.now, &mut next, placers);
+            self.try_to_assign(draft.now, &mut next, placers);
             if let Some(node) = next.node {
                 let generic = next.generic;
                 if !self.push(draft, Change::AssignTask { id, node, generic }) {
@@ -91,9 +96,9 @@ impl Brain {
     /// Moves the task from `New` to `Pending`, or records why it cannot.
     pub(super) fn try_to_allocate(&mut self, draft: &Draft, task: &mut Task) {
         let service = draft.state.service(&task.service);
-        let unserved = service.map_or("", |service| service.err.as_str());
-        if !unserved.is_empty() {
-            unserved.clone_into(&mut task.status.err);
+        let unallocated = service.map_or("", |service| service.err.as_str());
+        if !unallocated.is_empty() {
+            unallocated.clone_into(&mut task.status.err);
             return;
         }
         let ports = &task.endpoint.ports;
@@ -109,7 +114,7 @@ impl Brain {
     }
 
     /// Moves the task from `Pending` to `Assigned`, or records why it cannot.
-    pub(super) fn try_to_place(
+    pub(super) fn try_to_assign(
         &mut self,
         now: Timestamp,
         task: &mut Task,

@@ -9,15 +9,15 @@ use tokio::{
 };
 
 /// A reachable host refuses a connection at once.
-const LIMIT: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the next attempt after a connection was closed.
-const PAUSE: Duration = Duration::from_millis(2);
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// Returns whether the host refuses connections to `addr` (`host:port`). A process that is being
 /// killed may lose its connections before its listener; until then, new connections are accepted
 /// and then closed.
-pub(super) async fn has_ended(addr: &str) -> bool {
-    let look = async {
+pub(super) async fn has_exited(addr: &str) -> bool {
+    let probe = async {
         loop {
             match TcpStream::connect(addr).await {
                 // A live manager waits for the client to send first.
@@ -28,10 +28,10 @@ pub(super) async fn has_ended(addr: &str) -> bool {
                     _ => return false,
                 },
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     };
-    timeout(LIMIT, look).await.unwrap_or(false)
+    timeout(TIMEOUT, probe).await.unwrap_or(false)
 }
 
 #[cfg(test)]
@@ -49,7 +49,7 @@ mod tests {
             drop(taken);
             drop(listener);
         };
-        let (ended, ()) = tokio::join!(has_ended(&addr), ending);
+        let (ended, ()) = tokio::join!(has_exited(&addr), ending);
         assert!(ended);
     }
 
@@ -57,6 +57,6 @@ mod tests {
     async fn who_takes_a_connection_and_waits_lives() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        assert!(!has_ended(&addr).await);
+        assert!(!has_exited(&addr).await);
     }
 }

@@ -38,9 +38,9 @@ const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct ManagerConfig {
     /// The store's own directory.
     pub dir: PathBuf,
-    /// This node.
+    /// The id of this node.
     pub node: NodeId,
-    /// This manager in the Raft group.
+    /// This manager's id in the Raft group.
     pub raft: RaftId,
     /// This manager has run before, so an empty `dir` means that its state was lost.
     pub has_state: bool,
@@ -64,7 +64,7 @@ pub struct Tuning {
 #[error("failed to open the cluster state")]
 pub struct OpenError(#[from] shoal_raft_store::OpenError);
 
-/// A running manager. Copies share it.
+/// A handle to a running manager. Clones share the same manager.
 #[derive(Clone)]
 pub struct Manager(Arc<Inner>);
 
@@ -77,7 +77,7 @@ struct Inner {
 }
 
 impl Manager {
-    /// Opens the store and starts the loops that work while this manager leads.
+    /// Opens the store and starts the manager's background tasks.
     pub fn open(config: ManagerConfig) -> BoxFuture<'static, Result<Self, OpenError>> {
         Box::pin(async move {
             let store_config = StoreConfig {
@@ -152,7 +152,7 @@ impl Manager {
             match store.propose(Command { at, changes }).await {
                 Ok(_applied) => Ok(id),
                 Err(error) => match store.state().cluster() {
-                    // Another call was faster.
+                    // A concurrent call created the cluster first.
                     Some(cluster) => Ok(cluster.id),
                     None => Err(InitError::Propose(error)),
                 },
@@ -237,7 +237,7 @@ impl Manager {
                     cluster::log_session(self.0.node, &end);
                 }
                 other => {
-                    tracing::warn!(purpose = ?other, "unexpected purpose of an in-process connection");
+                    tracing::warn!(purpose = ?other, "ignored an in-process connection of an unexpected type");
                 }
             }
         })
@@ -392,7 +392,7 @@ impl Manager {
         self.0.port.store.failed()
     }
 
-    /// Ends sessions and loops, then the store, with everything acknowledged on disk.
+    /// Stops the sessions, the background tasks and the store. All acknowledged writes are on disk afterwards.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.0.stop.cancel();
@@ -419,13 +419,13 @@ pub enum Leader {
 /// Why a manager could not recover the cluster alone.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeOverError {
-    #[error("this manager did not become the leader of its own group")]
+    #[error("timed out waiting for this manager to become the leader")]
     NoLeader,
     #[error("this manager has no swarm state to recover from")]
     NoCluster,
     #[error("failed to set this manager's address in the raft group")]
     Address(#[source] MembershipError),
-    #[error("failed to record this manager as the only one")]
+    #[error("failed to record this node as the swarm's only manager")]
     Propose(#[source] ProposeError),
 }
 
@@ -449,10 +449,10 @@ pub enum LogsError {
 /// Why the containers of a node cannot be reached.
 #[derive(Debug, thiserror::Error)]
 pub enum ContainersError {
-    #[error("node {hostname}, which has the container, does not answer")]
+    #[error("the container is on node {hostname}, which does not answer")]
     Silent { hostname: String },
     #[error(
-        "node {hostname}, which has the container, runs Shoal {version}: upgrade it, or run the command on that node"
+        "the container is on node {hostname}, which runs Shoal {version}: upgrade it, or run the command on that node"
     )]
     Old { hostname: String, version: String },
 }

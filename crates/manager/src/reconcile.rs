@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{brain::Brain, hub::Hub, propose};
 
-/// A full pass repairs whatever a missed event left behind.
+/// The interval between full passes, which repair the effects of missed events.
 pub const RESYNC: Duration = Duration::from_secs(30);
 /// The delay before a failed commit is retried.
 pub const RETRY: Duration = Duration::from_millis(200);
@@ -21,7 +21,7 @@ pub const RETRY: Duration = Duration::from_millis(200);
 /// ended does not wait.
 pub const GATHER: Duration = Duration::from_millis(4);
 
-/// Decides whenever this manager leads, until `stop`.
+/// Runs the planning loop whenever this manager is the leader, until `stop` is cancelled.
 pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
     let mut leadership = store.leadership();
     loop {

@@ -41,7 +41,7 @@ pub(crate) fn alone(saved: &Assignments) -> Assignments {
             Arc::make_mut(task).status = TaskStatus {
                 state: TaskState::Assigned,
                 at: task.status.at,
-                message: "started again after a reboot, while no manager answers".into(),
+                message: "restarted after a reboot because no manager is reachable".into(),
                 ..TaskStatus::default()
             };
         }

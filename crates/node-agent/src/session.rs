@@ -58,7 +58,7 @@ enum SessionError {
     Changes(#[from] ChangesError),
     #[error("the manager refused this node: {0}")]
     Refused(String),
-    #[error("the manager does not lead{}", if *known { ", another one does" } else { "" })]
+    #[error("the manager is not the leader{}", if *known { "" } else { ", and no leader is known" })]
     Elsewhere { known: bool },
 }
 
@@ -148,7 +148,7 @@ impl Session {
             }
             if let SessionError::Elsewhere { known: true } = error {
                 // The first redirect is followed without a pause.
-                debug!(error = %error, "the session moves to another manager");
+                debug!(error = %error, "redirected to the leader; reconnecting");
                 if !std::mem::replace(&mut moved, true) {
                     continue;
                 }

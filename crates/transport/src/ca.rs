@@ -16,7 +16,7 @@ use shoal_types::{ClusterId, Timestamp, spec::Role};
 
 use crate::identity::certificate::{self, BACKDATE, Identity, Validity};
 
-/// SwarmKit's name of the root, and a name that every manager's certificate carries.
+/// The root certificate's name, as in SwarmKit. Every manager's certificate also has it as a DNS name.
 const ROOT_NAME: &str = "swarm-ca";
 /// 20 years.
 const ROOT_LIFE: Duration = Duration::from_hours(24 * 365 * 20);

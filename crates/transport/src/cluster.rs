@@ -209,7 +209,8 @@ fn check_admission(
         }),
         (Admission::Clock { .. }, None) => Err(ConnectError::Refused {
             addr,
-            reason: "the manager reports a client certificate, but none was presented".to_owned(),
+            reason: "the manager rejected a certificate's dates, but this node sent no certificate"
+                .to_owned(),
         }),
         (Admission::Refused { reason }, _) => Err(ConnectError::Refused { addr, reason }),
     }

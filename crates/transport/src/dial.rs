@@ -28,7 +28,7 @@ const BACKLOG: usize = 16;
 pub enum DialError {
     #[error("no manager runs on this node")]
     NoneHere,
-    #[error("this node knows no manager address")]
+    #[error("this node does not know any manager's address")]
     NoneKnown,
     #[error("the session that requested this stream has ended")]
     NoSession,

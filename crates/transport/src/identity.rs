@@ -44,7 +44,7 @@ pub enum CredentialsError {
         source: io::Error,
     },
     #[error(
-        "{path} holds no usable {what}; leave the swarm and join again to replace the node's \
+        "{path} does not contain a valid {what}; leave the swarm and join again to replace the node's \
          certificates"
     )]
     Damaged { path: PathBuf, what: &'static str },

@@ -13,7 +13,7 @@ use crate::{
     session::{ReceiveError, SendError},
 };
 
-/// Memory set aside for a frame before any of its bytes has arrived.
+/// The initial capacity of a frame's buffer.
 const FIRST_BYTES: usize = 4 << 10;
 
 /// A bidirectional byte stream.

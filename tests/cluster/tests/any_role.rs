@@ -68,7 +68,7 @@ fn the_leader_another_manager_and_a_worker_do_the_same() {
     for i in 0..3 {
         for (line, succeeds) in LINES {
             let output = try_shoal(cluster.host(i), &line.replace("CONTEXT", &context));
-            if output.status.success() != *succeeds || output.stderr.contains("does not lead") {
+            if output.status.success() != *succeeds || output.stderr.contains("is not the leader") {
                 faults.push(format!("node {i}: {line}: {}", output.stderr));
             }
         }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::IdMap;
 
-/// Name of the network that tasks without networks and ingress ports are in.
+/// The default network, for tasks that have no other network and no ingress ports.
 pub(crate) const BRIDGE: &str = "bridge";
 
 /// Allocates addresses. It stores only where to continue searching; the state records which

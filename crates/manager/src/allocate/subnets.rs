@@ -20,7 +20,7 @@ pub(crate) struct Claim {
     pub(crate) vni: u32,
 }
 
-/// The first free subnet of the cluster's pools.
+/// Returns the first free subnet of the cluster's pools.
 pub(crate) fn free_subnet(
     state: &State,
     cluster: &Cluster,

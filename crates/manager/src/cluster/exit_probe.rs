@@ -8,7 +8,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// A reachable host refuses a connection at once.
+/// The timeout of the probe. It is short, because a reachable host refuses a connection at once.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the next attempt after a connection was closed.
 const RETRY_DELAY: Duration = Duration::from_millis(2);

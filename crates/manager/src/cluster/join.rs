@@ -99,7 +99,7 @@ enum JoinError {
         minutes: u64,
     },
     #[error(
-        "the node id {0} is in use in this swarm; leave it with this node first, and join again"
+        "node id {0} is already in use in this swarm; run `docker swarm leave` on this node, then join again"
     )]
     IdInUse(NodeId),
     #[error(

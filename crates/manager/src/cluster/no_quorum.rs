@@ -39,7 +39,7 @@ impl fmt::Display for NoQuorum {
         write!(
             f,
             "The swarm does not have a leader: {count} of its {managers} managers {do_not} answer ({list}). \
-             Tasks keep running, but nothing can be changed until {back}. For managers that are lost for good, see \
+             Tasks keep running, but nothing can be changed until {back}. If the managers are permanently lost, see \
              \"Come back from the loss of the quorum\" in docs/operations.md"
         )
     }

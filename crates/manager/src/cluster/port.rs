@@ -55,7 +55,7 @@ pub(crate) enum CallError {
     Raft(#[from] shoal_raft_store::AnswerError),
 }
 
-/// Whether the node is a manager now, whatever its certificate says.
+/// Returns whether the state lists the node as a manager. Its certificate may be outdated.
 pub(crate) fn is_manager(state: &State, node: &NodeId) -> bool {
     state
         .node(node)

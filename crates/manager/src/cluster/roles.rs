@@ -1,4 +1,4 @@
-//! Keeps the Raft group equal to the managers that the state names.
+//! Keeps the members of the Raft group in sync with the node roles in the state.
 //!
 //! A promoted node asks to join once it has opened its store. The leader removes a demoted or removed node here, and
 //! retries until that succeeds.

@@ -26,11 +26,11 @@ impl Port {
         should_log
     }
 
-    /// Serves one connection to its end.
+    /// Serves one connection until it closes.
     pub(crate) async fn serve(&self, incoming: Incoming) {
         if let Err(error) = check_revoked(&self.store.state(), &incoming) {
             if self.should_log(incoming.identity.map(|caller| caller.node)) {
-                tracing::warn!(remote = %incoming.remote, purpose = ?incoming.purpose, %error, "refused");
+                tracing::warn!(remote = %incoming.remote, purpose = ?incoming.purpose, %error, "refused a connection with a revoked certificate");
             }
             return;
         }

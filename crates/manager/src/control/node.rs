@@ -12,7 +12,8 @@ use tokio::time::sleep;
 
 use super::{error::ControlError, handle::Control};
 
-/// How long to wait for a demoted manager to leave the Raft group. It takes far less, unless the quorum needs it.
+/// How long to wait for a demoted manager to leave the Raft group. This is usually quick, unless its removal would
+/// break the quorum.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Control {

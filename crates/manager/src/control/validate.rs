@@ -215,7 +215,7 @@ pub(super) fn network(state: &State, spec: &NetworkSpec) -> Checked {
         let mut nodes = state.nodes();
         if let Some(node) = nodes.find(|node| addresses(node).into_iter().any(is_inside)) {
             let message = format!(
-                "subnet {subnet} contains the address of node {} ({}), which containers could then not reach: choose another subnet",
+                "subnet {subnet} contains the address of node {} ({}), so containers could not reach that node: choose another subnet",
                 node.description.hostname, node.status.addr
             );
             return ipam("Subnet", message);

@@ -1,4 +1,4 @@
-//! Filters the nodes that may run a task, and explains in Swarm's words why none may.
+//! Filters the nodes that may run a task, and explains why no node is suitable, with Swarm's messages.
 
 use shoal_types::{
     NetworkId, ServiceId, Version,
@@ -68,7 +68,7 @@ impl Request {
         }
     }
 
-    /// The first filter that keeps the task off the node.
+    /// Returns the first filter that rejects the node.
     pub(crate) fn rejected_by(&self, index: &NodeIndex, info: &NodeInfo) -> Option<Filter> {
         FILTERS
             .into_iter()
@@ -219,7 +219,7 @@ impl Filter {
             Self::HostPorts => format!("host-mode port already in use on {nodes}"),
             Self::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             Self::Encryption => {
-                format!("no WireGuard, which encrypted networks need, on {nodes}")
+                format!("encrypted networks need WireGuard, which is missing on {nodes}")
             }
         }
     }

@@ -402,7 +402,8 @@ mod tests {
 
         let mut index = index(3);
         index.set_network(network);
-        let why = "no suitable node (no WireGuard, which encrypted networks need, on 3 nodes)";
+        let why =
+            "no suitable node (encrypted networks need WireGuard, which is missing on 3 nodes)";
         assert_eq!(place(&mut index, &task, 1), [Err(why.to_owned())]);
         let mut able = testing::node(2);
         able.description.extensions.tunnel_key = Some(TunnelKey([2; 32]));

@@ -124,7 +124,7 @@ impl TaskContainer {
                 "cannot start a paused container, try unpause instead".to_owned(),
             )),
             state if runs(&state) => Err(EngineError::Unchanged("container is running".to_owned())),
-            _ => Err(self.cannot_start("only its service starts a task, and only once")),
+            _ => Err(self.cannot_start("a task's container runs only once")),
         }
     }
 

@@ -93,7 +93,9 @@ impl Inner {
             self.save_boot_id();
             return progress;
         };
-        info!("the machine was rebooted; its tasks wait until a manager confirms them");
+        info!(
+            "the host was rebooted; waiting for current assignments from a manager before starting tasks"
+        );
         let is_suspended = || self.is_suspended.load(Ordering::Relaxed);
         if !restart::is_answered(&mut self.assignments.subscribe(), stale, is_suspended).await {
             warn!("no manager has answered since the reboot; restarting the saved tasks");
@@ -188,7 +190,7 @@ impl Inner {
             let error = error_chain(&error);
             warn!(
                 error,
-                "failed to save the boot id; the next daemon will wait for a manager"
+                "failed to save the boot id; after a daemon restart, tasks will wait for a manager"
             );
         }
     }
@@ -250,7 +252,7 @@ impl Inner {
         }
     }
 
-    /// A stopping agent has dropped its workers, but their containers still run.
+    /// Every volume counts as used while the agent stops, because its containers outlive their workers.
     fn uses_volume(&self, name: &str) -> bool {
         self.engine.runs_with_volume(name) || self.stopping.is_cancelled()
     }
@@ -275,7 +277,7 @@ impl Inner {
         if let Err(error) = mounts::keep_shared_volumes(&self.engine, is_forgotten) {
             warn!(
                 error = error_chain(&error),
-                "failed to keep a borrowed volume"
+                "failed to keep an anonymous volume that another container uses"
             );
             return false;
         }

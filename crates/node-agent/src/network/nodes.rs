@@ -63,7 +63,7 @@ impl Nodes {
                 continue;
             }
             nodes.problems.push(format!(
-                "node {} has the data path address {addr}, and this node {local}: its containers \
+                "node {} has the data path address {addr}, but this node has {local}, so its containers \
                  are unreachable; use one IP version on all nodes with --data-path-addr",
                 peer.node
             ));
@@ -78,8 +78,8 @@ impl Nodes {
         if self.peers.is_empty() || !networks.any(|network| network.encrypted) {
             return self;
         }
-        let without = "containers of encrypted networks there and those on other nodes cannot reach each other; load the \
-                       wireguard kernel module and restart the daemon there";
+        let without = "its containers in encrypted networks cannot reach other nodes; load the wireguard kernel \
+                       module on that node and restart its daemon";
         if !can_encrypt {
             self.problems
                 .push(format!("this node has no WireGuard: {without}"));

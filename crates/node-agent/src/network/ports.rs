@@ -75,7 +75,7 @@ pub(crate) fn unpublished(
 }
 
 pub(crate) fn not_published((protocol, port): HostPort, user: &PortUser) -> String {
-    format!("port {port}/{protocol} is not published on this node: {user} has it")
+    format!("port {port}/{protocol} is not published on this node: it is in use by {user}")
 }
 
 /// Ports in host mode of tasks whose first network is this one.

@@ -380,7 +380,7 @@ fn a_port_that_a_program_of_the_node_has_is_left_to_it_and_the_task_says_so() {
     task.service = set.networks[0].services[0].id;
     assert_eq!(
         unpublished(&task, &set, &taken),
-        "port 8080/tcp is not published on this node: httpd (process 12) at 0.0.0.0:8080 has it"
+        "port 8080/tcp is not published on this node: it is in use by httpd (process 12) at 0.0.0.0:8080"
     );
     assert_eq!(unpublished(&task, &set, &BTreeMap::new()), "");
 }

@@ -173,7 +173,7 @@ fn fail(message: &'static str, err: &str) -> Action {
 fn lost() -> Action {
     fail(
         "started",
-        "the container is gone: the node was restarted, or its processes were removed from outside",
+        "the container is gone: the node was restarted, or another program removed the container",
     )
 }
 

@@ -15,11 +15,11 @@ pub(crate) enum PayloadError {
          .Task.Name, .Task.Slot"
     )]
     Unknown(String),
-    #[error("a {{{{ has no }}}}")]
+    #[error("{{{{ is not closed by }}}}")]
     Unclosed,
     #[error("{kind} target {target} not found: the service has no {kind} with that target")]
     Target { kind: &'static str, target: String },
-    #[error("it is not valid UTF-8")]
+    #[error("the data is not valid UTF-8")]
     Encoding,
 }
 

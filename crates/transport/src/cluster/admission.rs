@@ -29,7 +29,7 @@ pub(super) enum Admission {
 /// Why a connection is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
-    #[error("no certificate was presented; only a join request needs none")]
+    #[error("no certificate was presented; only join requests may connect without one")]
     NoCertificate,
     #[error("the certificate belongs to swarm {theirs}, but this is swarm {ours}")]
     OtherCluster { theirs: ClusterId, ours: ClusterId },
@@ -38,7 +38,7 @@ pub(super) enum Refusal {
         now = Utc(*now)
     )]
     Clock { validity: Validity, now: Timestamp },
-    #[error("node {node} is a worker, and only managers may do this")]
+    #[error("node {node} is a worker, and only managers may open this type of connection")]
     Worker { node: NodeId },
     #[error("this manager's release does not support this type of connection; upgrade it")]
     Unknown,

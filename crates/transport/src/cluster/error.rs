@@ -68,8 +68,8 @@ pub enum ConnectError {
         now: Timestamp,
     },
     #[error(
-        "{addr} does not accept this node's certificate: it is valid from {validity}, the clock \
-         there says {theirs}, the clock here {ours}. {}",
+        "{addr} does not accept this node's certificate: it is valid from {validity}, but the clock \
+         there says {theirs} and the clock here says {ours}. {}",
         advice(validity, *ours),
         theirs = Utc(*theirs), ours = Utc(*ours)
     )]

@@ -694,7 +694,7 @@ async fn the_manager_logs_who_was_refused_and_why() {
         "{line}"
     );
     assert!(
-        line.contains("only managers may do this") && line.contains("Raft"),
+        line.contains("only managers may open this type of connection") && line.contains("Raft"),
         "{line}"
     );
     assert!(text.contains("the TLS handshake failed"), "{text}");

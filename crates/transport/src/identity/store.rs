@@ -1,7 +1,7 @@
 //! Credentials on disk.
 //!
 //! ```text
-//! dir/current -> set-4f1c…      the only thing that ever changes, by rename
+//! dir/current -> set-4f1c…      replaced atomically; nothing else changes
 //! dir/set-4f1c…/{node.crt,node.key,ca.crt}
 //! dir/{node.crt,node.key,ca.crt} -> current/…
 //! ```
@@ -359,9 +359,17 @@ mod tests {
         let pem = |der| encode_pem("CERTIFICATE", der);
         let key = encode_pem("PRIVATE KEY", stranger.0.key.pkcs8());
         for (file, text, part) in [
-            (KEY, "", "node.key holds no usable P-256 private key"),
-            (CERTIFICATE, "x", "node.crt holds no usable certificate"),
-            (ROOT, "", "ca.crt holds no usable certificate"),
+            (
+                KEY,
+                "",
+                "node.key does not contain a valid P-256 private key",
+            ),
+            (
+                CERTIFICATE,
+                "x",
+                "node.crt does not contain a valid certificate",
+            ),
+            (ROOT, "", "ca.crt does not contain a valid certificate"),
         ] {
             let error = change(file, text).to_string();
             assert!(

@@ -79,7 +79,7 @@ pub struct Ipv4Net {
 }
 
 impl Ipv4Net {
-    /// The network of `prefix` bits that `addr` lies in; `None` when `prefix` is over 32.
+    /// Returns the network of `prefix` bits that contains `addr`, or `None` if `prefix` exceeds 32.
     pub fn containing(addr: Ipv4Addr, prefix: u8) -> Option<Self> {
         let mask = mask(prefix)?;
         Some(Self {

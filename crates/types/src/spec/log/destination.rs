@@ -153,7 +153,7 @@ fn syslog(driver: &LogDriver) -> Result<Destination> {
         },
         "rfc5424micro" => SyslogFormat::Rfc5424 { microseconds: true },
         _ => {
-            let reason = "there are rfc3164, rfc5424 and rfc5424micro";
+            let reason = "must be rfc3164, rfc5424 or rfc5424micro";
             return Err(driver.bad("syslog-format", reason));
         }
     };
@@ -162,7 +162,7 @@ fn syslog(driver: &LogDriver) -> Result<Destination> {
         text => {
             let named = FACILITIES.iter().position(|name| *name == text);
             let number = named.or_else(|| text.parse().ok().filter(|n| *n < FACILITIES.len()));
-            let reason = "there are daemon, user, local0 to local7 and the others of RFC 5424, by name or number";
+            let reason = "must be the name or number of an RFC 5424 facility, such as daemon, user or local0";
             let number = number.and_then(|number| u8::try_from(number).ok());
             number.ok_or_else(|| driver.bad("syslog-facility", reason))?
         }
@@ -214,7 +214,7 @@ fn gelf(driver: &LogDriver) -> Result<Destination> {
         "zlib" => Packing::Zlib(level),
         "none" => Packing::Plain,
         _ => {
-            let reason = "there are gzip, zlib and none";
+            let reason = "must be gzip, zlib or none";
             return Err(driver.bad("gelf-compression-type", reason));
         }
     };

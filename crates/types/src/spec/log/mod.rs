@@ -250,7 +250,7 @@ pub(super) fn human_size(text: &str) -> Option<u64> {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "digits and a point are not negative; what is beyond u64 is as good as no limit"
+        reason = "the number is never negative, and the cast saturates"
     )]
     Some((number * factor) as u64)
 }

@@ -392,7 +392,7 @@ impl Brain {
             ) => {
                 new_tasks.push(Box::new(Task {
                     service_name: service.spec.name.clone(),
-                    place: slot,
+                    slot,
                     service_labels: service.spec.labels.clone(),
                     spec_version: service.spec_version,
                     desired,

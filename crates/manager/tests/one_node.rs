@@ -21,7 +21,7 @@ use shoal_manager::{
 use shoal_transport::{identity::NodeKey, session};
 use shoal_types::{
     Desired, NodeId, RaftId, SecretId, ServiceId, TaskId, TaskState, TaskStatus,
-    object::{File, NodeDescription, NodeResources, NodeState, Secret, TaskPlace, UpdateState},
+    object::{File, NodeDescription, NodeResources, NodeState, Secret, TaskSlot, UpdateState},
     spec::{
         Availability, ContainerSpec, NetworkAttachmentSpec, NetworkSpec, Platform, PortConfig,
         Protocol, PublishMode, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
@@ -326,11 +326,11 @@ async fn a_service_lives_from_creation_to_removal_across_a_restart_of_the_daemon
     })
     .await;
     let state = control.local_state();
-    let slots: Vec<_> = state.tasks_of(id).map(|t| t.place.clone()).collect();
+    let slots: Vec<_> = state.tasks_of(id).map(|t| t.slot.clone()).collect();
     assert!(
         slots
             .iter()
-            .all(|s| matches!(s, TaskPlace::Slot(n) if n.0 <= 2)),
+            .all(|s| matches!(s, TaskSlot::Slot(n) if n.0 <= 2)),
         "{slots:?}"
     );
 

@@ -6,7 +6,7 @@ use shoal_types::{
     Timestamp, Version,
     format::{FeatureLevel, variant_since_6},
     object::{
-        AnyNamed, Cluster, Config, ContainerPlace, Endpoint, Kind, ManagerStatus, Network,
+        AnyNamed, Cluster, Config, ContainerAttachment, Endpoint, Kind, ManagerStatus, Network,
         NetworkAttachment, Node, NodeDescription, NodeStatus, Secret, Task, UpdateStatus,
     },
     spec::{GenericResource, NodeSpec, ServiceSpec},
@@ -171,7 +171,7 @@ pub enum Change {
     /// Sets the network attachments of a node's standalone containers. Rejected if an address is taken.
     SetNodeContainers {
         id: NodeId,
-        containers: Vec<ContainerPlace>,
+        containers: Vec<ContainerAttachment>,
     },
 
     /// Raises the cluster's feature level, if it is lower. Rejected if a node does not support the level.

@@ -146,7 +146,7 @@ pub struct Node {
     pub manager: Option<ManagerStatus>,
     /// The leader's answers to [`NodeDescription::containers`].
     #[serde(with = "format::since_5")]
-    pub containers: Vec<ContainerPlace>,
+    pub containers: Vec<ContainerAttachment>,
     #[serde(with = "format::since_6")]
     pub extensions: NodeExtensions,
 }
@@ -167,14 +167,14 @@ pub struct NodeDescription {
     pub data_addr: Option<IpAddr>,
     /// The requests to attach the node's standalone containers to cluster networks.
     #[serde(with = "format::since_5")]
-    pub containers: Vec<ContainerWish>,
+    pub containers: Vec<AttachmentRequest>,
     #[serde(with = "format::since_6")]
     pub extensions: NodeDescriptionExtensions,
 }
 
 /// A request to attach a standalone container to a cluster network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ContainerWish {
+pub struct AttachmentRequest {
     pub container: ContainerId,
     /// Distinguishes repeated requests, because a request that was refused once may be granted later.
     pub ticket: u64,
@@ -188,12 +188,12 @@ pub struct ContainerWish {
 
 /// An attachment request, with the allocated address or the reason for its refusal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ContainerPlace {
-    pub wish: ContainerWish,
+pub struct ContainerAttachment {
+    pub wish: AttachmentRequest,
     pub given: Result<(NetworkId, Ipv4Addr), String>,
 }
 
-impl ContainerPlace {
+impl ContainerAttachment {
     pub fn is_at(&self, network: NetworkId, addr: Ipv4Addr) -> bool {
         self.given == Ok((network, addr))
     }
@@ -325,7 +325,7 @@ pub struct Task {
     pub service: ServiceId,
     /// The service's name when the task was created. Tasks can outlive their service.
     pub service_name: String,
-    pub place: TaskPlace,
+    pub slot: TaskSlot,
     /// Shared with the service and its other tasks.
     pub spec: Shared<TaskSpec>,
     /// The service's labels, for templates.
@@ -362,7 +362,7 @@ impl Task {
             meta: Meta::default(),
             service,
             service_name: String::new(),
-            place: TaskPlace::Slot(Slot(1)),
+            slot: TaskSlot::Slot(Slot(1)),
             spec: spec.into(),
             service_labels: BTreeMap::new(),
             spec_version: Version(1),
@@ -379,24 +379,24 @@ impl Task {
 
     /// Returns the task's node. For a global service, that is known before the task is assigned.
     pub fn meant_node(&self) -> Option<NodeId> {
-        match self.place {
-            TaskPlace::Node(node) => Some(node),
-            TaskPlace::Slot(_) => self.node,
+        match self.slot {
+            TaskSlot::Node(node) => Some(node),
+            TaskSlot::Slot(_) => self.node,
         }
     }
 
     /// Docker's name for the task and its container: `SERVICE.SLOT.ID`, or `SERVICE.NODE.ID`.
     pub fn name(&self) -> String {
-        match &self.place {
-            TaskPlace::Slot(slot) => format!("{}.{slot}.{}", self.service_name, self.id),
-            TaskPlace::Node(node) => format!("{}.{node}.{}", self.service_name, self.id),
+        match &self.slot {
+            TaskSlot::Slot(slot) => format!("{}.{slot}.{}", self.service_name, self.id),
+            TaskSlot::Node(node) => format!("{}.{node}.{}", self.service_name, self.id),
         }
     }
 }
 
 /// The position that a task fills in its service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum TaskPlace {
+pub enum TaskSlot {
     /// A slot of a replicated service.
     Slot(Slot),
     /// The node that a task of a global service is for.

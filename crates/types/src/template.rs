@@ -4,7 +4,7 @@
 //! to these, and `index` for labels. This module supports those, plus Go's comments and whitespace
 //! trim markers. Anything else is an error that names the expression.
 
-use crate::object::{NodeDescription, Task, TaskPlace};
+use crate::object::{NodeDescription, Task, TaskSlot};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
@@ -101,9 +101,9 @@ pub fn value(expression: &str, task: &Task, node: &NodeDescription) -> Option<St
         Placeholder::NodeOs => node.platform.os.clone(),
         Placeholder::TaskId => task.id.to_string(),
         Placeholder::TaskName => task.name(),
-        Placeholder::TaskSlot => match task.place {
-            TaskPlace::Slot(slot) => slot.to_string(),
-            TaskPlace::Node(node) => node.to_string(),
+        Placeholder::TaskSlot => match task.slot {
+            TaskSlot::Slot(slot) => slot.to_string(),
+            TaskSlot::Node(node) => node.to_string(),
         },
     })
 }
@@ -164,7 +164,7 @@ mod tests {
     fn task() -> Task {
         Task {
             service_name: "web".to_owned(),
-            place: TaskPlace::Slot(Slot(3)),
+            slot: TaskSlot::Slot(Slot(3)),
             service_labels: [("tier".to_owned(), "front".to_owned())].into(),
             node: Some(NodeId::from_random([9; 17])),
             ..Task::new(

@@ -7,7 +7,7 @@ use shoal_manager::for_simulation::{Brain, assignments};
 use shoal_raft_store::State;
 use shoal_types::{
     TaskState,
-    object::{NodeState, Service, Task, TaskPlace, UpdateState},
+    object::{NodeState, Service, Task, TaskSlot, UpdateState},
     spec::ServiceMode,
 };
 
@@ -132,9 +132,9 @@ impl World {
 /// Why the service has not what it asks for, unless it says so itself.
 fn unfilled(state: &State, service: &Service) -> Option<String> {
     let tasks: Vec<&Arc<Task>> = state.tasks_of(service.id).collect();
-    let mut places: BTreeMap<&TaskPlace, Vec<&Task>> = BTreeMap::new();
+    let mut places: BTreeMap<&TaskSlot, Vec<&Task>> = BTreeMap::new();
     for task in &tasks {
-        places.entry(&task.place).or_default().push(task);
+        places.entry(&task.slot).or_default().push(task);
     }
     let updating = is_updating(service);
     let name = &service.spec.name;
@@ -200,7 +200,7 @@ fn unfilled(state: &State, service: &Service) -> Option<String> {
             .map(|task| {
                 format!(
                     "{:?} {:?} {} on {:?} spec {} {} {:?}",
-                    task.place,
+                    task.slot,
                     task.desired,
                     task.status.state,
                     task.node,

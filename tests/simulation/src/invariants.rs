@@ -9,7 +9,7 @@ use std::{
 use shoal_raft_store::{Change, Command, ObjectChange, State};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, TaskId, Timestamp,
-    object::{NodeState, Service, Task, TaskPlace},
+    object::{NodeState, Service, Task, TaskSlot},
     spec::{PublishMode, UpdateOrder},
 };
 
@@ -242,7 +242,7 @@ impl Witness {
         if !fills(task) {
             return None;
         }
-        let same = |other: &&Arc<Task>| other.place == task.place && fills(other);
+        let same = |other: &&Arc<Task>| other.slot == task.slot && fills(other);
         let filling: Vec<TaskId> = self
             .state
             .tasks_of(task.service)
@@ -251,12 +251,12 @@ impl Witness {
             .collect();
         let allowed = self.at_once(task.service);
         // Places of a node that left are another's.
-        let here = match &task.place {
-            TaskPlace::Slot(_) => true,
-            TaskPlace::Node(node) => self.state.node(node).is_some(),
+        let here = match &task.slot {
+            TaskSlot::Slot(_) => true,
+            TaskSlot::Node(node) => self.state.node(node).is_some(),
         };
         (here && filling.len() > allowed).then(|| {
-            let text = format!("{:?} of {}: {filling:?}", task.place, task.service_name);
+            let text = format!("{:?} of {}: {filling:?}", task.slot, task.service_name);
             ("one task in each place", text)
         })
     }
@@ -264,10 +264,10 @@ impl Witness {
     /// A new task fits into its place and onto its node: at most two tasks are wanted in one place, including those that
     /// wait to start, and a node's reservations stay within its CPUs.
     fn capacity_for(&self, task: &Task) -> Option<Wrong> {
-        let is_wanted = |other: &&Arc<Task>| other.place == task.place && other.desired.wants_run();
+        let is_wanted = |other: &&Arc<Task>| other.slot == task.slot && other.desired.wants_run();
         let wanted = self.state.tasks_of(task.service).filter(is_wanted).count();
         if wanted > 2 {
-            let text = format!("{wanted} in {:?} of {}", task.place, task.service_name);
+            let text = format!("{wanted} in {:?} of {}", task.slot, task.service_name);
             return Some(("at most two wanted tasks in each place", text));
         }
         let node = self.state.node(&task.node?)?;
@@ -338,7 +338,7 @@ fn only_forward(before: &Task, after: &Task) -> Option<Wrong> {
     if before.node.is_some() && after.node != before.node {
         return wrong("the node");
     }
-    if before.spec_version != after.spec_version || before.place != after.place {
+    if before.spec_version != after.spec_version || before.slot != after.slot {
         return wrong("the spec");
     }
     None

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_node_agent::{datapath::NetworkState, for_simulation::Container};
-use shoal_types::{ServiceId, TaskId, object::TaskPlace};
+use shoal_types::{ServiceId, TaskId, object::TaskSlot};
 
 #[derive(Debug, Default)]
 pub(crate) struct Kernel {
@@ -20,7 +20,7 @@ pub(crate) struct Kernel {
 pub(crate) struct Program {
     pub(crate) phase: Phase,
     pub(crate) service: ServiceId,
-    pub(crate) place: TaskPlace,
+    pub(crate) slot: TaskSlot,
     /// When it was started, by the count of the kernel.
     pub(crate) start: u64,
     /// It was asked to end.

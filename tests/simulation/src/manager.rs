@@ -538,7 +538,7 @@ fn brief(change: &Change) -> String {
         Change::CreateTask(task) => format!(
             "create {} {:?} {:?} {} on {:?} spec {}",
             task.name(),
-            task.place,
+            task.slot,
             task.desired,
             task.status.state,
             task.node,

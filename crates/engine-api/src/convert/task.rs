@@ -5,7 +5,7 @@ use shoal_api_types::convert::{
 };
 use shoal_types::{
     NetworkId,
-    object::{Network, Task, TaskPlace},
+    object::{Network, Task, TaskSlot},
     spec::ServiceMode,
 };
 
@@ -30,9 +30,9 @@ pub(crate) fn task<'a>(
         labels: wire::Map::new(),
         spec: task_spec_out(&task.spec, false),
         service_id: task.service.to_string(),
-        slot: match task.place {
-            TaskPlace::Slot(slot) => slot.0,
-            TaskPlace::Node(_) => 0,
+        slot: match task.slot {
+            TaskSlot::Slot(slot) => slot.0,
+            TaskSlot::Node(_) => 0,
         },
         node_id: task
             .meant_node()

@@ -8,7 +8,7 @@ use http::{HeaderMap, StatusCode};
 use shoal_manager::State;
 use shoal_types::{
     ContainerId, NodeId, TaskState,
-    object::{Task, TaskPlace},
+    object::{Task, TaskSlot},
 };
 
 use super::{
@@ -71,9 +71,9 @@ fn is_named(task: &Task, reference: &str) -> bool {
         return false;
     };
     let (slot, id) = rest.split_once('.').unwrap_or((rest, task.id.as_str()));
-    let is_slot = match &task.place {
-        TaskPlace::Slot(number) => slot.parse() == Ok(number.0),
-        TaskPlace::Node(node) => slot == node.as_str(),
+    let is_slot = match &task.slot {
+        TaskSlot::Slot(number) => slot.parse() == Ok(number.0),
+        TaskSlot::Node(node) => slot == node.as_str(),
     };
     is_slot && id == task.id.as_str()
 }

@@ -15,7 +15,7 @@ use shoal_types::{
     object::{
         AnyNamed, Cluster, Endpoint, EndpointAtBirth, ManagerStatus, Meta, Network,
         NetworkAttachment, Node, NodeDescription, NodeResources, NodeState, NodeStatus,
-        SnapshotSettings, Task, TaskPlace, Trust, UnlockKey, UpdateState, UpdateStatus, VirtualIp,
+        SnapshotSettings, Task, TaskSlot, Trust, UnlockKey, UpdateState, UpdateStatus, VirtualIp,
     },
     spec::{Availability, NetworkSpec, NodeSpec, Platform, Role, ServiceMode, ServiceSpec},
 };
@@ -208,7 +208,7 @@ impl MemoryCluster {
             _ => 1,
         };
         for task in state.tasks_of(id).filter(|t| t.desired == Desired::Running) {
-            let TaskPlace::Slot(slot) = task.place else {
+            let TaskSlot::Slot(slot) = task.slot else {
                 continue;
             };
             if task.spec_version != service.spec_version || slot.0 > replicas {
@@ -217,17 +217,17 @@ impl MemoryCluster {
         }
         let state = self.now();
         for slot in 1..=replicas {
-            let place = TaskPlace::Slot(Slot(slot));
+            let place = TaskSlot::Slot(Slot(slot));
             let live = state
                 .tasks_of(id)
-                .any(|t| t.place == place && t.desired == Desired::Running);
+                .any(|t| t.slot == place && t.desired == Desired::Running);
             if !live {
                 self.start(&state, id, place);
             }
         }
     }
 
-    fn start(&self, state: &State, id: ServiceId, place: TaskPlace) {
+    fn start(&self, state: &State, id: ServiceId, place: TaskSlot) {
         let service = state.service(&id).unwrap();
         let task = TaskId::from_random(random());
         let addresses = self.now();
@@ -243,7 +243,7 @@ impl MemoryCluster {
         });
         self.apply(vec![Change::CreateTask(Box::new(Task {
             service_name: service.spec.name.clone(),
-            place,
+            slot: place,
             service_labels: service.spec.labels.clone(),
             spec_version: service.spec_version,
             node: Some(self.node),

@@ -27,7 +27,7 @@ use parking_lot::{Mutex, MutexGuard};
 use shoal_network::{ApplyError, Datapath, Ipv6Net, NetworkState};
 use shoal_types::{
     ContainerId,
-    object::{ContainerPlace, ContainerWish},
+    object::{AttachmentRequest, ContainerAttachment},
     spec::Ipv4Net,
     text::error_chain,
 };
@@ -51,8 +51,8 @@ pub use self::{
 /// The pending requests for addresses in swarm networks, and the managers' replies.
 #[derive(Default)]
 struct OfSwarm {
-    wishes: watch::Sender<Vec<ContainerWish>>,
-    places: watch::Sender<Vec<ContainerPlace>>,
+    wishes: watch::Sender<Vec<AttachmentRequest>>,
+    places: watch::Sender<Vec<ContainerAttachment>>,
 }
 
 /// The local networks of the node, and the swarm networks that are present on it.

@@ -5,7 +5,7 @@ use std::{net::Ipv4Addr, time::Duration};
 
 use shoal_types::{
     ContainerId, NetworkId,
-    object::{ContainerPlace, ContainerWish},
+    object::{AttachmentRequest, ContainerAttachment},
 };
 use tokio::{sync::watch, time};
 
@@ -16,12 +16,12 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Networks {
     /// Returns the current attachment requests.
-    pub fn wishes(&self) -> watch::Receiver<Vec<ContainerWish>> {
+    pub fn wishes(&self) -> watch::Receiver<Vec<AttachmentRequest>> {
         self.of_swarm.wishes.subscribe()
     }
 
     /// Records the addresses that the managers have allocated. Their networks must be applied first.
-    pub fn placed(&self, places: &[ContainerPlace]) {
+    pub fn placed(&self, places: &[ContainerAttachment]) {
         self.of_swarm.places.send_if_modified(|known| {
             let is_news = *known != places;
             if is_news {
@@ -32,7 +32,7 @@ impl Networks {
     }
 
     /// Requests an address in a swarm network.
-    pub(crate) fn wish(&self, wish: ContainerWish) {
+    pub(crate) fn wish(&self, wish: AttachmentRequest) {
         self.of_swarm.wishes.send_if_modified(|known| {
             if known.contains(&wish) {
                 return false;
@@ -46,10 +46,10 @@ impl Networks {
     /// Waits for the reply to a request, and returns the network's id and the address.
     pub(crate) async fn place_of(
         &self,
-        wish: &ContainerWish,
+        wish: &AttachmentRequest,
     ) -> Result<(NetworkId, Ipv4Addr), NetworkError> {
         let mut places = self.of_swarm.places.subscribe();
-        let answer = |places: &Vec<ContainerPlace>| {
+        let answer = |places: &Vec<ContainerAttachment>| {
             let found = places.iter().find(|place| place.wish == *wish)?;
             Some(found.given.clone())
         };
@@ -74,15 +74,15 @@ impl Networks {
     /// Withdraws the container's request for one network, given by requested name or by id, or for all networks.
     pub(crate) fn forget_wishes(&self, container: ContainerId, network: Option<&str>) {
         let places = self.of_swarm.places.borrow().clone();
-        let is_in = |wish: &ContainerWish, network: &str| {
+        let is_in = |wish: &AttachmentRequest, network: &str| {
             let mut places = places.iter().filter(|place| is_same(&place.wish, wish));
-            let is_it = |place: &ContainerPlace| {
+            let is_it = |place: &ContainerAttachment| {
                 let given = place.given.as_ref();
                 given.is_ok_and(|(id, _)| id.as_str() == network)
             };
             wish.network == network || places.any(is_it)
         };
-        let is_over = |wish: &ContainerWish| {
+        let is_over = |wish: &AttachmentRequest| {
             wish.container == container && network.is_none_or(|network| is_in(wish, network))
         };
         self.of_swarm.wishes.send_if_modified(|known| {
@@ -93,6 +93,6 @@ impl Networks {
     }
 }
 
-fn is_same(a: &ContainerWish, b: &ContainerWish) -> bool {
+fn is_same(a: &AttachmentRequest, b: &AttachmentRequest) -> bool {
     a.container == b.container && a.network == b.network
 }

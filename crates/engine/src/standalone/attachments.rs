@@ -6,7 +6,7 @@ use std::{
 };
 
 use shoal_network::Endpoint;
-use shoal_types::object::ContainerWish;
+use shoal_types::object::AttachmentRequest;
 
 use super::{Attachment, Desired, Membership, Run};
 use crate::network::model::Member;
@@ -99,8 +99,8 @@ pub(crate) fn wish(
     desired: &Desired,
     membership: &Membership,
     addr: Option<Ipv4Addr>,
-) -> ContainerWish {
-    ContainerWish {
+) -> AttachmentRequest {
+    AttachmentRequest {
         container: desired.blueprint.id,
         ticket: rand::random(),
         network: membership.network.clone(),

@@ -8,7 +8,9 @@ use std::{
 use shoal_raft_store::State;
 use shoal_types::{
     NetworkId, Timestamp,
-    object::{ContainerWish, Endpoint, Network, NetworkAttachment, Node, Service, Task, VirtualIp},
+    object::{
+        AttachmentRequest, Endpoint, Network, NetworkAttachment, Node, Service, Task, VirtualIp,
+    },
     spec::{EndpointMode, PortConfig, TaskSpec},
 };
 
@@ -149,7 +151,7 @@ impl Allocator {
         &mut self,
         state: &State,
         node: &Node,
-        wish: &ContainerWish,
+        wish: &AttachmentRequest,
     ) -> Result<(NetworkId, Ipv4Addr), AllocateError> {
         let by_id = wish.network.parse().ok().and_then(|id| state.network(&id));
         let network = by_id.or_else(|| state.network_named(&wish.network));

@@ -3,7 +3,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     Timestamp, Version,
-    object::{Cluster, ContainerWish, Network, Service, TaskPlace, VirtualIp},
+    object::{AttachmentRequest, Cluster, Network, Service, TaskSlot, VirtualIp},
     spec::{
         EndpointMode, NetworkAttachmentSpec, PortConfig, Protocol, PublishMode, ServiceMode,
         ServiceSpec, TaskSpec,
@@ -123,7 +123,7 @@ fn an_address_rests_before_it_is_given_again_and_a_full_network_says_so() {
         task.spec = spec.clone();
         task.spec_version = owner.spec_version;
         task.attachments = attachments;
-        task.attachment = TaskPlace::Slot(shoal_types::Slot(u64::from(n) + 1));
+        task.slot = TaskSlot::Slot(shoal_types::Slot(u64::from(n) + 1));
         apply(&mut state, vec![Change::CreateTask(Box::new(task))]);
         // A new leader goes on where the old one was.
         allocator = Allocator::new(&state);
@@ -184,7 +184,7 @@ fn a_users_container_keeps_its_address_and_gets_no_other_ones() {
     let open = networks.iter().find(|network| network.spec.attachable);
     let closed = networks.iter().find(|network| !network.spec.attachable);
     let (open, closed) = (open.unwrap().clone(), closed.unwrap().clone());
-    let wish = |n: u8, network: &str, addr| ContainerWish {
+    let wish = |n: u8, network: &str, addr| AttachmentRequest {
         container: shoal_types::ContainerId::from_random([n; 32]),
         ticket: 1,
         network: network.to_owned(),
@@ -196,7 +196,7 @@ fn a_users_container_keeps_its_address_and_gets_no_other_ones() {
     let first = wish(1, &open.spec.name, None);
     let given = allocator.container(&state, &node, &first).unwrap();
     assert_eq!(given.0, open.id);
-    let attachment = shoal_types::object::ContainerPlace {
+    let attachment = shoal_types::object::ContainerAttachment {
         wish: first.clone(),
         given: Ok(given),
     };

@@ -3,7 +3,7 @@
 use shoal_raft_store::Change;
 use shoal_types::{
     ServiceId, TaskId, TaskState, Timestamp, Version,
-    object::{Task, TaskPlace},
+    object::{Task, TaskSlot},
 };
 
 use super::{Brain, is_waiting};
@@ -120,9 +120,9 @@ impl Brain {
         task: &mut Task,
         placers: &mut IdMap<(ServiceId, Version), Placer>,
     ) {
-        let placed = match task.place {
-            TaskPlace::Node(node) => Placer::place_on(&mut self.index, task, node),
-            TaskPlace::Slot(_) => placers
+        let placed = match task.slot {
+            TaskSlot::Node(node) => Placer::place_on(&mut self.index, task, node),
+            TaskSlot::Slot(_) => placers
                 .entry((task.service, task.spec_version))
                 .or_insert_with(|| Placer::new(&self.index, Request::of(task), now))
                 .place(&mut self.index, task),

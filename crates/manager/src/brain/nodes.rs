@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_raft_store::Change;
 use shoal_types::{
     NodeId, TaskId, TaskState, TaskStatus, Timestamp,
-    object::{ContainerPlace, ContainerWish, Node, NodeState},
+    object::{AttachmentRequest, ContainerAttachment, Node, NodeState},
     spec::ServiceMode,
 };
 
@@ -63,14 +63,14 @@ impl Brain {
     /// Allocates cluster network addresses to the standalone containers that the node reports.
     fn attach_containers(&mut self, draft: &mut Draft, node: &Node) {
         let wishes = node.description.containers.iter();
-        let attach = |wish: &ContainerWish| ContainerPlace {
+        let attach = |wish: &AttachmentRequest| ContainerAttachment {
             wish: wish.clone(),
             given: self
                 .allocator
                 .container(&draft.state, node, wish)
                 .map_err(|error| error.to_string()),
         };
-        let containers: Vec<ContainerPlace> = wishes.map(attach).collect();
+        let containers: Vec<ContainerAttachment> = wishes.map(attach).collect();
         if containers != node.containers {
             let id = node.id;
             self.push(draft, Change::SetNodeContainers { id, containers });

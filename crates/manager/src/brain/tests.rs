@@ -1,7 +1,7 @@
 use rand::{SeedableRng, rngs::StdRng};
 use shoal_types::{
     Slot, Version,
-    object::{NodeState, NodeStatus, TaskPlace},
+    object::{NodeState, NodeStatus, TaskSlot},
     spec::{EndpointSpec, ServiceMode},
 };
 
@@ -198,7 +198,7 @@ fn what_cannot_be_placed_says_why_and_is_placed_when_a_node_comes() {
         apply(&mut state, command.changes).expect("fits");
     }
     let task = state.tasks().next().expect("made").clone();
-    assert_eq!(task.place, TaskPlace::Slot(Slot(1)));
+    assert_eq!(task.slot, TaskSlot::Slot(Slot(1)));
     assert_eq!(task.status.state, TaskState::Pending);
     let why =
         "no suitable node (scheduling constraints not satisfied on 1 node): no node has node.";

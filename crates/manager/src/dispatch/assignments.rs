@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 use shoal_raft_store::{AddressOwner, State};
 use shoal_types::{
     Generation, Id, NetworkId, NodeId, ServiceId, TaskState,
-    object::{ContainerWish, Named, NamedKind, Network, Node, NodeState, Service, Task},
+    object::{AttachmentRequest, Named, NamedKind, Network, Node, NodeState, Service, Task},
     spec::{EndpointMode, FileReference, PublishMode, Role},
     template,
     wire::{
@@ -259,7 +259,7 @@ fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
 }
 
 /// Returns the endpoint of a standalone container.
-fn container(node: NodeId, addr: Ipv4Addr, wish: &ContainerWish) -> NetworkEndpoint {
+fn container(node: NodeId, addr: Ipv4Addr, wish: &AttachmentRequest) -> NetworkEndpoint {
     let mut names = wish.names.iter().cloned();
     NetworkEndpoint {
         addr,

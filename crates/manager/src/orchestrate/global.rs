@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_types::{
     Desired,
-    object::{Node, TaskPlace},
+    object::{Node, TaskSlot},
     spec::Availability,
 };
 
@@ -21,7 +21,7 @@ pub(super) fn choose<'a>(view: &ServiceView<'_>, slots: &[SlotTasks<'a>]) -> Slo
     let mut selection = SlotSelection::default();
     let mut filled = BTreeSet::new();
     for slot in slots {
-        let TaskPlace::Node(id) = slot.at else {
+        let TaskSlot::Node(id) = slot.at else {
             selection.surplus.push((*slot, Desired::Remove));
             continue;
         };
@@ -38,7 +38,7 @@ pub(super) fn choose<'a>(view: &ServiceView<'_>, slots: &[SlotTasks<'a>]) -> Slo
         .iter()
         .filter(|node| !filled.contains(&node.id))
         .filter(|node| node.spec.availability == Availability::Active)
-        .map(|node| TaskPlace::Node(node.id))
+        .map(|node| TaskSlot::Node(node.id))
         .collect();
     selection
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_types::{
     Desired, Slot, TaskState,
-    object::TaskPlace,
+    object::TaskSlot,
     spec::{RestartCondition, ServiceMode},
 };
 
@@ -39,8 +39,8 @@ pub(super) fn decide(view: &ServiceView<'_>, plan: &mut ServicePlan) {
             abandoned += 1;
         }
     }
-    let taken: BTreeSet<&TaskPlace> = slots.iter().map(|slot| slot.at).collect();
-    let missing: Vec<TaskPlace> = match view.service.spec.mode {
+    let taken: BTreeSet<&TaskSlot> = slots.iter().map(|slot| slot.at).collect();
+    let missing: Vec<TaskSlot> = match view.service.spec.mode {
         ServiceMode::ReplicatedJob {
             max_concurrent,
             total_completions,
@@ -51,7 +51,7 @@ pub(super) fn decide(view: &ServiceView<'_>, plan: &mut ServicePlan) {
                 limit => limit.saturating_sub(active),
             };
             (0..total_completions)
-                .map(|slot| TaskPlace::Slot(Slot(slot)))
+                .map(|slot| TaskSlot::Slot(Slot(slot)))
                 .filter(|slot| !taken.contains(slot))
                 .take(usize::try_from(left.min(capacity)).unwrap_or(usize::MAX))
                 .take(view.max_new_tasks)
@@ -60,7 +60,7 @@ pub(super) fn decide(view: &ServiceView<'_>, plan: &mut ServicePlan) {
         _global => global::eligible(view)
             .into_iter()
             .filter(|node| schedule::takes_new_tasks(node))
-            .map(|node| TaskPlace::Node(node.id))
+            .map(|node| TaskSlot::Node(node.id))
             .filter(|slot| !taken.contains(slot))
             .collect(),
     };
@@ -90,8 +90,8 @@ fn restart_ended(view: &ServiceView<'_>, slot: &SlotTasks<'_>, plan: &mut Servic
         return true;
     }
     let node_stays = match slot.at {
-        TaskPlace::Slot(_) => true,
-        TaskPlace::Node(id) => global::eligible(view).iter().any(|node| node.id == *id),
+        TaskSlot::Slot(_) => true,
+        TaskSlot::Node(id) => global::eligible(view).iter().any(|node| node.id == *id),
     };
     let again = node_stays
         && newest.spec.restart.condition != RestartCondition::None

@@ -22,7 +22,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use shoal_types::{
     Desired,
-    object::{Task, TaskPlace},
+    object::{Task, TaskSlot},
     spec::ServiceMode,
 };
 
@@ -53,7 +53,7 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
         }
     }
     // Clean up tasks that should stop and have no node, or that only await deletion.
-    let removed: BTreeSet<&TaskPlace> = selection.surplus.iter().map(|(slot, _)| slot.at).collect();
+    let removed: BTreeSet<&TaskSlot> = selection.surplus.iter().map(|(slot, _)| slot.at).collect();
     let staying = slots.iter().filter(|slot| !removed.contains(slot.at));
     for task in staying.flat_map(|slot| slot.tasks) {
         if !task.desired.wants_run() {
@@ -79,7 +79,7 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
     }
     plan.actions.extend(steps.actions);
     // `SlotTasks::all` returned `slots` in sorted order.
-    let known = |at: &TaskPlace| {
+    let known = |at: &TaskSlot| {
         let found = slots.binary_search_by(|slot| slot.at.cmp(at));
         found.ok().map(|index| &slots[index])
     };

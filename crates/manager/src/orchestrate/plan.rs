@@ -2,14 +2,14 @@
 
 use shoal_types::{
     Desired, TaskId, Timestamp,
-    object::{Task, TaskPlace, UpdateStatus},
+    object::{Task, TaskSlot, UpdateStatus},
 };
 
 /// One step of a service's plan.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     Create {
-        slot: TaskPlace,
+        slot: TaskSlot,
         desired: Desired,
         /// The earliest start time. It is [`Timestamp::EPOCH`] unless the task replaces one that ended.
         not_before: Timestamp,
@@ -50,7 +50,7 @@ impl ServicePlan {
         self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    pub(super) fn create(&mut self, slot: TaskPlace, desired: Desired) {
+    pub(super) fn create(&mut self, slot: TaskSlot, desired: Desired) {
         self.push(Action::Create {
             slot,
             desired,

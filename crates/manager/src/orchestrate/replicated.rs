@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use shoal_types::{Desired, NodeId, Slot, object::TaskPlace};
+use shoal_types::{Desired, NodeId, Slot, object::TaskSlot};
 
 use super::{
     slot::{SlotSelection, SlotTasks},
@@ -31,14 +31,14 @@ pub(super) fn choose<'a>(
     };
     filled.sort_by_key(|slot| slot.at);
 
-    let taken: BTreeSet<&TaskPlace> = filled.iter().map(|slot| slot.at).collect();
-    let missing: Vec<TaskPlace> = (1..)
-        .map(|slot| TaskPlace::Slot(Slot(slot)))
+    let taken: BTreeSet<&TaskSlot> = filled.iter().map(|slot| slot.at).collect();
+    let missing: Vec<TaskSlot> = (1..)
+        .map(|slot| TaskSlot::Slot(Slot(slot)))
         .filter(|slot| !taken.contains(slot))
         .take((wanted - filled.len()).min(view.max_new_tasks))
         .collect();
     // Keep the history of slots that are refilled, and delete that of other empty slots.
-    let refilled: BTreeSet<&TaskPlace> = missing.iter().collect();
+    let refilled: BTreeSet<&TaskSlot> = missing.iter().collect();
     let forgotten: Vec<SlotTasks<'_>> = empty
         .into_iter()
         .filter(|slot| !refilled.contains(slot.at))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_types::{
     Desired, TaskId, TaskState, Timestamp,
-    object::{Task, TaskPlace},
+    object::{Task, TaskSlot},
     spec::RestartCondition,
 };
 
@@ -16,7 +16,7 @@ use super::{
 /// A slot and its tasks, oldest first. A global service has one slot per node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SlotTasks<'a> {
-    pub(super) at: &'a TaskPlace,
+    pub(super) at: &'a TaskSlot,
     pub(super) tasks: &'a [&'a Arc<Task>],
 }
 
@@ -24,8 +24,8 @@ pub(super) struct SlotTasks<'a> {
 pub(super) fn sort_by_slot<'a>(
     tasks: impl IntoIterator<Item = &'a Arc<Task>>,
 ) -> Vec<&'a Arc<Task>> {
-    fn order(task: &Task) -> (&TaskPlace, Timestamp, TaskId) {
-        (&task.place, task.meta.created_at, task.id)
+    fn order(task: &Task) -> (&TaskSlot, Timestamp, TaskId) {
+        (&task.slot, task.meta.created_at, task.id)
     }
     let mut tasks: Vec<_> = tasks.into_iter().collect();
     tasks.sort_by(|a, b| order(a).cmp(&order(b)));
@@ -35,9 +35,9 @@ pub(super) fn sort_by_slot<'a>(
 impl<'a> SlotTasks<'a> {
     /// Groups `tasks` by slot. They must be sorted by [`sort_by_slot`].
     pub(super) fn all(tasks: &'a [&'a Arc<Task>]) -> Vec<Self> {
-        let slots = tasks.chunk_by(|a, b| a.place == b.place);
+        let slots = tasks.chunk_by(|a, b| a.slot == b.slot);
         let slot = |tasks: &'a [&'a Arc<Task>]| Self {
-            at: &tasks[0].place,
+            at: &tasks[0].slot,
             tasks,
         };
         slots.map(slot).collect()
@@ -102,7 +102,7 @@ pub(super) struct SlotSelection<'a> {
     /// The slots to remove, with the desired state for their tasks.
     pub(super) surplus: Vec<(SlotTasks<'a>, Desired)>,
     /// The slots that need a new task, up to the limit of one plan.
-    pub(super) missing: Vec<TaskPlace>,
+    pub(super) missing: Vec<TaskSlot>,
 }
 
 /// Returns whether the restart policy of the ended `task` calls for a successor.

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     NodeId, ServiceId, Slot, TaskId, TaskState, Timestamp, Version,
-    object::{NodeState, UpdateState, UpdateStatus},
+    object::{NodeState, Service, UpdateState},
     spec::{Availability, FailureAction, RestartCondition, UpdateOrder},
 };
 
@@ -84,7 +84,7 @@ impl Scene {
         edit: impl FnOnce(&mut Task),
     ) {
         let mut task = testing::task(WEB, id);
-        task.place = TaskPlace::Slot(Slot(slot));
+        task.slot = TaskSlot::Slot(Slot(slot));
         task.spec = self.service().spec.task.clone();
         task.endpoint
             .ports
@@ -138,7 +138,7 @@ impl Scene {
                     let mut task = testing::task(WEB, id);
                     task.spec = service.spec.task.clone();
                     task.spec_version = service.spec_version;
-                    task.place = slot;
+                    task.slot = slot;
                     task.desired = desired;
                     task.not_before = not_before;
                     task.node = Some(testing::node_id(1 + id % 3));
@@ -196,7 +196,7 @@ fn service_id() -> ServiceId {
 
 fn create(slot: u64, desired: Desired) -> Action {
     Action::Create {
-        slot: TaskPlace::Slot(Slot(slot)),
+        slot: TaskSlot::Slot(Slot(slot)),
         desired,
         not_before: Timestamp::EPOCH,
     }
@@ -493,7 +493,7 @@ fn a_global_service_has_one_task_on_each_matching_node() {
     let slots = |actions: &[Action]| -> Vec<NodeId> {
         let slot = |action: &Action| match action {
             Action::Create {
-                slot: TaskPlace::Node(node),
+                slot: TaskSlot::Node(node),
                 ..
             } => Some(*node),
             _other => None,
@@ -630,11 +630,11 @@ proptest! {
         });
         for round in 0..60u32 {
             scene.step(1000 + round * 100);
-            let mut wanted: BTreeMap<TaskPlace, Vec<Arc<Task>>> = BTreeMap::new();
+            let mut wanted: BTreeMap<TaskSlot, Vec<Arc<Task>>> = BTreeMap::new();
             let all: Vec<Arc<Task>> = scene.state.tasks_of(service_id()).cloned().collect();
             for task in &all {
                 if task.desired.wants_run() {
-                    wanted.entry(task.place.clone()).or_default().push(task.clone());
+                    wanted.entry(task.slot.clone()).or_default().push(task.clone());
                 }
             }
             prop_assert!(wanted.len() as u64 <= replicas, "{wanted:#?}");

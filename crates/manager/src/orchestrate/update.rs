@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use shoal_types::{
     Desired, TaskState, Timestamp,
-    object::{Task, TaskPlace, UpdateState, UpdateStatus},
+    object::{Task, TaskSlot, UpdateState, UpdateStatus},
     spec::{Availability, FailureAction, UpdateConfig, UpdateOrder},
 };
 
@@ -24,7 +24,7 @@ use super::{
 pub(super) fn decide(
     view: &ServiceView<'_>,
     selection: &SlotSelection<'_>,
-    restarted: &BTreeSet<TaskPlace>,
+    restarted: &BTreeSet<TaskSlot>,
 ) -> ServicePlan {
     let mut plan = ServicePlan::default();
     if let Some(UpdateState::Paused | UpdateState::RollbackPaused) = view.update_state() {
@@ -165,7 +165,7 @@ fn step(
     config: &UpdateConfig,
     mut dirty: Vec<&SlotTasks<'_>>,
     in_flight: u64,
-    restarted: &BTreeSet<TaskPlace>,
+    restarted: &BTreeSet<TaskSlot>,
     plan: &mut ServicePlan,
 ) {
     let capacity = match config.parallelism {
@@ -261,7 +261,7 @@ fn has_updated_task(view: &ServiceView<'_>, slot: &SlotTasks<'_>) -> bool {
 
 /// Tasks on a paused node are not updated.
 fn takes_updates(view: &ServiceView<'_>, slot: &SlotTasks<'_>) -> bool {
-    let TaskPlace::Node(node) = slot.at else {
+    let TaskSlot::Node(node) = slot.at else {
         return true;
     };
     view.state

@@ -299,7 +299,7 @@ mod tests {
             .map(|n| {
                 let mut task = task.clone();
                 task.id = testing::task_id(1000 + n);
-                task.place = shoal_types::object::TaskPlace::Slot(Slot(u64::from(n) + 1));
+                task.slot = shoal_types::object::TaskSlot::Slot(Slot(u64::from(n) + 1));
                 placer.place(index, &mut task)?;
                 Ok(task.node.expect("placed"))
             })

@@ -28,7 +28,7 @@ pub fn container_id(task: &TaskId) -> ContainerId {
 pub(crate) mod tests {
     use shoal_types::{
         NodeId, ServiceId, Slot,
-        object::{NodeDescription, Task, TaskPlace},
+        object::{NodeDescription, Task, TaskSlot},
         spec::{ContainerSpec, TaskSpec},
     };
 
@@ -44,7 +44,7 @@ pub(crate) mod tests {
     pub(crate) fn task() -> Task {
         Task {
             service_name: "web".to_owned(),
-            place: TaskPlace::Slot(Slot(3)),
+            slot: TaskSlot::Slot(Slot(3)),
             service_labels: [("tier".to_owned(), "front".to_owned())].into(),
             node: Some(NodeId::from_random([9; 17])),
             ..Task::new(

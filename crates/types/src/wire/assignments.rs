@@ -11,7 +11,7 @@ use crate::{
     Generation, NetworkId, NodeId, ServiceId, TaskId, TunnelKey,
     extension::AssignmentsExtensions,
     format,
-    object::{Config, ContainerPlace, Secret, Task},
+    object::{Config, ContainerAttachment, Secret, Task},
     spec::{Ipv4Net, Protocol, Role},
 };
 
@@ -36,7 +36,7 @@ pub struct Assignments {
     pub data_path_port: u16,
     /// The attachments of the node's standalone containers to cluster networks.
     #[serde(with = "format::since_5")]
-    pub containers: Vec<ContainerPlace>,
+    pub containers: Vec<ContainerAttachment>,
     #[serde(with = "format::since_6")]
     pub extensions: AssignmentsExtensions,
 }

@@ -11,7 +11,7 @@ use crate::{
     Generation, NetworkId, ServiceId, TaskId,
     extension::AssignmentsExtensions,
     format,
-    object::{Config, ContainerPlace, Secret, Task},
+    object::{Config, ContainerAttachment, Secret, Task},
     spec::Role,
 };
 
@@ -33,7 +33,7 @@ pub struct AssignmentChanges {
     pub peers: Option<Vec<DataPeer>>,
     pub data_path_port: u16,
     #[serde(with = "format::since_5")]
-    pub containers: Option<Vec<ContainerPlace>>,
+    pub containers: Option<Vec<ContainerAttachment>>,
     #[serde(with = "format::since_6")]
     pub extensions: Option<AssignmentsExtensions>,
 }

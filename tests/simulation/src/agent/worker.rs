@@ -139,7 +139,7 @@ impl World {
                     let program = Program {
                         phase: Phase::Created,
                         service: task.service,
-                        place: task.place.clone(),
+                        slot: task.slot.clone(),
                         start: machine.kernel.starts,
                         signalled: false,
                     };
@@ -195,7 +195,7 @@ impl World {
         let mut running = Vec::new();
         for (host, machine) in self.hosts.iter().enumerate() {
             for (id, program) in &machine.kernel.containers {
-                let here = program.service == task.service && program.place == task.place;
+                let here = program.service == task.service && program.slot == task.slot;
                 if here && program.phase == Phase::Running && !self.witness.doubts(id) {
                     running.push((host, *id));
                 }
@@ -203,7 +203,7 @@ impl World {
         }
         let allowed = self.witness.at_once(task.service);
         if running.len() > allowed {
-            let detail = format!("{:?} of {}: {running:?}", task.place, task.service_name);
+            let detail = format!("{:?} of {}: {running:?}", task.slot, task.service_name);
             self.violate("one program in each place", detail);
         }
     }

@@ -91,7 +91,7 @@ fn an_update_in_the_middle_of_a_drain_never_makes_a_third_running_task() {
     // Back to the spec of the one that leaves: what the update made is replaced, not joined.
     scene.edit(|s| s.task.force_update -= 1);
     let created = scene.step(20);
-    let created = |a: &&Action| matches!(a, Action::Create { .. });
+    let is_create = |a: &&Action| matches!(a, Action::Create { .. });
     let stopped = |a: &&Action| {
         matches!(
             a,
@@ -102,7 +102,7 @@ fn an_update_in_the_middle_of_a_drain_never_makes_a_third_running_task() {
         )
     };
     let counts = (
-        created.iter().filter(created).count(),
+        created.iter().filter(is_create).count(),
         created.iter().filter(stopped).count(),
     );
     assert_eq!(counts, (1, 1), "{created:?}");

@@ -8,7 +8,7 @@ fn a_failed_task_is_replaced_in_its_own_slot_after_the_delay() {
     scene.task(1, 1, 1, TaskState::Failed);
     let due = scene.now.after(Duration::from_secs(5));
     let replacement = Action::Create {
-        slot: TaskPlace::Slot(Slot(1)),
+        slot: TaskSlot::Slot(Slot(1)),
         desired: Desired::Ready,
         not_before: due,
     };
@@ -40,7 +40,7 @@ fn what_cannot_be_prepared_is_tried_again_once_for_each_delay() {
     assert_eq!(scene.decide(), waits);
     scene.pass_time(Duration::from_secs(5));
     let replacement = Action::Create {
-        slot: TaskPlace::Slot(Slot(1)),
+        slot: TaskSlot::Slot(Slot(1)),
         desired: Desired::Ready,
         not_before: due.after(Duration::from_secs(5)),
     };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_types::{
     NodeId, TaskState, Version,
-    object::{ContainerPlace, Kind, ManagerStatus, Node},
+    object::{ContainerAttachment, Kind, ManagerStatus, Node},
     spec::{NodeSpec, Role},
 };
 
@@ -48,7 +48,7 @@ pub(super) fn set_manager(
 pub(super) fn set_containers(
     tx: &mut Transaction<'_>,
     id: NodeId,
-    containers: &[ContainerPlace],
+    containers: &[ContainerAttachment],
 ) -> Result<(), Rejection> {
     for (network, addr) in containers.iter().flat_map(|attachment| &attachment.given) {
         tx.check_address(*network, *addr, AddressOwner::Node(id))?;

@@ -57,7 +57,7 @@ impl File<'_> {
         let mut part = match input_files::read(self.name) {
             Ok(text) => self.parse(&text, report),
             Err(error) => {
-                report.problems.push(error.to_string());
+                report.error(None, error);
                 return Part::default();
             }
         };
@@ -73,7 +73,7 @@ impl File<'_> {
 
     fn parse(&self, text: &str, report: &mut Report) -> Part {
         if let Some((line, why)) = limits::exceeded(first_document(text).0) {
-            report.problems.push(format!("{}:{line}: {why}", self.name));
+            report.error(Some((self.name, line)), why);
             return Part::default();
         }
         let mut root = match Node::parse(text) {
@@ -85,11 +85,12 @@ impl File<'_> {
                     ""
                 };
                 let problem = format!("{}: {what}top-level object must be a mapping", self.name);
-                report.problems.push(problem);
+                report.error(None, problem);
                 return Part::default();
             }
             Err(error) => {
-                report.problems.push(self.syntax(&error, text));
+                let (line, message) = syntax_error(&error, text);
+                report.error(Some((self.name, line)), message);
                 return Part::default();
             }
         };
@@ -128,35 +129,6 @@ impl File<'_> {
             name,
             resets,
         }
-    }
-
-    fn syntax(&self, error: &serde_saphyr::Error, text: &str) -> String {
-        let line = error.location().map_or(0, |location| location.line());
-        let error = error.without_snippet();
-        let said = match error {
-            serde_saphyr::Error::DuplicateMappingKey { key, .. } => format!(
-                "mapping key {:?} already defined",
-                key.as_deref().unwrap_or_default()
-            ),
-            error => error.render_with_formatter(&serde_saphyr::UserMessageFormatter),
-        };
-        let said = said.split(" at line ").next().unwrap_or(&said);
-        let place = usize::try_from(line).unwrap_or_default();
-        let hint = hint(
-            text.lines()
-                .nth(place.saturating_sub(1))
-                .unwrap_or_default(),
-        );
-        // The parser reports a no-break space after a colon only when it reaches the next key.
-        let mut before = text.lines().take(place);
-        let hint = match before.position(|line| line.contains(":\u{a0}")) {
-            Some(n) if hint.is_empty() => format!(
-                "; line {} has a no-break space, which YAML does not treat as whitespace",
-                n + 1
-            ),
-            _ => hint.to_owned(),
-        };
-        format!("{}:{line}: {said}{hint}", self.name)
     }
 
     /// Resolves variables, relative paths and the names of external objects.
@@ -261,24 +233,7 @@ impl File<'_> {
         if file.format == "raw" {
             return raw(&text);
         }
-        match dotenv::parse(&text, &|name| self.surroundings.get(name)) {
-            Ok(variables) => {
-                for unset in variables.unset {
-                    report.remark(
-                        &file.path,
-                        &unset,
-                        "is not set, and defaults to an empty string",
-                        0,
-                    );
-                }
-                variables.all
-            }
-            Err(wrong) => {
-                let problem = format!("{}:{}: {}", file.path, wrong.line, wrong.why);
-                report.problems.push(problem);
-                Vec::new()
-            }
-        }
+        self.surroundings.parse(&file.path, &text, report)
     }
 
     fn complete_mount(&self, path: &[&str], mount: &mut Mount, report: &mut Report) {
@@ -305,8 +260,7 @@ impl File<'_> {
     fn other(&self, path: &str, directory: &Path, report: &mut Report) -> Option<Part> {
         report.references += 1;
         if report.references > MAX_FILES || self.within.len() >= MAX_NESTING {
-            report.problems.push(format!(
-                "include and extends may read at most {MAX_FILES} files, at most {MAX_NESTING} levels deep"
+            report.error(None, format!( "include and extends may read at most {MAX_FILES} files, at most {MAX_NESTING} levels deep"
             ));
             return None;
         }
@@ -314,7 +268,7 @@ impl File<'_> {
         within.push(absolute(self.directory, self.name));
         if within.contains(&PathBuf::from(path)) {
             let problem = format!("{}: {path} refers back to this file", self.name);
-            report.problems.push(problem);
+            report.error(None, problem);
             return None;
         }
         let file = File {
@@ -442,6 +396,31 @@ fn readable(root: &mut Node, faults: &mut Faults) -> Project {
             return Project::default();
         }
     }
+}
+
+/// Returns the line of a YAML syntax error, and its message with a hint.
+fn syntax_error(error: &serde_saphyr::Error, text: &str) -> (usize, String) {
+    let line = error.location().map_or(0, |location| location.line());
+    let line = usize::try_from(line).unwrap_or_default();
+    let message = match error.without_snippet() {
+        serde_saphyr::Error::DuplicateMappingKey { key, .. } => format!(
+            "mapping key {:?} already defined",
+            key.as_deref().unwrap_or_default()
+        ),
+        error => error.render_with_formatter(&serde_saphyr::UserMessageFormatter),
+    };
+    let message = message.split(" at line ").next().unwrap_or(&message);
+    let hint = hint(text.lines().nth(line.saturating_sub(1)).unwrap_or_default());
+    // The parser reports a no-break space after a colon only when it reaches the next key.
+    let mut before = text.lines().take(line);
+    let hint = match before.position(|line| line.contains(":\u{a0}")) {
+        Some(n) if hint.is_empty() => format!(
+            "; line {} has a no-break space, which YAML does not treat as whitespace",
+            n + 1
+        ),
+        _ => hint.to_owned(),
+    };
+    (line, format!("{message}{hint}"))
 }
 
 /// Returns a hint about invisible characters that editors and web pages leave in a line.

@@ -7,6 +7,9 @@ use super::{
     node::{Data, Entry, Node},
 };
 
+/// The warning about a variable that is used but not set.
+pub(super) const UNSET: &str = "is not set, and defaults to an empty string";
+
 /// Looks up a variable.
 pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -33,7 +36,7 @@ pub(super) fn interpolate(
                 Err(Bad::Missing(what) | Bad::Limit(what)) => faults.add(Faults::new(line, what)),
             }
             for name in expansion.unset.drain(..) {
-                remarks.add(&name, "is not set, and defaults to an empty string", line);
+                remarks.add(&name, UNSET, line);
             }
         }
         Data::List(items) => {

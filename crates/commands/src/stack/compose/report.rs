@@ -1,5 +1,7 @@
 //! The errors and warnings about a project's files.
 
+use std::{collections::BTreeSet, fmt};
+
 use super::{
     check::Remarks,
     fault::Faults,
@@ -14,11 +16,32 @@ struct Source {
     root: Node,
 }
 
+/// An error in a project.
+#[derive(Debug)]
+struct Problem {
+    /// The file name and the line, if they are known.
+    location: Option<(String, usize)>,
+    /// The path of the field, joined with dots. It is printed before the message.
+    field: Option<String>,
+    message: String,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some((file, line)) = &self.location {
+            write!(f, "{file}:{line}: ")?;
+        }
+        if let Some(field) = &self.field {
+            write!(f, "{field}: ")?;
+        }
+        f.write_str(&self.message)
+    }
+}
+
 /// Collects errors and warnings. Nothing is printed until all files are loaded.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
-    /// Each with its file, line and field.
-    pub(super) problems: Vec<String>,
+    problems: Vec<Problem>,
     remarks: Vec<(String, Remarks)>,
     sources: Vec<Source>,
     /// How often another file was included or extended.
@@ -28,17 +51,25 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Drops the problems of a field that is not needed after all.
+    /// Drops the errors about the value at `path`, because the value turned out to be unused.
     pub(super) fn forget(&mut self, path: &[&str]) {
-        let field = format!(": {}: ", path.join("."));
-        self.problems.retain(|problem| !problem.contains(&field));
+        let field = Some(path.join("."));
+        self.problems.retain(|problem| problem.field != field);
+    }
+
+    /// Records an error that is not about one field. `location` is a file name and a line.
+    pub(super) fn error(&mut self, location: Option<(&str, usize)>, message: impl fmt::Display) {
+        self.problems.push(Problem {
+            location: location.map(|(file, line)| (file.to_owned(), line)),
+            field: None,
+            message: message.to_string(),
+        });
     }
 
     /// Records a file's tree, errors and warnings.
     pub(super) fn file(&mut self, name: &str, root: Node, faults: Faults, remarks: Remarks) {
         for fault in faults.in_order() {
-            self.problems
-                .push(format!("{name}:{}: {fault}", fault.line));
+            self.error(Some((name, fault.line)), fault);
         }
         self.remarks.push((name.to_owned(), remarks));
         self.sources.push(Source {
@@ -63,54 +94,50 @@ impl Report {
 
     /// Adds a warning about the value at `path`.
     pub(super) fn remark_at(&mut self, path: &[&str], what: &str) {
-        let (name, line) = self
-            .place(path)
-            .map_or_else(Default::default, |(name, line)| (name.to_owned(), line));
+        let (name, line) = self.place(path).unwrap_or_default();
         self.remark(&name, &path.join("."), what, line);
     }
 
     /// Returns the file and line that match most of `path`. A later file wins a tie.
-    fn place(&self, path: &[&str]) -> Option<(&str, usize)> {
+    fn place(&self, path: &[&str]) -> Option<(String, usize)> {
         let places = self.sources.iter().map(|source| {
             let (depth, line) = source.root.place(path);
             (depth, line, source.name.as_str())
         });
         let (depth, line, name) = places.max_by_key(|(depth, ..)| *depth)?;
-        (depth > 0).then_some((name, line))
+        (depth > 0).then(|| (name.to_owned(), line))
     }
 
     /// Records an error about the value at `path`, unless part of that value already failed to parse.
-    pub(crate) fn problem(&mut self, path: &[&str], message: impl std::fmt::Display) {
+    pub(crate) fn problem(&mut self, path: &[&str], message: impl fmt::Display) {
         let follows = |unread: &Vec<String>| {
             !unread.is_empty() && unread.iter().zip(path).all(|(a, b)| a == b)
         };
         if self.unread.iter().any(follows) {
             return;
         }
-        let field = path.join(".");
-        let problem = match self.place(path) {
-            Some((name, line)) => format!("{name}:{line}: {field}: {message}"),
-            None => format!("{field}: {message}"),
-        };
-        self.problems.push(problem);
+        self.problems.push(Problem {
+            location: self.place(path),
+            field: Some(path.join(".")),
+            message: message.to_string(),
+        });
     }
 
     /// Fails with all problems at once, in the order of files and lines.
-    pub(crate) fn check(&mut self) -> Result {
-        let mut said = std::collections::BTreeSet::new();
-        self.problems.retain(|problem| said.insert(problem.clone()));
-        if self.problems.is_empty() {
+    pub(crate) fn check(&self) -> Result {
+        let mut problems: Vec<&Problem> = self.problems.iter().collect();
+        problems.sort_by_cached_key(|problem| {
+            let (name, line) = problem.location.as_ref()?;
+            let file = self.sources.iter().position(|file| file.name == *name)?;
+            Some((file, *line))
+        });
+        let mut lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        let mut seen = BTreeSet::new();
+        lines.retain(|line| seen.insert(line.clone()));
+        if lines.is_empty() {
             return Ok(());
         }
-        let mut problems = self.problems.clone();
-        problems.sort_by_cached_key(|problem| {
-            let mut sources = self.sources.iter().enumerate();
-            sources.find_map(|(file, source)| {
-                let rest = problem.strip_prefix(&source.name)?.strip_prefix(':')?;
-                Some((file, rest.split(':').next()?.parse::<usize>().ok()?))
-            })
-        });
-        Err(CliError::message(problems.join("\n")))
+        Err(CliError::message(lines.join("\n")))
     }
 
     /// Returns one line per warning, with all the line numbers that it applies to.
@@ -180,7 +207,7 @@ mod tests {
         report.problem(&["services", "web"], "is odd");
         report.problem(&["volumes", "v"], "is odd");
         assert_eq!(
-            report.problems,
+            Vec::from_iter(report.problems.iter().map(ToString::to_string)),
             [
                 "a.yml:4: services.web.networks.back: is nowhere",
                 "b.yml:2: services.web: is odd",
@@ -194,5 +221,17 @@ mod tests {
             .filter_map(|line| line.split(": ").next())
             .collect();
         assert_eq!(places, ["volumes.v", "a.yml:3", "a.yml:4", "b.yml:2"]);
+    }
+
+    #[test]
+    fn errors_are_forgotten_by_their_field_and_not_by_their_text() {
+        let mut report = Report::default();
+        report.problem(&["services", "a", "env_file"], "is missing");
+        report.problem(&["services", "b"], "quotes: services.a.env_file: here");
+        report.forget(&["services", "a", "env_file"]);
+        assert_eq!(
+            report.check().unwrap_err().to_string(),
+            "services.b: quotes: services.a.env_file: here"
+        );
     }
 }

@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use super::{dotenv, report::Report};
+use super::{
+    dotenv::{self, Variable},
+    interpolate::UNSET,
+    report::Report,
+};
 use crate::input_files;
 
 /// The variables from env files. The client's environment takes precedence.
@@ -25,28 +29,26 @@ impl Surroundings {
     }
 
     fn add(&mut self, name: &str, report: &mut Report) {
-        let text = match input_files::read(name) {
-            Ok(text) => text,
-            Err(error) => return report.problems.push(error.to_string()),
-        };
-        match dotenv::parse(&text, &|name| self.get(name)) {
-            Ok(variables) => {
-                for unset in variables.unset {
-                    report.remark(
-                        name,
-                        &unset,
-                        "is not set, and defaults to an empty string",
-                        0,
-                    );
-                }
-                let given = variables.all.into_iter();
+        match input_files::read(name) {
+            Ok(text) => {
+                let variables = self.parse(name, &text, report).into_iter();
                 self.0
-                    .extend(given.filter_map(|(name, value)| Some((name, value?))));
+                    .extend(variables.filter_map(|(name, value)| Some((name, value?))));
             }
-            Err(wrong) => report
-                .problems
-                .push(format!("{name}:{}: {}", wrong.line, wrong.why)),
+            Err(error) => report.error(None, error),
         }
+    }
+
+    /// Parses the env file `name`, whose values may refer to these variables. Errors and warnings go to `report`.
+    pub(super) fn parse(&self, name: &str, text: &str, report: &mut Report) -> Vec<Variable> {
+        let variables = dotenv::parse(text, &|name| self.get(name)).unwrap_or_else(|error| {
+            report.error(Some((name, error.line)), error.why);
+            dotenv::Variables::default()
+        });
+        for unset in variables.unset {
+            report.remark(name, &unset, UNSET, 0);
+        }
+        variables.all
     }
 
     /// Returns the given profiles, or else those of `COMPOSE_PROFILES`.

@@ -48,7 +48,7 @@ fn loaded(texts: &[&str]) -> Loaded {
         compose_file: texts.iter().enumerate().map(write).collect(),
         ..Sources::of(Path::new(""))
     };
-    let mut loaded = load(&sources, "", true).unwrap();
+    let loaded = load(&sources, "", true).unwrap();
     loaded.report.check().unwrap();
     loaded
 }
@@ -365,7 +365,7 @@ fn files_that_include_each_other_without_end_are_refused() {
         std::fs::write(directory.path().join(format!("{n}.yml")), text).unwrap();
     }
     std::fs::write(directory.path().join("40.yml"), "services: {}").unwrap();
-    let mut loaded = load(&Sources::of(&directory.path().join("0.yml")), "", true).unwrap();
+    let loaded = load(&Sources::of(&directory.path().join("0.yml")), "", true).unwrap();
     let error = loaded.report.check().unwrap_err().to_string();
     assert!(error.contains("at most 2000 files"), "{error}");
 }

@@ -60,26 +60,25 @@ fn env_from(text: &str, lookup: impl Fn(&str) -> Option<String>) -> Result<Strin
 
 /// Checks `HOST:IP`.
 pub(crate) fn extra_host(text: &str) -> Result<String, BadValue> {
-    let separator = text.find(['=', ':']);
-    let (host, ip) = match separator {
-        Some(at) => (&text[..at], &text[at + 1..]),
-        None => ("", ""),
-    };
+    let (host, ip) = text.split_once(['=', ':']).unwrap_or_default();
     if host.is_empty() {
         return Err(BadValue::new(format!(
             "bad format for add-host: {text:?}{EXTRA_HOST}"
         )));
     }
-    let bare = ip
-        .strip_prefix('[')
-        .and_then(|ip| ip.strip_suffix(']'))
-        .unwrap_or(ip);
+    let bare = without_brackets(ip);
     if bare != "host-gateway" && bare.parse::<std::net::IpAddr>().is_err() {
         return Err(BadValue::new(format!(
             "invalid IP address in add-host: {ip:?}"
         )));
     }
     Ok(format!("{host}:{bare}"))
+}
+
+/// Removes the brackets around an IPv6 address, if it has any.
+pub(crate) fn without_brackets(ip: &str) -> &str {
+    let inner = ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
+    inner.unwrap_or(ip)
 }
 
 /// Converts `HOST:IP` to the `/etc/hosts` format that service specs use.

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use shoal_api_types::wire::PortConfig;
 
-use super::{BadValue, csv};
+use super::{BadValue, csv, list::without_brackets};
 use crate::error_hints::PROTOCOL;
 
 /// The ports of one `--publish` flag of a service. A range results in several.
@@ -116,10 +116,7 @@ impl<'a> Short<'a> {
             None => (container, ""),
         };
         let protocol = if protocol.is_empty() { "tcp" } else { protocol };
-        let bare = ip
-            .strip_prefix('[')
-            .and_then(|ip| ip.strip_suffix(']'))
-            .unwrap_or(ip);
+        let bare = without_brackets(ip);
         if !ip.is_empty() && bare.parse::<std::net::IpAddr>().is_err() {
             return Err(BadValue::new(format!("invalid IP address: {bare}")));
         }

@@ -89,12 +89,12 @@ pub(super) fn requests(
 /// Returns the key in the Compose file of the object that is called `name` in the cluster.
 fn key(project: &Project, stack: &Stack<'_>, kind: &str, name: &str) -> String {
     let files = match kind {
-        "secrets" => Some(&project.secrets.0),
-        "configs" => Some(&project.configs.0),
+        "secrets" => Some(&project.secrets),
+        "configs" => Some(&project.configs),
         _ => None,
     };
     let files = files.into_iter().flatten().map(|(key, o)| (key, &o.name));
-    let networks = project.networks.0.iter().filter(|_| kind == "networks");
+    let networks = project.networks.iter().filter(|_| kind == "networks");
     let mut named = files.chain(networks.map(|(key, o)| (key, &o.name)));
     match named.find(|(_, given)| *given == name) {
         Some((key, _)) => key.clone(),

@@ -80,8 +80,8 @@ impl Wanted {
                 let checked = Constraint::check(text).map_err(|error| error.to_string());
                 wrong.take("deploy.placement.constraints", checked);
             }
-            let secrets = stack.file_references("secret", &service.secrets.0, &project.secrets.0);
-            let configs = stack.file_references("config", &service.configs.0, &project.configs.0);
+            let secrets = stack.file_references("secret", &service.secrets.0, &project.secrets);
+            let configs = stack.file_references("config", &service.configs.0, &project.configs);
             let (secrets, configs) = (
                 wrong.take("secrets", secrets),
                 wrong.take("configs", configs),
@@ -178,8 +178,8 @@ fn image_fault(service: &Service) -> Option<String> {
 /// Builds the secrets or configs that the stack creates.
 fn objects(loaded: &mut Loaded, stack: &Stack<'_>, kind: DataKind) -> Vec<SecretSpec> {
     let objects = match kind {
-        DataKind::Secret => loaded.project.secrets.0.clone(),
-        DataKind::Config => loaded.project.configs.0.clone(),
+        DataKind::Secret => loaded.project.secrets.clone(),
+        DataKind::Config => loaded.project.configs.clone(),
     };
     let mut made = Vec::new();
     for (name, object) in objects

@@ -62,7 +62,7 @@ impl Field for bool {
         let no = || node.fault("must be a boolean");
         match &node.data {
             Data::Bool(value) => Ok(*value),
-            Data::Text(text) | Data::Substituted(text) => match text.to_lowercase().as_str() {
+            Data::Text(text) => match text.to_lowercase().as_str() {
                 "y" | "yes" | "true" | "on" => Ok(true),
                 "n" | "no" | "false" | "off" => Ok(false),
                 _ => Err(no()),
@@ -81,7 +81,7 @@ impl Field for i64 {
         let no = || node.fault("must be a integer");
         match &node.data {
             Data::Int(value) => Ok(*value),
-            Data::Text(text) | Data::Substituted(text) => text.trim().parse().map_err(|_| no()),
+            Data::Text(text) => text.trim().parse().map_err(|_| no()),
             _ => Err(no()),
         }
     }
@@ -123,7 +123,7 @@ impl Field for f32 {
         match &node.data {
             Data::Int(value) => Ok(value.to_string().parse().map_err(|_| no())?),
             Data::Float(value) => Ok(*value as Self),
-            Data::Text(text) | Data::Substituted(text) => text.parse().map_err(|_| no()),
+            Data::Text(text) => text.parse().map_err(|_| no()),
             _ => Err(no()),
         }
     }
@@ -206,14 +206,22 @@ impl Field for Count {
     }
 }
 
+/// Parses each item of a list with `read`, and collects the faults of all items.
+pub(super) fn list_of<T: Default>(
+    node: &Node,
+    read: impl Fn(&Node) -> Result<T, Faults>,
+) -> Result<Vec<T>, Faults> {
+    let mut faults = Faults::default();
+    let items = node.as_list()?.iter().enumerate();
+    let items = items
+        .map(|(index, item)| faults.take(read(item).map_err(|fault| fault.under(index))))
+        .collect();
+    faults.or(items)
+}
+
 impl<T: Field> Field for Vec<T> {
     fn read(node: &Node) -> Result<Self, Faults> {
-        let mut faults = Faults::default();
-        let items = node.as_list()?.iter().enumerate();
-        let items = items
-            .map(|(index, item)| faults.take(T::read(item).map_err(|fault| fault.under(index))))
-            .collect();
-        faults.or(items)
+        list_of(node, T::read)
     }
 
     fn merge(&mut self, over: Self) {
@@ -225,13 +233,11 @@ impl<T: Field> Field for Vec<T> {
     }
 }
 
-/// A mapping whose keys must be valid object names.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Named<T>(pub(crate) BTreeMap<String, T>);
-
-impl<T: Field> Field for Named<T> {
+/// A mapping with user-defined names. A later file replaces an entry instead of merging it; existing stacks rely on that for
+/// networks, volumes, secrets and configs.
+impl<T: Field> Field for BTreeMap<String, T> {
     fn read(node: &Node) -> Result<Self, Faults> {
-        let mut all = BTreeMap::new();
+        let mut all = Self::new();
         let mut faults = Faults::default();
         for entry in node.as_map("mapping")? {
             let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
@@ -245,42 +251,31 @@ impl<T: Field> Field for Named<T> {
             let value = T::read(&entry.value).map_err(|fault| fault.under(&entry.key));
             all.insert(entry.key.clone(), faults.take(value));
         }
-        faults.or(Self(all))
+        faults.or(all)
     }
 
     fn merge(&mut self, over: Self) {
-        for (name, value) in over.0 {
-            match self.0.get_mut(&name) {
-                Some(base) => base.merge(value),
-                None => drop(self.0.insert(name, value)),
-            }
-        }
+        self.extend(over);
     }
 
     fn clear_part(&mut self, key: &str, path: &[String]) {
-        clear_entry(&mut self.0, key, path);
+        if path.is_empty() {
+            self.remove(key);
+        } else if let Some(value) = self.get_mut(key) {
+            value.clear(path);
+        }
     }
 
     fn write(&self) -> Node {
-        sorted(self.0.iter().map(|(name, value)| (name, value.write())))
+        Node::map(sorted(self.iter().map(|(key, value)| (key, value.write()))))
     }
 }
 
-/// [`Field::clear_part`] for a mapping with user-defined keys.
-pub(super) fn clear_entry<T: Field>(all: &mut BTreeMap<String, T>, key: &str, path: &[String]) {
-    if path.is_empty() {
-        all.remove(key);
-    } else if let Some(value) = all.get_mut(key) {
-        value.clear(path);
-    }
-}
-
-/// Builds a mapping in Docker's key order.
-pub(super) fn sorted<'a>(entries: impl Iterator<Item = (&'a String, Node)>) -> Node {
-    let mut entries: Vec<(String, Node)> =
-        entries.map(|(name, value)| (name.clone(), value)).collect();
+/// Sorts the entries of a mapping in Docker's key order.
+fn sorted<'a>(entries: impl Iterator<Item = (&'a String, Node)>) -> Vec<(String, Node)> {
+    let mut entries: Vec<_> = entries.map(|(key, value)| (key.clone(), value)).collect();
     entries.sort_by(|(a, _), (b, _)| super::yaml::order(a, b));
-    Node::map(entries)
+    entries
 }
 
 /// The `x-…` keys. They are only kept for `config`.
@@ -297,38 +292,28 @@ impl Extensions {
 
     /// Returns the entries with all keys sorted, as Docker shows them.
     pub(super) fn write(&self) -> Vec<(String, Node)> {
-        match arranged(&Data::Map(self.0.clone()).into()).data {
-            Data::Map(entries) => entries.into_iter().map(|e| (e.key, e.value)).collect(),
-            _ => Vec::new(),
+        sorted_deeply(&self.0)
+    }
+}
+
+fn sorted_deeply(entries: &[Entry]) -> Vec<(String, Node)> {
+    fn value(node: &Node) -> Node {
+        match &node.data {
+            Data::Map(entries) => Node::map(sorted_deeply(entries)),
+            Data::List(items) => Data::List(items.iter().map(value).collect()).into(),
+            data => data.clone().into(),
         }
     }
-}
-
-fn arranged(node: &Node) -> Node {
-    match &node.data {
-        Data::Map(entries) => sorted(
-            entries
-                .iter()
-                .map(|entry| (&entry.key, arranged(&entry.value))),
-        ),
-        Data::List(items) => Data::List(items.iter().map(arranged).collect()).into(),
-        data => data.clone().into(),
-    }
-}
-
-impl Field for Node {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        Ok(node.clone())
-    }
-
-    fn write(&self) -> Node {
-        arranged(self)
-    }
+    sorted(
+        entries
+            .iter()
+            .map(|entry| (&entry.key, value(&entry.value))),
+    )
 }
 
 /// A field without effect. It is kept if it can be parsed, so that `config` shows it as Docker does.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Idle<T>(T);
+pub(crate) struct Idle<T>(pub(super) T);
 
 impl<T: Field> Field for Idle<T> {
     fn read(node: &Node) -> Result<Self, Faults> {
@@ -347,12 +332,15 @@ impl<T: Field> Field for Idle<T> {
 /// Declares mappings with known keys. Fields are listed in the order in which `config` shows them.
 ///
 /// A `nullable` mapping may be `null`, and one with `extensions` keeps its `x-` keys. Other keys are ignored here, because
-/// `check.rs` has already reported them.
+/// `check.rs` has already reported them. `with FUNCTION` parses a field with that function instead of [`Field::read`], like
+/// serde's `deserialize_with`.
 macro_rules! sections {
+    (@reader) => { $crate::stack::compose::field::Field::read };
+    (@reader $reader:ident) => { $reader };
     ($(
         $(#[$meta:meta])*
         $name:ident $(: $($option:ident)+)? {
-            $( $(#[$field_meta:meta])* $field:ident: $ty:ty = $key:literal; )*
+            $( $(#[$field_meta:meta])* $field:ident: $ty:ty = $key:literal $(with $reader:ident)?; )*
         }
     )+) => {$(
         $(#[$meta])*
@@ -378,7 +366,8 @@ macro_rules! sections {
                 for entry in node.as_map(expected)? {
                     match entry.key.as_str() {
                         $( $key => {
-                            let value = <$ty>::read(&entry.value);
+                            let read = sections!(@reader $($reader)?);
+                            let value: Result<$ty, Faults> = read(&entry.value);
                             section.$field = faults.take(value.map_err(|fault| fault.under($key)));
                         } )*
                         key if key.starts_with("x-") && options.contains(&"extensions") => {

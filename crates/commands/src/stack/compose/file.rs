@@ -13,14 +13,14 @@ use super::{
     field::Field,
     interpolate::{Expansion, interpolate},
     limits::{self, MAX_FILES, MAX_NESTING},
-    model::{Included, Objects, Project, Service},
+    model::{Include, Project, Service},
     node::{Data, Node, first_document},
     partly,
     report::Report,
     resets::Resets,
     surroundings::Surroundings,
     uses::Mount,
-    values::{External, ListFile, Pairs},
+    values::{External, ListFile},
 };
 use crate::input_files;
 
@@ -64,7 +64,7 @@ impl File<'_> {
         self.complete(&mut part.project, report);
         self.extend(&mut part, report);
         for include in std::mem::take(&mut part.project.include) {
-            let mut base = self.include(&include.0, report);
+            let mut base = self.include(&include, report);
             part.lay_over(&mut base, report);
             part.project = base;
         }
@@ -138,16 +138,16 @@ impl File<'_> {
             self.complete_service(&path, service, report);
             partly::service(&path, service, report);
         }
-        for (name, network) in &mut project.networks.0 {
+        for (name, network) in &mut project.networks {
             let path = ["networks", name];
             external(&path, &mut network.name, &mut network.external, report);
             partly::network(&path, network, report);
         }
-        for (name, volume) in &mut project.volumes.0 {
+        for (name, volume) in &mut project.volumes {
             let given = [
                 ("driver", !volume.driver.is_empty()),
-                ("driver_opts", !volume.driver_opts.0.is_empty()),
-                ("labels", !volume.labels.0.is_empty()),
+                ("driver_opts", !volume.driver_opts.is_empty()),
+                ("labels", !volume.labels.is_empty()),
             ];
             let path = ["volumes", name];
             if let Some((key, _)) = given.iter().find(|(_, given)| *given)
@@ -164,7 +164,7 @@ impl File<'_> {
             ("secrets", &mut project.secrets),
             ("configs", &mut project.configs),
         ] {
-            for (name, object) in &mut objects.0 {
+            for (name, object) in objects {
                 let path = [kind, name];
                 external(&path, &mut object.name, &mut object.external, report);
                 if !object.external.external && !object.file.is_empty() {
@@ -182,7 +182,7 @@ impl File<'_> {
     fn complete_service(&self, path: &[&str; 2], service: &mut Service, report: &mut Report) {
         let own = std::mem::take(&mut service.environment.0);
         let mut variables = BTreeMap::new();
-        for file in &service.env_file.0 {
+        for file in &service.env_file {
             // A bare name is dropped if the client's environment does not have it.
             let given = self.list_file(&[path[0], path[1], "env_file"], file, report);
             variables.extend(given.into_iter().filter_map(|(name, value)| {
@@ -197,15 +197,13 @@ impl File<'_> {
             }
         }
         service.environment.0 = variables;
-        let mut labels = Pairs::default();
-        for file in std::mem::take(&mut service.label_file.0) {
+        let mut labels = BTreeMap::new();
+        for file in std::mem::take(&mut service.label_file) {
             let given = self.list_file(&[path[0], path[1], "label_file"], &file, report);
             let given = given.into_iter();
-            labels
-                .0
-                .extend(given.map(|(name, value)| (name, value.unwrap_or_default())));
+            labels.extend(given.map(|(name, value)| (name, value.unwrap_or_default())));
         }
-        labels.merge(std::mem::take(&mut service.labels));
+        labels.append(&mut service.labels);
         service.labels = labels;
         for (index, mount) in service.volumes.0.iter_mut().enumerate() {
             let path = [path[0], path[1], "volumes", &index.to_string()];
@@ -281,21 +279,16 @@ impl File<'_> {
         Some(file.read(report))
     }
 
-    fn include(&self, include: &Included, report: &mut Report) -> Project {
+    fn include(&self, include: &Include, report: &mut Report) -> Project {
         let mut all = Project::default();
-        for path in &include.path.0 {
+        for path in &include.path {
             let path = absolute(self.directory, path);
             let own = path.parent().unwrap_or_else(|| Path::new("/"));
             let directory = match include.project_directory.as_str() {
                 "" => own.to_owned(),
                 directory => absolute(self.directory, directory),
             };
-            let files: Vec<String> = include
-                .env_file
-                .0
-                .iter()
-                .map(|f| self.absolute(f))
-                .collect();
+            let files: Vec<String> = include.env_file.iter().map(|f| self.absolute(f)).collect();
             let mut surroundings = Surroundings::read(&files, &directory, report);
             // The including project's variables take precedence.
             surroundings.lay_over(self.surroundings);
@@ -329,7 +322,7 @@ impl File<'_> {
         report: &mut Report,
     ) -> Option<Service> {
         let mut service = part.project.services.0.get(name)?.clone();
-        let Some(base) = service.extends.0.take() else {
+        let Some(base) = service.extends.take() else {
             return Some(service);
         };
         let path = ["services", name, "extends"];
@@ -365,10 +358,15 @@ impl File<'_> {
 }
 
 /// Warns about keys that are lost because a later file replaces an object. Compose would keep them.
-fn lost<T: Field>(kind: &str, base: &Objects<T>, over: &Objects<T>, report: &mut Report) {
-    for (name, new) in &over.0 {
+fn lost<T: Field>(
+    kind: &str,
+    base: &BTreeMap<String, T>,
+    over: &BTreeMap<String, T>,
+    report: &mut Report,
+) {
+    for (name, new) in over {
         let (old, new) = (
-            base.0.get(name).map(T::write).unwrap_or_default(),
+            base.get(name).map(T::write).unwrap_or_default(),
             new.write(),
         );
         let keys = old.entries().iter().map(|entry| entry.key.as_str());

@@ -29,7 +29,7 @@ pub(super) fn interpolate(
                 return faults;
             }
             match expansion.substitute(text, lookup) {
-                Ok(replaced) => node.data = Data::Substituted(replaced),
+                Ok(replaced) => *text = replaced,
                 Err(Bad::Template) => faults.add(Faults::new(line, format!(
                     "has an invalid interpolation format: {text:?}; you may need to escape any $ with another $"
                 ))),

@@ -239,9 +239,7 @@ fn leave_out(project: &mut Project, active: &[String], report: &mut Report) {
     let after = used_files(project);
     let files = [&mut project.secrets, &mut project.configs];
     for ((files, before), after) in files.into_iter().zip(before).zip(after) {
-        files
-            .0
-            .retain(|name, _| after.contains(name) || !before.contains(name));
+        files.retain(|name, _| after.contains(name) || !before.contains(name));
     }
 }
 

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use shoal_api_types::wire::Map;
+
 use super::{
     fault::Faults,
-    field::{Count, Field, Idle, Named, sections},
-    node::Node,
+    field::{Count, Field, Idle, list_of, sections},
+    node::{Data, Node},
     uses::{Attachments, FileUse, Keyed, Mount, Port, Ulimit},
     values::{
-        External, Hosts, ListFiles, Loose, Names, Options, Pairs, Size, Test, Texts, Variables,
-        Words,
+        External, ListFile, Variables, Words, driver_options, health_test, hosts, list_files,
+        pairs, size, string_or_list, string_or_number, strings_or_numbers,
     },
 };
 use crate::opts::{Bytes, GoDuration};
@@ -18,16 +20,16 @@ sections! {
     /// One file, or several merged files.
     Project: extensions {
         version: String = "version";
-        services: Named<Service> = "services";
-        networks: Objects<Network> = "networks";
-        volumes: Objects<Volume> = "volumes";
-        secrets: Objects<FileObject> = "secrets";
-        configs: Objects<FileObject> = "configs";
-        include: Vec<Include> = "include";
+        services: Services = "services";
+        networks: BTreeMap<String, Network> = "networks";
+        volumes: BTreeMap<String, Volume> = "volumes";
+        secrets: BTreeMap<String, FileObject> = "secrets";
+        configs: BTreeMap<String, FileObject> = "configs";
+        include: Vec<Include> = "include" with includes;
     }
 
     Service: extensions {
-        build: Idle<Build> = "build";
+        build: Idle<Build> = "build" with build;
         cap_add: Vec<String> = "cap_add";
         cap_drop: Vec<String> = "cap_drop";
         cgroupns_mode: Idle<String> = "cgroupns_mode";
@@ -35,37 +37,37 @@ sections! {
         command: Words = "command";
         configs: Keyed<FileUse> = "configs";
         container_name: Idle<String> = "container_name";
-        cpus: Loose = "cpus";
-        depends_on: Idle<Names> = "depends_on";
+        cpus: String = "cpus" with string_or_number;
+        depends_on: Idle<Vec<String>> = "depends_on" with depends_on;
         deploy: Deploy = "deploy";
         devices: Idle<Vec<String>> = "devices";
-        dns: Texts = "dns";
+        dns: Vec<String> = "dns" with string_or_list;
         dns_opt: Vec<String> = "dns_opt";
-        dns_search: Texts = "dns_search";
+        dns_search: Vec<String> = "dns_search" with string_or_list;
         domainname: Idle<String> = "domainname";
         entrypoint: Words = "entrypoint";
         environment: Variables = "environment";
-        env_file: ListFiles = "env_file";
-        expose: Idle<Vec<Loose>> = "expose";
-        extends: Extends = "extends";
+        env_file: Vec<ListFile> = "env_file" with list_files;
+        expose: Idle<Vec<String>> = "expose" with expose;
+        extends: Option<Base> = "extends" with extends;
         external_links: Idle<Vec<String>> = "external_links";
-        extra_hosts: Hosts = "extra_hosts";
-        group_add: Vec<Loose> = "group_add";
+        extra_hosts: Vec<String> = "extra_hosts" with hosts;
+        group_add: Vec<String> = "group_add" with strings_or_numbers;
         hostname: String = "hostname";
         healthcheck: Option<HealthCheck> = "healthcheck";
         image: String = "image";
         init: Option<bool> = "init";
         ipc: Idle<String> = "ipc";
         isolation: String = "isolation";
-        label_file: ListFiles = "label_file";
-        labels: Pairs = "labels";
+        label_file: Vec<ListFile> = "label_file" with list_files;
+        labels: Map = "labels" with pairs;
         links: Idle<Vec<String>> = "links";
         logging: Logging = "logging";
         mac_address: Idle<String> = "mac_address";
-        mem_limit: Size = "mem_limit";
-        mem_reservation: Size = "mem_reservation";
+        mem_limit: i64 = "mem_limit" with size;
+        mem_reservation: i64 = "mem_reservation" with size;
         mem_swappiness: Option<Count> = "mem_swappiness";
-        memswap_limit: Size = "memswap_limit";
+        memswap_limit: i64 = "memswap_limit" with size;
         network_mode: Idle<String> = "network_mode";
         networks: Attachments = "networks";
         pid: Idle<Option<String>> = "pid";
@@ -78,14 +80,14 @@ sections! {
         scale: Option<Count> = "scale";
         secrets: Keyed<FileUse> = "secrets";
         security_opt: Vec<String> = "security_opt";
-        shm_size: Loose = "shm_size";
+        shm_size: String = "shm_size" with string_or_number;
         stdin_open: bool = "stdin_open";
         stop_grace_period: Option<GoDuration> = "stop_grace_period";
         stop_signal: String = "stop_signal";
-        sysctls: Pairs = "sysctls";
-        tmpfs: Texts = "tmpfs";
+        sysctls: Map = "sysctls" with pairs;
+        tmpfs: Vec<String> = "tmpfs" with string_or_list;
         tty: bool = "tty";
-        ulimits: Named<Ulimit> = "ulimits";
+        ulimits: BTreeMap<String, Ulimit> = "ulimits";
         user: String = "user";
         oom_score_adj: i64 = "oom_score_adj";
         userns_mode: Idle<String> = "userns_mode";
@@ -96,7 +98,7 @@ sections! {
     Deploy: nullable {
         mode: String = "mode";
         replicas: Option<Count> = "replicas";
-        labels: Pairs = "labels";
+        labels: Map = "labels" with pairs;
         update_config: Option<UpdateConfig> = "update_config";
         rollback_config: Option<UpdateConfig> = "rollback_config";
         resources: Resources = "resources";
@@ -106,7 +108,7 @@ sections! {
     }
 
     HealthCheck {
-        test: Test = "test";
+        test: Words = "test" with health_test;
         timeout: Option<GoDuration> = "timeout";
         interval: Option<GoDuration> = "interval";
         retries: Option<Count> = "retries";
@@ -121,7 +123,7 @@ sections! {
         failure_action: String = "failure_action";
         monitor: GoDuration = "monitor";
         max_failure_ratio: f32 = "max_failure_ratio";
-        order: Order = "order";
+        order: String = "order" with order;
     }
 
     Resources {
@@ -130,13 +132,13 @@ sections! {
     }
 
     Limits {
-        cpus: Loose = "cpus";
+        cpus: String = "cpus" with string_or_number;
         memory: Bytes = "memory";
         pids: i64 = "pids";
     }
 
     Reservations {
-        cpus: Loose = "cpus";
+        cpus: String = "cpus" with string_or_number;
         memory: Bytes = "memory";
         generic_resources: Vec<GenericResource> = "generic_resources";
     }
@@ -165,16 +167,15 @@ sections! {
 
     Preference { spread: String = "spread"; }
 
-
     Network: nullable extensions {
         name: String = "name";
         driver: String = "driver";
-        driver_opts: Options = "driver_opts";
+        driver_opts: Map = "driver_opts" with driver_options;
         ipam: Ipam = "ipam";
         external: External = "external";
         internal: bool = "internal";
         attachable: bool = "attachable";
-        labels: Pairs = "labels";
+        labels: Map = "labels" with pairs;
     }
 
     Ipam {
@@ -185,16 +186,16 @@ sections! {
     IpamPool {
         subnet: String = "subnet";
         ip_range: String = "ip_range";
-        aux_addresses: Options = "aux_addresses";
+        aux_addresses: Map = "aux_addresses" with driver_options;
         gateway: String = "gateway";
     }
 
     Volume: nullable extensions {
         name: String = "name";
         driver: String = "driver";
-        driver_opts: Options = "driver_opts";
+        driver_opts: Map = "driver_opts" with driver_options;
         external: External = "external";
-        labels: Pairs = "labels";
+        labels: Map = "labels" with pairs;
     }
 
     /// A secret or config.
@@ -204,119 +205,104 @@ sections! {
         content: Option<String> = "content";
         environment: String = "environment";
         external: External = "external";
-        labels: Pairs = "labels";
+        labels: Map = "labels" with pairs;
         driver: String = "driver";
-        driver_opts: Options = "driver_opts";
+        driver_opts: Map = "driver_opts" with driver_options;
         template_driver: String = "template_driver";
     }
-}
 
-/// Build options, which a stack ignores. A string is the context.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Build(BuildOptions);
-
-sections! {
-    BuildOptions {
+    /// Build options, which a stack ignores.
+    Build {
         context: String = "context";
         dockerfile: String = "dockerfile";
         args: Variables = "args";
-        labels: Pairs = "labels";
-        cache_from: Texts = "cache_from";
-        extra_hosts: Hosts = "extra_hosts";
+        labels: Map = "labels" with pairs;
+        cache_from: Vec<String> = "cache_from" with string_or_list;
+        extra_hosts: Vec<String> = "extra_hosts" with hosts;
         network: String = "network";
         target: String = "target";
     }
-}
 
-impl Field for Build {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        let Some(context) = node.as_text() else {
-            return BuildOptions::read(node).map(Self);
-        };
-        Ok(Self(BuildOptions {
-            context: context.to_owned(),
-            ..BuildOptions::default()
-        }))
-    }
-
-    fn merge(&mut self, over: Self) {
-        self.0.merge(over.0);
-    }
-
-    fn write(&self) -> Node {
-        self.0.write()
-    }
-}
-
-/// An `include` entry. A string is the path of one file.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Include(pub(crate) Included);
-
-sections! {
-    Included {
-        path: Texts = "path";
-        env_file: Texts = "env_file";
+    /// An `include` entry.
+    Include {
+        path: Vec<String> = "path" with string_or_list;
+        env_file: Vec<String> = "env_file" with string_or_list;
         project_directory: String = "project_directory";
     }
-}
 
-impl Field for Include {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        if node.as_text().is_none() {
-            return Included::read(node).map(Self);
-        }
-        Ok(Self(Included {
-            path: Texts::read(node)?,
-            ..Included::default()
-        }))
-    }
-
-    fn write(&self) -> Node {
-        self.0.write()
-    }
-}
-
-/// The service that this one inherits from. A string is its name.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Extends(pub(crate) Option<Base>);
-
-sections! {
+    /// The service that another service extends.
     Base {
         service: String = "service";
         file: String = "file";
     }
+
+    LogDriver {
+        driver: String = "driver";
+        options: Map = "options" with driver_options;
+    }
 }
 
-impl Field for Extends {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        if let Some(service) = node.as_text() {
-            return Ok(Self(Some(Base {
-                service: service.to_owned(),
-                ..Base::default()
-            })));
-        }
-        let base = Base::read(node)?;
-        if base.service.is_empty() {
-            return Err(node.fault("service is required"));
-        }
-        Ok(Self(Some(base)))
-    }
+/// A string is the build context.
+fn build(node: &Node) -> Result<Idle<Build>, Faults> {
+    let Some(context) = node.as_text() else {
+        return Idle::read(node);
+    };
+    Ok(Idle(Build {
+        context: context.to_owned(),
+        ..Build::default()
+    }))
+}
 
-    fn write(&self) -> Node {
-        self.0.write()
+/// A string in the list is the path of one file.
+fn includes(node: &Node) -> Result<Vec<Include>, Faults> {
+    list_of(node, |item| match item.as_text() {
+        Some(path) => Ok(Include {
+            path: vec![path.to_owned()],
+            ..Include::default()
+        }),
+        None => Include::read(item),
+    })
+}
+
+/// A string is the name of a service in the same file.
+fn extends(node: &Node) -> Result<Option<Base>, Faults> {
+    if let Some(service) = node.as_text() {
+        return Ok(Some(Base {
+            service: service.to_owned(),
+            ..Base::default()
+        }));
+    }
+    let base = Base::read(node)?;
+    if base.service.is_empty() {
+        return Err(node.fault("service is required"));
+    }
+    Ok(Some(base))
+}
+
+/// Parses service names: a list, or the keys of a mapping.
+fn depends_on(node: &Node) -> Result<Idle<Vec<String>>, Faults> {
+    match &node.data {
+        Data::Map(entries) => Ok(Idle(entries.iter().map(|e| e.key.clone()).collect())),
+        _ => Idle::read(node),
+    }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "all field parsers have this type")]
+fn expose(node: &Node) -> Result<Idle<Vec<String>>, Faults> {
+    Ok(Idle(strings_or_numbers(node).unwrap_or_default()))
+}
+
+/// Parses whether an update starts the new task or stops the old one first.
+fn order(node: &Node) -> Result<String, Faults> {
+    match node.as_text() {
+        Some(order @ ("start-first" | "stop-first")) => Ok(order.to_owned()),
+        _ => Err(node.fault("must be one of the following: \"start-first\", \"stop-first\"")),
     }
 }
 
 /// The log driver. Options are not merged across different drivers.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Logging(pub(crate) Option<LogDriver>);
-
-sections! {
-    LogDriver {
-        driver: String = "driver";
-        options: Options = "options";
-    }
-}
 
 impl Field for Logging {
     fn read(node: &Node) -> Result<Self, Faults> {
@@ -346,42 +332,29 @@ impl Field for Logging {
     }
 }
 
-/// Whether an update starts the new task or stops the old one first.
+/// The services of a project. A later file is merged into a service of the same name.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Order(pub(crate) String);
+pub(crate) struct Services(pub(crate) BTreeMap<String, Service>);
 
-impl Field for Order {
+impl Field for Services {
     fn read(node: &Node) -> Result<Self, Faults> {
-        match node.as_text() {
-            Some(order @ ("start-first" | "stop-first")) => Ok(Self(order.to_owned())),
-            _ => Err(node.fault("must be one of the following: \"start-first\", \"stop-first\"")),
+        BTreeMap::read(node).map(Self)
+    }
+
+    fn merge(&mut self, over: Self) {
+        for (name, service) in over.0 {
+            match self.0.get_mut(&name) {
+                Some(base) => base.merge(service),
+                None => drop(self.0.insert(name, service)),
+            }
         }
+    }
+
+    fn clear_part(&mut self, key: &str, path: &[String]) {
+        self.0.clear_part(key, path);
     }
 
     fn write(&self) -> Node {
         self.0.write()
-    }
-}
-
-/// Networks, volumes, secrets or configs. A later file replaces an object instead of merging it; existing stacks rely on
-/// that.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Objects<T>(pub(crate) BTreeMap<String, T>);
-
-impl<T: Field> Field for Objects<T> {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        Named::read(node).map(|named| Self(named.0))
-    }
-
-    fn merge(&mut self, over: Self) {
-        self.0.extend(over.0);
-    }
-
-    fn clear_part(&mut self, key: &str, path: &[String]) {
-        super::field::clear_entry(&mut self.0, key, path);
-    }
-
-    fn write(&self) -> Node {
-        super::field::sorted(self.0.iter().map(|(name, object)| (name, object.write())))
     }
 }

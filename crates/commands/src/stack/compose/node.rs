@@ -32,8 +32,6 @@ pub(super) enum Data {
     Int(i64),
     Float(f64),
     Text(String),
-    /// A string in which variables were expanded. It may be read as a number or a boolean.
-    Substituted(String),
     List(Vec<Node>),
     Map(Vec<Entry>),
 }
@@ -189,7 +187,7 @@ impl Node {
 
     pub(super) fn as_text(&self) -> Option<&str> {
         match &self.data {
-            Data::Text(text) | Data::Substituted(text) => Some(text),
+            Data::Text(text) => Some(text),
             _ => None,
         }
     }

@@ -299,10 +299,10 @@ services:
         Some("2024-01-01"),
     ];
     assert_eq!(variables, typed);
-    assert_eq!(a.extra_hosts.0, ["h:10.0.0.1", "h:::1"]);
+    assert_eq!(a.extra_hosts, ["h:10.0.0.1", "h:::1"]);
     assert_eq!((a.ports.0[0].published, a.tty), (21080, true));
-    assert!(a.env_file.0[0].is_optional && !a.env_file.0[1].is_optional);
-    assert_eq!(a.ulimits.0["nofile"].hard, 1024);
+    assert!(a.env_file[0].is_optional && !a.env_file[1].is_optional);
+    assert_eq!(a.ulimits["nofile"].hard, 1024);
 }
 
 #[test]

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use shoal_api_types::wire::{Map, PortConfig};
+
 use super::{
     fault::Faults,
-    field::{Field, Idle, Named, sections, sorted},
-    node::{Data, Entry, Node},
-    values::{Options, Pairs, Size},
+    field::{Field, Idle, list_of, sections},
+    node::{Data, Node},
+    values::{driver_options, pairs, size},
 };
 use crate::opts::port;
 
@@ -14,7 +16,7 @@ sections! {
     /// A service's settings for one network.
     ServiceNetwork {
         aliases: Vec<String> = "aliases";
-        driver_opts: Options = "driver_opts";
+        driver_opts: Map = "driver_opts" with driver_options;
         ipv4_address: Idle<String> = "ipv4_address";
         ipv6_address: Idle<String> = "ipv6_address";
     }
@@ -46,7 +48,7 @@ sections! {
         volume: Option<VolumeOptions> = "volume";
         image: Option<ImageOptions> = "image";
         tmpfs: Option<TmpfsOptions> = "tmpfs";
-        cluster: Option<Options> = "cluster";
+        cluster: Option<Map> = "cluster" with cluster_options;
     }
 
     BindOptions {
@@ -55,13 +57,13 @@ sections! {
         recursive: String = "recursive";
     }
     VolumeOptions {
-        labels: Pairs = "labels";
+        labels: Map = "labels" with pairs;
         no_copy: bool = "nocopy";
         subpath: String = "subpath";
     }
     ImageOptions { subpath: String = "subpath"; }
     TmpfsOptions {
-        size: Size = "size";
+        size: i64 = "size" with size;
         mode: u32 = "mode";
     }
 
@@ -69,6 +71,10 @@ sections! {
         soft: Option<i64> = "soft";
         hard: Option<i64> = "hard";
     }
+}
+
+fn cluster_options(node: &Node) -> Result<Option<Map>, Faults> {
+    driver_options(node).map(Some)
 }
 
 /// A list whose elements a later file overrides by key. A merged list is sorted by key.
@@ -83,27 +89,17 @@ pub(crate) trait Element: Field {
     fn short(node: &Node) -> Result<Vec<Self>, Faults>;
     /// Parses the long syntax.
     fn long(node: &Node) -> Result<Vec<Self>, Faults> {
-        let element = Self::read(node)?;
-        element.check(node)?;
-        Ok(vec![element])
-    }
-    fn check(&self, _node: &Node) -> Result<(), Faults> {
-        Ok(())
+        Ok(vec![Self::read(node)?])
     }
 }
 
 impl<T: Element> Field for Keyed<T> {
     fn read(node: &Node) -> Result<Self, Faults> {
-        let mut all = Vec::new();
-        let mut faults = Faults::default();
-        for (index, item) in node.as_list()?.iter().enumerate() {
-            let read = match &item.data {
-                Data::Map(_) => T::long(item),
-                _ => T::short(item),
-            };
-            all.extend(faults.take(read.map_err(|fault| fault.under(index))));
-        }
-        faults.or(Self(all))
+        let entries = list_of(node, |item| match &item.data {
+            Data::Map(_) => T::long(item),
+            _ => T::short(item),
+        })?;
+        Ok(Self(entries.into_iter().flatten().collect()))
     }
 
     fn merge(&mut self, over: Self) {
@@ -140,7 +136,7 @@ impl Element for Port {
         let (_, mut ports) = port::on_address(text)
             .map_err(|error| node.fault(format!("Does not match format 'ports': {error}")))?;
         ports.sort_by_key(|port| port.target_port.to_string());
-        let port = |port: shoal_api_types::wire::PortConfig| Self {
+        let port = |port: PortConfig| Self {
             mode: port.publish_mode,
             target: port.target_port,
             published: port.published_port,
@@ -152,23 +148,12 @@ impl Element for Port {
 
     /// `published` may be a range, which `docker compose config` writes for a range in the short syntax.
     fn long(node: &Node) -> Result<Vec<Self>, Faults> {
-        let mut node = node.clone();
-        let mut range = None;
-        if let Data::Map(entries) = &mut node.data {
-            let is_range = |entry: &Entry| {
-                range = (entry.key == "published")
-                    .then(|| range_of(&entry.value))
-                    .flatten();
-                range.is_some()
-            };
-            if let Some(at) = entries.iter().position(is_range) {
-                entries.remove(at);
-            }
-        }
-        let port = Self::read(&node)?;
-        let Some((first, last)) = range else {
-            return Ok(vec![port]);
+        let Some((first, last)) = node.get("published").and_then(range_of) else {
+            return Ok(vec![Self::read(node)?]);
         };
+        let mut node = node.clone();
+        node.take_out(&["published"]);
+        let port = Self::read(&node)?;
         let each = (first..=last).map(|published| Self {
             published: published.into(),
             ..port.clone()
@@ -242,11 +227,12 @@ impl Element for Mount {
         Ok(vec![mount])
     }
 
-    fn check(&self, node: &Node) -> Result<(), Faults> {
-        if self.kind.is_empty() {
+    fn long(node: &Node) -> Result<Vec<Self>, Faults> {
+        let mount = Self::read(node)?;
+        if mount.kind.is_empty() {
             return Err(node.fault("type is required"));
         }
-        Ok(())
+        Ok(vec![mount])
     }
 }
 
@@ -255,17 +241,9 @@ impl Mount {
         match option {
             "ro" => self.read_only = true,
             "rw" => self.read_only = false,
-            "nocopy" => {
-                self.volume = Some(VolumeOptions {
-                    no_copy: true,
-                    ..VolumeOptions::default()
-                });
-            }
+            "nocopy" => self.volume.get_or_insert_default().no_copy = true,
             "rprivate" | "private" | "rshared" | "shared" | "rslave" | "slave" => {
-                self.bind = Some(BindOptions {
-                    propagation: option.to_owned(),
-                    ..BindOptions::default()
-                });
+                option.clone_into(&mut self.bind.get_or_insert_default().propagation);
             }
             // Docker ignores unknown options, which may be meant for another platform.
             _ => {}
@@ -307,7 +285,7 @@ impl Field for Attachments {
             return Ok(Self(names.into_iter().map(|name| (name, None)).collect()));
         }
         node.as_map("list or mapping")?;
-        Named::read(node).map(|named| Self(named.0))
+        BTreeMap::read(node).map(Self)
     }
 
     fn merge(&mut self, over: Self) {
@@ -325,11 +303,11 @@ impl Field for Attachments {
     }
 
     fn clear_part(&mut self, key: &str, path: &[String]) {
-        super::field::clear_entry(&mut self.0, key, path);
+        self.0.clear_part(key, path);
     }
 
     fn write(&self) -> Node {
-        sorted(self.0.iter().map(|(name, network)| (name, network.write())))
+        self.0.write()
     }
 }
 
@@ -360,10 +338,6 @@ impl Field for Ulimit {
             hard: given(range.hard, "hard")?,
             single: false,
         })
-    }
-
-    fn merge(&mut self, over: Self) {
-        *self = over;
     }
 
     fn write(&self) -> Node {

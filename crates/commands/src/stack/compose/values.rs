@@ -1,58 +1,35 @@
-//! Fields that may be written in more than one way.
+//! Parsers for fields that may be written in more than one way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_api_types::wire::Map;
 
 use super::{
     fault::Faults,
-    field::{Field, sections, sorted},
+    field::{Field, list_of, parse, sections},
     node::{Data, Node},
 };
-use crate::opts::{Bytes, ShellWords};
+use crate::opts::{Bytes, ShellWords, list::without_brackets};
 
-/// A string or a list of strings.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Texts(pub(crate) Vec<String>);
-
-/// A command. A string is split into words as a shell does.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Words(pub(crate) Vec<String>);
-
-/// A health check command. A string is run by a shell.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Test(pub(crate) Vec<String>);
-
-fn string_or_list(node: &Node) -> Result<Option<Vec<String>>, Faults> {
+/// Parses a list of strings, or a string as a list of one.
+pub(super) fn string_or_list(node: &Node) -> Result<Vec<String>, Faults> {
     match &node.data {
-        Data::List(_) => Vec::read(node).map(Some),
-        _ if node.as_text().is_some() => Ok(None),
+        Data::List(_) => Vec::read(node),
+        Data::Text(text) => Ok(vec![text.clone()]),
         _ => Err(node.fault("must be a string or list")),
     }
 }
 
-impl Field for Texts {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        let list = string_or_list(node)?;
-        Ok(Self(list.unwrap_or_else(|| {
-            node.as_text().map(str::to_owned).into_iter().collect()
-        })))
-    }
-
-    fn merge(&mut self, over: Self) {
-        self.0.merge(over.0);
-    }
-
-    fn write(&self) -> Node {
-        self.0.write()
-    }
-}
+/// A command, which a later file replaces as a whole. A string is split into words as a shell does.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Words(pub(crate) Vec<String>);
 
 impl Field for Words {
     fn read(node: &Node) -> Result<Self, Faults> {
-        let Some(words) = string_or_list(node)? else {
-            return super::field::parse::<ShellWords>(node, "string or list")
-                .map(|words| Self(words.0));
-        };
-        Ok(Self(words))
+        match node.data {
+            Data::Text(_) => parse(node, "string").map(|ShellWords(words)| Self(words)),
+            _ => string_or_list(node).map(Self),
+        }
     }
 
     fn write(&self) -> Node {
@@ -60,28 +37,35 @@ impl Field for Words {
     }
 }
 
-impl Field for Test {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        let shell = || {
-            let command = node.as_text().unwrap_or_default();
-            vec!["CMD-SHELL".to_owned(), command.to_owned()]
-        };
-        Ok(Self(string_or_list(node)?.unwrap_or_else(shell)))
-    }
-
-    fn write(&self) -> Node {
-        self.0.write()
+/// Parses the command of a health check. A string is run by a shell.
+pub(super) fn health_test(node: &Node) -> Result<Words, Faults> {
+    match node.as_text() {
+        Some(command) => Ok(Words(vec!["CMD-SHELL".to_owned(), command.to_owned()])),
+        None => Words::read(node),
     }
 }
 
-/// Any scalar: numbers as they were typed.
+/// Returns any scalar as text. Numbers stay as they were typed.
 fn scalar(node: &Node, expected: &str) -> Result<String, Faults> {
     node.printed()
         .ok_or_else(|| node.fault(format!("must be a {expected}")))
 }
 
-/// `KEY: VALUE` pairs, or a list of `KEY=VALUE`; `None` for a key alone.
-fn pairs(node: &Node) -> Result<BTreeMap<String, Option<String>>, Faults> {
+pub(super) fn string_or_number(node: &Node) -> Result<String, Faults> {
+    scalar(node, "string or number")
+}
+
+pub(super) fn strings_or_numbers(node: &Node) -> Result<Vec<String>, Faults> {
+    list_of(node, string_or_number)
+}
+
+/// Parses a number of bytes, or a string with a unit. Unlike [`Bytes`], the result is written as a number.
+pub(super) fn size(node: &Node) -> Result<i64, Faults> {
+    Bytes::read(node).map(i64::from)
+}
+
+/// Parses a mapping, or a list of `KEY=VALUE`. A key without a value maps to `None`.
+fn optional_pairs(node: &Node) -> Result<BTreeMap<String, Option<String>>, Faults> {
     let mut all = BTreeMap::new();
     if let Data::List(items) = &node.data {
         for (index, item) in items.iter().enumerate() {
@@ -107,12 +91,12 @@ fn pairs(node: &Node) -> Result<BTreeMap<String, Option<String>>, Faults> {
 pub(crate) struct Variables(
     pub(crate) BTreeMap<String, Option<String>>,
     /// The names set by `environment`, which take precedence over any `env_file`.
-    std::collections::BTreeSet<String>,
+    BTreeSet<String>,
 );
 
 impl Field for Variables {
     fn read(node: &Node) -> Result<Self, Faults> {
-        let all = pairs(node)?;
+        let all = optional_pairs(node)?;
         let named = all.keys().cloned().collect();
         Ok(Self(all, named))
     }
@@ -130,78 +114,7 @@ impl Field for Variables {
     }
 
     fn clear_part(&mut self, key: &str, path: &[String]) {
-        super::field::clear_entry(&mut self.0, key, path);
-    }
-
-    fn write(&self) -> Node {
-        sorted(self.0.iter().map(|(key, value)| (key, value.write())))
-    }
-}
-
-/// Labels and sysctls.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Pairs(pub(crate) BTreeMap<String, String>);
-
-/// Options of drivers: always a mapping.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Options(pub(crate) BTreeMap<String, String>);
-
-impl Field for Pairs {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        let pairs = pairs(node)?.into_iter();
-        Ok(Self(
-            pairs
-                .map(|(key, value)| (key, value.unwrap_or_default()))
-                .collect(),
-        ))
-    }
-
-    fn merge(&mut self, over: Self) {
-        self.0.extend(over.0);
-    }
-
-    fn clear_part(&mut self, key: &str, path: &[String]) {
-        super::field::clear_entry(&mut self.0, key, path);
-    }
-
-    fn write(&self) -> Node {
-        sorted(self.0.iter().map(|(key, value)| (key, value.write())))
-    }
-}
-
-impl Field for Options {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        let entries = node.as_map("mapping")?.iter();
-        entries
-            .map(|entry| {
-                let value = scalar(&entry.value, "string or number")
-                    .map_err(|fault| fault.under(&entry.key))?;
-                Ok((entry.key.clone(), value))
-            })
-            .collect::<Result<_, _>>()
-            .map(Self)
-    }
-
-    fn merge(&mut self, over: Self) {
-        self.0.extend(over.0);
-    }
-
-    fn clear_part(&mut self, key: &str, path: &[String]) {
-        super::field::clear_entry(&mut self.0, key, path);
-    }
-
-    fn write(&self) -> Node {
-        Pairs(self.0.clone()).write()
-    }
-}
-
-/// A string or a number.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Loose(pub(crate) String);
-
-impl Field for Loose {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        scalar(node, "string or number").map(Self)
+        self.0.clear_part(key, path);
     }
 
     fn write(&self) -> Node {
@@ -209,44 +122,22 @@ impl Field for Loose {
     }
 }
 
-/// A number of bytes, or a string with a unit. It is written as a number.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Size(pub(crate) i64);
-
-impl Field for Size {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        Bytes::read(node).map(|Bytes(size)| Self(size))
-    }
-
-    fn write(&self) -> Node {
-        self.0.write()
-    }
+/// Parses labels or sysctls: a mapping, or a list of `KEY=VALUE`.
+pub(super) fn pairs(node: &Node) -> Result<Map, Faults> {
+    let pairs = optional_pairs(node)?.into_iter();
+    let pairs = pairs.map(|(key, value)| (key, value.unwrap_or_default()));
+    Ok(pairs.collect())
 }
 
-/// Names, as a list or as the keys of a mapping.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Names(pub(crate) Vec<String>);
-
-impl Field for Names {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        Ok(Self(match &node.data {
-            Data::Map(entries) => entries.iter().map(|entry| entry.key.clone()).collect(),
-            _ => Vec::read(node)?,
-        }))
+/// Parses the options of a driver, which must be a mapping.
+pub(super) fn driver_options(node: &Node) -> Result<Map, Faults> {
+    let mut all = Map::new();
+    for entry in node.as_map("mapping")? {
+        let value = string_or_number(&entry.value).map_err(|fault| fault.under(&entry.key))?;
+        all.insert(entry.key.clone(), value);
     }
-
-    fn merge(&mut self, over: Self) {
-        self.0.merge(over.0);
-    }
-
-    fn write(&self) -> Node {
-        self.0.write()
-    }
+    Ok(all)
 }
-
-/// Files of variables or labels, each a path or a mapping that has one.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct ListFiles(pub(crate) Vec<ListFile>);
 
 /// One env file or label file.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -303,66 +194,38 @@ impl Field for ListFile {
     }
 }
 
-impl Field for ListFiles {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        match &node.data {
-            Data::List(_) => Vec::read(node).map(Self),
-            _ => Ok(Self(vec![ListFile::read(node)?])),
-        }
-    }
-
-    fn merge(&mut self, over: Self) {
-        self.0.merge(over.0);
-    }
-
-    fn write(&self) -> Node {
-        self.0.write()
+/// Parses one env file or label file, or a list of them.
+pub(super) fn list_files(node: &Node) -> Result<Vec<ListFile>, Faults> {
+    match &node.data {
+        Data::List(_) => Vec::read(node),
+        _ => Ok(vec![ListFile::read(node)?]),
     }
 }
 
-/// Lines `HOST:IP`.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Hosts(pub(crate) Vec<String>);
-
-impl Field for Hosts {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        let mut hosts: Vec<(String, String)> = Vec::new();
-        if let Data::Map(entries) = &node.data {
-            for entry in entries {
-                let ips = match &entry.value.data {
-                    Data::List(items) => items.as_slice(),
-                    _ => std::slice::from_ref(&entry.value),
-                };
-                for ip in ips {
-                    let ip = scalar(ip, "string or list").map_err(|f| f.under(&entry.key))?;
-                    hosts.push((entry.key.clone(), ip));
-                }
-            }
-            // Docker sorts whole entries, so `a2` precedes `a`.
-            hosts.sort_by_cached_key(|(host, ip)| format!("{host}:{ip}"));
-        } else {
-            for line in Vec::<String>::read(node)? {
-                let pair = line.split_once('=').or_else(|| line.split_once(':'));
-                hosts.extend(pair.map(|(host, ip)| (host.to_owned(), ip.to_owned())));
+/// Parses `extra_hosts` into `HOST:IP` entries.
+pub(super) fn hosts(node: &Node) -> Result<Vec<String>, Faults> {
+    let mut hosts: Vec<(String, String)> = Vec::new();
+    if let Data::Map(entries) = &node.data {
+        for entry in entries {
+            let ips = match &entry.value.data {
+                Data::List(items) => items.as_slice(),
+                _ => std::slice::from_ref(&entry.value),
+            };
+            for ip in ips {
+                let ip = scalar(ip, "string or list").map_err(|f| f.under(&entry.key))?;
+                hosts.push((entry.key.clone(), ip));
             }
         }
-        let bare = |ip: &str| {
-            let inner = ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
-            inner.unwrap_or(ip).to_owned()
-        };
-        let lines = hosts
-            .iter()
-            .map(|(host, ip)| format!("{host}:{}", bare(ip)));
-        Ok(Self(lines.collect()))
+        // Docker sorts whole entries, so `a2` precedes `a`.
+        hosts.sort_by_cached_key(|(host, ip)| format!("{host}:{ip}"));
+    } else {
+        for line in Vec::<String>::read(node)? {
+            let pair = line.split_once('=').or_else(|| line.split_once(':'));
+            hosts.extend(pair.map(|(host, ip)| (host.to_owned(), ip.to_owned())));
+        }
     }
-
-    fn merge(&mut self, over: Self) {
-        self.0.merge(over.0);
-    }
-
-    fn write(&self) -> Node {
-        self.0.write()
-    }
+    let line = |(host, ip): &(String, String)| format!("{host}:{}", without_brackets(ip));
+    Ok(hosts.iter().map(line).collect())
 }
 
 /// Whether an object is managed outside the stack. `external: {name: x}` is the legacy way to set its name.
@@ -374,18 +237,18 @@ pub(crate) struct External {
 
 impl Field for External {
     fn read(node: &Node) -> Result<Self, Faults> {
-        let Data::Map(entries) = &node.data else {
+        if !matches!(node.data, Data::Map(_)) {
             let external = bool::read(node).map_err(|_| node.fault("must be a boolean or mapping"));
             return Ok(Self {
                 external: external?,
                 name: String::new(),
             });
-        };
-        let name = entries.iter().find(|entry| entry.key == "name");
-        let name = name.map(|name| String::read(&name.value).map_err(|fault| fault.under("name")));
+        }
+        let name = node.get("name").map(String::read).transpose();
+        let name = name.map_err(|fault| fault.under("name"))?;
         Ok(Self {
             external: true,
-            name: name.transpose()?.unwrap_or_default(),
+            name: name.unwrap_or_default(),
         })
     }
 

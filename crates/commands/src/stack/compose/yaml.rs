@@ -66,7 +66,7 @@ fn scalar(data: &Data, depth: usize) -> String {
         Data::Bool(value) => value.to_string(),
         Data::Int(value) => value.to_string(),
         Data::Float(value) => float(*value),
-        Data::Text(value) | Data::Substituted(value) => text(value, depth, false),
+        Data::Text(value) => text(value, depth, false),
         Data::List(_) => "[]".to_owned(),
         Data::Map(_) => "{}".to_owned(),
     }

@@ -19,8 +19,8 @@ impl Stack<'_> {
         wrong: &mut Wrong,
     ) -> ContainerSpec {
         let dns = DnsConfig {
-            nameservers: service.dns.0.clone(),
-            search: service.dns_search.0.clone(),
+            nameservers: service.dns.clone(),
+            search: service.dns_search.clone(),
             options: service.dns_opt.clone(),
         };
         let env = service
@@ -36,25 +36,21 @@ impl Stack<'_> {
         env.sort();
         let (capability_add, capability_drop) =
             list::capabilities(&service.cap_add, &service.cap_drop);
-        let ulimits = service.ulimits.0.iter().map(|(name, limit)| Ulimit {
+        let ulimits = service.ulimits.iter().map(|(name, limit)| Ulimit {
             name: name.clone(),
             hard: limit.hard,
             soft: limit.soft,
         });
         ContainerSpec {
             image: service.image.clone(),
-            labels: self.labels(&service.labels.0),
+            labels: self.labels(&service.labels),
             command: service.entrypoint.0.clone(),
             args: service.command.0.clone(),
             hostname: service.hostname.clone(),
             env,
             dir: service.working_dir.clone(),
             user: service.user.clone(),
-            groups: service
-                .group_add
-                .iter()
-                .map(|group| group.0.clone())
-                .collect(),
+            groups: service.group_add.clone(),
             privileges: Some(privileges(&service.security_opt)),
             init: service.init,
             stop_signal: service.stop_signal.clone(),
@@ -69,7 +65,6 @@ impl Stack<'_> {
             stop_grace_period: service.stop_grace_period.map(i64::from),
             hosts: service
                 .extra_hosts
-                .0
                 .iter()
                 .filter_map(|host| list::hosts_line(host))
                 .collect(),
@@ -77,7 +72,7 @@ impl Stack<'_> {
             secrets: Vec::new(),
             configs: Vec::new(),
             isolation: service.isolation.clone(),
-            sysctls: service.sysctls.0.clone(),
+            sysctls: service.sysctls.clone(),
             capability_add,
             capability_drop,
             ulimits: ulimits.collect(),

@@ -84,7 +84,7 @@ impl<'a> Stack<'a> {
     pub(super) fn networks(&self, project: &Project) -> (Vec<NetworkCreate>, Vec<String>) {
         let (mut made, mut external) = (Vec::new(), Vec::new());
         for name in used_networks(project) {
-            let network = project.networks.0.get(name);
+            let network = project.networks.get(name);
             let unnamed = Network::default();
             let network = network.unwrap_or(&unnamed);
             if network.external.external {
@@ -108,15 +108,15 @@ impl<'a> Stack<'a> {
             subnet: pool.subnet.clone(),
             ip_range: pool.ip_range.clone(),
             gateway: pool.gateway.clone(),
-            aux_address: pool.aux_addresses.0.clone(),
+            aux_address: pool.aux_addresses.clone(),
         });
         NetworkCreate {
             name: self.name(&network.name, name),
             driver: driver.to_owned(),
-            options: network.driver_opts.0.clone(),
+            options: network.driver_opts.clone(),
             internal: network.internal,
             attachable: network.attachable,
-            labels: self.labels(&network.labels.0),
+            labels: self.labels(&network.labels),
             ipam: (!ipam.driver.is_empty() || !ipam.config.is_empty()).then(|| Ipam {
                 driver: ipam.driver.clone(),
                 options: None,
@@ -135,11 +135,11 @@ impl<'a> Stack<'a> {
     ) -> Result<SecretSpec, CliError> {
         let driver = (!object.driver.is_empty()).then(|| DriverConfig {
             name: object.driver.clone(),
-            options: object.driver_opts.0.clone(),
+            options: object.driver_opts.clone(),
         });
         Ok(SecretSpec {
             name: self.name(&object.name, name),
-            labels: self.labels(&object.labels.0),
+            labels: self.labels(&object.labels),
             data: if driver.is_none() {
                 content()?
             } else {
@@ -197,14 +197,14 @@ impl<'a> Stack<'a> {
     ) -> Result<ServiceSpec, Wrong> {
         let deploy = &service.deploy;
         let mut wrong = Wrong::default();
-        let mut labels = self.labels(&deploy.labels.0);
+        let mut labels = self.labels(&deploy.labels);
         labels.insert(IMAGE.to_owned(), service.image.clone());
         let restart = policy::restart(&service.restart, deploy.restart_policy.as_ref());
         let task_template = TaskSpec {
             container_spec: Some(self.container(service, project, &mut wrong)),
             log_driver: service.logging.0.as_ref().map(|logging| DriverConfig {
                 name: logging.driver.clone(),
-                options: logging.options.0.clone(),
+                options: logging.options.clone(),
             }),
             resources: Some(wrong.take("deploy.resources", policy::resources(service))),
             restart_policy: wrong.take("restart", restart),
@@ -239,9 +239,9 @@ impl<'a> Stack<'a> {
     ) -> Vec<NetworkAttachmentConfig> {
         let mut attachments = Vec::new();
         for name in networks_of(service) {
-            let network = project.networks.0.get(name);
+            let network = project.networks.get(name);
             if network.is_none() && name != DEFAULT_NETWORK {
-                let why = undefined("network", name, &project.networks.0);
+                let why = undefined("network", name, &project.networks);
                 wrong.0.push((format!("networks.{name}"), why));
                 continue;
             }
@@ -253,7 +253,7 @@ impl<'a> Stack<'a> {
                 .cloned()
                 .flatten()
                 .unwrap_or_default();
-            let (mut aliases, driver_opts) = (used.aliases, used.driver_opts.0);
+            let (mut aliases, driver_opts) = (used.aliases, used.driver_opts);
             if is_user_defined(&target) {
                 aliases.push(own.to_owned());
             }

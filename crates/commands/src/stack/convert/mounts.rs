@@ -25,21 +25,21 @@ impl Stack<'_> {
     ) -> Vec<wire::Mount> {
         let mut mounts = Vec::new();
         for (index, mount) in service.volumes.0.iter().enumerate() {
-            let made = self.mount(mount, &project.volumes.0);
+            let made = self.mount(mount, &project.volumes);
             mounts.push(wrong.take(&format!("volumes.{index}"), made));
         }
         let is_free = |target: &str| {
             let mut volumes = service.volumes.0.iter();
             !volumes.any(|mount| mount.target.trim_end_matches('/') == target)
         };
-        for (index, text) in service.tmpfs.0.iter().enumerate() {
+        for (index, text) in service.tmpfs.iter().enumerate() {
             let (target, options) = text.split_once(':').unwrap_or((text, ""));
             let target = target.trim_end_matches('/');
             if is_free(target) {
                 mounts.push(wrong.take(&format!("tmpfs.{index}"), tmpfs(target, options)));
             }
         }
-        let size = service.shm_size.0.as_str();
+        let size = service.shm_size.as_str();
         if !size.is_empty() && is_free(SHARED_MEMORY) {
             let options = format!("mode=1777,size={size}");
             mounts.push(wrong.take("shm_size", tmpfs(SHARED_MEMORY, &options)));
@@ -98,7 +98,7 @@ impl Stack<'_> {
             }
             "tmpfs" => {
                 out.tmpfs_options = mount.tmpfs.as_ref().map(|tmpfs| TmpfsOptions {
-                    size_bytes: tmpfs.size.0,
+                    size_bytes: tmpfs.size,
                     mode: tmpfs.mode,
                     options: Vec::new(),
                 });
@@ -129,12 +129,12 @@ impl Stack<'_> {
             ..VolumeOptions::default()
         };
         if !volume.external.external {
-            let mut labels = volume.labels.0.clone();
-            labels.extend(given.labels.0);
+            let mut labels = volume.labels.clone();
+            labels.extend(given.labels);
             options.labels = self.labels(&labels);
             let driver = DriverConfig {
                 name: volume.driver.clone(),
-                options: volume.driver_opts.0.clone(),
+                options: volume.driver_opts.clone(),
             };
             options.driver_config = (driver != DriverConfig::default()).then_some(driver);
         }

@@ -29,16 +29,16 @@ pub(super) fn resources(service: &Service) -> Result<ResourceRequirements> {
     let resources = &service.deploy.resources;
     let given = resources.limits.clone().unwrap_or_default();
     let limit = Limit {
-        nano_cpus: cpus(if given.cpus.0.is_empty() {
-            &service.cpus.0
+        nano_cpus: cpus(if given.cpus.is_empty() {
+            &service.cpus
         } else {
-            &given.cpus.0
+            &given.cpus
         })?,
-        memory_bytes: or(given.memory.0, service.mem_limit.0),
+        memory_bytes: or(given.memory.0, service.mem_limit),
         pids: or(given.pids, service.pids_limit),
     };
     // Compose counts memory and swap together, but the API counts only swap.
-    let swap_bytes = match service.memswap_limit.0 {
+    let swap_bytes = match service.memswap_limit {
         0 => None,
         ..0 => Some(-1),
         total if total < limit.memory_bytes => {
@@ -52,8 +52,8 @@ pub(super) fn resources(service: &Service) -> Result<ResourceRequirements> {
         .iter()
         .filter_map(|resource| resource.discrete.as_ref());
     let reserved = Resources {
-        nano_cpus: cpus(&given.cpus.0)?,
-        memory_bytes: or(given.memory.0, service.mem_reservation.0),
+        nano_cpus: cpus(&given.cpus)?,
+        memory_bytes: or(given.memory.0, service.mem_reservation),
         generic_resources: discrete
             .map(|discrete| generic::discrete(&discrete.kind, discrete.value))
             .collect(),
@@ -172,7 +172,7 @@ pub(super) fn update(config: &UpdateConfig) -> wire::UpdateConfig {
         failure_action: config.failure_action.clone(),
         monitor: config.monitor.0,
         max_failure_ratio: config.max_failure_ratio,
-        order: config.order.0.clone(),
+        order: config.order.clone(),
     }
 }
 

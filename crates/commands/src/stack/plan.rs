@@ -10,7 +10,7 @@ use shoal_api_types::{
 };
 
 use super::{convert::IMAGE, order, wanted::Wanted};
-use crate::output::printable;
+use crate::{output::printable, template::truth};
 
 /// The stack's objects in the cluster, and all networks.
 #[derive(Debug, Default)]
@@ -119,20 +119,12 @@ fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
 
 /// Removes zero values, which mean the same as absent fields.
 fn without_empty(value: Value) -> Value {
-    let is_empty = |value: &Value| match value {
-        Value::Null => true,
-        Value::Bool(flag) => !flag,
-        Value::Number(number) => number.as_f64() == Some(0.0),
-        Value::String(text) => text.is_empty(),
-        Value::Array(items) => items.is_empty(),
-        Value::Object(fields) => fields.is_empty(),
-    };
     match value {
         Value::Object(fields) => {
             let fields = fields
                 .into_iter()
                 .map(|(key, value)| (key, without_empty(value)));
-            fields.filter(|(_, value)| !is_empty(value)).collect()
+            fields.filter(|(_, value)| truth(value)).collect()
         }
         Value::Array(items) => items.into_iter().map(without_empty).collect(),
         other => other,

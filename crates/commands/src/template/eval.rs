@@ -87,7 +87,13 @@ pub(super) fn execute(
         output: String::new(),
         rounds: 0,
     };
-    run.nodes(nodes, data, true)?;
+    run.nodes(
+        nodes,
+        Dot {
+            value: data,
+            is_root: true,
+        },
+    )?;
     Ok(run.output)
 }
 
@@ -96,6 +102,23 @@ enum Flow {
     On,
     Break,
     Continue,
+}
+
+/// The current value, which a template calls `.`.
+#[derive(Clone, Copy)]
+struct Dot<'a> {
+    value: &'a Value,
+    /// Whether this is still the value that the template was given.
+    is_root: bool,
+}
+
+impl<'a> Dot<'a> {
+    fn nested(value: &'a Value) -> Self {
+        Self {
+            value,
+            is_root: false,
+        }
+    }
 }
 
 struct Run<'a> {
@@ -109,19 +132,18 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// `root`: whether `dot` is still the value that the template was given.
-    fn nodes(&mut self, nodes: &[Node], dot: &Value, root: bool) -> Result<Flow, TemplateError> {
+    fn nodes(&mut self, nodes: &[Node], dot: Dot<'_>) -> Result<Flow, TemplateError> {
         self.depth += 1;
         // The parser's limit, plus one for the outermost list.
         if self.depth > MAX_DEPTH + 1 {
             return Err(fail("template", "nested too deeply"));
         }
-        let flow = self.each(nodes, dot, root)?;
+        let flow = self.each(nodes, dot)?;
         self.depth -= 1;
         Ok(flow)
     }
 
-    fn each(&mut self, nodes: &[Node], dot: &Value, root: bool) -> Result<Flow, TemplateError> {
+    fn each(&mut self, nodes: &[Node], dot: Dot<'_>) -> Result<Flow, TemplateError> {
         for node in nodes {
             let flow = match node {
                 Node::Text(text) => {
@@ -129,7 +151,7 @@ impl Run<'_> {
                     Flow::On
                 }
                 Node::Action(pipeline) => {
-                    let value = self.pipeline(pipeline, dot, root)?;
+                    let value = self.pipeline(pipeline, dot)?;
                     if pipeline.variables.is_empty() {
                         self.write(&self.shown(pipeline, &value))?;
                     }
@@ -137,22 +159,22 @@ impl Run<'_> {
                 }
                 Node::If(branch) | Node::With(branch) => {
                     let known = self.variables.len();
-                    let value = self.pipeline(&branch.pipeline, dot, root)?;
+                    let value = self.pipeline(&branch.pipeline, dot)?;
                     let flow = if !functions::truth(&value) {
-                        self.nodes(&branch.otherwise, dot, root)?
+                        self.nodes(&branch.otherwise, dot)?
                     } else if matches!(node, Node::With(_)) {
-                        self.nodes(&branch.body, &value, false)?
+                        self.nodes(&branch.body, Dot::nested(&value))?
                     } else {
-                        self.nodes(&branch.body, dot, root)?
+                        self.nodes(&branch.body, dot)?
                     };
                     self.variables.truncate(known);
                     flow
                 }
-                Node::Range(branch) => self.range(branch, dot, root)?,
+                Node::Range(branch) => self.range(branch, dot)?,
                 Node::Break => Flow::Break,
                 Node::Continue => Flow::Continue,
                 Node::Call(call) => {
-                    self.template(call, dot, root)?;
+                    self.template(call, dot)?;
                     Flow::On
                 }
             };
@@ -164,22 +186,28 @@ impl Run<'_> {
     }
 
     /// Runs a named template, which sees its argument but no variables.
-    fn template(&mut self, call: &Call, dot: &Value, root: bool) -> Result<(), TemplateError> {
+    fn template(&mut self, call: &Call, dot: Dot<'_>) -> Result<(), TemplateError> {
         let Some(nodes) = self.named.get(&call.name) else {
             let message = format!("template {:?} not defined", call.name);
             return Err(fail("template", message));
         };
         self.round()?;
-        let (value, is_root) = match &call.pipeline {
-            Some(pipeline) => {
-                let is_root = root && is_dot(pipeline);
-                (self.pipeline(pipeline, dot, root)?, is_root)
-            }
-            None => (Value::Null, false),
+        let value = match &call.pipeline {
+            Some(pipeline) => self.pipeline(pipeline, dot)?,
+            None => Value::Null,
         };
+        let operand = call.pipeline.as_ref().and_then(only_operand);
+        let is_root = dot.is_root
+            && matches!(operand, Some(Operand { base: Base::Dot, fields }) if fields.is_empty());
         let own = vec![("$".to_owned(), value.clone())];
         let outer = std::mem::replace(&mut self.variables, own);
-        self.nodes(nodes, &value, is_root)?;
+        self.nodes(
+            nodes,
+            Dot {
+                value: &value,
+                is_root,
+            },
+        )?;
         self.variables = outer;
         Ok(())
     }
@@ -195,13 +223,7 @@ impl Run<'_> {
 
     /// Formats the value of an action. Fields that are durations in Go are printed as durations.
     fn shown(&self, pipeline: &Pipeline, value: &Value) -> String {
-        let fields = match pipeline.commands.as_slice() {
-            [command] => match command.as_slice() {
-                [operand] => operand.fields.as_slice(),
-                _ => &[],
-            },
-            _ => &[],
-        };
+        let fields = only_operand(pipeline).map_or(&[][..], |operand| &operand.fields);
         let is_one_of = |field: Option<&String>, known: &[&str]| {
             field.is_some_and(|field| known.contains(&field.as_str()))
         };
@@ -237,18 +259,13 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn range(&mut self, branch: &Branch, dot: &Value, root: bool) -> Result<Flow, TemplateError> {
+    fn range(&mut self, branch: &Branch, dot: Dot<'_>) -> Result<Flow, TemplateError> {
         let known = self.variables.len();
         let mut over = branch.pipeline.clone();
         let variables = std::mem::take(&mut over.variables);
-        let value = self.pipeline(&over, dot, root)?;
+        let value = self.pipeline(&over, dot)?;
         let items: Box<dyn Iterator<Item = (Value, Value)>> = match value {
-            Value::Array(items) => Box::new(
-                items
-                    .into_iter()
-                    .enumerate()
-                    .map(|(index, item)| (index.into(), item)),
-            ),
+            Value::Array(items) => Box::new((0_usize..).map(Value::from).zip(items)),
             Value::Object(map) => Box::new(map.into_iter().map(|(key, item)| (key.into(), item))),
             Value::Null => Box::new(std::iter::empty()),
             Value::Number(number) if number.is_i64() => {
@@ -273,7 +290,7 @@ impl Run<'_> {
                 }
                 _ => {}
             }
-            let flow = self.nodes(&branch.body, &item, false)?;
+            let flow = self.nodes(&branch.body, Dot::nested(&item))?;
             self.variables.truncate(outer);
             if flow == Flow::Break {
                 break;
@@ -283,33 +300,22 @@ impl Run<'_> {
         if any {
             Ok(Flow::On)
         } else {
-            self.nodes(&branch.otherwise, dot, root)
+            self.nodes(&branch.otherwise, dot)
         }
     }
 
     fn bind(&mut self, name: &str, value: Value, assigns: bool) {
-        if assigns
-            && let Some((_, slot)) = self
-                .variables
-                .iter_mut()
-                .rev()
-                .find(|(known, _)| known == name)
-        {
-            *slot = value;
-            return;
+        let mut variables = self.variables.iter_mut();
+        match variables.rfind(|(known, _)| assigns && known == name) {
+            Some((_, slot)) => *slot = value,
+            None => self.variables.push((name.to_owned(), value)),
         }
-        self.variables.push((name.to_owned(), value));
     }
 
-    fn pipeline(
-        &mut self,
-        pipeline: &Pipeline,
-        dot: &Value,
-        root: bool,
-    ) -> Result<Value, TemplateError> {
+    fn pipeline(&mut self, pipeline: &Pipeline, dot: Dot<'_>) -> Result<Value, TemplateError> {
         let mut value = None;
         for (at, command) in pipeline.commands.iter().enumerate() {
-            let mut result = self.command(command, value, dot, root)?;
+            let mut result = self.command(command, value, dot)?;
             let next = pipeline.commands.get(at + 1).and_then(|next| next.first());
             if let [operand] = command.as_slice()
                 && next.is_some_and(|next| is_function(next, "printf"))
@@ -329,22 +335,21 @@ impl Run<'_> {
         &mut self,
         command: &[Operand],
         piped: Option<Value>,
-        dot: &Value,
-        root: bool,
+        dot: Dot<'_>,
     ) -> Result<Value, TemplateError> {
         let Some((first, rest)) = command.split_first() else {
             return Ok(Value::Null);
         };
         if let Base::Function(name) = &first.base {
-            return self.call(name, &first.fields, rest, piped, dot, root);
+            return self.call(name, &first.fields, rest, piped, dot);
         }
         let mut arguments = Vec::with_capacity(rest.len() + 1);
         for operand in rest {
-            arguments.push(self.operand(operand, dot, root)?);
+            arguments.push(self.operand(operand, dot)?);
         }
         arguments.extend(piped);
         if arguments.is_empty() {
-            return self.operand(first, dot, root);
+            return self.operand(first, dot);
         }
         self.method(first, &arguments)
     }
@@ -355,12 +360,11 @@ impl Run<'_> {
         fields: &[String],
         operands: &[Operand],
         piped: Option<Value>,
-        dot: &Value,
-        root: bool,
+        dot: Dot<'_>,
     ) -> Result<Value, TemplateError> {
         let mut arguments = Vec::with_capacity(operands.len() + 1);
         for operand in operands {
-            let mut value = self.operand(operand, dot, root)?;
+            let mut value = self.operand(operand, dot)?;
             if name == "printf" {
                 value = self.content(operand, value);
             }
@@ -378,7 +382,7 @@ impl Run<'_> {
         arguments.extend(piped);
         let result = functions::call(name, arguments, self.scope.header)
             .map_err(|message| fail(name, format!("error calling {name}: {message}")))?;
-        self.fields(result, fields, false, name)
+        self.path(Dot::nested(&result), fields, name)
     }
 
     /// Decodes an object's `Data`, which is bytes in Go and base64 only in JSON.
@@ -397,17 +401,14 @@ impl Run<'_> {
     fn method(&self, operand: &Operand, arguments: &[Value]) -> Result<Value, TemplateError> {
         let shown = shown(operand);
         let named = operand.fields.last().is_some_and(|name| name == "Label");
-        match arguments {
-            [Value::String(label)] if named && self.scope.header => {
+        match (arguments, self.scope.labels) {
+            ([Value::String(label)], _) if named && self.scope.header => {
                 let last = label.rsplit('.').next().unwrap_or(label);
                 Ok(last.replace(['-', '_'], " ").into())
             }
-            [Value::String(label)] if named && self.scope.labels.is_some() => Ok(self
-                .scope
-                .labels
-                .and_then(|labels| labels.get(label))
-                .cloned()
-                .unwrap_or_else(|| "".into())),
+            ([Value::String(label)], Some(labels)) if named => {
+                Ok(labels.get(label).cloned().unwrap_or_else(|| "".into()))
+            }
             _ => Err(fail(
                 &shown,
                 format!("{shown} has arguments but cannot be invoked as function"),
@@ -415,57 +416,30 @@ impl Run<'_> {
         }
     }
 
-    fn operand(
-        &mut self,
-        operand: &Operand,
-        dot: &Value,
-        root: bool,
-    ) -> Result<Value, TemplateError> {
+    fn operand(&mut self, operand: &Operand, dot: Dot<'_>) -> Result<Value, TemplateError> {
         let shown = shown(operand);
         // Paths are followed by reference, so that one field of a large value costs one copy.
-        let (value, root) = match &operand.base {
-            Base::Dot => return self.path(dot, &operand.fields, root, &shown),
+        let value = match &operand.base {
+            Base::Dot => return self.path(dot, &operand.fields, &shown),
             Base::Variable(name) => {
                 let Some((_, value)) = self.variables.iter().rev().find(|(known, _)| known == name)
                 else {
                     return Err(fail(name, "undefined variable"));
                 };
-                return self.path(value, &operand.fields, name == "$", &shown);
+                let is_root = name == "$";
+                return self.path(Dot { value, is_root }, &operand.fields, &shown);
             }
-            Base::Nil => (Value::Null, false),
-            Base::Bool(value) => ((*value).into(), false),
-            Base::Int(value) => ((*value).into(), false),
-            Base::Float(value) => ((*value).into(), false),
-            Base::Str(value) => (value.clone().into(), false),
-            Base::Function(name) => {
-                return self.call(name, &operand.fields, &[], None, dot, root);
-            }
-            Base::Group(pipeline) => (self.pipeline(pipeline, dot, root)?, false),
+            Base::Nil => Value::Null,
+            Base::Literal(value) => value.clone(),
+            Base::Function(name) => return self.call(name, &operand.fields, &[], None, dot),
+            Base::Group(pipeline) => self.pipeline(pipeline, dot)?,
         };
-        self.fields(value, &operand.fields, root, &shown)
+        self.path(Dot::nested(&value), &operand.fields, &shown)
     }
 
-    fn fields(
-        &self,
-        value: Value,
-        fields: &[String],
-        root: bool,
-        shown: &str,
-    ) -> Result<Value, TemplateError> {
-        if fields.is_empty() {
-            return Ok(value);
-        }
-        self.path(&value, fields, root, shown)
-    }
-
-    fn path(
-        &self,
-        value: &Value,
-        fields: &[String],
-        root: bool,
-        shown: &str,
-    ) -> Result<Value, TemplateError> {
-        let mut current = value;
+    /// Follows `fields` from `start`. `shown` is the expression, for error messages.
+    fn path(&self, start: Dot<'_>, fields: &[String], shown: &str) -> Result<Value, TemplateError> {
+        let mut current = start.value;
         let missing = self.scope.missing;
         for (depth, name) in fields.iter().enumerate() {
             let has_own_keys = depth > 0 && OWN_KEYS.contains(&fields[depth - 1].as_str());
@@ -473,7 +447,7 @@ impl Run<'_> {
                 Value::Object(map) => match find(map, name, missing) {
                     Some(value) => value,
                     None => match self.scope.strict {
-                        Some(kind) if root && depth == 0 && !self.scope.header => {
+                        Some(kind) if start.is_root && depth == 0 && !self.scope.header => {
                             return Err(cannot(shown, name, kind));
                         }
                         _ if missing == Missing::Error => {
@@ -503,13 +477,12 @@ fn is_function(operand: &Operand, name: &str) -> bool {
     matches!(&operand.base, Base::Function(function) if function == name)
 }
 
-/// Whether a pipeline is just `.`.
-fn is_dot(pipeline: &Pipeline) -> bool {
-    let operand = match pipeline.commands.as_slice() {
-        [command] => command.as_slice(),
-        _ => return false,
-    };
-    matches!(operand, [Operand { base: Base::Dot, fields }] if fields.is_empty())
+/// Returns the operand of a pipeline that consists of nothing else.
+fn only_operand(pipeline: &Pipeline) -> Option<&Operand> {
+    match pipeline.commands.as_slice() {
+        [command] if command.len() == 1 => command.first(),
+        _ => None,
+    }
 }
 
 /// Go's field names can differ in case from the JSON keys: `ID`, `NanoCPUs`.

@@ -20,7 +20,7 @@ pub(super) fn exists(name: &str) -> bool {
 }
 
 /// Go's truth: not false, zero, empty or nil.
-pub(super) fn truth(value: &Value) -> bool {
+pub(crate) fn truth(value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::Bool(flag) => *flag,
@@ -138,23 +138,7 @@ pub(super) fn call(
             let items: Vec<String> = items.iter().map(print::plain).collect();
             Ok(items.join(separator).into())
         }
-        ("title", [text]) => {
-            let mut start = true;
-            let titled: String = string(text)?
-                .chars()
-                .flat_map(|c| {
-                    let upper = start;
-                    start = !(c.is_alphanumeric() || c == '_' || c == '\'');
-                    let shown = if upper {
-                        c.to_uppercase().collect::<String>()
-                    } else {
-                        c.to_string()
-                    };
-                    shown.chars().collect::<Vec<_>>()
-                })
-                .collect();
-            Ok(titled.into())
-        }
+        ("title", [text]) => Ok(title(string(text)?).into()),
         ("lower", [text]) => Ok(string(text)?.to_lowercase().into()),
         ("upper", [text]) => Ok(string(text)?.to_uppercase().into()),
         ("pad", [text, before, after]) => {
@@ -193,6 +177,14 @@ fn string(value: &Value) -> Result<&str, CallError> {
     }
 }
 
+/// Converts `value` to an index below `end`.
+fn position(value: &Value, end: usize) -> Result<usize, CallError> {
+    let index = value.as_u64().and_then(|at| usize::try_from(at).ok());
+    index
+        .filter(|at| *at < end)
+        .ok_or_else(|| CallError::Index(print::plain(value)))
+}
+
 fn index(value: &Value, keys: &[Value]) -> Result<Value, CallError> {
     let mut current = value;
     for key in keys {
@@ -207,18 +199,9 @@ fn index(value: &Value, keys: &[Value]) -> Result<Value, CallError> {
             (Value::Object(_), other) => {
                 return Err(CallError::KeyType(print::kind(other)));
             }
-            (Value::Array(items), Value::Number(at)) => at
-                .as_u64()
-                .and_then(|at| usize::try_from(at).ok())
-                .and_then(|at| items.get(at))
-                .ok_or_else(|| CallError::Index(at.to_string()))?,
-            (Value::String(text), Value::Number(at)) => {
-                let byte = at
-                    .as_u64()
-                    .and_then(|at| usize::try_from(at).ok())
-                    .and_then(|at| text.as_bytes().get(at))
-                    .ok_or_else(|| CallError::Index(at.to_string()))?;
-                return Ok((*byte).into());
+            (Value::Array(items), Value::Number(_)) => &items[position(key, items.len())?],
+            (Value::String(text), Value::Number(_)) => {
+                return Ok(text.as_bytes()[position(key, text.len())?].into());
             }
             (Value::Array(_), other) => {
                 return Err(CallError::Unsupported(
@@ -249,15 +232,8 @@ fn slice(value: &Value, bounds: &[Value]) -> Result<Value, CallError> {
             ));
         }
     };
-    let mut at = Vec::new();
-    for bound in bounds {
-        let index = bound
-            .as_u64()
-            .and_then(|index| usize::try_from(index).ok())
-            .filter(|index| *index <= length)
-            .ok_or_else(|| CallError::Index(print::plain(bound)))?;
-        at.push(index);
-    }
+    let at = bounds.iter().map(|bound| position(bound, length + 1));
+    let at = at.collect::<Result<Vec<_>, _>>()?;
     let (start, end) = match at.as_slice() {
         [] => (0, length),
         [start] => (*start, length),
@@ -308,17 +284,25 @@ fn compare(a: &Value, b: &Value) -> Result<Ordering, CallError> {
     }
 }
 
+fn title(text: &str) -> String {
+    let (mut titled, mut starts_word) = (String::new(), true);
+    for c in text.chars() {
+        if starts_word {
+            titled.extend(c.to_uppercase());
+        } else {
+            titled.push(c);
+        }
+        starts_word = !(c.is_alphanumeric() || c == '_' || c == '\'');
+    }
+    titled
+}
+
 fn html(text: &str) -> String {
-    text.chars()
-        .map(|c| match c {
-            '&' => "&amp;".to_owned(),
-            '<' => "&lt;".to_owned(),
-            '>' => "&gt;".to_owned(),
-            '"' => "&#34;".to_owned(),
-            '\'' => "&#39;".to_owned(),
-            c => c.to_string(),
-        })
-        .collect()
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&#34;")
+        .replace('\'', "&#39;")
 }
 
 fn url(text: &str) -> String {

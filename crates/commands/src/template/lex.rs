@@ -1,5 +1,7 @@
 //! Splits a template into tokens.
 
+use serde_json::Value;
+
 use super::TemplateError;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -19,9 +21,8 @@ pub(super) enum Token {
         spaced: bool,
     },
     Dot,
-    Str(String),
-    Int(i64),
-    Float(f64),
+    /// A string or a number.
+    Literal(Value),
     Left,
     Right,
     Pipe,
@@ -107,11 +108,8 @@ impl Lexer<'_> {
         let mut spaced = true;
         loop {
             let trimmed = self.rest.trim_start();
-            if trimmed.len() < self.rest.len() {
-                let space = self.rest.len() - trimmed.len();
-                self.skip(space);
-                spaced = true;
-            }
+            spaced |= trimmed.len() < self.rest.len();
+            self.skip(self.rest.len() - trimmed.len());
             if spaced && self.rest.starts_with("-}}") {
                 self.push(Token::Close);
                 self.skip(3);
@@ -125,7 +123,9 @@ impl Lexer<'_> {
             let Some(first) = self.rest.chars().next() else {
                 return Err(self.error("unclosed action"));
             };
-            self.token(first, spaced)?;
+            let (token, length) = self.token(first, spaced)?;
+            self.push(token);
+            self.skip(length);
             spaced = false;
         }
     }
@@ -144,49 +144,32 @@ impl Lexer<'_> {
         Err(self.error("comment ends before closing delimiter"))
     }
 
-    fn token(&mut self, first: char, spaced: bool) -> Result<(), TemplateError> {
-        match first {
-            '(' => self.single(Token::Left),
-            ')' => self.single(Token::Right),
-            '|' => self.single(Token::Pipe),
-            ',' => self.single(Token::Comma),
-            '=' => self.single(Token::Assign),
-            ':' if self.rest.starts_with(":=") => {
-                self.push(Token::Declare);
-                self.skip(2);
+    /// Returns the token that starts with `first`, and its length in bytes.
+    fn token(&self, first: char, spaced: bool) -> Result<(Token, usize), TemplateError> {
+        let after = &self.rest[first.len_utf8()..];
+        let name = word(after);
+        Ok(match first {
+            '(' => (Token::Left, 1),
+            ')' => (Token::Right, 1),
+            '|' => (Token::Pipe, 1),
+            ',' => (Token::Comma, 1),
+            '=' => (Token::Assign, 1),
+            ':' if after.starts_with('=') => (Token::Declare, 2),
+            '"' | '\'' => self.quoted(first)?,
+            '`' => match after.split_once('`') {
+                Some((raw, _)) => (Token::Literal(raw.into()), raw.len() + 2),
+                None => return Err(self.error("unterminated raw quoted string")),
+            },
+            '$' => (Token::Variable(format!("${name}")), name.len() + 1),
+            '.' if name.is_empty() => (Token::Dot, 1),
+            '.' if !name.starts_with(|c: char| c.is_ascii_digit()) => {
+                let (name, length) = (name.to_owned(), name.len() + 1);
+                (Token::Field { name, spaced }, length)
             }
-            '"' => return self.quoted('"'),
-            '\'' => return self.quoted('\''),
-            '`' => {
-                let Some(end) = self.rest[1..].find('`') else {
-                    return Err(self.error("unterminated raw quoted string"));
-                };
-                let raw = self.rest[1..=end].to_owned();
-                self.push(Token::Str(raw));
-                self.skip(end + 2);
-            }
-            '$' => {
-                let end = word_end(&self.rest[1..]) + 1;
-                let name = self.rest[..end].to_owned();
-                self.push(Token::Variable(name));
-                self.skip(end);
-            }
-            '.' if !self.rest[1..].starts_with(|c: char| c.is_ascii_digit()) => {
-                let end = word_end(&self.rest[1..]) + 1;
-                let name = self.rest[1..end].to_owned();
-                self.push(if name.is_empty() {
-                    Token::Dot
-                } else {
-                    Token::Field { name, spaced }
-                });
-                self.skip(end);
-            }
-            c if c.is_ascii_digit() || matches!(c, '+' | '-' | '.') => return self.number(),
+            '0'..='9' | '+' | '-' | '.' => self.number()?,
             c if c.is_alphabetic() || c == '_' => {
-                let end = word_end(self.rest);
-                let word = self.rest[..end].to_owned();
-                self.push(Token::Word(word));
-                self.skip(end);
+                let word = word(self.rest);
+                (Token::Word(word.to_owned()), word.len())
             }
             c => {
                 return Err(self.error(format!(
@@ -194,16 +177,10 @@ impl Lexer<'_> {
                     u32::from(c)
                 )));
             }
-        }
-        Ok(())
+        })
     }
 
-    fn single(&mut self, token: Token) {
-        self.push(token);
-        self.skip(1);
-    }
-
-    fn number(&mut self) -> Result<(), TemplateError> {
+    fn number(&self) -> Result<(Token, usize), TemplateError> {
         let sign = usize::from(self.rest.starts_with(['+', '-']));
         let mut end = sign;
         let mut last = ' ';
@@ -215,27 +192,19 @@ impl Lexer<'_> {
             end += c.len_utf8();
             last = c;
         }
-        let text = self.rest[..end].to_owned();
-        let token = crate::opts::int(&text.replace('_', ""))
-            .ok()
-            .map(Token::Int)
-            .or_else(|| {
-                text.parse::<f64>()
-                    .ok()
-                    .filter(|number| number.is_finite())
-                    .map(Token::Float)
-            });
-        match token {
-            Some(token) => {
-                self.push(token);
-                self.skip(end);
-                Ok(())
-            }
-            None => Err(self.error(format!("bad number syntax: {text:?}"))),
-        }
+        let text = &self.rest[..end];
+        let number = match (
+            crate::opts::int(&text.replace('_', "")),
+            text.parse::<f64>(),
+        ) {
+            (Ok(int), _) => int.into(),
+            (_, Ok(float)) if float.is_finite() => float.into(),
+            _ => return Err(self.error(format!("bad number syntax: {text:?}"))),
+        };
+        Ok((Token::Literal(number), end))
     }
 
-    fn quoted(&mut self, quote: char) -> Result<(), TemplateError> {
+    fn quoted(&self, quote: char) -> Result<(Token, usize), TemplateError> {
         let unterminated = if quote == '"' {
             "unterminated quoted string"
         } else {
@@ -247,42 +216,20 @@ impl Lexer<'_> {
             match c {
                 c if c == quote => {
                     let mut all = value.chars();
-                    let token = match (quote, all.next(), all.next()) {
-                        ('"', ..) => Token::Str(value),
-                        (_, Some(c), None) => Token::Int(i64::from(u32::from(c))),
+                    let literal = match (quote, all.next(), all.next()) {
+                        ('"', ..) => value.into(),
+                        (_, Some(c), None) => u32::from(c).into(),
                         _ => return Err(self.error("malformed character constant")),
                     };
-                    self.push(token);
-                    self.skip(at + 1);
-                    return Ok(());
+                    return Ok((Token::Literal(literal), at + 1));
                 }
-                '\n' => return Err(self.error(unterminated)),
+                '\n' => break,
                 '\\' => {
                     let Some((_, escape)) = chars.next() else {
-                        return Err(self.error(unterminated));
+                        break;
                     };
-                    let digits = match escape {
-                        'n' => Err('\n'),
-                        't' => Err('\t'),
-                        'r' => Err('\r'),
-                        '\\' | '"' | '\'' => Err(escape),
-                        'x' => Ok(2),
-                        'u' => Ok(4),
-                        'U' => Ok(8),
-                        _ => return Err(self.error("invalid syntax")),
-                    };
-                    match digits {
-                        Err(c) => value.push(c),
-                        Ok(count) => {
-                            let hex: String = chars.by_ref().take(count).map(|(_, c)| c).collect();
-                            let code = u32::from_str_radix(&hex, 16).ok().and_then(char::from_u32);
-                            let valid = hex.chars().all(|c| c.is_ascii_hexdigit());
-                            match code.filter(|_| valid) {
-                                Some(c) => value.push(c),
-                                None => return Err(self.error("invalid syntax")),
-                            }
-                        }
-                    }
+                    let c = unescape(escape, chars.by_ref().map(|(_, c)| c));
+                    value.push(c.ok_or_else(|| self.error("invalid syntax"))?);
                 }
                 c => value.push(c),
             }
@@ -291,7 +238,25 @@ impl Lexer<'_> {
     }
 }
 
-fn word_end(text: &str) -> usize {
-    text.find(|c: char| !c.is_alphanumeric() && c != '_')
-        .unwrap_or(text.len())
+/// Resolves the character after a backslash. A numeric escape takes its digits from `rest`.
+fn unescape(escape: char, rest: impl Iterator<Item = char>) -> Option<char> {
+    let digits = match escape {
+        'n' => return Some('\n'),
+        't' => return Some('\t'),
+        'r' => return Some('\r'),
+        '\\' | '"' | '\'' => return Some(escape),
+        'x' => 2,
+        'u' => 4,
+        'U' => 8,
+        _ => return None,
+    };
+    let hex: String = rest.take(digits).collect();
+    let code = u32::from_str_radix(&hex, 16).ok();
+    char::from_u32(code.filter(|_| !hex.starts_with('+'))?)
+}
+
+/// Returns the identifier at the start of `text`, which may be empty.
+fn word(text: &str) -> &str {
+    let end = text.find(|c: char| !c.is_alphanumeric() && c != '_');
+    &text[..end.unwrap_or(text.len())]
 }

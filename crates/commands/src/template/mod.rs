@@ -11,6 +11,8 @@ mod print;
 
 use serde_json::{Map, Value};
 
+pub(crate) use self::{functions::truth, print::go_float};
+
 /// A parsed template.
 #[derive(Debug, Clone)]
 pub(crate) struct Template {

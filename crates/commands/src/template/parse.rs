@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
+
 use super::{
     TemplateError, functions,
     lex::{Spanned, Token},
@@ -59,10 +61,8 @@ pub(super) struct Operand {
 pub(super) enum Base {
     Dot,
     Nil,
-    Bool(bool),
-    Int(i64),
-    Float(f64),
-    Str(String),
+    /// A boolean, number or string.
+    Literal(Value),
     Variable(String),
     Function(String),
     Group(Box<Pipeline>),
@@ -214,7 +214,7 @@ impl Parser<'_> {
 
     /// Parses the rest of a `define`, `template` or `block` action.
     fn named(&mut self, keyword: &str) -> Result<Option<Call>, TemplateError> {
-        let Some(Token::Str(name)) = self.peek() else {
+        let Some(Token::Literal(Value::String(name))) = self.peek() else {
             return Err(self.error(format!("{{{{{keyword}}}}} needs a name in quotes")));
         };
         let name = name.clone();
@@ -296,12 +296,7 @@ impl Parser<'_> {
             if command.is_empty() {
                 return Err(self.error("missing value for command"));
             }
-            if let [
-                Operand {
-                    base: Base::Nil, ..
-                },
-            ] = command.as_slice()
-            {
+            if command.len() == 1 && matches!(command[0].base, Base::Nil) {
                 return Err(self.error("nil is not a command"));
             }
             let starts_with_value = !matches!(
@@ -366,17 +361,15 @@ impl Parser<'_> {
         loop {
             let base = match self.peek() {
                 Some(Token::Word(word)) => match word.as_str() {
-                    "true" => Base::Bool(true),
-                    "false" => Base::Bool(false),
+                    "true" => Base::Literal(true.into()),
+                    "false" => Base::Literal(false.into()),
                     "nil" => Base::Nil,
                     name if functions::exists(name) => Base::Function(name.to_owned()),
                     name => {
                         return Err(self.error(format!("function {name:?} not defined")));
                     }
                 },
-                Some(Token::Int(value)) => Base::Int(*value),
-                Some(Token::Float(value)) => Base::Float(*value),
-                Some(Token::Str(value)) => Base::Str(value.clone()),
+                Some(Token::Literal(value)) => Base::Literal(value.clone()),
                 Some(Token::Dot | Token::Field { .. }) => Base::Dot,
                 Some(Token::Variable(name)) => {
                     self.known(name)?;

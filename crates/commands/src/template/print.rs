@@ -1,9 +1,14 @@
 //! How Go prints values: `fmt.Sprint` and the verbs of `fmt.Sprintf`.
 
+use std::{iter::Peekable, str::Chars};
+
 use serde_json::Value;
 
 /// The maximum width in a format.
 const MAX_WIDTH: usize = 4096;
+
+/// The power of ten from which `%v` uses an exponent.
+const EXPONENT_FROM: i32 = 21;
 
 /// Like `%v`, except for a missing top-level value.
 pub(super) fn display(value: &Value) -> String {
@@ -19,7 +24,7 @@ pub(super) fn plain(value: &Value) -> String {
         Value::Null => "<nil>".into(),
         Value::Bool(flag) => flag.to_string(),
         Value::Number(number) => match number.as_f64() {
-            Some(float) if number.is_f64() => go_float(float),
+            Some(float) if number.is_f64() => go_float(float, EXPONENT_FROM),
             _ => number.to_string(),
         },
         Value::String(text) => text.clone(),
@@ -37,19 +42,15 @@ pub(super) fn plain(value: &Value) -> String {
     }
 }
 
-/// `strconv.FormatFloat(f, 'g', -1, 64)` with Go's exponent thresholds.
-fn go_float(float: f64) -> String {
-    let magnitude = float.abs();
-    if magnitude != 0.0 && !(1e-4..1e21).contains(&magnitude) {
-        let text = format!("{float:e}");
-        let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-        let (sign, digits) = match exponent.strip_prefix('-') {
-            Some(digits) => ('-', digits),
-            None => ('+', exponent),
-        };
-        return format!("{mantissa}e{sign}{digits:0>2}");
+/// Formats a number with the fewest digits, as Go does. Powers of ten below -4, and from `limit` on, get an exponent.
+pub(crate) fn go_float(value: f64, limit: i32) -> String {
+    let scientific = format!("{value:e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let power: i32 = exponent.parse().unwrap_or(0);
+    if (-4..limit).contains(&power) {
+        return value.to_string();
     }
-    format!("{float}")
+    format!("{mantissa}e{power:+03}")
 }
 
 pub(super) fn kind(value: &Value) -> &'static str {
@@ -113,23 +114,8 @@ pub(super) fn sprintf(format: &str, values: &[Value]) -> Option<String> {
                 _ => {}
             }
         }
-        let mut number = || {
-            let mut value: Option<usize> = None;
-            while let Some(digit) = chars.next_if(char::is_ascii_digit) {
-                let digit = digit.to_digit(10).unwrap_or(0) as usize;
-                value = Some(value.unwrap_or(0).saturating_mul(10).saturating_add(digit));
-            }
-            value
-        };
-        spec.width = number().unwrap_or(0);
-        if chars.next_if_eq(&'.').is_some() {
-            let mut digits = 0_usize;
-            while let Some(digit) = chars.next_if(char::is_ascii_digit) {
-                let digit = digit.to_digit(10).unwrap_or(0) as usize;
-                digits = digits.saturating_mul(10).saturating_add(digit);
-            }
-            spec.precision = Some(digits);
-        }
+        spec.width = number(&mut chars);
+        spec.precision = chars.next_if_eq(&'.').map(|_| number(&mut chars));
         if spec.width.max(spec.precision.unwrap_or(0)) > MAX_WIDTH {
             return None;
         }
@@ -151,6 +137,16 @@ pub(super) fn sprintf(format: &str, values: &[Value]) -> Option<String> {
     Some(text)
 }
 
+/// Consumes leading digits and returns their value, or 0 if there are none.
+fn number(chars: &mut Peekable<Chars<'_>>) -> usize {
+    let mut value = 0_usize;
+    while let Some(digit) = chars.peek().and_then(|c| c.to_digit(10)) {
+        value = value.saturating_mul(10).saturating_add(digit as usize);
+        chars.next();
+    }
+    value
+}
+
 fn one(verb: char, value: &Value, spec: &Spec) -> String {
     let bad = || format!("%!{verb}({}={})", kind(value), plain(value));
     let cut = |text: String| match spec.precision {
@@ -170,9 +166,7 @@ fn one(verb: char, value: &Value, spec: &Spec) -> String {
         }
         ('t', Value::Bool(flag)) => flag.to_string(),
         ('T', _) => kind(value).to_owned(),
-        ('x', Value::String(text)) => text
-            .bytes()
-            .fold(String::new(), |hex, b| hex + &format!("{b:02x}")),
+        ('x', Value::String(text)) => hex::encode(text),
         ('d', _) => match int {
             Some(int) if spec.plus => format!("{int:+}"),
             Some(int) => int.to_string(),
@@ -200,7 +194,7 @@ fn one(verb: char, value: &Value, spec: &Spec) -> String {
             Some(float) => format!("{float:.*}", spec.precision.unwrap_or(6)),
             None => bad(),
         },
-        ('g' | 'e', _) => float.map_or_else(bad, go_float),
+        ('g' | 'e', _) => float.map_or_else(bad, |float| go_float(float, EXPONENT_FROM)),
         _ => bad(),
     }
 }

@@ -245,16 +245,9 @@ pub(super) fn first_document(yaml: &str) -> (&str, Option<usize>) {
     (yaml, None)
 }
 
-/// Go's `%v`: the shortest digits, with an exponent below -4 and from 6 on.
+/// Formats a number as Docker's YAML library does.
 pub(super) fn float(value: f64) -> String {
-    let scientific = format!("{value:e}");
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let power: i32 = exponent.parse().unwrap_or(0);
-    if (-4..6).contains(&power) {
-        return value.to_string();
-    }
-    let sign = if power < 0 { '-' } else { '+' };
-    format!("{mantissa}e{sign}{:02}", power.abs())
+    crate::template::go_float(value, 6)
 }
 
 impl<'de> Deserialize<'de> for Node {

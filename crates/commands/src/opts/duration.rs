@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use super::BadValue;
+use super::{BadValue, split_sign};
 
 /// Nanoseconds, as Docker's API carries them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,10 +30,7 @@ impl FromStr for GoDuration {
 
     fn from_str(text: &str) -> Result<Self, BadValue> {
         let invalid = || BadValue::new(format!("time: invalid duration {text:?}"));
-        let (negative, mut rest) = match text.strip_prefix('-') {
-            Some(rest) => (true, rest),
-            None => (false, text.strip_prefix('+').unwrap_or(text)),
-        };
+        let (sign, mut rest) = split_sign(text);
         if rest == "0" {
             return Ok(Self(0));
         }
@@ -67,24 +64,15 @@ impl FromStr for GoDuration {
             if whole.len() > 19 {
                 return Err(invalid());
             }
-            let whole: i128 = if whole.is_empty() {
-                0
-            } else {
-                whole.parse().map_err(|_| invalid())?
-            };
             // Digits beyond the eighteenth are far below a nanosecond.
             let digits = &fraction[..fraction.len().min(18)];
-            let part: i128 = if digits.is_empty() {
-                0
-            } else {
-                digits.parse().map_err(|_| invalid())?
-            };
+            // Either side of the decimal point may be empty.
+            let [whole, part] = [whole, digits].map(|digits| digits.parse::<i128>().unwrap_or(0));
             let places = u32::try_from(digits.len()).map_err(|_| invalid())?;
             total += whole * i128::from(*scale) + part * i128::from(*scale) / 10_i128.pow(places);
             rest = next;
         }
-        let signed = if negative { -total } else { total };
-        i64::try_from(signed).map(Self).map_err(|_| invalid())
+        i64::try_from(sign * total).map(Self).map_err(|_| invalid())
     }
 }
 

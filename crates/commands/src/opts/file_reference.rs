@@ -2,7 +2,7 @@
 
 use shoal_api_types::{client::DataKind, wire};
 
-use super::{BadValue, csv, uint};
+use super::{BadValue, TOO_LARGE, csv, uint};
 
 /// A secret or config that is mounted as a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,13 +45,9 @@ impl FileReference {
                 "uid" => value.clone_into(&mut reference.uid),
                 "gid" => value.clone_into(&mut reference.gid),
                 "mode" => {
-                    reference.mode = uint(value)
-                        .and_then(|mode| {
-                            u32::try_from(mode).map_err(|_| BadValue::new("is too large"))
-                        })
-                        .map_err(|error| {
-                            BadValue::new(format!("invalid mode specified: {error}"))
-                        })?;
+                    let invalid = |why| BadValue::new(format!("invalid mode specified: {why}"));
+                    let mode = uint(value).map_err(|error| invalid(error.to_string()))?;
+                    reference.mode = mode.try_into().map_err(|_| invalid(TOO_LARGE.to_owned()))?;
                 }
                 _ => {
                     return Err(BadValue::new(format!(
@@ -79,22 +75,16 @@ impl FileReference {
 
     /// `id` is the ID of the secret or config.
     pub(crate) fn to_wire(&self, kind: DataKind, id: &str) -> wire::FileReference {
-        let Self {
-            source,
-            target,
-            uid,
-            gid,
-            mode,
-        } = self.clone();
         let mut file = wire::FileReference {
             file: Some(wire::File {
-                name: target,
-                uid,
-                gid,
-                mode,
+                name: self.target.clone(),
+                uid: self.uid.clone(),
+                gid: self.gid.clone(),
+                mode: self.mode,
             }),
             ..wire::FileReference::default()
         };
+        let source = self.source.clone();
         match kind {
             DataKind::Secret => (file.secret_id, file.secret_name) = (id.to_owned(), source),
             DataKind::Config => (file.config_id, file.config_name) = (id.to_owned(), source),

@@ -18,18 +18,25 @@ pub(crate) fn entry(text: &str) -> Result<String, BadValue> {
     }
 }
 
+fn invalid(why: String) -> BadValue {
+    BadValue::new(format!("invalid generic resource specification: {why}"))
+}
+
+/// Splits `KIND=VALUE`.
+fn term(entry: &str) -> Result<(&str, &str), BadValue> {
+    match entry.split_once('=') {
+        Some((kind, value)) if !kind.is_empty() && !value.is_empty() => Ok((kind, value)),
+        _ => Err(invalid(format!(
+            "incorrect term {entry}, missing '=' or malformed expression"
+        ))),
+    }
+}
+
 /// Parses the resources that a service requests. It can request a count, but not a named resource.
 pub(crate) fn resources(entries: &[String]) -> Result<Vec<wire::GenericResource>, BadValue> {
-    let invalid =
-        |why: String| BadValue::new(format!("invalid generic resource specification: {why}"));
     let mut resources: Vec<(&str, i64)> = Vec::new();
     for entry in entries {
-        let (kind, value) = entry.split_once('=').unwrap_or((entry, ""));
-        if kind.is_empty() || value.is_empty() {
-            return Err(invalid(format!(
-                "incorrect term {entry}, missing '=' or malformed expression"
-            )));
-        }
+        let (kind, value) = term(entry)?;
         let Ok(count) = value.parse::<i64>() else {
             return Err(BadValue::new(format!(
                 "invalid generic-resource request `{kind}={value}`, Named Generic Resources is not supported for service create or update"
@@ -61,18 +68,9 @@ pub(crate) fn discrete(kind: &str, value: i64) -> wire::GenericResource {
 
 /// Parses `--node-generic-resource`: either `KIND=COUNT` once, or `KIND=NAME` for each resource of a kind.
 pub fn of_node(entries: &[String]) -> Result<Vec<GenericResource>, BadValue> {
-    let invalid =
-        |why: String| BadValue::new(format!("invalid generic resource specification: {why}"));
     let mut kinds: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for entry in entries.iter().flat_map(|entry| entry.split(',')) {
-        let pair = entry.split_once('=');
-        let (kind, value) = pair
-            .filter(|(kind, value)| !kind.is_empty() && !value.is_empty())
-            .ok_or_else(|| {
-                invalid(format!(
-                    "incorrect term {entry}, missing '=' or malformed expression"
-                ))
-            })?;
+        let (kind, value) = term(entry)?;
         let values = kinds.entry(kind).or_default();
         if !values.contains(&value) {
             values.push(value);

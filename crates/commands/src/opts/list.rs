@@ -11,11 +11,7 @@ use crate::input_files;
 
 /// Checks `KEY[=VALUE]` of a label.
 pub(crate) fn label(text: &str) -> Result<String, BadValue> {
-    let key = text
-        .split('=')
-        .next()
-        .unwrap_or("")
-        .trim_start_matches([' ', '\t']);
+    let key = key(text).trim_start_matches([' ', '\t']);
     if key.is_empty() {
         return Err(BadValue::new(format!("invalid label '{text}': empty name")));
     }
@@ -44,7 +40,7 @@ pub(crate) fn env(text: &str) -> Result<String, BadValue> {
 }
 
 fn env_from(text: &str, lookup: impl Fn(&str) -> Option<String>) -> Result<String, BadValue> {
-    let key = text.split('=').next().unwrap_or("");
+    let key = key(text);
     if key.is_empty() {
         return Err(BadValue::new(format!(
             "invalid environment variable: {text}"
@@ -81,10 +77,10 @@ pub(crate) fn without_brackets(ip: &str) -> &str {
     inner.unwrap_or(ip)
 }
 
-/// Converts `HOST:IP` to the `/etc/hosts` format that service specs use.
-pub(crate) fn hosts_line(entry: &str) -> Option<String> {
-    let (host, ip) = entry.split_once(':')?;
-    Some(format!("{ip} {host}"))
+/// Converts `HOST:IP` entries to the `/etc/hosts` format that service specs use.
+pub(crate) fn hosts_lines(entries: &[String]) -> Vec<String> {
+    let pairs = entries.iter().filter_map(|entry| entry.split_once(':'));
+    pairs.map(|(host, ip)| format!("{ip} {host}")).collect()
 }
 
 /// Checks a nameserver's address.
@@ -216,7 +212,7 @@ fn pairs_file(path: &Path, bare: impl Fn(&str) -> Option<String>) -> Result<Vec<
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let key = line.split('=').next().unwrap_or("");
+        let key = key(line);
         if key.is_empty() {
             return Err(BadValue::new(format!(
                 "invalid env file ({shown}): no variable name on line '{line}'"
@@ -241,7 +237,7 @@ fn pairs_file(path: &Path, bare: impl Fn(&str) -> Option<String>) -> Result<Vec<
 pub fn merge_env(variables: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut merged: Vec<String> = Vec::new();
     for variable in variables {
-        let prefix = format!("{}=", variable.split('=').next().unwrap_or(""));
+        let prefix = format!("{}=", key(&variable));
         merged.retain(|other| *other == variable || !other.starts_with(&prefix));
         merged.push(variable);
     }
@@ -274,16 +270,17 @@ pub fn capability(text: &str) -> String {
     }
 }
 
+/// Reduces a set of capabilities that contains `ALL` to only that.
+pub(crate) fn collapse_all(mut capabilities: BTreeSet<String>) -> BTreeSet<String> {
+    if capabilities.contains("ALL") {
+        capabilities.retain(|capability| capability == "ALL");
+    }
+    capabilities
+}
+
 /// Returns the sorted capabilities to add and to drop. Adding wins, and `ALL` replaces all others.
 pub(crate) fn capabilities(add: &[String], drop: &[String]) -> (Vec<String>, Vec<String>) {
-    let set = |texts: &[String]| -> BTreeSet<String> {
-        let set: BTreeSet<String> = texts.iter().map(|text| capability(text)).collect();
-        if set.contains("ALL") {
-            BTreeSet::from(["ALL".to_owned()])
-        } else {
-            set
-        }
-    };
+    let set = |texts: &[String]| collapse_all(texts.iter().map(|text| capability(text)).collect());
     let (add, drop) = (set(add), set(drop));
     let dropped = drop.difference(&add).filter(|cap| *cap != "RESET").cloned();
     let dropped = dropped.collect();
@@ -313,7 +310,7 @@ mod tests {
             "invalid IP address in add-host: \"b\""
         );
         assert_eq!(extra_host("a:::1"), Ok("a:::1".into()));
-        assert_eq!(hosts_line("a:::1"), Some("::1 a".into()));
+        assert_eq!(hosts_lines(&["a:::1".into()]), ["::1 a"]);
     }
 
     #[test]

@@ -68,6 +68,14 @@ const NO_UINT: &str = "must be a non-negative integer";
 const NO_INT: &str = "must be a whole number";
 const TOO_LARGE: &str = "is too large";
 
+/// Returns the sign of a number as 1 or -1, and the text after the sign.
+fn split_sign(text: &str) -> (i128, &str) {
+    match text.strip_prefix('-') {
+        Some(rest) => (-1, rest),
+        None => (1, text.strip_prefix('+').unwrap_or(text)),
+    }
+}
+
 /// Splits an unsigned number in Go's notation into its digits and their radix.
 fn digits(text: &str) -> Option<(&str, u32)> {
     let (digits, radix) = match text.as_bytes() {
@@ -89,14 +97,10 @@ pub(crate) fn uint(text: &str) -> Result<u64, BadValue> {
 
 /// Signed number in Go's notation (`strconv.ParseInt(s, 0, 64)`).
 pub(crate) fn int(text: &str) -> Result<i64, BadValue> {
-    let (negative, rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
+    let (sign, rest) = split_sign(text);
     let (digits, radix) = digits(rest).ok_or_else(|| BadValue::new(NO_INT))?;
     let magnitude = u64::from_str_radix(digits, radix).map_err(|_| BadValue::new(TOO_LARGE))?;
-    let value = i128::from(magnitude) * if negative { -1 } else { 1 };
-    i64::try_from(value).map_err(|_| BadValue::new(TOO_LARGE))
+    i64::try_from(sign * i128::from(magnitude)).map_err(|_| BadValue::new(TOO_LARGE))
 }
 
 /// Parses a ratio, which Docker stores as a 32-bit float.

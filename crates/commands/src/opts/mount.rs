@@ -12,6 +12,9 @@ pub(crate) struct Mount(pub(crate) wire::Mount);
 
 const TYPES: [&str; 6] = ["bind", "volume", "tmpfs", "image", "cluster", "npipe"];
 
+/// The keys that mean `true` when they have no value.
+const SWITCHES: [&str; 4] = ["readonly", "ro", "volume-nocopy", "bind-nonrecursive"];
+
 impl FromStr for Mount {
     type Err = BadValue;
 
@@ -21,19 +24,13 @@ impl FromStr for Mount {
             ..wire::Mount::default()
         };
         for field in csv::fields(text)? {
-            let (key, value) = match field.split_once('=') {
-                Some((key, value)) => (key.to_lowercase(), value),
-                None => match field.to_lowercase().as_str() {
-                    "readonly" | "ro" | "volume-nocopy" | "bind-nonrecursive" => {
-                        (field.to_lowercase(), "true")
-                    }
-                    _ => {
-                        return Err(BadValue::new(format!(
-                            "invalid field '{field}' must be a key=value pair"
-                        )));
-                    }
-                },
-            };
+            let (key, value) = field.split_once('=').unwrap_or((&field, "true"));
+            let key = key.to_lowercase();
+            if !field.contains('=') && !SWITCHES.contains(&key.as_str()) {
+                return Err(BadValue::new(format!(
+                    "invalid field '{field}' must be a key=value pair"
+                )));
+            }
             let invalid = || BadValue::new(format!("invalid value for {key}: {value}"));
             let flag = || boolean(value).map_err(|_| invalid());
             let (bind, tmpfs) = (&mut mount.bind_options, &mut mount.tmpfs_options);

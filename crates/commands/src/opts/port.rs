@@ -66,22 +66,18 @@ fn long(text: &str) -> Result<Vec<PortConfig>, BadValue> {
             )))
         };
         match key {
-            "protocol" => match value {
-                "tcp" | "udp" | "sctp" => value.clone_into(&mut port.protocol),
-                _ => {
-                    return Err(BadValue::new(format!(
-                        "invalid protocol value '{value}': must be tcp, udp or sctp"
-                    )));
-                }
-            },
-            "mode" => match value {
-                "ingress" | "host" => value.clone_into(&mut port.publish_mode),
-                _ => {
-                    return Err(BadValue::new(format!(
-                        "invalid publish mode value ({value}): must be either 'ingress' or 'host'"
-                    )));
-                }
-            },
+            "protocol" if matches!(value, "tcp" | "udp" | "sctp") => port.protocol = value.into(),
+            "protocol" => {
+                return Err(BadValue::new(format!(
+                    "invalid protocol value '{value}': must be tcp, udp or sctp"
+                )));
+            }
+            "mode" if matches!(value, "ingress" | "host") => port.publish_mode = value.into(),
+            "mode" => {
+                return Err(BadValue::new(format!(
+                    "invalid publish mode value ({value}): must be either 'ingress' or 'host'"
+                )));
+            }
             "target" => port.target_port = number("target")?.into(),
             "published" => port.published_port = number("published")?.into(),
             _ => {
@@ -110,11 +106,8 @@ impl<'a> Short<'a> {
     fn parse(text: &'a str) -> Result<Self, BadValue> {
         let (front, container) = text.rsplit_once(':').unwrap_or(("", text));
         let (ip, host) = front.rsplit_once(':').unwrap_or(("", front));
-        let (container, protocol) = match container.split_once('/') {
-            Some(("", _)) => ("", ""),
-            Some((port, protocol)) => (port, protocol.split('/').next().unwrap_or("")),
-            None => (container, ""),
-        };
+        let mut parts = container.split('/');
+        let (container, protocol) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
         let protocol = if protocol.is_empty() { "tcp" } else { protocol };
         let bare = without_brackets(ip);
         if !ip.is_empty() && bare.parse::<std::net::IpAddr>().is_err() {

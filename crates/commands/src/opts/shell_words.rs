@@ -11,6 +11,8 @@ impl FromStr for ShellWords {
     type Err = BadValue;
 
     fn from_str(text: &str) -> Result<Self, BadValue> {
+        let unclosed = || BadValue::new("EOF found when expecting closing quote");
+        let unfinished = || BadValue::new("EOF found after escape character");
         let mut words = Vec::new();
         let mut word: Option<String> = None;
         let mut chars = text.chars();
@@ -18,49 +20,20 @@ impl FromStr for ShellWords {
             match c {
                 ' ' | '\t' | '\r' | '\n' => words.extend(word.take()),
                 '#' if word.is_none() => {
-                    for c in chars.by_ref() {
-                        if c == '\n' {
-                            break;
-                        }
-                    }
+                    // A comment runs to the end of the line.
+                    chars.find(|c| *c == '\n');
                 }
-                '\\' => match chars.next() {
-                    Some(c) => word.get_or_insert_default().push(c),
-                    None => {
-                        return Err(BadValue::new("EOF found after escape character"));
-                    }
-                },
-                '\'' => {
+                '\\' => {
+                    let escaped = chars.next().ok_or_else(unfinished)?;
+                    word.get_or_insert_default().push(escaped);
+                }
+                quote @ ('\'' | '"') => {
                     let word = word.get_or_insert_default();
                     loop {
-                        match chars.next() {
-                            Some('\'') => break,
-                            Some(c) => word.push(c),
-                            None => {
-                                return Err(BadValue::new(
-                                    "EOF found when expecting closing quote",
-                                ));
-                            }
-                        }
-                    }
-                }
-                '"' => {
-                    let word = word.get_or_insert_default();
-                    loop {
-                        match chars.next() {
-                            Some('"') => break,
-                            Some('\\') => match chars.next() {
-                                Some(c) => word.push(c),
-                                None => {
-                                    return Err(BadValue::new("EOF found after escape character"));
-                                }
-                            },
-                            Some(c) => word.push(c),
-                            None => {
-                                return Err(BadValue::new(
-                                    "EOF found when expecting closing quote",
-                                ));
-                            }
+                        match chars.next().ok_or_else(unclosed)? {
+                            c if c == quote => break,
+                            '\\' if quote == '"' => word.push(chars.next().ok_or_else(unfinished)?),
+                            c => word.push(c),
                         }
                     }
                 }

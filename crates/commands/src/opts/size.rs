@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::BadValue;
+use super::{BadValue, split_sign};
 use crate::error_hints::SIZE;
 
 /// Bytes; binary multiples whatever the spelling (`64m`, `64MB` and `64MiB` are the same).
@@ -22,19 +22,16 @@ impl FromStr for Bytes {
         reason = "a size is a float times a power of two, truncated, as in go-units"
     )]
     fn from_str(text: &str) -> Result<Self, BadValue> {
+        if text == "-1" {
+            return Ok(Self(-1));
+        }
         let invalid = || BadValue::new(format!("invalid size: '{text}'"));
         let end = text
             .rfind(|c: char| c.is_ascii_digit() || c == '.')
             .map_or(0, |at| at + 1);
         let (number, suffix) = text.split_at(end);
-        if number.is_empty()
-            || !number.starts_with(|c: char| c.is_ascii_digit() || c == '.')
-            || number.contains(|c: char| !c.is_ascii_digit() && c != '.')
-        {
-            return match text {
-                "-1" => Ok(Self(-1)),
-                _ => Err(invalid()),
-            };
+        if number.contains(|c: char| !c.is_ascii_digit() && c != '.') {
+            return Err(invalid());
         }
         let number: f64 = number.parse().map_err(|_| invalid())?;
         let suffix = suffix
@@ -43,20 +40,12 @@ impl FromStr for Bytes {
             .to_ascii_lowercase();
         let shift = match suffix.as_str() {
             "" | "b" => 0,
-            _ => {
-                let (unit, rest) = suffix.split_at(1);
-                if !matches!(rest, "" | "b" | "ib") {
-                    return Err(BadValue::new(format!("invalid suffix: '{suffix}'{SIZE}")));
-                }
-                match unit {
-                    "k" => 10,
-                    "m" => 20,
-                    "g" => 30,
-                    "t" => 40,
-                    "p" => 50,
-                    _ => return Err(BadValue::new(format!("invalid suffix: '{suffix}'{SIZE}"))),
-                }
-            }
+            "k" | "kb" | "kib" => 10,
+            "m" | "mb" | "mib" => 20,
+            "g" | "gb" | "gib" => 30,
+            "t" | "tb" | "tib" => 40,
+            "p" | "pb" | "pib" => 50,
+            _ => return Err(BadValue::new(format!("invalid suffix: '{suffix}'{SIZE}"))),
         };
         Ok(Self((number * (1_u64 << shift) as f64) as i64))
     }
@@ -72,10 +61,7 @@ impl FromStr for NanoCpus {
             ))
         };
         let number = |text: &str| -> Option<(i128, u32)> {
-            let (negative, digits) = match text.strip_prefix('-') {
-                Some(rest) => (true, rest),
-                None => (false, text.strip_prefix('+').unwrap_or(text)),
-            };
+            let (sign, digits) = split_sign(text);
             let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
             let all = format!("{whole}{fraction}");
             if all.is_empty() || all.len() > 24 || !all.bytes().all(|b| b.is_ascii_digit()) {
@@ -83,23 +69,18 @@ impl FromStr for NanoCpus {
             }
             let value: i128 = all.parse().ok()?;
             let places = u32::try_from(fraction.len()).ok()?;
-            Some((if negative { -value } else { value }, places))
+            Some((sign * value, places))
         };
         let (numerator, denominator) = if let Some((above, below)) = text.split_once('/') {
-            let (above, 0) = number(above).ok_or_else(invalid)? else {
-                return Err(invalid());
-            };
-            let (below, 0) = number(below).ok_or_else(invalid)? else {
-                return Err(invalid());
-            };
-            (above, below)
+            match (number(above), number(below)) {
+                (Some((above, 0)), Some((below, 0))) if below != 0 => (above, below),
+                _ => return Err(invalid()),
+            }
         } else {
             let (value, places) = number(text).ok_or_else(invalid)?;
             (value, 10_i128.pow(places))
         };
-        if denominator == 0 {
-            return Err(invalid());
-        }
+
         let nano = numerator * 1_000_000_000;
         if nano % denominator != 0 {
             return Err(BadValue::new("value is too precise"));
@@ -148,5 +129,10 @@ mod tests {
             "value is too precise"
         );
         assert!("1/0".parse::<NanoCpus>().is_err());
+    }
+
+    #[test]
+    fn a_suffix_outside_ascii_is_an_error() {
+        assert!("5é".parse::<Bytes>().is_err());
     }
 }

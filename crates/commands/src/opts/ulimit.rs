@@ -15,7 +15,7 @@ pub struct Ulimit {
     pub hard: i64,
 }
 
-const NAMES: [&str; 16] = [
+const NAMES: [&str; 15] = [
     "core",
     "cpu",
     "data",
@@ -31,7 +31,6 @@ const NAMES: [&str; 16] = [
     "rttime",
     "sigpending",
     "stack",
-    "as",
 ];
 
 impl Ulimit {
@@ -48,13 +47,13 @@ impl FromStr for Ulimit {
         let (name, limits) = text
             .split_once('=')
             .ok_or_else(|| BadValue::new(format!("invalid ulimit argument: {text}{ULIMIT}")))?;
-        if !NAMES.contains(&name) || name == "as" {
+        if !NAMES.contains(&name) {
             return Err(BadValue::new(format!(
                 "invalid ulimit type: {name}{ULIMIT}"
             )));
         }
-        let parts: Vec<&str> = limits.split(':').collect();
-        if parts.len() > 2 {
+        let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
+        if hard.contains(':') {
             return Err(BadValue::new(format!(
                 "too many limit value arguments - {limits}, can only have up to two, `soft[:hard]`"
             )));
@@ -63,21 +62,15 @@ impl FromStr for Ulimit {
             let message = || BadValue::new(format!("{text:?} must be a whole number"));
             text.parse::<i64>().map_err(|_| message())
         };
-        let soft = number(parts[0])?;
-        let hard = match parts.get(1) {
-            Some(hard) => number(hard)?,
-            None => soft,
-        };
+        let (soft, hard) = (number(soft)?, number(hard)?);
         if hard != -1 && (soft > hard || soft == -1) {
-            return Err(if soft == -1 {
-                BadValue::new(format!(
-                    "ulimit soft limit must be less than or equal to hard limit: soft: -1 (unlimited), hard: {hard}"
-                ))
-            } else {
-                BadValue::new(format!(
-                    "ulimit soft limit must be less than or equal to hard limit: {soft} > {hard}"
-                ))
-            });
+            let values = match soft {
+                -1 => format!("soft: -1 (unlimited), hard: {hard}"),
+                _ => format!("{soft} > {hard}"),
+            };
+            return Err(BadValue::new(format!(
+                "ulimit soft limit must be less than or equal to hard limit: {values}"
+            )));
         }
         Ok(Self {
             name: name.to_owned(),

@@ -104,11 +104,7 @@ fn container(args: &CreateArgs) -> Result<ContainerSpec> {
         groups: args.group.clone(),
         init: Some(false),
         mounts: args.mount.iter().map(|mount| mount.0.clone()).collect(),
-        hosts: args
-            .host
-            .iter()
-            .filter_map(|host| list::hosts_line(host))
-            .collect(),
+        hosts: list::hosts_lines(&args.host),
         dns_config: Some(DnsConfig {
             nameservers: args.dns.clone(),
             search: args.dns_search.clone(),

@@ -151,11 +151,7 @@ fn hosts(container: &mut ContainerSpec, args: &UpdateArgs) {
             hosts.push(format!("{ip} {}", names.join(" ")));
         }
     }
-    hosts.extend(
-        args.host_add
-            .iter()
-            .filter_map(|host| list::hosts_line(host)),
-    );
+    hosts.extend(list::hosts_lines(&args.host_add));
     let mut seen = BTreeSet::new();
     hosts.retain(|line| seen.insert(line.clone()));
     container.hosts = hosts;
@@ -188,13 +184,8 @@ fn capabilities(container: &mut ContainerSpec, add: &[String], drop: &[String]) 
             added.insert(capability);
         }
     }
-    [container.capability_add, container.capability_drop] = [added, dropped].map(|set| {
-        if set.contains("ALL") {
-            vec!["ALL".into()]
-        } else {
-            set.into_iter().collect()
-        }
-    });
+    container.capability_add = Vec::from_iter(list::collapse_all(added));
+    container.capability_drop = Vec::from_iter(list::collapse_all(dropped));
 }
 
 /// Updates the secrets, the configs and the credential spec.

@@ -63,11 +63,7 @@ impl Stack<'_> {
                 .map(|health| wrong.take("healthcheck", healthcheck(health))),
             mounts: self.mounts(service, project, wrong),
             stop_grace_period: service.stop_grace_period.map(i64::from),
-            hosts: service
-                .extra_hosts
-                .iter()
-                .filter_map(|host| list::hosts_line(host))
-                .collect(),
+            hosts: list::hosts_lines(&service.extra_hosts),
             dns_config: (dns != DnsConfig::default()).then_some(dns),
             secrets: Vec::new(),
             configs: Vec::new(),

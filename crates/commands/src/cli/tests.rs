@@ -179,7 +179,7 @@ fn flags_repeat_and_take_their_last_value() {
         panic!("another command");
     };
     assert_eq!(args.name.as_deref(), Some("b"));
-    assert!(!args.common.detach);
+    assert!(!args.common.wait.detach);
     assert_eq!((args.label.len(), args.env.len()), (2, 2));
 }
 

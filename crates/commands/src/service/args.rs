@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use shoal_api_types::wire::{PlacementPreference, Spread};
 
+use super::wait::WaitFlags;
 use crate::opts::{
-    Bytes, FileReference, GoDuration, Mount, NanoCpus, NetworkAttachment, Ports, PositiveDuration,
-    ShellWords, Ulimit, float32, generic, int, list, uint,
+    BadValue, Bytes, FileReference, GoDuration, Mount, NanoCpus, NetworkAttachment, Ports,
+    PositiveDuration, ShellWords, Ulimit, float32, generic, int, list, uint,
 };
 
 /// The defaults that the help of `service create` shows. In `service update`, an omitted flag changes nothing.
@@ -41,9 +43,8 @@ pub(crate) struct Common {
     /// Credential spec for managed service account (Windows only)
     #[arg(long, value_name = "credential-spec")]
     pub(crate) credential_spec: Option<CredentialSpec>,
-    /// Exit immediately instead of waiting for the service to converge
-    #[arg(short, long)]
-    pub(crate) detach: bool,
+    #[command(flatten)]
+    pub(crate) wait: WaitFlags,
     /// Endpoint mode (vip or dnsrr)
     #[arg(long, value_name = "string")]
     pub(crate) endpoint_mode: Option<String>,
@@ -110,9 +111,6 @@ pub(crate) struct Common {
     /// Tune host's OOM preferences (-1000 to 1000)
     #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
     pub(crate) oom_score_adj: Option<i64>,
-    /// Suppress progress output
-    #[arg(short, long)]
-    pub(crate) quiet: bool,
     /// Mount the container's root filesystem as read only
     #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
     pub(crate) read_only: Option<bool>,
@@ -165,7 +163,7 @@ pub(crate) struct Common {
 }
 
 /// The `--update-*` flags.
-#[derive(Debug, Args, Default)]
+#[derive(Debug, Args, Default, PartialEq)]
 #[expect(
     clippy::struct_field_names,
     reason = "fields are named as the flags are"
@@ -274,7 +272,7 @@ pub(crate) struct CreateArgs {
     pub(crate) network: Vec<NetworkAttachment>,
     /// Add a placement preference
     #[arg(long, value_name = "pref", value_parser = spread)]
-    pub(crate) placement_pref: Vec<Spread>,
+    pub(crate) placement_pref: Vec<PlacementPreference>,
     /// Publish a port as a node port
     #[arg(short, long, value_name = "port")]
     pub(crate) publish: Vec<Ports>,
@@ -387,10 +385,10 @@ pub(crate) struct UpdateArgs {
     pub(crate) network_rm: Vec<String>,
     /// Add a placement preference
     #[arg(long, value_name = "pref", value_parser = spread)]
-    pub(crate) placement_pref_add: Vec<Spread>,
+    pub(crate) placement_pref_add: Vec<PlacementPreference>,
     /// Remove a placement preference
     #[arg(long, value_name = "pref", value_parser = spread)]
-    pub(crate) placement_pref_rm: Vec<Spread>,
+    pub(crate) placement_pref_rm: Vec<PlacementPreference>,
     /// Add or update a published port
     #[arg(long, value_name = "port")]
     pub(crate) publish_add: Vec<Ports>,
@@ -422,17 +420,21 @@ pub(crate) struct UpdateArgs {
     pub(crate) service: String,
 }
 
-/// The node label over whose values tasks are spread evenly.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Spread(pub(crate) String);
+/// Spreads tasks evenly over the values of a node label.
+pub(crate) fn preference(label: &str) -> PlacementPreference {
+    let spread_descriptor = label.to_owned();
+    PlacementPreference {
+        spread: Some(Spread { spread_descriptor }),
+    }
+}
 
-fn spread(text: &str) -> Result<Spread, crate::opts::BadValue> {
+fn spread(text: &str) -> Result<PlacementPreference, BadValue> {
     match text.split_once('=') {
-        Some(("spread", label)) => Ok(Spread(label.to_owned())),
-        Some((strategy, _)) if !strategy.is_empty() => Err(crate::opts::BadValue::new(format!(
+        Some(("spread", label)) => Ok(preference(label)),
+        Some((strategy, _)) if !strategy.is_empty() => Err(BadValue::new(format!(
             "unsupported placement preference {strategy} (only spread is supported)"
         ))),
-        _ => Err(crate::opts::BadValue::new(
+        _ => Err(BadValue::new(
             "placement preference must be of the format \"<strategy>=<arg>\"",
         )),
     }
@@ -448,7 +450,7 @@ pub(crate) enum CredentialSpec {
 }
 
 impl std::str::FromStr for CredentialSpec {
-    type Err = crate::opts::BadValue;
+    type Err = BadValue;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.split_once("://") {
@@ -456,7 +458,7 @@ impl std::str::FromStr for CredentialSpec {
             Some(("config", name)) => Ok(Self::Config(name.to_owned())),
             Some(("file", name)) => Ok(Self::File(name.to_owned())),
             Some(("registry", name)) => Ok(Self::Registry(name.to_owned())),
-            _ => Err(crate::opts::BadValue::new(
+            _ => Err(BadValue::new(
                 "invalid credential spec: value must be prefixed with \"config://\", \"file://\", or \"registry://\"",
             )),
         }

@@ -127,6 +127,15 @@ impl Line {
             fraction: None,
         }
     }
+
+    fn with_bar(mut self, current: u64, total: u64) -> Self {
+        self.fraction = Some(Fraction {
+            current,
+            total,
+            counts: false,
+        });
+        self
+    }
 }
 
 /// The position of a state in [`STATES`], starting at 1. An unknown state is 0.
@@ -209,15 +218,8 @@ fn task_line(name: String, task: &Task, total: u64, failed: Option<&Task>) -> Op
         return Some(Line::new(name, task_error(error)));
     }
     let rank = state(task);
-    (desired(task) <= RUNNING && rank <= total).then(|| Line {
-        name,
-        text: format!("{:<9}", task.status.state),
-        fraction: Some(Fraction {
-            current: rank,
-            total,
-            counts: false,
-        }),
-    })
+    let line = Line::new(name, format!("{:<9}", task.status.state));
+    (desired(task) <= RUNNING && rank <= total).then(|| line.with_bar(rank, total))
 }
 
 /// Returns the task that failed most recently.
@@ -324,15 +326,8 @@ fn job(service: &Service, tasks: &[Task]) -> View {
         return view;
     }
     let (complete, total) = (view.finished, view.wanted);
-    view.lines = vec![Line {
-        name: "job progress".into(),
-        text: format!("{complete} out of {total} complete"),
-        fraction: Some(Fraction {
-            current: complete,
-            total,
-            counts: false,
-        }),
-    }];
+    let text = format!("{complete} out of {total} complete");
+    view.lines = vec![Line::new("job progress", text).with_bar(complete, total)];
     if by_slot {
         let going = current.values().filter(|task| state(task) < COMPLETE);
         let at_once = replicated

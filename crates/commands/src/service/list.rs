@@ -103,29 +103,21 @@ fn replicas(service: &Service) -> String {
 
 /// Formats the ingress ports, with consecutive ports joined: `*:80-81->80-81/tcp`.
 fn ports(ports: &[PortConfig]) -> String {
-    struct Run {
+    /// Consecutive ports, each as the first and the last number.
+    struct Run<'a> {
         published: (u32, u32),
         target: (u32, u32),
-        protocol: String,
+        protocol: &'a str,
     }
-    let mut sorted: Vec<(&str, u32, u32)> = ports
-        .iter()
-        .filter(|port| port.publish_mode == "ingress")
-        .map(|port| {
-            (
-                port.protocol.as_str(),
-                port.published_port,
-                port.target_port,
-            )
-        })
-        .collect();
-    sorted.sort_unstable();
-    let mut runs: Vec<Run> = Vec::new();
-    for (protocol, published, target) in sorted {
+    let mut sorted = Vec::from_iter(ports.iter().filter(|port| port.publish_mode == "ingress"));
+    sorted.sort_by_key(|port| (&port.protocol, port.published_port, port.target_port));
+    let mut runs: Vec<Run<'_>> = Vec::new();
+    for port in sorted {
+        let (published, target) = (port.published_port, port.target_port);
         if let Some(run) = runs.last_mut() {
             let is_range = run.target.1 != run.target.0;
             // Docker subtracts unsigned numbers: a target below the last one does not follow it.
-            let follows = run.protocol == protocol
+            let follows = run.protocol == port.protocol
                 && published.wrapping_sub(run.published.1) <= 1
                 && target.wrapping_sub(run.target.1) <= 1
                 && !(is_range && target <= run.target.1);
@@ -138,7 +130,7 @@ fn ports(ports: &[PortConfig]) -> String {
         runs.push(Run {
             published: (published, published),
             target: (target, target),
-            protocol: protocol.to_owned(),
+            protocol: &port.protocol,
         });
     }
     let span = |(first, last): (u32, u32)| {

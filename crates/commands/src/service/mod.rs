@@ -13,7 +13,7 @@ mod unplaced;
 mod update;
 mod wait;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use shoal_api_types::client::Client;
 
 use crate::{
@@ -30,7 +30,15 @@ pub(crate) enum ServiceCommand {
     Create(Box<args::CreateArgs>),
     /// Display detailed information on one or more services
     #[command(override_usage = "shoal service inspect [OPTIONS] SERVICE [SERVICE...]")]
-    Inspect(InspectArgs),
+    Inspect {
+        #[command(flatten)]
+        format: ObjectFormat,
+        /// Print the information in a human friendly format
+        #[arg(long)]
+        pretty: bool,
+        #[arg(hide = true, required = true, value_name = "SERVICE")]
+        services: Vec<String>,
+    },
     /// Fetch the logs of a service or task
     #[command(override_usage = "shoal service logs [OPTIONS] SERVICE|TASK")]
     Logs(logs::LogsArgs),
@@ -39,7 +47,12 @@ pub(crate) enum ServiceCommand {
     Ls(ListArgs),
     /// List the tasks of one or more services
     #[command(override_usage = "shoal service ps [OPTIONS] SERVICE [SERVICE...]")]
-    Ps(PsArgs),
+    Ps {
+        #[command(flatten)]
+        tasks: TaskListArgs,
+        #[arg(hide = true, required = true, value_name = "SERVICE")]
+        services: Vec<String>,
+    },
     /// Remove one or more services
     #[command(
         visible_alias = "remove",
@@ -51,81 +64,55 @@ pub(crate) enum ServiceCommand {
     },
     /// Revert changes to a service's configuration
     #[command(override_usage = "shoal service rollback [OPTIONS] SERVICE")]
-    Rollback(RollbackArgs),
+    Rollback {
+        #[command(flatten)]
+        flags: WaitFlags,
+        #[arg(hide = true, value_name = "SERVICE")]
+        service: String,
+    },
     /// Scale one or multiple replicated services
     #[command(override_usage = "shoal service scale SERVICE=REPLICAS [SERVICE=REPLICAS...]")]
-    Scale(ScaleArgs),
+    Scale {
+        #[command(flatten)]
+        flags: WaitFlags,
+        #[arg(hide = true, required = true, value_name = "SERVICE=REPLICAS")]
+        scales: Vec<String>,
+    },
     /// Update a service
     Update(Box<args::UpdateArgs>),
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct InspectArgs {
-    #[command(flatten)]
-    format: ObjectFormat,
-    /// Print the information in a human friendly format
-    #[arg(long)]
-    pretty: bool,
-    #[arg(hide = true, required = true, value_name = "SERVICE")]
-    services: Vec<String>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct PsArgs {
-    #[command(flatten)]
-    tasks: ps::TaskListArgs,
-    #[arg(hide = true, required = true, value_name = "SERVICE")]
-    services: Vec<String>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct RollbackArgs {
-    /// Exit immediately instead of waiting for the service to converge
-    #[arg(short, long)]
-    detach: bool,
-    /// Suppress progress output
-    #[arg(short, long)]
-    quiet: bool,
-    #[arg(hide = true, value_name = "SERVICE")]
-    service: String,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ScaleArgs {
-    /// Exit immediately instead of waiting for the service to converge
-    #[arg(short, long)]
-    detach: bool,
-    /// Suppress progress output
-    #[arg(short, long)]
-    quiet: bool,
-    #[arg(hide = true, required = true, value_name = "SERVICE=REPLICAS")]
-    scales: Vec<String>,
-}
-
-pub(crate) use args::DEFAULTS;
+pub(crate) use args::{DEFAULTS, preference};
 pub(crate) use list::{list, print as print_list};
 pub(crate) use lookup::{node_id, pin_image, references, registry_auth};
 pub(crate) use ps::{TaskListArgs, print_tasks};
 pub(crate) use rollout::Asked;
-pub(crate) use spec::{no_healthcheck, preference};
+pub(crate) use spec::no_healthcheck;
 pub(crate) use unplaced::explain_unplaced;
-pub(crate) use wait::wait;
+pub(crate) use wait::{WaitFlags, wait};
 
 pub(crate) async fn run(session: &Session, command: ServiceCommand) -> Result {
+    let api = &session.api;
     match command {
         ServiceCommand::Create(args) => create(session, &args).await,
-        ServiceCommand::Inspect(args) => inspect_services(session, &args).await,
+        ServiceCommand::Inspect {
+            format,
+            pretty,
+            services,
+        } => {
+            if inspect::is_pretty(pretty, &format)? {
+                return pretty::run(api, &services).await;
+            }
+            inspect::print(&services, &format, |service| api.service(service, true)).await
+        }
         ServiceCommand::Logs(args) => logs::run(session, &args).await,
         ServiceCommand::Ls(args) => list::run(session, &args).await,
-        ServiceCommand::Ps(args) => ps::run(session, &args.services, &args.tasks).await,
+        ServiceCommand::Ps { tasks, services } => ps::run(session, &services, &tasks).await,
         ServiceCommand::Rm { services } => {
-            for_each_name(&services, false, |service| {
-                session.api.remove_service(service)
-            })
-            .await
+            for_each_name(&services, false, |service| api.remove_service(service)).await
         }
-        ServiceCommand::Rollback(args) => rollback(session, &args).await,
-        ServiceCommand::Scale(args) => scale(session, &args).await,
+        ServiceCommand::Rollback { flags, service } => rollback(api, &service, flags).await,
+        ServiceCommand::Scale { flags, scales } => scale(api, &scales, flags).await,
         ServiceCommand::Update(args) => update(session, &args).await,
     }
 }
@@ -140,10 +127,7 @@ async fn create(session: &Session, args: &args::CreateArgs) -> Result {
     output::warnings(created.warnings);
     warning.into_iter().for_each(output::note);
     output::line(&created.id)?;
-    if common.detach {
-        return Ok(());
-    }
-    wait(&session.api, &created.id, common.quiet, Asked::Rollout).await
+    wait(&session.api, &created.id, common.wait, Asked::Rollout).await
 }
 
 async fn update(session: &Session, args: &args::UpdateArgs) -> Result {
@@ -169,23 +153,19 @@ async fn update(session: &Session, args: &args::UpdateArgs) -> Result {
     output::warnings(call.await?.warnings);
     warning.into_iter().for_each(output::note);
     output::line(&args.service)?;
-    if common.detach {
-        return Ok(());
-    }
     let asked = if args.rollback {
         Asked::Rollback
     } else {
         Asked::Rollout
     };
-    wait(api, &args.service, common.quiet, asked).await
+    wait(api, &args.service, common.wait, asked).await
 }
 
 /// Whether any flag is set that a rollback would ignore.
 fn sets_more_than_rollback(args: &args::UpdateArgs) -> bool {
     let alone = args::UpdateArgs {
         common: args::Common {
-            detach: args.common.detach,
-            quiet: args.common.quiet,
+            wait: args.common.wait,
             ..args::Common::default()
         },
         service: args.service.clone(),
@@ -195,40 +175,35 @@ fn sets_more_than_rollback(args: &args::UpdateArgs) -> bool {
     format!("{alone:?}") != format!("{args:?}")
 }
 
-async fn rollback(session: &Session, args: &RollbackArgs) -> Result {
-    let api = &session.api;
-    let service = api.edit_service(&args.service).await?;
+async fn rollback(api: &Client, name: &str, flags: WaitFlags) -> Result {
+    let service = api.edit_service(name).await?;
     let call = api.update_service(&service).query("rollback", "previous");
     output::warnings(call.await?.warnings);
-    output::line(&args.service)?;
-    if args.detach {
-        return Ok(());
-    }
-    wait(api, &args.service, args.quiet, Asked::Rollback).await
+    output::line(name)?;
+    wait(api, name, flags, Asked::Rollback).await
 }
 
-async fn scale(session: &Session, args: &ScaleArgs) -> Result {
-    for scale in &args.scales {
-        let valid = scale
-            .split_once('=')
-            .is_some_and(|(service, replicas)| !service.is_empty() && !replicas.is_empty());
-        if !valid {
+async fn scale(api: &Client, scales: &[String], flags: WaitFlags) -> Result {
+    let mut pairs = Vec::new();
+    for scale in scales {
+        let (service, replicas) = scale.split_once('=').unwrap_or_default();
+        if service.is_empty() || replicas.is_empty() {
             return Err(CliError::message(format!(
                 "invalid scale specifier '{scale}'.\nWrite SERVICE=REPLICAS, as in web=5"
             )));
         }
+        pairs.push((service, replicas));
     }
     let mut errors = Vec::new();
     let mut scaled = Vec::new();
     let failed = |service: &str, error: CliError| error.wrap(format!("{service}: "), "");
-    for scale in &args.scales {
-        let (service, replicas) = scale.split_once('=').unwrap_or((scale, ""));
+    for (service, replicas) in pairs {
         let Ok(count) = replicas.parse::<u64>() else {
             let why = format!("invalid replicas value {replicas}: must be a non-negative integer");
             errors.push(failed(service, CliError::Message(why)));
             continue;
         };
-        match scale_one(&session.api, service, count).await {
+        match scale_one(api, service, count).await {
             Ok(()) => {
                 output::line(format!("{service} scaled to {count}"))?;
                 scaled.push(service);
@@ -236,18 +211,16 @@ async fn scale(session: &Session, args: &ScaleArgs) -> Result {
             Err(error) => errors.push(failed(service, error)),
         }
     }
-    if !args.detach {
-        for service in scaled {
-            match wait(&session.api, service, args.quiet, Asked::Rollout).await {
-                Ok(()) => {}
-                Err(error) if error.is_silent() => {
-                    for earlier in errors {
-                        output::note(earlier.to_string());
-                    }
-                    return Err(error);
+    for service in scaled {
+        match wait(api, service, flags, Asked::Rollout).await {
+            Ok(()) => {}
+            Err(error) if error.is_silent() => {
+                for earlier in errors {
+                    output::note(earlier.to_string());
                 }
-                Err(error) => errors.push(failed(service, error)),
+                return Err(error);
             }
+            Err(error) => errors.push(failed(service, error)),
         }
     }
     CliError::all(errors)
@@ -267,15 +240,4 @@ async fn scale_one(api: &Client, service: &str, count: u64) -> Result {
     }
     output::warnings(api.update_service(&service).await?.warnings);
     Ok(())
-}
-
-async fn inspect_services(session: &Session, args: &InspectArgs) -> Result {
-    let api = &session.api;
-    if inspect::is_pretty(args.pretty, &args.format)? {
-        return pretty::run(api, &args.services).await;
-    }
-    inspect::print(&args.services, &args.format, |service| {
-        api.service(service, true)
-    })
-    .await
 }

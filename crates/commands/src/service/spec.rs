@@ -6,13 +6,12 @@ use shoal_api_types::{
     client::{Client, DataKind},
     wire::{
         ContainerSpec, DnsConfig, DriverConfig, EndpointSpec, Global, HealthConfig, Placement,
-        PlacementPreference, Replicated, ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec,
-        Spread, TaskSpec, UpdateConfig,
+        Replicated, ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
     },
 };
 
 use super::{
-    args::{Common, CreateArgs},
+    args::{Common, CreateArgs, UpdateFlags},
     lookup,
 };
 use crate::{
@@ -30,11 +29,7 @@ pub(crate) async fn create(api: &Client, args: &CreateArgs) -> Result<ServiceSpe
         container_spec: Some(container(args)?),
         placement: Some(Placement {
             constraints: args.constraint.clone(),
-            preferences: args
-                .placement_pref
-                .iter()
-                .map(|spread| preference(&spread.0))
-                .collect(),
+            preferences: args.placement_pref.clone(),
             ..Placement::default()
         }),
         ..TaskSpec::default()
@@ -205,25 +200,17 @@ pub(super) fn apply_common(spec: &mut ServiceSpec, common: &Common) {
         task.log_driver = Some(DriverConfig { name, options });
     }
 
-    let (update, rollback) = (&common.update_config, &common.rollback_config);
-    UpdateFlags {
-        parallelism: update.update_parallelism,
-        delay: update.update_delay.map(i64::from),
-        failure_action: update.update_failure_action.as_deref(),
-        monitor: update.update_monitor.map(i64::from),
-        max_failure_ratio: update.update_max_failure_ratio,
-        order: update.update_order.as_deref(),
-    }
-    .apply(&mut spec.update_config);
-    UpdateFlags {
-        parallelism: rollback.rollback_parallelism,
-        delay: rollback.rollback_delay.map(i64::from),
-        failure_action: rollback.rollback_failure_action.as_deref(),
-        monitor: rollback.rollback_monitor.map(i64::from),
-        max_failure_ratio: rollback.rollback_max_failure_ratio,
-        order: rollback.rollback_order.as_deref(),
-    }
-    .apply(&mut spec.rollback_config);
+    apply_update_config(&mut spec.update_config, &common.update_config);
+    let rollback = &common.rollback_config;
+    let rollback = UpdateFlags {
+        update_parallelism: rollback.rollback_parallelism,
+        update_delay: rollback.rollback_delay,
+        update_failure_action: rollback.rollback_failure_action.clone(),
+        update_monitor: rollback.rollback_monitor,
+        update_max_failure_ratio: rollback.rollback_max_failure_ratio,
+        update_order: rollback.rollback_order.clone(),
+    };
+    apply_update_config(&mut spec.rollback_config, &rollback);
 }
 
 fn apply_resources(task: &mut TaskSpec, common: &Common) {
@@ -310,43 +297,26 @@ pub(crate) fn no_healthcheck() -> HealthConfig {
     }
 }
 
-/// Spreads tasks over the values of a node label.
-pub(crate) fn preference(label: &str) -> PlacementPreference {
-    let spread_descriptor = label.to_owned();
-    PlacementPreference {
-        spread: Some(Spread { spread_descriptor }),
+/// Applies the `--update-*` or the `--rollback-*` flags. A service without such settings starts from SwarmKit's defaults.
+fn apply_update_config(config: &mut Option<UpdateConfig>, flags: &UpdateFlags) {
+    if *flags == UpdateFlags::default() {
+        return;
     }
-}
-
-/// The `--update-*` or the `--rollback-*` flags.
-#[derive(Default, PartialEq)]
-struct UpdateFlags<'a> {
-    parallelism: Option<u64>,
-    delay: Option<i64>,
-    failure_action: Option<&'a str>,
-    monitor: Option<i64>,
-    max_failure_ratio: Option<f32>,
-    order: Option<&'a str>,
-}
-
-impl UpdateFlags<'_> {
-    /// Starts from SwarmKit's defaults if the service has no configuration yet.
-    fn apply(self, config: &mut Option<UpdateConfig>) {
-        if self == Self::default() {
-            return;
-        }
-        let config = config.get_or_insert_with(|| UpdateConfig {
-            parallelism: 1,
-            failure_action: "pause".into(),
-            monitor: FIVE_SECONDS,
-            order: "stop-first".into(),
-            ..UpdateConfig::default()
-        });
-        assign(&mut config.parallelism, self.parallelism);
-        assign(&mut config.delay, self.delay);
-        assign(&mut config.failure_action, self.failure_action);
-        assign(&mut config.monitor, self.monitor);
-        assign(&mut config.max_failure_ratio, self.max_failure_ratio);
-        assign(&mut config.order, self.order);
-    }
+    let config = config.get_or_insert_with(|| UpdateConfig {
+        parallelism: 1,
+        failure_action: "pause".into(),
+        monitor: FIVE_SECONDS,
+        order: "stop-first".into(),
+        ..UpdateConfig::default()
+    });
+    let failure_action = flags.update_failure_action.as_ref();
+    assign(&mut config.parallelism, flags.update_parallelism);
+    assign(&mut config.delay, flags.update_delay);
+    assign(&mut config.failure_action, failure_action);
+    assign(&mut config.monitor, flags.update_monitor);
+    assign(
+        &mut config.max_failure_ratio,
+        flags.update_max_failure_ratio,
+    );
+    assign(&mut config.order, flags.update_order.as_ref());
 }

@@ -111,15 +111,9 @@ fn placement(task: &mut TaskSpec, args: &UpdateArgs) {
         edit_sorted(constraints, &args.constraint_rm, &args.constraint_add);
     }
     if !args.placement_pref_add.is_empty() || !args.placement_pref_rm.is_empty() {
-        let [removed, added] = [&args.placement_pref_rm, &args.placement_pref_add].map(|labels| {
-            labels
-                .iter()
-                .map(|label| spec::preference(&label.0))
-                .collect::<Vec<_>>()
-        });
         let preferences = &mut task.placement.get_or_insert_default().preferences;
-        preferences.retain(|preference| !removed.contains(preference));
-        preferences.extend(added);
+        preferences.retain(|preference| !args.placement_pref_rm.contains(preference));
+        preferences.extend_from_slice(&args.placement_pref_add);
     }
 }
 

@@ -5,8 +5,12 @@ use std::{
     time::Duration,
 };
 
+use clap::Args;
 use shoal_api_types::client::{Client, Filters};
-use tokio::time::Instant;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::Instant,
+};
 
 use super::{
     converge::{last_failed, view},
@@ -24,11 +28,24 @@ use crate::{
 /// A task that is `starting` for longer than this is waiting for a health check, which may come from its image.
 const SLOW_START: Duration = Duration::from_secs(3);
 
-/// Returns when the rollout is over. Fails unless the service reached the requested state.
-pub(crate) async fn wait(api: &Client, service: &str, quiet: bool, asked: Asked) -> Result {
-    let mut board = Board::new(quiet);
-    let mut interrupt = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt())
-        .map_err(CliError::file("SIGINT"))?;
+// No doc comment, because clap would use it as the help text of each command.
+#[derive(Debug, Clone, Copy, Args, Default)]
+pub(crate) struct WaitFlags {
+    /// Exit immediately instead of waiting for the service to reach its desired state
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+}
+
+/// Returns when the rollout is over, or at once with `--detach`. Fails unless the service reached the requested state.
+pub(crate) async fn wait(api: &Client, service: &str, flags: WaitFlags, asked: Asked) -> Result {
+    if flags.detach {
+        return Ok(());
+    }
+    let mut board = Board::new(flags.quiet);
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(CliError::file("SIGINT"))?;
     let mut rollout = Rollout::new(asked, Instant::now());
     // When each starting task was first seen in that state.
     let mut starting: BTreeMap<String, Instant> = BTreeMap::new();

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     error::{CliError, Result},
     output,
-    service::{self, Asked},
+    service::{self, Asked, WaitFlags},
     session::Session,
 };
 
@@ -107,12 +107,13 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
             "Tasks start in the background. With --detach=false, this command waits for them.",
         );
     }
-    if args.detach.unwrap_or(true) {
-        return Ok(());
-    }
+    let flags = WaitFlags {
+        detach: args.detach.unwrap_or(true),
+        quiet: args.quiet,
+    };
     let mut result = Ok(());
     for name in services {
-        match service::wait(&session.api, &name, args.quiet, Asked::Rollout).await {
+        match service::wait(&session.api, &name, flags, Asked::Rollout).await {
             Ok(()) => {}
             Err(error) if error.is_silent() => return Err(error),
             // Report it now, because the next service may take minutes.

@@ -45,6 +45,12 @@ impl BadValue {
     }
 }
 
+impl From<String> for BadValue {
+    fn from(message: String) -> Self {
+        Self(message)
+    }
+}
+
 /// Overwrites `field` if its flag was given.
 pub(crate) fn assign<T>(field: &mut T, flag: Option<impl Into<T>>) {
     if let Some(value) = flag {

@@ -9,7 +9,7 @@ use super::{
     compose::{Loaded, Project},
     convert::Stack,
     plan::Existing,
-    wanted::{Wanted, key_of},
+    wanted::{Wanted, field_path, key_of},
 };
 use crate::{error::Result, names::NAMESPACE};
 
@@ -31,12 +31,7 @@ pub(super) async fn check(
         for problem in problems {
             let kind = problem.kind.to_lowercase();
             let key = key(&loaded.project, stack, &kind, &problem.name);
-            let mut path = vec![kind.as_str(), key.as_str()];
-            path.extend(
-                key_of(&problem.field)
-                    .split('.')
-                    .filter(|part| !part.is_empty()),
-            );
+            let path = field_path(&kind, &key, key_of(&problem.field));
             loaded.report.problem(&path, &problem.message);
         }
     }

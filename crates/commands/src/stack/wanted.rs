@@ -14,9 +14,9 @@ use super::{
     convert::{Stack, Wrong},
 };
 use crate::{
-    error::Result,
+    error::{CliError, Result},
     error_hints,
-    opts::{FileReference, reference},
+    opts::{BadValue, FileReference, reference},
 };
 
 #[derive(Debug, Default)]
@@ -75,9 +75,9 @@ impl Wanted {
         let project = loaded.project.clone();
         for (name, service) in &project.services.0 {
             let mut wrong = Wrong::default();
-            wrong.take("image", image_fault(service).map_or(Ok(()), Err));
+            wrong.take("image", check_image(service));
             for text in &service.deploy.placement.constraints {
-                let checked = Constraint::check(text).map_err(|error| error.to_string());
+                let checked = Constraint::check(text).map_err(|error| error.to_string().into());
                 wrong.take("deploy.placement.constraints", checked);
             }
             let secrets = stack.file_references("secret", &service.secrets.0, &project.secrets);
@@ -93,7 +93,9 @@ impl Wanted {
                         && let Err(error) = kept_spec(&spec)
                     {
                         let message = format!("{error}{}", error_hints::for_code(error.code()));
-                        wrong.0.push((key_of(error.field()).to_owned(), message));
+                        wrong
+                            .0
+                            .push((key_of(error.field()).to_owned(), message.into()));
                     }
                     wanted.services.push(WantedService {
                         spec,
@@ -104,9 +106,9 @@ impl Wanted {
                 Err(more) => wrong.0.extend(more.0),
             }
             for (field, why) in wrong.0 {
-                let mut path = vec!["services", name.as_str()];
-                path.extend(field.split('.').filter(|part| !part.is_empty()));
-                loaded.report.problem(&path, why);
+                loaded
+                    .report
+                    .problem(&field_path("services", name, &field), why);
             }
         }
         loaded.report.check()?;
@@ -139,6 +141,12 @@ impl Wanted {
     }
 }
 
+/// Returns the path of an object's field in the Compose file. `field` is separated by dots, and may be empty.
+pub(super) fn field_path<'a>(section: &'a str, name: &'a str, field: &'a str) -> Vec<&'a str> {
+    let parts = field.split('.').filter(|part| !part.is_empty());
+    [section, name].into_iter().chain(parts).collect()
+}
+
 /// Maps the API field that an error names to the key of a service in the Compose file.
 pub(super) fn key_of(field: &str) -> &'static str {
     const KEYS: [(&str, &str); 14] = [
@@ -161,17 +169,13 @@ pub(super) fn key_of(field: &str) -> &'static str {
     found.map_or("", |(_, key)| key)
 }
 
-fn image_fault(service: &Service) -> Option<String> {
+fn check_image(service: &Service) -> Result<(), BadValue> {
     match service.image.as_str() {
-        "" if service.build != Idle::default() => Some(
-            "no image specified: stacks do not build images. Build it with shoal build, then set image"
-                .to_owned(),
-        ),
-        "" => Some("no image specified".to_owned()),
-        image => {
-            let parsed = reference::parse_or(image, "invalid reference format");
-            parsed.err().map(|error| error.to_string())
-        }
+        "" if service.build != Idle::default() => Err(BadValue::new(
+            "no image specified: stacks do not build images. Build it with shoal build, then set image",
+        )),
+        "" => Err(BadValue::new("no image specified")),
+        image => reference::parse_or(image, "invalid reference format").map(drop),
     }
 }
 
@@ -186,12 +190,8 @@ fn objects(loaded: &mut Loaded, stack: &Stack<'_>, kind: DataKind) -> Vec<Secret
         .iter()
         .filter(|(_, object)| !object.external.external)
     {
-        let spec = match source_fault(object) {
-            Some(why) => Err(why),
-            None => stack
-                .file_object(name, object, || loaded.content(object))
-                .map_err(|error| error.to_string()),
-        };
+        let content = || loaded.content(object);
+        let spec = check_source(object).and_then(|()| stack.file_object(name, object, content));
         match spec {
             Ok(spec) => made.push(spec),
             Err(why) => loaded.report.problem(&[kind.plural(), name], why),
@@ -201,7 +201,7 @@ fn objects(loaded: &mut Loaded, stack: &Stack<'_>, kind: DataKind) -> Vec<Secret
 }
 
 /// A secret or config needs exactly one source of content.
-fn source_fault(object: &FileObject) -> Option<String> {
+fn check_source(object: &FileObject) -> Result {
     let sources = [
         ("file", !object.file.is_empty()),
         ("content", object.content.is_some()),
@@ -211,11 +211,11 @@ fn source_fault(object: &FileObject) -> Option<String> {
     let given = sources.iter().filter(|(_, given)| *given);
     let given: Vec<&str> = given.map(|(key, _)| *key).collect();
     match given.as_slice() {
-        [_] => None,
-        [] => Some("needs a file, or external: true".to_owned()),
-        several => Some(format!(
+        [_] => Ok(()),
+        [] => Err(CliError::message("needs a file, or external: true")),
+        several => Err(CliError::message(format!(
             "has {}; only one is allowed",
             several.join(" and ")
-        )),
+        ))),
     }
 }

@@ -8,7 +8,10 @@ use super::{
     super::compose::{HealthCheck, Project, SecurityOption, Service},
     Result, Stack, Wrong,
 };
-use crate::{opts::list, service::no_healthcheck};
+use crate::{
+    opts::{BadValue, list},
+    service::no_healthcheck,
+};
 
 impl Stack<'_> {
     /// Leaves out secrets and configs, whose IDs are not known yet.
@@ -104,7 +107,9 @@ fn healthcheck(health: &HealthCheck) -> Result<HealthConfig> {
         return if health.test.0.is_empty() {
             Ok(no_healthcheck())
         } else {
-            Err("test and disable can't be set at the same time".to_owned())
+            Err(BadValue::new(
+                "test and disable can't be set at the same time",
+            ))
         };
     }
     Ok(HealthConfig {

@@ -15,7 +15,11 @@ use shoal_api_types::{
 };
 
 use super::compose::{FileObject, FileUse, Network, Project, Service};
-use crate::{error::CliError, names::NAMESPACE, opts::FileReference};
+use crate::{
+    error::CliError,
+    names::NAMESPACE,
+    opts::{BadValue, FileReference},
+};
 
 /// The label with a service's image as written in the Compose file.
 pub(super) const IMAGE: &str = "com.docker.stack.image";
@@ -23,11 +27,11 @@ pub(super) const IMAGE: &str = "com.docker.stack.image";
 const DEFAULT_NETWORK: &str = "default";
 
 /// The error is a message that does not include the object's name.
-pub(super) type Result<T, E = String> = std::result::Result<T, E>;
+pub(super) type Result<T, E = BadValue> = std::result::Result<T, E>;
 
 /// The errors of a service, each as its Compose key and a message.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Wrong(pub(super) Vec<(String, String)>);
+pub(super) struct Wrong(pub(super) Vec<(String, BadValue)>);
 
 impl Wrong {
     /// Returns the value, or records the error and returns a default.
@@ -164,8 +168,9 @@ impl<'a> Stack<'a> {
                     "" => &used.source,
                     _ => &used.target,
                 };
+                let object = defined(kind, &used.source, objects)?;
                 Ok(FileReference {
-                    source: self.object_name(kind, &used.source, objects)?,
+                    source: self.name(&object.name, &used.source),
                     target: target.clone(),
                     uid: or_zero(&used.uid),
                     gid: or_zero(&used.gid),
@@ -173,19 +178,6 @@ impl<'a> Stack<'a> {
                 })
             })
             .collect()
-    }
-
-    /// Returns the name that a secret or config has in the cluster.
-    pub(super) fn object_name(
-        &self,
-        kind: &str,
-        name: &str,
-        objects: &BTreeMap<String, FileObject>,
-    ) -> Result<String> {
-        let object = objects
-            .get(name)
-            .ok_or_else(|| undefined(kind, name, objects))?;
-        Ok(self.name(&object.name, name))
     }
 
     /// Builds a service spec without its secrets and configs, or returns all of its errors.
@@ -246,13 +238,8 @@ impl<'a> Stack<'a> {
                 continue;
             }
             let target = self.name(network.map_or("", |network| &network.name), name);
-            let used = service
-                .networks
-                .0
-                .get(name)
-                .cloned()
-                .flatten()
-                .unwrap_or_default();
+            let used = service.networks.0.get(name).cloned().flatten();
+            let used = used.unwrap_or_default();
             let (mut aliases, driver_opts) = (used.aliases, used.driver_opts);
             if is_user_defined(&target) {
                 aliases.push(own.to_owned());
@@ -268,13 +255,18 @@ impl<'a> Stack<'a> {
     }
 }
 
-fn undefined<T>(kind: &str, name: &str, defined: &BTreeMap<String, T>) -> String {
+/// Looks up an object in a top-level section, such as `volumes`.
+fn defined<'a, T>(kind: &str, name: &str, all: &'a BTreeMap<String, T>) -> Result<&'a T> {
+    all.get(name).ok_or_else(|| undefined(kind, name, all))
+}
+
+fn undefined<T>(kind: &str, name: &str, defined: &BTreeMap<String, T>) -> BadValue {
     let meant = crate::spelling::nearest(name, defined.keys().map(String::as_str));
     let hint = meant.map_or_else(
         || format!("; define it in the top-level {kind}s section"),
         |meant| format!("; did you mean {meant}?"),
     );
-    format!("undefined {kind} {name:?}{hint}")
+    format!("undefined {kind} {name:?}{hint}").into()
 }
 
 fn networks_of(service: &Service) -> Vec<&str> {

@@ -8,9 +8,9 @@ use shoal_api_types::wire::{
 
 use super::{
     super::compose::{Mount, Project, Service, Volume},
-    Result, Stack, Wrong,
+    Result, Stack, Wrong, defined,
 };
-use crate::opts::Bytes;
+use crate::opts::{BadValue, Bytes};
 
 /// The shared memory directory, which has 64 MiB by default.
 const SHARED_MEMORY: &str = "/dev/shm";
@@ -65,7 +65,9 @@ impl Stack<'_> {
             .iter()
             .find(|(name, given)| *given && !is_allowed(name))
         {
-            return Err(format!("{other} options are incompatible with type {kind}"));
+            return Err(BadValue::new(format!(
+                "{other} options are incompatible with type {kind}"
+            )));
         }
         let mut out = wire::Mount {
             kind: kind.to_owned(),
@@ -77,14 +79,16 @@ impl Stack<'_> {
         };
         match kind {
             "tmpfs" if !mount.source.is_empty() => {
-                return Err("invalid tmpfs source, source must be empty".to_owned());
+                return Err(BadValue::new("invalid tmpfs source, source must be empty"));
             }
             "bind" | "npipe" | "image" | "cluster" if mount.source.is_empty() => {
-                return Err(format!("invalid {kind} source, source cannot be empty"));
+                return Err(BadValue::new(format!(
+                    "invalid {kind} source, source cannot be empty"
+                )));
             }
             "volume" if mount.source.is_empty() => {}
             "volume" => {
-                let volume = defined(volumes, &mount.source)?;
+                let volume = defined("volume", &mount.source, volumes)?;
                 out.source = self.name(&volume.name, &mount.source);
                 out.volume_options = Some(self.volume_options(mount, volume));
             }
@@ -110,12 +114,14 @@ impl Stack<'_> {
             "cluster" => {
                 out.cluster_options.get_or_insert_default();
                 if !mount.source.starts_with("group:") {
-                    let volume = defined(volumes, &mount.source)?;
+                    let volume = defined("volume", &mount.source, volumes)?;
                     out.source = self.name(&volume.name, &mount.source);
                 }
             }
             _ => {
-                return Err("volume type must be volume, bind, tmpfs, npipe, or cluster".to_owned());
+                return Err(BadValue::new(
+                    "volume type must be volume, bind, tmpfs, npipe, or cluster",
+                ));
             }
         }
         Ok(out)
@@ -169,12 +175,6 @@ fn tmpfs(target: &str, options: &str) -> Result<wire::Mount> {
         tmpfs_options: (parsed != TmpfsOptions::default()).then_some(parsed),
         ..wire::Mount::default()
     })
-}
-
-fn defined<'a>(volumes: &'a BTreeMap<String, Volume>, name: &str) -> Result<&'a Volume> {
-    volumes
-        .get(name)
-        .ok_or_else(|| super::undefined("volume", name, volumes))
 }
 
 #[cfg(test)]

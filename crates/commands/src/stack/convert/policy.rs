@@ -10,7 +10,7 @@ use super::{
     Result,
 };
 use crate::{
-    opts::{NanoCpus, generic},
+    opts::{BadValue, NanoCpus, generic},
     service::preference,
 };
 
@@ -18,9 +18,7 @@ fn cpus(text: &str) -> Result<i64> {
     if text.is_empty() {
         return Ok(0);
     }
-    text.parse::<NanoCpus>()
-        .map(i64::from)
-        .map_err(|error| error.to_string())
+    text.parse::<NanoCpus>().map(i64::from)
 }
 
 /// `deploy.resources` takes precedence over the older keys of the service.
@@ -42,7 +40,9 @@ pub(super) fn resources(service: &Service) -> Result<ResourceRequirements> {
         0 => None,
         ..0 => Some(-1),
         total if total < limit.memory_bytes => {
-            return Err("memswap_limit is smaller than the memory limit".to_owned());
+            return Err(BadValue::new(
+                "memswap_limit is smaller than the memory limit",
+            ));
         }
         total => Some(total - limit.memory_bytes),
     };
@@ -89,18 +89,17 @@ pub(super) fn restart(
         "always" | "unless-stopped" => "any",
         "on-failure" => "on-failure",
         _ => {
-            return Err(format!(
+            return Err(BadValue::new(format!(
                 "invalid restart policy: unknown policy '{name}' (must be one of 'no', 'always', 'on-failure', or 'unless-stopped')"
-            ));
+            )));
         }
     };
-    let attempts = if attempts.is_empty() {
-        Ok(0)
-    } else {
-        attempts.parse()
+    let attempts: u64 = match attempts {
+        "" => 0,
+        count => count.parse().map_err(|_| {
+            BadValue::new("invalid restart policy format: maximum retry count must be an integer")
+        })?,
     };
-    let attempts: u64 = attempts
-        .map_err(|_| "invalid restart policy format: maximum retry count must be an integer")?;
     Ok(Some(wire::RestartPolicy {
         condition: condition.to_owned(),
         max_attempts: (attempts > 0).then_some(attempts),
@@ -131,7 +130,9 @@ pub(super) fn mode(service: &Service) -> Result<ServiceMode> {
     let mut mode = ServiceMode::default();
     match service.deploy.mode.as_str() {
         "global" | "global-job" if replicas.is_some() => {
-            return Err("replicas can only be used with replicated or replicated-job mode".into());
+            return Err(BadValue::new(
+                "replicas can only be used with replicated or replicated-job mode",
+            ));
         }
         "global" => mode.global = Some(Global {}),
         "global-job" => mode.global_job = Some(Global {}),
@@ -143,9 +144,9 @@ pub(super) fn mode(service: &Service) -> Result<ServiceMode> {
             });
         }
         other => {
-            return Err(format!(
+            return Err(BadValue::new(format!(
                 "unknown mode: {other}; use replicated, global, replicated-job or global-job"
-            ));
+            )));
         }
     }
     Ok(mode)

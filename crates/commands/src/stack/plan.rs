@@ -135,27 +135,17 @@ fn differ(old: &Value, new: &Value, path: &str, out: &mut Vec<String>) {
     if old == new {
         return;
     }
-    let none = Map::new();
-    let fields = |value: &Value| match value {
-        Value::Object(fields) => Some(fields.clone()),
-        Value::Null => Some(none.clone()),
-        _ => None,
-    };
-    if let (Some(before), Some(after)) = (fields(old), fields(new)) {
-        let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-        for key in keys {
+    let is_object_or_null = |value: &Value| value.is_object() || value.is_null();
+    if is_object_or_null(old) && is_object_or_null(new) {
+        let objects = [old, new].into_iter().filter_map(Value::as_object);
+        for key in objects.flat_map(Map::keys).collect::<BTreeSet<_>>() {
             let path = if path.is_empty() {
                 key.clone()
             } else {
                 format!("{path}.{key}")
             };
-            let (old, new) = (before.get(key), after.get(key));
-            differ(
-                old.unwrap_or(&Value::Null),
-                new.unwrap_or(&Value::Null),
-                &path,
-                out,
-            );
+            // A missing key yields null.
+            differ(&old[key], &new[key], &path, out);
         }
         return;
     }
@@ -170,21 +160,12 @@ fn differ(old: &Value, new: &Value, path: &str, out: &mut Vec<String>) {
         // Short lists are shown whole.
         let is_cut = [old, new].iter().any(|list| shown(list).ends_with('…'));
         if is_cut && !path.ends_with(".Env") {
-            let missing = |from: &[Value], other: &[Value]| -> Vec<Value> {
-                from.iter()
-                    .filter(|item| !other.contains(item))
-                    .cloned()
-                    .collect()
-            };
-            for (word, items) in [("-", missing(before, after)), ("+", missing(after, before))] {
-                out.extend(
-                    items
-                        .iter()
-                        .map(|item| format!("{path}: {word} {}", shown(item))),
-                );
+            let listed = out.len();
+            for (sign, from, other) in [("-", before, after), ("+", after, before)] {
+                let missing = from.iter().filter(|item| !other.contains(item));
+                out.extend(missing.map(|item| format!("{path}: {sign} {}", shown(item))));
             }
-
-            if missing(before, after).is_empty() && missing(after, before).is_empty() {
+            if out.len() == listed {
                 out.push(format!("{path}: reordered"));
             }
             return;

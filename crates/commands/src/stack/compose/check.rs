@@ -22,12 +22,11 @@ impl Remarks {
 
 /// Removes refused keys, and keys without a value, which Compose treats as absent.
 pub(super) fn check(root: &mut Node, remarks: &mut Remarks) -> Faults {
-    let mut faults = Faults::default();
-    walk(root, "", &mut faults, remarks);
-    faults
+    walk(root, "", remarks)
 }
 
-fn walk(node: &mut Node, path: &str, faults: &mut Faults, remarks: &mut Remarks) {
+fn walk(node: &mut Node, path: &str, remarks: &mut Remarks) -> Faults {
+    let mut faults = Faults::default();
     let below = |key: &str| match path {
         "" => key.to_owned(),
         _ => format!("{path}.{key}"),
@@ -35,37 +34,34 @@ fn walk(node: &mut Node, path: &str, faults: &mut Faults, remarks: &mut Remarks)
     match &mut node.data {
         Data::List(items) => {
             for (index, item) in items.iter_mut().enumerate() {
-                let mut own = Faults::default();
-                walk(item, path, &mut own, remarks);
-                faults.add(own.under(index));
+                faults.add(walk(item, path, remarks).under(index));
             }
         }
         Data::Map(entries) => {
             let names = below("*");
             let known: Vec<&str> = keys_below(path).collect();
             if known.is_empty() {
-                return;
+                return faults;
             }
             entries.retain_mut(|entry| {
                 if known != ["*"] {
                     let path = below(&entry.key);
-                    return visit(entry, &path, &known, faults, remarks);
+                    return visit(entry, &path, &known, &mut faults, remarks);
                 }
-                let mut own = Faults::default();
-                walk(&mut entry.value, &names, &mut own, remarks);
-                faults.add(own.under(&entry.key));
+                faults.add(walk(&mut entry.value, &names, remarks).under(&entry.key));
                 true
             });
         }
         _ => {}
     }
+    faults
 }
 
 /// Warns about short-syntax ports that bind to a single address.
 fn addresses(ports: &Node, remarks: &mut Remarks) {
     for item in ports.as_list().unwrap_or_default() {
         if let Some(text) = item.as_text()
-            && let Ok((1.., _)) = port::on_address(text).map(|(ip, ports)| (ip.len(), ports))
+            && port::on_address(text).is_ok_and(|(ip, _)| !ip.is_empty())
         {
             remarks.add(
                 text,
@@ -155,9 +151,7 @@ fn visit(
             } else if path == "services.*.ports" {
                 addresses(&entry.value, remarks);
             }
-            let mut own = Faults::default();
-            walk(&mut entry.value, path, &mut own, remarks);
-            faults.add(own.under(&entry.key));
+            faults.add(walk(&mut entry.value, path, remarks).under(&entry.key));
             true
         }
     }

@@ -1,14 +1,14 @@
 //! The errors in a Compose file, each with its line and the path of the field.
 
-use std::{cmp::Ordering, fmt};
+use std::fmt;
 
 /// One fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Fault {
     /// Counted from 1; 0 where it is not known.
     pub(super) line: usize,
-    /// From the value up to the root.
-    path: Vec<String>,
+    /// The keys from the root down to the value.
+    pub(super) path: Vec<String>,
     message: String,
 }
 
@@ -28,7 +28,7 @@ impl Faults {
     /// Prepends `key` to the path of each fault.
     pub(super) fn under(mut self, key: impl ToString) -> Self {
         for fault in &mut self.0 {
-            fault.path.push(key.to_string());
+            fault.path.insert(0, key.to_string());
         }
         self
     }
@@ -61,19 +61,10 @@ impl Faults {
 
     /// Sorts the faults by line and keeps one per field. Faults that follow from another one are dropped.
     pub(super) fn in_order(mut self) -> Vec<Fault> {
-        self.0.sort_by(|a, b| match a.line.cmp(&b.line) {
-            Ordering::Equal => a.path.iter().rev().cmp(b.path.iter().rev()),
-            order => order,
-        });
+        self.0
+            .sort_by(|a, b| (a.line, &a.path).cmp(&(b.line, &b.path)));
         self.0.dedup_by(|a, b| a.line == b.line && a.path == b.path);
         self.0
-    }
-}
-
-impl Fault {
-    /// From the root down to the value.
-    pub(super) fn path(&self) -> Vec<&str> {
-        self.path.iter().rev().map(String::as_str).collect()
     }
 }
 
@@ -82,6 +73,6 @@ impl fmt::Display for Fault {
         if self.path.is_empty() {
             return write!(f, "(root) {}", self.message);
         }
-        write!(f, "{} {}", self.path().join("."), self.message)
+        write!(f, "{} {}", self.path.join("."), self.message)
     }
 }

@@ -389,7 +389,7 @@ fn readable(root: &mut Node, faults: &mut Faults) -> Project {
         let taken = wrong
             .iter()
             .rev()
-            .filter(|fault| root.take_out(&fault.path()));
+            .filter(|fault| root.take_out(&fault.path));
         if taken.count() == 0 {
             return Project::default();
         }

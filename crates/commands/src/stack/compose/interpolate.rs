@@ -163,14 +163,12 @@ fn value(
         Some('-') => given.map_or_else(|| expansion.substitute(chars.as_str(), lookup), Ok),
         Some('+') if given.is_some() => expansion.substitute(chars.as_str(), lookup),
         Some('+') => Ok(String::new()),
-        Some('?') => given.map_or_else(
-            || {
-                let message = expansion.substitute(chars.as_str(), lookup)?;
-                let what = format!("required variable {name} is missing a value: {message}");
-                Err(Bad::Missing(what))
-            },
-            Ok,
-        ),
+        Some('?') if given.is_none() => {
+            let message = expansion.substitute(chars.as_str(), lookup)?;
+            let message = format!("required variable {name} is missing a value: {message}");
+            Err(Bad::Missing(message))
+        }
+        Some('?') => Ok(given.unwrap_or_default()),
         _ => Err(Bad::Template),
     }
 }

@@ -121,13 +121,11 @@ impl Loaded {
     /// The project as one file.
     pub(crate) fn to_yaml(&self) -> String {
         let node = self.project.write();
-        let services = ("services".to_owned(), self.project.services.write());
         let entries = node.entries().iter();
-        let mut entries: Vec<(String, Node)> = entries
-            .map(|entry| (entry.key.clone(), entry.value.clone()))
-            .collect();
+        let mut entries = Vec::from_iter(entries.map(|e| (e.key.clone(), e.value.clone())));
+        // Docker shows the section even if it is empty.
         if self.project.services.0.is_empty() {
-            entries.insert(1, services);
+            entries.insert(1, ("services".to_owned(), Node::map([])));
         }
         yaml::document(&Node::map(entries))
     }
@@ -245,18 +243,12 @@ fn leave_out(project: &mut Project, active: &[String], report: &mut Report) {
 
 /// Returns the names of the secrets and of the configs that services use.
 fn used_files(project: &Project) -> [BTreeSet<String>; 2] {
-    let services = || project.services.0.values();
-    let name = |file: &FileUse| file.source.clone();
-    [
-        services()
-            .flat_map(|service| &service.secrets.0)
-            .map(name)
-            .collect(),
-        services()
-            .flat_map(|service| &service.configs.0)
-            .map(name)
-            .collect(),
-    ]
+    let (mut secrets, mut configs) = (BTreeSet::new(), BTreeSet::new());
+    for service in project.services.0.values() {
+        secrets.extend(service.secrets.0.iter().map(|file| file.source.clone()));
+        configs.extend(service.configs.0.iter().map(|file| file.source.clone()));
+    }
+    [secrets, configs]
 }
 
 /// Joins `path` to `directory` and resolves `.` and `..`.

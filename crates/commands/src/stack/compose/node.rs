@@ -117,7 +117,7 @@ impl Node {
     }
 
     /// Removes the value at `path`. Returns whether there was one.
-    pub(super) fn take_out(&mut self, path: &[&str]) -> bool {
+    pub(super) fn take_out(&mut self, path: &[String]) -> bool {
         let Some((first, rest)) = path.split_first() else {
             return false;
         };

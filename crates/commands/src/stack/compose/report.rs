@@ -86,10 +86,8 @@ impl Report {
 
     /// Records fields with invalid values, to suppress the errors that follow from them.
     pub(super) fn unread(&mut self, faults: &Faults) {
-        for fault in faults.clone().in_order() {
-            let path = fault.path().into_iter();
-            self.unread.push(path.map(str::to_owned).collect());
-        }
+        let faults = faults.clone().in_order().into_iter();
+        self.unread.extend(faults.map(|fault| fault.path));
     }
 
     /// Adds a warning about the value at `path`.

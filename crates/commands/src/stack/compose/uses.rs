@@ -152,7 +152,7 @@ impl Element for Port {
             return Ok(vec![Self::read(node)?]);
         };
         let mut node = node.clone();
-        node.take_out(&["published"]);
+        node.take_out(&["published".to_owned()]);
         let port = Self::read(&node)?;
         let each = (first..=last).map(|published| Self {
             published: published.into(),

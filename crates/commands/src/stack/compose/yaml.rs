@@ -149,32 +149,13 @@ fn is_printable(c: char) -> bool {
 
 /// Whether the text has a character that YAML treats specially at that position.
 fn has_indicator(text: &str) -> bool {
-    if text.starts_with("---") || text.starts_with("...") {
-        return true;
-    }
-    let mut before = ' ';
-    let mut chars = text.chars().peekable();
-    let mut first = true;
-    while let Some(c) = chars.next() {
-        let blank_next = chars.peek().is_none_or(|next| *next == ' ');
-        let means = match c {
-            '#' | ',' | '[' | ']' | '{' | '}' | '&' | '*' | '!' | '|' | '>' | '\'' | '"' | '%'
-            | '@' | '`'
-                if first =>
-            {
-                true
-            }
-            '?' | '-' if first => blank_next,
-            ':' => blank_next,
-            '#' => before == ' ',
-            _ => false,
-        };
-        if means {
-            return true;
-        }
-        (before, first) = (c, false);
-    }
-    false
+    text.starts_with("---")
+        || text.starts_with("...")
+        || text.starts_with(|c| "#,[]{}&*!|>'\"%@`".contains(c))
+        || matches!(text.split(' ').next(), Some("?" | "-"))
+        || text.ends_with(':')
+        || text.contains(": ")
+        || text.contains(" #")
 }
 
 /// Whether the unquoted text would be read as a number, a boolean, a time or null.

@@ -6,8 +6,7 @@ mod compose;
 mod convert;
 mod deploy;
 mod dry_run;
-#[cfg(test)]
-mod every_key;
+
 mod fixed;
 mod objects;
 mod order;

@@ -9,6 +9,8 @@ mod fault;
 mod field;
 mod file;
 mod interpolate;
+#[cfg(test)]
+mod key_tests;
 mod keys;
 mod limits;
 mod model;
@@ -30,7 +32,7 @@ use std::{
 
 use field::Field;
 use file::{File, Part};
-pub(crate) use node::Node;
+use node::Node;
 use report::Report;
 use surroundings::Surroundings;
 
@@ -40,12 +42,6 @@ pub(crate) use model::{
 };
 pub(crate) use partly::SecurityOption;
 pub(crate) use uses::{FileUse, Mount, Port};
-
-#[cfg(test)]
-pub(crate) use {
-    keys::{KEYS, Role, manual},
-    yaml::document,
-};
 
 use crate::{
     error::{CliError, Result},

@@ -144,33 +144,6 @@ impl Node {
         }
     }
 
-    /// Removes the values at `path`, where `*` matches any name. Returns whether there were any.
-    #[cfg(test)]
-    pub(crate) fn remove(&mut self, path: &[&str]) -> bool {
-        let mut removed = false;
-        match (&mut self.data, path) {
-            (Data::List(items), _) => items
-                .iter_mut()
-                .for_each(|item| removed |= item.remove(path)),
-            (Data::Map(entries), ["*", rest @ ..]) => {
-                for entry in entries {
-                    removed |= entry.value.remove(rest);
-                }
-            }
-            (Data::Map(entries), [name]) => {
-                let before = entries.len();
-                entries.retain(|entry| entry.key != *name);
-                removed = entries.len() < before;
-            }
-            (Data::Map(entries), [name, rest @ ..]) => {
-                let mut entries = entries.iter_mut().filter(|entry| entry.key == *name);
-                removed = entries.next().is_some_and(|entry| entry.value.remove(rest));
-            }
-            _ => {}
-        }
-        removed
-    }
-
     pub(super) fn as_map(&self, expected: &str) -> Result<&[Entry], Faults> {
         match &self.data {
             Data::Map(entries) => Ok(entries),

@@ -1,16 +1,19 @@
-//! Tests that each key behaves as `compose/keys.rs` and the manual describe.
+//! Tests that each key behaves as `keys.rs` and the manual describe.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeMap, fmt::Write, fs, path::Path};
 
 use serde_json::{Value, json};
 
 use super::{
-    compose::{self, Node, Role},
-    convert::Stack,
-    wanted::Wanted,
+    Sources,
+    keys::{KEYS, Role},
+    load,
+    node::{Data, Node},
+    yaml::document,
 };
+use crate::stack::{convert::Stack, wanted::Wanted};
 
-const FILES: &str = include_str!("testdata/every_key.yml");
+const FILES: &str = include_str!("../testdata/every_key.yml");
 
 /// Keys that never change the result: all versions are read alike, and cluster volumes have no options.
 const SAYS_NOTHING: [&str; 2] = ["version", "services.*.volumes.cluster"];
@@ -25,8 +28,8 @@ fn write_files(directory: &Path) {
 
 /// Returns the objects and warnings that a file produces, or its error.
 fn made(file: &Path) -> Result<(Value, Vec<String>), String> {
-    let sources = compose::Sources::of(file);
-    let mut loaded = compose::load(&sources, "", true).map_err(|error| error.to_string())?;
+    let sources = Sources::of(file);
+    let mut loaded = load(&sources, "", true).map_err(|error| error.to_string())?;
     let wanted = Wanted::of(&mut loaded, &Stack("s")).map_err(|error| error.to_string())?;
     let made = json!([loaded.name, format!("{wanted:?}")]);
     Ok((made, loaded.report.remarks()))
@@ -43,7 +46,7 @@ fn each_key_does_what_the_table_says() {
         (root, made(&whole).unwrap())
     });
     let mut wrong = Vec::new();
-    for (key, role) in compose::KEYS {
+    for (key, role) in KEYS {
         if let Role::Refused(why) = role {
             let (parents, name) = key.rsplit_once('.').unwrap_or(("", key));
             let text = match parents {
@@ -63,7 +66,7 @@ fn each_key_does_what_the_table_says() {
                 continue;
             }
             is_there = true;
-            fs::write(&file, compose::document(&root)).unwrap();
+            fs::write(&file, document(&root)).unwrap();
             let Ok((without, left)) = made(&file) else {
                 has_effect = true;
                 continue;
@@ -97,9 +100,71 @@ fn each_key_does_what_the_table_says() {
 fn the_manual_has_the_table() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compose.md");
     let page = fs::read_to_string(path).unwrap();
-    let table = compose::manual();
+    let table = manual();
     assert!(
         page.contains(&table),
         "docs/compose.md has another table of keys than this:\n{table}"
     );
+}
+
+/// Generates the tables for the manual.
+fn manual() -> String {
+    let shown = |path: &str| path.replace('*', "NAME");
+    let mut works: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let (mut ignored, mut refused) = (String::new(), String::new());
+    for (path, role) in KEYS {
+        let (parent, key) = path.rsplit_once('.').unwrap_or(("", path));
+        match role {
+            Role::Works => works
+                .entry(shown(parent))
+                .or_default()
+                .push(format!("`{key}`")),
+            Role::Ignored(why) => {
+                let why = why.trim_start_matches("has no effect: ");
+                writeln!(ignored, "| `{}` | {why} |", shown(path)).unwrap();
+            }
+            Role::Refused(why) => writeln!(refused, "| `{}` | {why} |", shown(path)).unwrap(),
+        }
+    }
+    let mut page = "| section | supported keys |\n|---|---|\n".to_owned();
+    for (parent, keys) in works {
+        let parent = if parent.is_empty() {
+            "top level".to_owned()
+        } else {
+            format!("`{parent}`")
+        };
+        writeln!(page, "| {parent} | {} |", keys.join(", ")).unwrap();
+    }
+    page + "\n| ignored with a warning | reason or alternative |\n|---|---|\n"
+        + &ignored
+        + "\n| refused | reason or alternative |\n|---|---|\n"
+        + &refused
+}
+
+impl Node {
+    /// Removes the values at `path`, where `*` matches any name. Returns whether there were any.
+    fn remove(&mut self, path: &[&str]) -> bool {
+        let mut removed = false;
+        match (&mut self.data, path) {
+            (Data::List(items), _) => items
+                .iter_mut()
+                .for_each(|item| removed |= item.remove(path)),
+            (Data::Map(entries), ["*", rest @ ..]) => {
+                for entry in entries {
+                    removed |= entry.value.remove(rest);
+                }
+            }
+            (Data::Map(entries), [name]) => {
+                let before = entries.len();
+                entries.retain(|entry| entry.key != *name);
+                removed = entries.len() < before;
+            }
+            (Data::Map(entries), [name, rest @ ..]) => {
+                let mut entries = entries.iter_mut().filter(|entry| entry.key == *name);
+                removed = entries.next().is_some_and(|entry| entry.value.remove(rest));
+            }
+            _ => {}
+        }
+        removed
+    }
 }
